@@ -181,8 +181,10 @@ class SnapshotStore:
         except BaseException:
             self._env.close()
             raise
-        self.room_for: Callable[[int, int], bool] = lambda size, held: True
-        """Whether the disk has space for so many bytes, given so many of free pages (`DiskSpace`)."""
+        self.room_for: Callable[[int, int, int], bool] = lambda size, held, written: True
+        """Whether the disk has space for further images (`DiskSpace.for_snapshot`)."""
+        self._written = 0
+        """Bytes of the images since `clear_leftovers`, with which each snapshot begins."""
         self.digests: dict[Group, bytes] = {}
         """Digests of the newest snapshot's groups, set by `load` and by `SnapshotWriter`."""
 
@@ -218,6 +220,7 @@ class SnapshotStore:
         """Remove the images of a snapshot that was not completed (S3)."""
         newest = self.newest.index if self.newest is not None else -1
         self._remove(key for key, index in self._all_keys() if index > newest)
+        self._written = 0
 
     def put(self, index: int, chunks: Iterable[Chunk]) -> int:
         """Write images of the snapshot at `index` durably. Return their size in bytes. Raises Fault."""
@@ -229,7 +232,7 @@ class SnapshotStore:
         Return their bytes. Raises Fault.
         """
         size = sum(len(value) for _, value in records)
-        if not self.room_for(size, self.view()["bytes_free"]):
+        if not self.room_for(size, self.view()["bytes_free"], self._written):
             raise Fault(
                 f"no room for a snapshot in {self.path}: the rest of the disk is the journal's reserve"
             )
@@ -238,6 +241,7 @@ class SnapshotStore:
                 txn.cursor().putmulti(records)
         except lmdb.Error as error:
             raise Fault(self._explain(error)) from error
+        self._written += size
         return size
 
     def _explain(self, error: lmdb.Error) -> str:

@@ -105,15 +105,20 @@ class DiskSpace:
         space = os.statvfs(self._path)
         return min(self._reserve, int(space.f_blocks * space.f_frsize * RESERVE_SHARE))
 
-    def for_snapshot(self, size: int, held: int) -> bool:
+    def for_snapshot(self, size: int, held: int, written: int) -> bool:
         """Return whether `size` bytes of a snapshot may be written to a file with `held` bytes of free pages.
 
         The growth of the file must leave the reserve to the journal. The file may grow even if it has enough
         free pages, because large records need adjacent ones. But that must not use up the reserve. Without a
         few free pages the journal cannot even be trimmed, and no space could ever be freed.
+
+        A small snapshot may use the reserve; `written` is its bytes so far. After deletes on a full disk,
+        only such a snapshot lets the journal be trimmed.
         """
         reserve, free = self.reserve, free_bytes(self._path)
-        return free >= (reserve + size - held if size > held else reserve // 8 + size)
+        if size <= held or written + size <= reserve // 8:
+            return free >= reserve // 8 + size
+        return free >= reserve + size - held
 
     def for_entry(self, size: int, *, journal_used: int, journal_free: int) -> str | None:
         """Return why a large entry cannot be written, or None.

@@ -93,6 +93,16 @@ def test_only_writes_that_add_data_are_refused_at_the_reserve(node: Node) -> Non
     wait_for(lambda: takes_writes(node), "there is room again after the deletes", 30)
 
 
+def test_deletes_free_space_although_the_snapshots_have_no_free_pages(disk: Path) -> None:
+    settings = {**SETTINGS, "snapshot": {"after_journal_bytes": "1gb"}}
+    with ThrowawayCluster(1, parent=disk, settings=settings) as cluster:
+        (node,) = cluster.nodes
+        count, _ = fill(node, "key", 10_000)
+        with node.connect(30) as client:
+            client.call("DEL", *(f"key{number}" for number in range(20, count)))
+        wait_for(lambda: takes_writes(node), "there is room again after the deletes", 30)
+
+
 def test_write_too_large_for_the_disk_is_refused_and_blocks_no_client(disk: Path, node: Node) -> None:
     """In the journal this write would wait for space forever, and so would every delete behind it."""
     with node.connect(30) as client, node.connect(30) as other:

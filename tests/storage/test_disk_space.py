@@ -33,7 +33,15 @@ def test_a_snapshot_leaves_enough_space_for_the_journal(
     disk: DiskSpace, monkeypatch: pytest.MonkeyPatch, free: int, size: int, held: int, may: bool
 ) -> None:
     monkeypatch.setattr(disk_space, "free_bytes", lambda path: free)
-    assert disk.for_snapshot(size, held) == may
+    assert disk.for_snapshot(size, held, RESERVE) == may
+
+
+def test_only_a_small_snapshot_may_use_the_reserve(disk: DiskSpace, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(disk_space, "free_bytes", lambda path: RESERVE // 2)
+    assert disk.for_snapshot(MB, 0, 0)
+    assert not disk.for_snapshot(MB, 0, RESERVE // 8)
+    monkeypatch.setattr(disk_space, "free_bytes", lambda path: RESERVE // 8)
+    assert not disk.for_snapshot(MB, 0, 0)
 
 
 @pytest.mark.parametrize(
