@@ -29,6 +29,8 @@ PLAIN_INTEGER_MAX: Final = 18
 """Maximum digits that always fit into 64 bits."""
 PLAIN_FLOAT_MAX: Final = 17
 """Maximum bytes of a float without sign and exponent that can neither overflow nor underflow."""
+SMALL_INTEGERS: Final = {b"%d" % number: number for number in range(-1, 33)}
+"""Most counts, increments and indexes, by their text."""
 _is_decimal = re.compile(rb"[+-]?(?:\d+\.?\d*|\.\d+)(?:[eE][+-]?\d+)?\Z").match
 _is_hexadecimal = re.compile(
     rb"[+-]?0[xX](?:[0-9a-fA-F]+\.?[0-9a-fA-F]*|\.[0-9a-fA-F]+)(?:[pP][+-]?\d+)?\Z"
@@ -43,6 +45,8 @@ def integer(text: bytes) -> int:
 
     Blanks, `+` and leading zeros are not accepted. Raises NotInteger.
     """
+    if len(text) <= 2 and text in SMALL_INTEGERS:
+        return SMALL_INTEGERS[text]
     digits = text if text.isdigit() else text[1:] if text[:1] == b"-" else b""
     if digits.isdigit() and (digits[0] != 0x30 or text == b"0"):
         if len(digits) <= PLAIN_INTEGER_MAX:

@@ -18,6 +18,7 @@ A thread may therefore run a script on a draft while the event loop reads the ke
 from __future__ import annotations
 
 import random
+from binascii import crc_hqx
 from collections.abc import Callable, Iterator
 from typing import Any, ClassVar, cast
 
@@ -26,7 +27,7 @@ from ironkv.keyspace.field_expiry import Deadlines, ExpiringHash, LiveFields
 from ironkv.keyspace.keyspace import DATABASES, Database, Keyspace
 from ironkv.keyspace.libraries import Libraries
 from ironkv.keyspace.overlay import layered, settle, settled
-from ironkv.keyspace.slots import SLOTS
+from ironkv.keyspace.slots import BRACE, SLOTS, slot_of
 from ironkv.keyspace.streams import Stream
 from ironkv.keyspace.values import Value
 
@@ -85,7 +86,7 @@ class _FieldDeadlinesBelow(Deadlines):
 class DraftDatabase(Database):
     """One database of a draft."""
 
-    __slots__ = ("_below", "_touched")
+    __slots__ = ("_below", "_is_plain", "_owned", "_touched")
 
     keyspace: Draft
     is_draft = True
@@ -96,6 +97,8 @@ class DraftDatabase(Database):
         self._below = below
         self._touched: list[int] = []
         """Slots that were changed."""
+        self._owned: dict[bytes, tuple[dict[bytes, Value], Value]] = {}
+        """Key -> (dict of its slot, fork), for structures that a write has found."""
         self.changed = bytearray(SLOTS)
         self.write_seen = bytearray(SLOTS)
         self.values = _Slots(below.values)  # type: ignore[assignment]
@@ -103,24 +106,47 @@ class DraftDatabase(Database):
         self.expiry_index = cast(ExpiryIndex, _ExpiryChanges())
         self.field_deadlines = _FieldDeadlinesBelow(draft, below.field_deadlines)
         self.accesses = below.accesses
-        if below.accesses is not None or below.field_deadlines.by_name:
+        self._is_plain = below.accesses is None and not below.field_deadlines.by_name
+        """Whether unchanged slots are those below, and have neither records of uses nor field deadlines."""
+        if not self._is_plain:
             draft.is_exact = False
+
+    def find(self, key: bytes) -> Value | None:
+        """Return the live value of `key`, or None. Scripts use few keys many times, so forks are cached.
+
+        The time of a draft is fixed. So a fork stays live for as long as its slot holds it.
+        """
+        if key in self._owned:
+            values, value = self._owned[key]
+            if values.get(key) is value:
+                return value
+        slot, below = slot_of(key) if BRACE in key else crc_hqx(key, 0) & 0x3FFF, self._below
+        if self._is_plain and not self.write_seen[slot]:
+            found = below.values[slot].get(key)
+            if found is None:
+                return None
+            if not below.deadlines[slot]:
+                is_shared = self.keyspace.applying and type(found) is not bytes
+                return self.own(slot, key, found) if is_shared else found
+        return Database.find(self, key)
 
     def forget_accesses(self, slot: int, key: bytes) -> None:
         """Do nothing: the key exists until the effects are applied."""
 
     def touch(self, slot: int) -> None:
         """Copy a slot's dicts before their first change."""
-        self.values[slot] = layered(self.values[slot])
-        deadlines = self.deadlines[slot]
-        if deadlines is not None:
-            self.deadlines[slot] = layered(deadlines)
+        source = self._below if self._is_plain else self
+        values, deadlines = source.values[slot], source.deadlines[slot]
+        self.values[slot] = layered(values)
+        self.deadlines[slot] = None if deadlines is None else layered(deadlines)
         self.write_seen[slot] = 1
         self._touched.append(slot)
 
     def mark_all(self) -> None:
         """Mark every slot: the contents are about to be replaced by those of another database, or cleared."""
         self.keyspace.is_exact = False
+        self._is_plain = False
+        self._owned.clear()
         super().mark_all()
 
     def own(self, slot: int, key: bytes, value: Value) -> Value:
@@ -135,9 +161,12 @@ class DraftDatabase(Database):
             value = value.fork()
             stored = value.stored if type(value) is LiveFields else value
             forked[id(stored)] = stored
-            self.values[slot][key] = stored
+            values = self.values[slot]
+            values[key] = stored
             if type(stored) is ExpiringHash or (type(stored) is Stream and stored.groups):
                 self.keyspace.is_exact = False
+            if type(stored) is not ExpiringHash and self.accesses is None:
+                self._owned[key] = values, stored
         return value
 
     def prepare_merge(self) -> None:
@@ -229,8 +258,6 @@ class Draft(Keyspace):
         change. An expired key may be removed on a draft by a command that is not logged, or from the keyspace
         by a purge since the run. The draft must not be used any more.
         """
-        if self.is_merged:
-            return True
         below = self.below
         if not self.is_exact or below.listener is not None or self.applied_index != below.applied_index:
             return False

@@ -166,7 +166,9 @@ class Hash:
         if self._names is not None or type(self) is not Hash:  # a field may have a deadline
             return sum(map(self.set, words[::2], words[1::2]))
         before = len(self._table)
-        self._table.update(zip(words[::2], words[1::2], strict=True))
+        rest = iter(words)
+        for field in rest:
+            self._table[field] = next(rest)
         added = len(self._table) - before
         if len(self._table) > encoding_limits.active.hash_entries:
             self._index()
@@ -178,10 +180,15 @@ class Hash:
     def expect(self, words: list[bytes]) -> None:
         """Choose the encoding before the first of many fields is set, as Redis does."""
         limits = encoding_limits.active
-        if self._names is None and (
-            len(words) > 2 * limits.hash_entries or max(map(len, words)) > limits.hash_value
-        ):
+        if self._names is not None:
+            return
+        if len(words) > 2 * limits.hash_entries:
             self._index()
+            return
+        for word in words:
+            if len(word) > limits.hash_value:
+                self._index()
+                return
 
     def remove(self, field: bytes) -> bool:
         """Remove a field and return whether it existed."""

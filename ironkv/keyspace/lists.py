@@ -271,7 +271,8 @@ class List:
         if not self._is_quicklist:
             assert self._size is not None, "L4: the size of a listpack is known"
             size, count = encoding_limits.active.list_bounds
-            self._is_quicklist = self._size + sum(map(len, items)) > size or self._length + len(items) > count
+            added = len(items[0]) if len(items) == 1 else sum(map(len, items))
+            self._is_quicklist = self._size + added > size or self._length + len(items) > count
 
     def _has_grown(self, block: int, items: Sequence[bytes]) -> None:
         """Count added elements. All are in block `block`, unless blocks were added."""

@@ -336,7 +336,7 @@ class Entries:
     def add(self, id_: Id, words: list[bytes]) -> None:
         """Add an entry. Its id must be higher than all previous ones. `words` must not change any more."""
         bounds = encoding_limits.active.stream_bounds
-        if bounds != self._bounds:
+        if bounds is not self._bounds and bounds != self._bounds:
             self._pack()
             self._bounds = bounds
         self._fresh.append((id_, words))
@@ -395,7 +395,7 @@ class Entries:
         """Remove entries from the front, in the same steps as Redis. Return how many were removed."""
         if cut.maximum is not None:  # most trims remove nothing
             excess = self._length - cut.maximum
-            if excess <= 0 or (cut.roughly and excess < len(first_of(self._blocks))):
+            if excess <= 0 or (cut.roughly and excess < len(first_of(self._blocks).packed)):
                 return 0
         if self._fresh and self._reaches_last_block(cut):
             self._pack()

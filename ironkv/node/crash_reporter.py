@@ -35,7 +35,6 @@ from pathlib import Path
 from typing import Final
 
 from ironkv import tls
-from ironkv.commands.scripting.redis_call import IN_COMMAND
 from ironkv.node.script_activity import Run, ScriptActivity
 from ironkv.peers import wire
 from ironkv.peers.events import LinkEvents
@@ -142,7 +141,7 @@ class _Reporter:
 
     def _hangs(self) -> bool:
         run = self._watch.run()
-        if run is None or run.activity == IN_COMMAND:
+        if run is None or run.in_command:
             self._idle_since = None
             return False
         now_s, used_s = time.monotonic(), _processor_time_s(self._node, run.thread)

@@ -1,6 +1,7 @@
 """Script activity: shared memory in which a node records its running script for the crash reporter.
 
-    words    unsigned 64-bit numbers: activity, whether a script runs, thread, identity, size of `cluster`
+    state    1 byte, and 7 unused ones: IDLE, IN_LUA or IN_COMMAND
+    words    unsigned 64-bit numbers: activity, thread, identity, size of `cluster`
     sha      40 bytes: the SHA-1 of the script, or of the library of a function, in hexadecimal
     cluster  JSON: what the crash reporter needs to reach the other members
 
@@ -17,8 +18,10 @@ import sys
 import threading
 from typing import Any, Final, NamedTuple
 
-from ironkv.commands.scripting.redis_call import ACTIVITY, IDENTITY, RUNNING, SIZE, THREAD
+from ironkv.commands.scripting.redis_call import IDLE, IN_COMMAND, IN_LUA, STATE
 
+ACTIVITY, THREAD, IDENTITY, SIZE = range(1, 5)
+"""Places of the words."""
 SHA_SIZE: Final = 40
 SHA_AT: Final = 64
 CLUSTER_AT: Final = 128
@@ -32,7 +35,9 @@ class Run(NamedTuple):
 
     sha: bytes
     activity: int
-    """Number that changes with every sign of life. `IN_COMMAND` while one of IronKV's own handlers runs."""
+    """Number that changes with every sign of life."""
+    in_command: bool
+    """Whether one of IronKV's own handlers runs."""
     thread: int
     """Kernel's id of the script's thread."""
     identity: int
@@ -47,36 +52,41 @@ class ScriptActivity:
 
     def __init__(self) -> None:
         memory = mmap.mmap(-1, MEMORY_SIZE)  # anonymous, and shared with a forked process
-        self._memory = memory
-        self.words = memoryview(memory)[:SHA_AT].cast("Q")
+        self.memory = memory
+        self._words = memoryview(memory)[:SHA_AT].cast("Q")
         self._threads = threading.local()
+        self._ids, self._sha = (0, 0), b""
+        """Thread and script that the memory names. Comparing them costs less than writing them again."""
 
     # -- the node writes
 
     def begin(self, sha: bytes) -> None:
         """Note that a script starts: `sha` has 40 hexadecimal digits."""
-        words = self.words
+        words = self._words
         try:
-            words[THREAD], words[IDENTITY] = self._threads.ids
+            ids = self._threads.ids
         except AttributeError:
-            words[THREAD], words[IDENTITY] = self._prepare_thread()
-        self._memory[SHA_AT : SHA_AT + SHA_SIZE] = sha
+            ids = self._prepare_thread()
+        if ids is not self._ids:
+            words[THREAD], words[IDENTITY] = self._ids = ids
+        if sha is not self._sha:
+            self.memory[SHA_AT : SHA_AT + SHA_SIZE] = self._sha = sha
         words[ACTIVITY] += 1
-        words[RUNNING] = True
+        self.memory[STATE] = IN_LUA
 
     def end(self) -> None:
         """Note that the script has ended."""
-        self.words[RUNNING] = False
+        self.memory[STATE] = IDLE
 
     def alive(self) -> None:
         """Note that the script reacts: the instruction hook calls this at least every few milliseconds."""
-        self.words[ACTIVITY] += 1
+        self._words[ACTIVITY] += 1
 
     def describe_cluster(self, description: dict[str, Any]) -> None:
         """Store the addresses and credentials that the crash reporter needs to reach the other members."""
         data = json.dumps(description).encode()
-        self._memory[CLUSTER_AT : CLUSTER_AT + len(data)] = data
-        self.words[SIZE] = len(data)
+        self.memory[CLUSTER_AT : CLUSTER_AT + len(data)] = data
+        self._words[SIZE] = len(data)
 
     def _prepare_thread(self) -> tuple[int, int]:
         ids = self._threads.ids = threading.get_native_id(), threading.get_ident()
@@ -88,16 +98,16 @@ class ScriptActivity:
 
     def run(self) -> Run | None:
         """Return the script that runs now, or ran when the node crashed."""
-        words = self.words
-        if not words[RUNNING]:
+        words, state = self._words, self.memory[STATE]
+        if state == IDLE:
             return None
-        sha = self._memory[SHA_AT : SHA_AT + SHA_SIZE]
-        return Run(sha, words[ACTIVITY], words[THREAD], words[IDENTITY])
+        sha = self.memory[SHA_AT : SHA_AT + SHA_SIZE]
+        return Run(sha, words[ACTIVITY], state == IN_COMMAND, words[THREAD], words[IDENTITY])
 
     def cluster(self) -> dict[str, Any]:
         """Return the last description from `describe_cluster`; empty for a node without peers."""
-        size = self.words[SIZE]
-        found: dict[str, Any] = json.loads(self._memory[CLUSTER_AT : CLUSTER_AT + size]) if size else {}
+        size = self._words[SIZE]
+        found: dict[str, Any] = json.loads(self.memory[CLUSTER_AT : CLUSTER_AT + size]) if size else {}
         return found
 
 

@@ -57,7 +57,7 @@ class Outcome:
     __slots__ = ("context", "effects", "is_void", "ns", "reply", "request")
 
     def __init__(
-        self, request: ScriptRequest, reply: Reply, context: Context, ns: int = 0, *, is_void: bool = False
+        self, request: ScriptRequest, reply: Reply, context: Context, ns: int = 0, is_void: bool = False
     ) -> None:
         self.request = request
         self.reply = reply

@@ -243,7 +243,7 @@ class Runner(Protocol):
 
     @property
     def is_free(self) -> bool:
-        """Whether a script may run now. It may not while another runs in a thread."""
+        """Whether a script may run now. If not, the runner wakes the node once one may."""
 
     def draft(self, stamp_ms: int, entry: int) -> Draft:
         """Return a draft of the state for the scripts of one entry."""
@@ -520,7 +520,7 @@ class Proposals:
         if batch.fate is WAITS:
             return False
         if batch.scripts and not self._runner().is_free:
-            return False  # the end of that run wakes the node
+            return False
         if batch.decision is not None or batch.scripts:
             index = log.next_index
             if index is None:
@@ -569,8 +569,8 @@ class Proposals:
     def _run_on(self, draft: Draft, batch: Batch) -> bool:
         """Run the scripts of a batch in order. Each sees the result of all items before it.
 
-        Return False if one of them runs in a thread. The items after a slow script, or after many effects,
-        move to a new batch.
+        Return False if one of them runs in a thread. The items after a slow script, after many effects,
+        or after the runner's time budget, move to a new batch.
         """
         runner = self._runner()
         database = place = size = 0
@@ -592,8 +592,8 @@ class Proposals:
                 is_unused = False
                 draft.is_exact = draft.is_exact and outcome.is_exact
                 size += outcome.context.size
-                self._has_run(batch, place, database, outcome)
-                if batch.scripts and (outcome.is_void or size > ENTRY_BYTES):
+                self._has_run(runner, batch, place, database, outcome)
+                if batch.scripts and (outcome.is_void or size > ENTRY_BYTES or not runner.is_free):
                     self._split(batch, place + 1, database)
                     break
             elif type(item) is list:
@@ -611,7 +611,7 @@ class Proposals:
             if batch.replies is not None:
                 return  # this node has lost leadership: the client already knows that nothing was done
             batch.ticks |= draft.met_unlogged_expiry
-            self._has_run(batch, place, database, outcome)
+            self._has_run(self._runner(), batch, place, database, outcome)
             if len(batch.items) > place + 1:
                 self._split(batch, place + 1, database)
             batch.fate = GATHERED
@@ -619,14 +619,14 @@ class Proposals:
         batch.fate = WAITS
         self._runner().begin(batch.items[place], draft, database, done)
 
-    def _has_run(self, batch: Batch, place: int, database: int, outcome: Outcome) -> None:
+    def _has_run(self, runner: Runner, batch: Batch, place: int, database: int, outcome: Outcome) -> None:
         """Replace a script by its outcome, and insert the attempts of blocked clients after it."""
         batch.items[place] = outcome
         batch.scripts -= 1
-        if not outcome.effects or not self._runner().has_blocked_clients:
+        if not outcome.effects or not runner.has_blocked_clients:
             return
         outer, self.open_batch = self.open_batch, Batch()
-        self._runner().follow(outcome.effects)
+        runner.follow(outcome.effects)
         attempts, self.open_batch = self.open_batch, outer
         if attempts.items:
             batch.insert(place, database, attempts)
@@ -663,7 +663,7 @@ class Proposals:
         batch = self._running
         if batch is None or batch.draft is None:
             return False
-        if batch.draft.merge():
+        if batch.draft.is_merged or batch.draft.merge():
             return True
         batch.drop_draft()
         return False

@@ -213,6 +213,7 @@ local RESULTS = 8000 -- values that a C function can return
 
 function globals.unpack(...)
   local t, from, to = ...
+  if from == nil and to == nil and type(t) == "table" and #t < RESULTS / 2 then return unpack(t) end
   if type(t) == "table" then
     local count = (to == nil and #t or int(to)) - (from == nil and 1 or int(from)) + 1
     if count + select("#", ...) > RESULTS then raise_at("too many results to unpack", 2, "unpack") end

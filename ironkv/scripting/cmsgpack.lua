@@ -4,10 +4,9 @@ local S = ...
 local behind, host = S.behind, S.host
 local byte, char, format, sub = string.byte, string.char, string.format, string.sub
 local concat, error, next, rawget, select, type = table.concat, error, next, rawget, select, type
-local floor, fmod, max = math.floor, math.fmod, math.max
+local floor, fmod, ldexp, max = math.floor, math.fmod, math.ldexp, math.max
 
 local NESTING = 16 -- levels of nested tables; deeper ones become nil
-local SHORT, LONG = 24, 1024 -- bytes of a text that the host decodes faster, and in less than 2 ms
 
 -- -- writing
 
@@ -100,13 +99,29 @@ end
 
 local text, at, last, value
 
+local function too_short() error("Missing bytes in input.", 0) end
+
 local function take(count)
-  if last - at + 1 < count then error("Missing bytes in input.", 0) end
   at = at + count
+  if at > last + 1 then too_short() end
   return sub(text, at - count, at - 1)
 end
 
-local function integer(count, signed) return host.bytes_integer(take(count), false, signed) end
+-- Read an unsigned integer of 1, 2 or 4 bytes.
+local function integer(count)
+  local a, b, c, d = byte(text, at, at + count - 1)
+  at = at + count
+  if at > last + 1 then too_short() end
+  return d and ((a * 256 + b) * 256 + c) * 256 + d or b and a * 256 + b or a
+end
+
+local function double()
+  local high, low = integer(4), integer(4)
+  local fraction = high % 2 ^ 20
+  local exponent = (high - fraction) / 2 ^ 20 -- with the sign: the host reads all but positive, normal numbers
+  if exponent == 0 or exponent >= 0x7FF then return host.bytes_float(">d", sub(text, at - 8, at - 1)) end
+  return ldexp(2 ^ 52 + fraction * 2 ^ 32 + low, exponent - 1075)
+end
 
 local function array(count)
   local made = {}
@@ -126,16 +141,16 @@ local function map(count)
   return made
 end
 
-local function wide() return integer(8, true) end -- also for unsigned ones, because C's integers are signed
+local function wide() return host.bytes_integer(take(8), false, true) end -- Redis reads unsigned ones as signed, too
 
 local READERS = {
   [0xC0] = function() return nil end, [0xC2] = function() return false end, [0xC3] = function() return true end,
-  [0xCA] = function() return host.bytes_float(">f", take(4)) end, [0xCF] = wide,
-  [0xCB] = function() return host.bytes_float(">d", take(8)) end, [0xD3] = wide,
+  [0xCA] = function() return host.bytes_float(">f", take(4)) end, [0xCB] = double, [0xCF] = wide, [0xD3] = wide,
 }
 for i, count in ipairs({ 1, 2, 4 }) do
+  local half = 256 ^ count / 2
   READERS[0xCB + i] = function() return integer(count) end
-  READERS[0xCF + i] = function() return integer(count, true) end
+  READERS[0xCF + i] = function() return (integer(count) + half) % (2 * half) - half end
   READERS[0xD8 + i] = function() return take(integer(count)) end
 end
 for i, count in ipairs({ 2, 4 }) do
@@ -144,12 +159,17 @@ for i, count in ipairs({ 2, 4 }) do
 end
 
 function value()
-  local sign = byte(text, at) or take(1)
-  at = at + 1
+  local here = at
+  local sign = byte(text, here) or too_short()
+  if sign >= 0xA0 and sign < 0xC0 then -- most values are short strings
+    local stop = here + sign - 0xA0
+    at = stop + 1
+    return stop <= last and sub(text, here + 1, stop) or too_short()
+  end
+  at = here + 1
   if sign < 0x80 then return sign end
   if sign < 0x90 then return map(sign - 0x80) end
   if sign < 0xA0 then return array(sign - 0x90) end
-  if sign < 0xC0 then return take(sign - 0xA0) end
   local read = READERS[sign]
   if read then return read() end
   if sign >= 0xE0 then return sign - 256 end
@@ -169,7 +189,9 @@ local function unpacked(name, limit, offset, ...)
   while at <= last and (all or count <= limit) do
     if count == S.RESULTS then error("too many return values at once; use unpack_one or unpack_limit instead.", 0) end
     count = count + 1
-    results[count] = value()
+    local item = value()
+    if count == 1 and at > last then return item end
+    results[count] = item
   end
   if not all then results[1] = at > last and -1 or at - 1 end
   return unpack(results, 1, count)
@@ -182,15 +204,7 @@ local function whole(place, name, ...)
   return number - fmod(number, 1)
 end
 
-function cmsgpack.unpack(...)
-  local encoded = ...
-  if type(encoded) == "string" and #encoded >= SHORT and #encoded <= LONG then
-    local made = host.unpacked(encoded) -- nil if only the functions above can decode it
-    S.look() -- the host may have worked as long as for thousands of instructions
-    if made then return made end
-  end
-  return unpacked("unpack", 0, 0, ...)
-end
+function cmsgpack.unpack(...) return unpacked("unpack", 0, 0, ...) end
 
 function cmsgpack.unpack_one(...) return unpacked("unpack_one", 1, whole(2, "unpack_one", ...), ...) end
 

@@ -31,9 +31,8 @@ EXACT: Final = 2**53
 
 VALUE_BYTES: Final = 64
 """Bytes that a value takes in Lua besides a string's own: header, slot in a table, the table's growth."""
-TEXTS: Final = {bytes}  # Lua takes bytes as they are
 _TEXTS_AND_NULL: Final = {bytes, type(None)}
-_FEW, _SHORT = 64, 64 << 10  # elements and bytes of an array
+_FEW, _SHORT = 64, 8 << 10  # elements of an array, and bytes of each
 
 
 class ToLua:
@@ -63,7 +62,7 @@ class ToLua:
         return self._as_resp2(reply) if proto == 2 else self._as_resp3(reply)
 
     def _array(self, row: Sequence[Reply], proto: int) -> Any:
-        if {*map(type, row)} != TEXTS:
+        if {*map(type, row)} != {bytes}:
             row = [x if type(x) is bytes else self.value(x, proto) for x in row]
             if None in row:
                 return self._table({place: item for place, item in enumerate(row, 1) if item is not None})
@@ -108,13 +107,19 @@ class ToLua:
 
 def short_array(reply: Reply, proto: int) -> list[Any] | None:
     """Return the Lua values of an array of a few short strings and nulls. Return None for any other reply."""
-    if type(reply) is dict and proto == 2:
+    if type(reply) is dict and proto == 2 and len(reply) <= _FEW:
         reply = list(chain.from_iterable(reply.items()))
-    if type(reply) is not list or len(reply) > _FEW or not {*map(type, reply)} <= _TEXTS_AND_NULL:
+    if type(reply) is not list or len(reply) > _FEW:
         return None
-    if sum(map(len, filter(None, reply))) > _SHORT or (proto == 3 and None in reply):
-        return None
-    return [False if x is None else x for x in reply] if None in reply else reply
+    row: list[Any] = []
+    for value in reply:
+        if value is None and proto == 2:
+            row.append(False)
+        elif type(value) is bytes and len(value) <= _SHORT:
+            row.append(value)
+        else:
+            return None
+    return row
 
 
 def room_for(reply: Reply) -> int:

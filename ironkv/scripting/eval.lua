@@ -44,13 +44,7 @@ local function run(f, keys, argv)
 end
 
 -- Like `run`, with a few keys and arguments passed one by one.
-local function run_short(f, count, ...)
-  local given = select("#", ...)
-  if count == 0 then return run(f, {}, { ... }) end
-  local keys = { ... }
-  for i = given, count + 1, -1 do keys[i] = nil end
-  return run(f, keys, { select(count + 1, ...) })
-end
+local function run_short(f, count, ...) return run(f, { unpack({ ... }, 1, count) }, { select(count + 1, ...) }) end
 
 -- Compile a script or a library. If it fails, return the message and the kind of result.
 local function load(text, name, environment)

@@ -14,7 +14,7 @@ import hashlib
 import logging
 import re
 import struct
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from functools import lru_cache, partial
 from itertools import islice
 from pathlib import Path
@@ -22,11 +22,10 @@ from secrets import randbits
 from typing import Any, Final, Protocol
 
 from lupa import lua51
-from msgpack import unpackb
 
 from ironkv.errors import CommandError, ReplyError
 from ironkv.resp.replies import OK, Reply, format_float
-from ironkv.scripting.conversion import EXACT, TEXTS, ToLua, error_of, read_written, room_for, short_array
+from ironkv.scripting.conversion import EXACT, ToLua, error_of, read_written, room_for, short_array
 
 log = logging.getLogger(__name__)
 
@@ -62,8 +61,7 @@ _WRITTEN, _FAILED, _STOPPED, _MALFORMED = range(4)
 """Kinds of results, as in eval.lua."""
 _OK, _ABORTED, _BAD_ARGUMENT, _ERROR, _LONG, _ARRAY = 0.5, 1.5, 2.5, 3.5, 4.5, 5.5
 """Numbers before unusual replies, as in redis_api.lua. No command returns such a number to Lua."""
-_USUAL: Final = bytes({*range(256)} - {0xC1, *range(0xC4, 0xCA), *range(0xD4, 0xD9)})
-"""Bytes that do not begin a MessagePack value of a type that `cmsgpack` lacks."""
+_DIGITS: Final = {number: b"%d" % number for number in range(-1, 10)}
 _LEVELS: Final = (logging.DEBUG, logging.DEBUG, logging.INFO, logging.WARNING)
 _blanks_and_strings = re.compile(
     rb"""\s+|--\[(=*)\[.*?(?:\]\1\]|\Z)|--[^\r\n]*|\[(=*)\[.*?(?:\]\2\]|\Z)"""
@@ -167,7 +165,7 @@ class Interpreter:
     def _script(self, sha: bytes, source: bytes) -> Any:
         if len(self._scripts) >= CACHED:
             self._scripts.clear()
-        result = self._enter(self._sandbox[b"load_script"], source)
+        result = self._enter(self._sandbox[b"load_script"], (source,))
         if type(result) is tuple:
             value, kind = result
             raise self._error(b"ERR Error compiling script (new function): " + value, kind)
@@ -177,22 +175,21 @@ class Interpreter:
     def _load_library(self, sha: bytes, source: bytes) -> list[Any]:
         if len(self._libraries) >= CACHED:
             self._forget()
-        value, kind, *_ = self._enter(self._sandbox[b"load_library"], sha, source)
+        value, kind, *_ = self._enter(self._sandbox[b"load_library"], (sha, source))
         if kind != _WRITTEN:
             doing = b"compiling function" if kind == _MALFORMED else b"registering functions"
             raise self._error(b"ERR Error %b: %b" % (doing, value), kind)
         self._libraries[sha] = {}
-        functions: list[Any] = read_written(value)
-        return functions
+        return list(read_written(value))
 
     def _execute(self, function: Any, name: bytes, keys: list[bytes], argv: list[bytes]) -> Reply:
         args = keys + argv
         if sum(map(len, args)) > ARGUMENT_BYTES:
             raise CommandError(f"ERR the script's arguments have more than {ARGUMENT_BYTES} bytes")
         if len(args) <= SHORT:
-            result = self._enter(self._run_short, function, len(keys), *args)
+            result = self._enter(self._run_short, (function, len(keys), *args))
         else:
-            result = self._enter(self._run, function, self._table(keys), self._table(argv))
+            result = self._enter(self._run, (function, self._table(keys), self._table(argv)))
         if self._log or self._used() > CLEAN_BYTES:
             self._tidy()
         if type(result) is not tuple:
@@ -227,7 +224,7 @@ class Interpreter:
         at = (named or calls)[0].start() if calls else 0
         return b"%b:%d: " % (self._chunk, self._source.count(b"\n", 0, at) + 1)
 
-    def _enter(self, function: Any, *args: Any) -> Any:
+    def _enter(self, function: Any, args: tuple[Any, ...]) -> Any:
         try:
             return function(*args)
         except lua51.LuaError:  # the hook ended the run while sandbox code was running
@@ -243,11 +240,9 @@ class Interpreter:
         for level, text in self._log:
             log.log(level, "script: %s", text.decode("utf-8", "backslashreplace"))
         self._log.clear()
-        if self._used() > CLEAN_BYTES:
+        if not self._has_room(MEMORY_BYTES - CLEAN_BYTES):
+            self._forget()
             self._lua.gccollect()
-            if self._used() > CLEAN_BYTES:
-                self._forget()
-                self._lua.gccollect()
 
     def _forget(self) -> None:
         """Drop everything that scripts have left in the state. Libraries will be loaded again."""
@@ -277,7 +272,6 @@ class Interpreter:
             b"poll": self._poll,
             b"place_of_return": self._place_of_return,
             b"set_resp": partial(setattr, self, "_proto"),
-            b"unpacked": self._unpacked,
             b"sha1": lambda text: hashlib.sha1(text, usedforsecurity=False).hexdigest().encode(),
             b"has_long_parameters": _has_long_parameters,
             b"seed": lambda: randbits(32),
@@ -300,14 +294,26 @@ class Interpreter:
 
     def _call_many(self, table: Any) -> Any:
         try:
+            if not self._has_room(0):
+                return _ABORTED
             return (_BAD_ARGUMENT, 1) if table is None else self._call(*table.values())
         except MemoryError:
             return _ABORTED
 
     def _call(self, *values: Any) -> Any:
-        """Return the reply to a command as a Lua value, or one of the numbers above and its values."""
-        args = [*values] if {*map(type, values)} == TEXTS else _texts(values)
-        if args is None:
+        """Return the reply to a command as a Lua value, or one of the numbers above and its values.
+
+        The caller has checked that Lua has memory for a short reply.
+        """
+        args = []
+        for value in values:
+            if type(value) is bytes:
+                args.append(value)
+            elif type(value) is int:
+                args.append(_DIGITS.get(value) or b"%d" % value)
+            elif type(value) is float:
+                args.append(format_float(value))
+        if not 0 < len(args) == len(values):
             return _BAD_ARGUMENT, len(values)
         try:
             try:
@@ -316,22 +322,16 @@ class Interpreter:
                 self._failed = args[0]
                 reply = error.with_traceback(None)
             kind = type(reply)
-            if kind is int and -EXACT <= reply <= EXACT:
-                return reply
-            if kind is bytes and len(reply) < LONG_BYTES and self._used() < MEMORY_BYTES:
+            if (kind is int and -EXACT <= reply <= EXACT) or (kind is bytes and len(reply) < LONG_BYTES):
                 return reply
             if reply is None:
                 return False if self._proto == 2 else None
-            if self._used() < MEMORY_BYTES:
-                if reply is OK:
-                    return _OK
-                if (row := short_array(reply, self._proto)) is not None:
-                    return _ARRAY, *row
-            size = room_for(reply)
-            if self._used() + size > MEMORY_BYTES:
-                self._lua.gccollect()
-                if self._used() + size > MEMORY_BYTES:
-                    return _ABORTED  # Lua cannot report a failed allocation in lupa
+            if reply is OK:
+                return _OK
+            if (row := short_array(reply, self._proto)) is not None:
+                return _ARRAY, *row
+            if not self._has_room(room_for(reply)):
+                return _ABORTED  # Lua cannot report a failed allocation in lupa
             if kind is bytes:
                 return _LONG, reply
             if isinstance(reply, ReplyError):
@@ -342,9 +342,15 @@ class Interpreter:
                 self._problem = problem
             return _ABORTED
 
+    def _has_room(self, size: int) -> bool:
+        """Return whether Lua has `size` free bytes. Collect its garbage if necessary."""
+        if self._used() + size > MEMORY_BYTES:
+            self._lua.gccollect()
+        return bool(self._used() + size <= MEMORY_BYTES)
+
     def _may(self, table: Any) -> Any:
         try:
-            args = table and _texts([*table.values()])
+            args = table and [x if type(x) is bytes else format_float(x) for x in table.values()]
             return self._caller.may(args) if args else _BAD_ARGUMENT
         except BaseException as problem:
             self._problem = problem
@@ -359,16 +365,6 @@ class Interpreter:
             self._problem = problem
             return True
         return False
-
-    def _unpacked(self, text: bytes) -> Any:
-        """Return the table that a MessagePack text holds, or None if the text has an unusual part."""
-        if self._used() > MEMORY_BYTES or text.translate(None, _USUAL):
-            return None
-        try:
-            value = unpackb(text, raw=True)
-            return self._lua.table_from(value, recursive=True) if type(value) in (dict, list) else None
-        except Exception:
-            return None
 
     def _add_line(self, level: int, text: bytes) -> None:
         if len(self._log) < LOG_LINES:
@@ -403,17 +399,6 @@ def _has_long_parameters(text: bytes) -> bool:
 
 def _no_attribute(obj: object, name: object, is_setting: bool) -> object:
     raise AttributeError("not for scripts")
-
-
-def _texts(values: Sequence[Any]) -> list[bytes] | None:
-    """Return values as a command's arguments. Return None if one is neither a string nor a number."""
-    texts = [*values]
-    for place, kind in enumerate(map(type, values)):
-        if kind is not bytes:
-            if kind is not int and kind is not float:
-                return None
-            texts[place] = b"%d" % values[place] if kind is int else format_float(values[place])
-    return texts or None
 
 
 def _signed(word: int) -> int:

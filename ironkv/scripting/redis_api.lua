@@ -38,9 +38,7 @@ local function raise(text) error(failure(text), 0) end
 
 -- -- calling commands
 
-local ABORTED, BAD_ARGUMENT = 1.5, 2.5 -- as in interpreter.py
-local INLINE = 24 -- more arguments are passed as one table, because lupa copies them all for each of them
-local SMALL_KB = 32 * 1024 -- with more memory in use, arguments may be too long for the host, which copies them
+local OK, ABORTED, BAD_ARGUMENT, ERROR, LONG, ARRAY = 0.5, 1.5, 2.5, 3.5, 4.5, 5.5 -- as in interpreter.py
 local NONE = "Please specify at least one argument for this redis lib call"
 local NOT_TEXT = "Lua redis lib command arguments must be strings or integers"
 
@@ -51,34 +49,33 @@ local function listed(...)
   return ok and args or catchable(problem) and nil
 end
 
-local call, memory_kb = host.call, gcinfo
+local call = host.call
 local function call_many(...) return host.call_many(listed(...)) end
 
 -- Functions by the number that the host returns before an unusual reply. They return the reply, or nil and an error.
 local UNUSUAL = {
-  [0.5] = function() return { ok = "OK" } end,
+  [OK] = function() return { ok = "OK" } end,
+  [ARRAY] = function(...) return { ... } end,
   [ABORTED] = stop,
   [BAD_ARGUMENT] = function(given) return nil, failure(given == 0 and NONE or NOT_TEXT) end,
-  [3.5] = function(text)
+  [ERROR] = function(text)
     local problem = failure("-" .. text)
     problem.ignore_error_stats_update = true
     return nil, problem
   end,
-  [4.5] = function(reply) -- a long string: such garbage soon fills the memory
+  [LONG] = function(reply) -- a long string: such garbage soon fills the memory
     S.look()
     return reply
   end,
-  [5.5] = function(...) return { ... } end,
 }
 
 local function caller(finish)
   local function result(reply, ...)
-    local unusual = UNUSUAL[reply]
-    if unusual then return (finish(unusual(...))) end
-    return reply
+    if not UNUSUAL[reply] then return reply end
+    return (finish(UNUSUAL[reply](...)))
   end
   return function(...)
-    return (result((select("#", ...) <= INLINE and memory_kb() < SMALL_KB and call or call_many)(...)))
+    return (result((select("#", ...) <= S.inline_max and call or call_many)(...)))
   end
 end
 

@@ -5,13 +5,16 @@
 
 local S = ...
 local behind, packed, SIGNS = S.behind, S.packed, S.SIGNS
-local concat, gsub, ipairs, modf, rawget, sub, type =
-  table.concat, string.gsub, ipairs, math.modf, rawget, string.sub, type
+local concat, gsub, getmetatable, modf, rawget, sub, type =
+  table.concat, string.gsub, debug.getmetatable, math.modf, rawget, string.sub, type
 
 local MB = 2 ^ 20 -- limit of an error or a status
 local DEPTH = 100 -- nested tables; Redis has room for about 2,000
 local OK, WRITTEN = 0.5, 0 -- as in interpreter.py
 local STATUS, ERROR, BIG_NUMBER, VERBATIM, MAP, SET = 0, 1, 2, 3, 4, 5
+
+local BYTES = {} -- small integers, encoded
+for number = 0, 127 do BYTES[number] = packed(number) end
 
 local resp = 2
 
@@ -61,16 +64,21 @@ end
 local function write_table(t, depth)
   if depth > DEPTH then return special(ERROR, "ERR reached lua stack limit") end
   t = behind[t] or t
-  local text = write_fields(t, depth)
-  if text then return text end
-  local out, size = {}, 1 -- the header, then two parts for each element
-  for _, value in ipairs(t) do
+  local is_plain = not getmetatable(t) -- then indexing runs no code of the script, and is faster than `rawget`
+  if not is_plain or t.err or t.ok or t.double or t.big_number or t.verbatim_string or t.map or t.set then
+    local text = write_fields(t, depth)
+    if text then return text end
+  end
+  local out, size = { "", "", "", "", "", "", "", "", "", "", "", "", "", "", "", "" }, 1 -- growing takes long
+  for i = 1, 2 ^ 31 do
+    local value = is_plain and t[i] or rawget(t, i)
+    if value == nil then break end
     local sign = type(value) == "string" and SIGNS[#value]
-    out[size + 1], out[size + 2] = sign or written(value, depth), sign and value or ""
+    out[size + 1], out[size + 2] = sign or BYTES[value] or written(value, depth), sign and value or ""
     size = size + 2
   end
   out[1] = S.head((size - 1) / 2, true)
-  return concat(out)
+  return concat(out, "", 1, size)
 end
 
 function written(value, depth)

@@ -5,6 +5,7 @@ Scripts that may write run on a draft of the keyspace, read-only ones on the sta
 A run begins on the event loop, and most scripts finish there within microseconds. After 10 ms the run is
 abandoned without effects and begins again in a thread. Meanwhile the node still takes part in the cluster,
 but it applies no commands and its clients wait. After `busy-reply-threshold` they get the error BUSY.
+Many short scripts pause after 100 ms, until the event loop has served its sockets and timers.
 https://redis.io/docs/latest/develop/interact/programmability/
 """
 
@@ -12,16 +13,16 @@ from __future__ import annotations
 
 import hashlib
 import logging
-from collections import defaultdict
 from collections.abc import Callable
 from functools import partial
-from time import perf_counter_ns
+from time import perf_counter, perf_counter_ns
 from typing import TYPE_CHECKING, Any, Final
 
 from ironkv.commands.admin.follow import read_only
 from ironkv.commands.registry import WRITE_HANDLERS
 from ironkv.commands.reply_future import ReplyFuture
 from ironkv.commands.scripting import redis_call
+from ironkv.commands.scripting.call_stats import CallStats
 from ironkv.commands.scripting.redis_call import Abandoned, Context, EndOfRun, PassedOn, carry_out_write
 from ironkv.commands.table import Args, Command, find
 from ironkv.commands.transactions import attempt
@@ -38,11 +39,14 @@ from ironkv.server.transactions import UnloggedCommand
 if TYPE_CHECKING:
     from ironkv.server.client_state import ClientState
     from ironkv.server.dispatch import Dispatch
+    from ironkv.server.replica import Replica
 
 log = logging.getLogger(__name__)
 
 SLICE_NS: Final = 10_000_000
 """Maximum time of a script on the event loop, in nanoseconds."""
+TURN_NS: Final = 100_000_000
+"""Time of all scripts in one iteration of the event loop after which they pause, in nanoseconds."""
 
 
 _UNKILLABLE: Final = (
@@ -55,14 +59,38 @@ class TakesLong(EndOfRun):
     """Signal that a run has used up its time on the event loop and must restart in a thread."""
 
 
+class Budget:
+    """Time budget of scripts for one iteration of the event loop."""
+
+    __slots__ = ("_server", "_spent_ns", "is_spent")
+
+    def __init__(self, server: Replica) -> None:
+        self._server = server
+        self._spent_ns = 0
+        self.is_spent = False
+
+    def spend(self, ns: int) -> None:
+        """Count the nanoseconds of a run."""
+        before, self._spent_ns = self._spent_ns, self._spent_ns + ns
+        if before <= SLICE_NS < self._spent_ns:  # a timer in each iteration would cost too much
+            self._server.call_later(0, self._renew)
+        self.is_spent = self._spent_ns > TURN_NS
+
+    def _renew(self) -> None:
+        if self.is_spent:
+            self._server.wake()
+        self._spent_ns, self.is_spent = 0, False
+
+
 class Run:
     """Script run in a thread: implements `commands.session.RunningScript`."""
 
-    __slots__ = ("args", "began_ns", "context", "end", "row")
+    __slots__ = ("args", "began_ns", "calls", "context", "end", "row")
 
     def __init__(self, request: ScriptRequest) -> None:
         self.row, self.args = request.row, request.args
         self.began_ns = perf_counter_ns()
+        self.calls = CallStats()
         self.context: Context | None = None
         self.end: Abandoned | None = None
         """Exception that ends the run at its next poll."""
@@ -96,6 +124,7 @@ class Run:
 
     def poll(self) -> None:
         """Raise `end` if it is set."""
+        self.calls.compact()
         if self.end is not None:
             raise self.end
 
@@ -110,9 +139,11 @@ class ScriptRunner:
         """Clock that measures how long a script holds the event loop, in nanoseconds."""
         self._slice_ends_ns = 0
         """Time at which the current run on the event loop must end."""
+        self.batch_budget, self.read_budget = Budget(dispatch.server), Budget(dispatch.server)
+        """Budgets of batches and of read-only scripts. With one for both, either could starve."""
         self.running: Run | None = None
         """Current run in a thread, or None."""
-        self._calls: redis_call.Calls = defaultdict(int)
+        self._calls = CallStats()
         """Calls by scripts on the event loop that the statistics lack. They are added once for a batch."""
 
     @property
@@ -121,13 +152,15 @@ class ScriptRunner:
 
         All runs share one Lua state, so only one can run at a time. While a script runs in the thread,
         `BusyScript.admit` holds new requests back, and `Proposals` keeps the scripts that it already has.
+        It also keeps them while the budget is spent.
         """
-        return self.running is None
+        return self.running is None and not self.batch_budget.is_spent
 
     # -- scripts that may write: `Proposals` runs them
 
     def draft(self, stamp_ms: int, entry: int) -> Draft:
         """Return a draft of the current state, for the scripts of the entry with index `entry`."""
+        self._calls.publish()  # those of a batch that has failed
         return Draft(self._keyspace, stamp_ms, entry)
 
     def replay(self, draft: Draft, database: int, item: Any) -> None:
@@ -151,7 +184,7 @@ class ScriptRunner:
         if request.takes_long:
             return None
         try:
-            return self._run_on_loop(request, draft.database(database), draft.now_ms)
+            return self._run_on_loop(request, draft.database(database), draft.now_ms, self.batch_budget)
         except TakesLong:
             request.takes_long = True
             return None
@@ -160,9 +193,9 @@ class ScriptRunner:
         self, request: ScriptRequest, draft: Draft, database: int, done: Callable[[Outcome], None]
     ) -> None:
         """Run a script in a thread, then call `done` on the event loop."""
-        assert self.is_free, "one run at a time"
+        assert self.running is None, "one run at a time"
         run = Run(request)
-        context = run.context = self._context(request, run.poll, defaultdict(int))
+        context = run.context = self._context(request, run.poll, run.calls)
         db = draft.database(database)
 
         def work() -> Outcome:
@@ -173,7 +206,7 @@ class ScriptRunner:
 
         def finished(outcome: Outcome) -> None:
             self.running = None
-            redis_call.count_calls(context.calls)
+            run.calls.publish()
             self._dispatch.busy.end()
             done(outcome)
 
@@ -187,9 +220,8 @@ class ScriptRunner:
         Also record its statistics, show its commands to MONITOR and publish its messages.
         """
         context, request, dispatch = outcome.context, outcome.request, self._dispatch
-        if self._calls:
-            calls, self._calls = self._calls, defaultdict(int)
-            redis_call.count_calls(calls)
+        if self._calls.recent:
+            self._calls.publish()
         dispatch.command_stats.script(request, outcome.ns, failed=isinstance(outcome.reply, ReplyError))
         for error in context.errors:
             dispatch.count_error(error)
@@ -234,7 +266,7 @@ class ScriptRunner:
     # -- read-only scripts: any node runs them on its state
 
     def read(self, connection: ClientState, row: Command, args: Args) -> bool:
-        """Answer a read-only script. Return False if the connection must wait for the reply."""
+        """Answer a read-only script. Return False if the connection must wait."""
         request = ScriptRequest(connection, row, args)
         keyspace = self._keyspace
         try:
@@ -255,6 +287,9 @@ class ScriptRunner:
             self._read_in_thread(request, keyspace.now_ms, future)
             return False
         connection.answer(self.deliver(outcome))
+        if self.read_budget.is_spent:
+            self._dispatch.suspensions.until_next_turn(connection)
+            return False
         return True
 
     def _read_in_thread(self, request: ScriptRequest, now_ms: int, future: ReplyFuture) -> None:
@@ -272,7 +307,8 @@ class ScriptRunner:
     def _read(self, request: ScriptRequest) -> Outcome:
         """Run a read-only script directly on the state. Raises TakesLong and ExpiryNotLogged."""
         keyspace = self._keyspace
-        return self._run_on_loop(request, keyspace.database(request.connection.db_index), keyspace.now_ms)
+        db = keyspace.database(request.connection.db_index)
+        return self._run_on_loop(request, db, keyspace.now_ms, self.read_budget)
 
     @property
     def has_blocked_clients(self) -> bool:
@@ -282,38 +318,46 @@ class ScriptRunner:
         """Retry the commands of clients that are blocked on keys which these effects fill."""
         self._dispatch.blocking.follow(effects, 0)
 
+    # -- commands.scripting.redis_call.ScriptEnv
+
+    def subscribers(self, sharded: bool, channel: bytes) -> int:
+        return self._dispatch.pubsub.count(sharded, channel)
+
+    def describe(self, client: ClientState, row: Command, args: Args) -> Reply:
+        return self._dispatch.server.run_on_loop(lambda: row.handler(client, args))
+
     # -- a run
 
-    def _run_on_loop(self, request: ScriptRequest, db: Database, now_ms: int) -> Outcome:
+    def _run_on_loop(self, request: ScriptRequest, db: Database, now_ms: int, budget: Budget) -> Outcome:
         """Run a script on the event loop. Raises TakesLong and ExpiryNotLogged."""
-        before = self._calls.copy()
+        before = len(self._calls.recent)
         context = self._context(request, self._poll_slice, self._calls)
-        self._slice_ends_ns = self.clock_ns() + SLICE_NS
+        began_ns = self.clock_ns()
+        self._slice_ends_ns = began_ns + SLICE_NS
         try:
             return self._outcome(request, db, now_ms, context)
         except (TakesLong, ExpiryNotLogged):
-            self._calls = before  # the script will run again
+            del self._calls.recent[before:]  # the script will run again
             raise
+        finally:
+            budget.spend(self.clock_ns() - began_ns)
 
     def _poll_slice(self) -> None:
         """Raise TakesLong if the run has used up its time on the event loop."""
         if self.clock_ns() > self._slice_ends_ns:
             raise TakesLong
 
-    def _context(self, request: ScriptRequest, poll: Callable[[], None], calls: redis_call.Calls) -> Context:
+    def _context(self, request: ScriptRequest, poll: Callable[[], None], calls: CallStats) -> Context:
         dispatch, connection = self._dispatch, request.connection
-        return Context(
-            permissions=None if connection.guard is None else dispatch.authorizer.rights_of(connection),
-            no_room=dispatch.server.no_room,
-            poll=poll,
-            audience=dispatch.pubsub.count,
-            ask_node=lambda row, args: dispatch.server.run_on_loop(lambda: row.handler(connection, args)),
-            polls_at_ns=perf_counter_ns() + redis_call.POLL_NS,
-            shown=[] if dispatch.monitors.clients else None,
-            reads={} if type(request.row) is CachedRead else None,
-            watch=dispatch.server.script_activity,
-            calls=calls,
-        )
+        context = Context(dispatch.server.script_activity, calls, poll, perf_counter() + redis_call.POLL_S)
+        context.no_room, context.env, context.client = dispatch.server.no_room, self, connection
+        if connection.guard is not None:
+            context.permissions = dispatch.authorizer.rights_of(connection)
+        if dispatch.monitors.clients:
+            context.shown = []
+        if type(request.row) is CachedRead:
+            context.reads = {}
+        return context
 
     def _outcome(self, request: ScriptRequest, db: Database, now_ms: int, context: Context) -> Outcome:
         """Run a script to its end. Raises TakesLong and ExpiryNotLogged."""
@@ -337,7 +381,7 @@ class ScriptRunner:
             reply, is_void = internal_error(row, error), True
         finally:
             redis_call.context, encoding_limits.active = None, encoding_limits.DEFAULT
-        return Outcome(request, reply, context, perf_counter_ns() - began, is_void=is_void)
+        return Outcome(request, reply, context, perf_counter_ns() - began, is_void)
 
 
 def _carry_out_transaction(context: Context, db: Database, request: list[Any], now_ms: int) -> Reply:

@@ -1,4 +1,4 @@
-"""Suspended connections, which wait for a ReadIndex round or for a pending reply (`ReplyFuture`).
+"""Suspended connections, which wait for a ReadIndex round, a pending reply (`ReplyFuture`) or their turn.
 
 Their new requests join the backlog, which runs when the wait ends.
 """
@@ -71,6 +71,17 @@ class Suspensions:
         connection.suspended = True
         connection.future = future
         future.then(arrived)
+
+    def until_next_turn(self, connection: ClientState) -> None:
+        """Suspend a connection until the event loop has served its sockets and timers."""
+
+        def resume() -> None:
+            connection.suspended = False
+            self._dispatch.schedule_flush(connection)
+            self._dispatch.server.wake()
+
+        connection.suspended = True
+        self._dispatch.server.call_later(0, resume)
 
     def resume(self, connection: ClientState) -> None:
         """Run the whole backlog, because nothing blocks it any more."""

@@ -22,7 +22,7 @@ HANG_S, HANG_CPU_S = 0.5, 0.2
 PRELUDE = f"""
 import ctypes, os, signal, sys, threading, time
 from pathlib import Path
-from ironkv.commands.scripting.redis_call import ACTIVITY, IN_COMMAND
+from ironkv.commands.scripting.redis_call import IN_COMMAND, STATE
 from ironkv.node import crash_reporter
 crash_reporter.HANG_S, crash_reporter.HANG_CPU_S = {HANG_S}, {HANG_CPU_S}
 crash_reporter.CHECK_EVERY_S = 0.05
@@ -115,7 +115,7 @@ def test_crash_signal_is_reported(start: Start, tmp_path: Path, name: str) -> No
     "work",
     [
         "watch.begin(SHA); ctypes.string_at(0)",
-        "watch.begin(SHA); watch.words[ACTIVITY] = IN_COMMAND; ctypes.string_at(0)",
+        "watch.begin(SHA); watch.memory[STATE] = IN_COMMAND; ctypes.string_at(0)",
         "in_thread(lambda: (watch.begin(SHA), ctypes.string_at(0)))",
         "overflow_the_stack()",
         "in_thread(overflow_the_stack)",
@@ -173,7 +173,7 @@ watch.begin(SHA)
 for _ in range(15):
     work_in_lua({HANG_CPU_S / 4})
     watch.alive()
-watch.words[ACTIVITY] = IN_COMMAND
+watch.memory[STATE] = IN_COMMAND
 work_in_lua({1.5 * HANG_S})
 watch.alive()
 watch.end()

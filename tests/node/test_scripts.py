@@ -17,6 +17,7 @@ from ironkv.errors import Fault
 from ironkv.raft.messages import Entry, EntryKind
 from ironkv.replication import entry_codec
 from ironkv.replication.state_machine import StateMachine
+from ironkv.server.script_runner import TURN_NS, Budget
 from ironkv.snapshots import slot_codec
 from tests.node.virtual import Client, Cluster, Maker, VirtualNode
 
@@ -507,3 +508,33 @@ def test_long_script_on_a_follower_finds_a_key_until_its_expiry_is_logged(
         assert run(client, f"{LONG}return redis.call({call})", command="EVAL_RO") is None
         cluster.advance(200)
         assert client.take() == [reply]
+
+
+# -- many short scripts
+
+
+@pytest.mark.parametrize(
+    ("command", "body"), [("EVAL", "redis.call('incr', 'n')"), ("EVAL", ""), ("EVAL_RO", "")]
+)
+def test_a_pipeline_of_short_scripts_lets_timers_run(
+    cluster: Cluster, leader: VirtualNode, command: str, body: str
+) -> None:
+    """Each script takes 2 ms here, so all of them would hold the event loop for 0.6 s."""
+    client, text = leader.client(), f"{body} return tonumber(KEYS[1])"
+    assert run(client, text, "0") == 0
+    runner, times_ns = leader.dispatch.scripts, [0]
+
+    def clock_ns() -> int:
+        if not times_ns[-1]:
+            leader.dispatch.server.call_later(0, lambda: times_ns.append(0))
+        times_ns[-1] += 2_000_000
+        return sum(times_ns)
+
+    runner.clock_ns = clock_ns
+    runner.batch_budget, runner.read_budget = Budget(leader.dispatch.server), Budget(leader.dispatch.server)
+    client.raw(b"".join(encode([command, text, "1", str(number)]) for number in range(300)))
+    cluster.advance(100)
+    assert client.take() == [*range(300)]
+    assert max(times_ns) < 3 * TURN_NS  # this clock also counts 2 ms between two scripts
+    assert client.ask("GET n") == [b"301" if body else None]
+    assert all_equal(cluster)

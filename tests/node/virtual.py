@@ -38,6 +38,7 @@ from ironkv.node.scheduler import Scheduler
 from ironkv.peers import wire
 from ironkv.raft.messages import Message, Persist, Role
 from ironkv.server.connection import Connection
+from ironkv.server.script_runner import Budget
 from ironkv.storage.io_thread import Done
 from tests import versions
 
@@ -71,6 +72,17 @@ class Loop:
                 self._node.do(lambda: work(*args))
 
         self._node.cluster.at(delay_s * 1000.0, run)
+
+
+def fix_script_time(node: OpenNode, ms: float) -> None:
+    """Charge each script `ms` of the budgets. Its real time would differ from run to run."""
+
+    class FixedBudget(Budget):
+        def spend(self, ns: int) -> None:
+            super().spend(int(1_000_000 * ms))
+
+    runner, server = node.dispatch.scripts, node.dispatch.server
+    runner.batch_budget, runner.read_budget = FixedBudget(server), FixedBudget(server)
 
 
 class OpenNode(Node):
@@ -115,6 +127,7 @@ class VirtualNode(OpenNode):
         self._held: list[Callable[[], None]] | None = None
         super().__init__(settings)
         self.dispatch.scripts.clock_ns = count(0, 2_000_000).__next__
+        fix_script_time(self, 0.01)
         self.script_ms = 50.0
         self.loop: Any = Loop(self)
         self.scheduler._loop = self.loop

@@ -14,7 +14,7 @@ from collections.abc import Callable, Collection, Sequence
 from functools import lru_cache
 from typing import Final, NamedTuple, TypeVar, TypeVarTuple
 
-from ironkv.commands.arguments import integer
+from ironkv.commands.arguments import SMALL_INTEGERS, integer
 from ironkv.commands.client.connection import REDIS_VERSION
 from ironkv.commands.containers import container
 from ironkv.commands.scripting import effects, redis_call
@@ -94,13 +94,9 @@ _MUST_NOT_RUN: Final = (
 )
 
 
-_FEW: Final = {b"%d" % count: count for count in range(32)}
-"""Common numbers of keys by their text."""
-
-
 def parse_numkeys(args: Args) -> int:
     """Return the number of keys of `EVAL script numkeys [key ...] [arg ...]`. Raises CommandError."""
-    count = _FEW.get(args[2])
+    count = SMALL_INTEGERS.get(args[2])
     if count is None:
         count = integer(args[2])
     if count > len(args) - 3:

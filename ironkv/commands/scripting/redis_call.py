@@ -7,15 +7,15 @@ that were chosen at random. The log holds the effects, never the script.
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Callable
-from time import perf_counter_ns
+from time import perf_counter
 from typing import Any, Final, Protocol, TypeAlias
 
 from msgspec import Struct, field
 
 from ironkv.commands.acl.permissions import Permissions
 from ironkv.commands.arguments import EXPIRY_UNITS, database_index, integer
+from ironkv.commands.scripting.call_stats import CallStats
 from ironkv.commands.strings.conditions import COMPARING
 from ironkv.commands.table import READ, TABLE, WRITE, Args, Command
 from ironkv.errors import CommandError, NotAvailable
@@ -30,8 +30,8 @@ ERRORS_MAX: Final = 1_000
 COMMAND_BYTES: Final = 16
 """Bytes that each command of the effects counts in addition to its arguments."""
 
-POLL_NS: Final = 1_000_000
-"""Nanoseconds from one `Context.poll` to the next. The interpreter also polls, while Lua runs."""
+POLL_S: Final = 0.001
+"""Seconds from one `Context.poll` to the next. The interpreter also polls, while Lua runs."""
 
 _MAY_REPLICATE: Final = frozenset({"PFCOUNT", "PUBLISH", "SPUBLISH"})
 """Commands without the flag `write` that a read-only script must not call, either."""
@@ -61,17 +61,17 @@ class PassedOn(CommandError):
     """Error of a command that is also the reply of the script. It was counted when the command failed."""
 
 
-ACTIVITY, RUNNING, THREAD, IDENTITY, SIZE = range(5)
-"""Places in `Watch.words`."""
-IN_COMMAND: Final = 0
-"""Value of the word `ACTIVITY` while a command runs. A command may take as long as it needs, but not Lua."""
+STATE: Final = 0
+"""Place of the script's state in `Watch.memory`."""
+IDLE, IN_LUA, IN_COMMAND = range(3)
+"""States of the script. A command may take as long as it needs, but Lua must poll."""
 
 
 class Watch(Protocol):
     """Observer of the running script, for the crash reporter (`node.script_activity`)."""
 
-    words: Any
-    """Numbers that the crash reporter reads. `ScriptCalls.call` writes some, because that is faster."""
+    memory: Any
+    """Bytes that the crash reporter reads. `ScriptCalls.call` sets `STATE` itself, because that is faster."""
 
     def begin(self, sha: bytes) -> None: ...
 
@@ -84,7 +84,7 @@ class _NoWatch:
     """Implements `Watch`."""
 
     def __init__(self) -> None:
-        self.words = [0] * 5
+        self.memory = bytearray(1)
 
     def begin(self, sha: bytes) -> None:
         """Do nothing."""
@@ -98,37 +98,38 @@ class _NoWatch:
 NO_WATCH: Final = _NoWatch()
 
 
-Calls: TypeAlias = defaultdict[Command, int]
-"""Called commands -> sum of their nanoseconds, `CALL` for each call and `FAILURE` for each failure.
+class ScriptEnv(Protocol):
+    """What a script's commands need of the node."""
 
-One addition of a large number costs less than three additions.
-"""
-CALL: Final = 1 << 64
-FAILURE: Final = 1 << 96
+    def subscribers(self, sharded: bool, channel: bytes) -> int:
+        """Return the number of subscribers of a channel, or of a shard channel, on this node."""
+
+    def describe(self, client: Any, row: Command, args: Args) -> Reply:
+        """Run a command of `_DESCRIBING` for a client. Any thread may call this. Raises CommandError."""
 
 
 class Context(Struct):
     """Context of a run: its permissions and limits, and its effects, messages and counts."""
 
+    watch: Watch = NO_WATCH
+    calls: CallStats = field(default_factory=CallStats)
+    """Calls of this run and maybe of others, for INFO."""
+    poll: Callable[[], None] = lambda: None
+    """Called every few milliseconds of a run. It raises an exception to end the run."""
+    polls_at_s: float = 0.0
+    """Time of the next poll, by `perf_counter`."""
     permissions: Permissions | None = None
     """Permissions of the script's user. None allows everything."""
     no_room: NotAvailable | None = None
     """Error for commands that add data while the memory or the disk is full, else None."""
-    watch: Watch = NO_WATCH
-    poll: Callable[[], None] = lambda: None
-    """Called every few milliseconds of a run. It raises an exception to end the run."""
-    polls_at_ns: int = 0
-    """Time of the next poll."""
-    audience: Callable[[bool, bytes], int] = lambda sharded, channel: 0
-    """(whether it is a shard channel, channel) -> number of subscribers on this node."""
-    ask_node: Callable[[Command, Args], Reply] | None = None
-    """Runs a command of `_DESCRIBING`."""
+    env: ScriptEnv | None = None
+    """None for a run without a node."""
+    client: Any = None
+    """Connection that has sent the script, for `env`."""
     shown: list[tuple[int, Args]] | None = None
     """Commands for MONITOR: (database index, command). None if no client monitors."""
     reads: dict[bytes, int] | None = None
     """Keys that the script has read -> database. None if the client does not track them."""
-    calls: Calls = field(default_factory=lambda: defaultdict(int))
-    """Calls of this run and maybe of others, for INFO."""
     has_written: bool = False
     """Whether the script has called a write. SCRIPT KILL does not end such a script."""
     effects: list[Item] = field(default_factory=list)
@@ -156,15 +157,6 @@ class Context(Struct):
         if self.size > EFFECTS_BYTES:
             text = f"ERR the effects of this script take more than {EFFECTS_BYTES >> 20} MB; nothing was done"
             raise Abandoned(CommandError(text))
-
-
-def count_calls(calls: Calls) -> None:
-    """Add calls to the node's statistics."""
-    for row, sums in calls.items():
-        failures, rest = divmod(sums, FAILURE)
-        count, ns = divmod(rest, CALL)
-        row.usage.took(ns, count)
-        row.usage.failed += failures
 
 
 context: Context | None = None
@@ -201,6 +193,8 @@ class NoCommands:
 class ScriptCalls:
     """Commands of one run. Implements `scripting.interpreter.Caller`."""
 
+    __slots__ = ("_context", "_is_checked", "_may_add", "_memory", "_read_only", "_recent", "db", "now_ms")
+
     def __init__(self, run: Context, db: Database, now_ms: int, read_only: bool, may_add: bool) -> None:
         self.db = db
         """Current database. SELECT changes it for this script only."""
@@ -209,8 +203,11 @@ class ScriptCalls:
         self._read_only = read_only
         self._may_add = may_add
         """Whether commands may add data. They always may after the first write of the script."""
-        self._is_checked = read_only or not may_add or run.permissions is not None or run.shown is not None
-        """Whether `_check_allowed` must see every command."""
+        self._memory, self._recent = run.watch.memory, run.calls.recent
+        is_restricted = read_only or not may_add or run.permissions is not None
+        is_observed = run.shown is not None or run.reads is not None
+        self._is_checked = is_restricted or is_observed
+        """Whether `_admit` must see every command."""
 
     def poll(self) -> None:
         """Raise an exception if the run must end."""
@@ -223,44 +220,34 @@ class ScriptCalls:
         Scripts mostly consist of such calls, so the common case needs few calls of functions.
         """
         run = self._context
-        words = run.watch.words
-        words[ACTIVITY] = IN_COMMAND
-        began = perf_counter_ns()
+        self._memory[STATE] = IN_COMMAND
+        began = perf_counter()
+        row = None if self._is_checked or began > run.polls_at_s else TABLE.get(args[0])
         try:
-            if began > run.polls_at_ns:
-                run.polls_at_ns = began + POLL_NS
-                run.poll()
-            row = TABLE.get(args[0])
-            if (
-                row is None
-                or not row.is_simple
-                or not row.minimum <= len(args) <= row.maximum
-                or self._is_checked
-            ):
-                row = _row_of(args)
-                self._check_allowed(row, args)
-            try:
-                if row.route is WRITE:
-                    if row.is_checked and not row.checks_first and len(args) != row.plain_size:
-                        _reject_block(row, args)
-                        row.verify(args, self.db.keyspace)
-                    args[0] = row.wire_name
-                    self._may_add = True
-                    return carry_out_write(run, row, self.db, args, self.now_ms)
-                if row.is_simple and run.reads is None:
-                    return row.handler(self.db, args, self.now_ms)
-                return self._read(row, args) if row.route is READ else self._answer_local(row, args)
-            except CommandError:
-                run.calls[row] += FAILURE
-                raise
-            finally:
-                run.calls[row] += CALL + perf_counter_ns() - began
+            if row is None or not row.is_simple or not row.minimum <= len(args) <= row.maximum:
+                row = None  # a rejected command does not count as a call
+                row = self._admit(args, began)
+                if row.route is not WRITE:
+                    return self._read(row, args) if row.route is READ else self._answer_local(row, args)
+                _reject_block(row, args)
+            if row.route is READ:
+                handler = row.handler  # Python 3.11 would look for a method of this name at every call
+                return handler(self.db, args, self.now_ms)
+            if row.is_checked and not row.checks_first and len(args) != row.plain_size:
+                row.verify(args, self.db.keyspace)
+            args[0] = row.wire_name
+            self._may_add = True
+            return carry_out_write(run, row, self.db, args, self.now_ms)
         except CommandError as error:
+            if row is not None:
+                self._recent.append((row, None))
             if len(run.errors) < ERRORS_MAX:
                 run.errors.append(error)
             raise
         finally:
-            words[ACTIVITY] = began
+            if row is not None:
+                self._recent.append((row, perf_counter() - began))
+            self._memory[STATE] = IN_LUA
 
     def may(self, args: Args) -> bool | None:
         """Return whether the script's user may call a command, None if the command does not exist."""
@@ -275,15 +262,21 @@ class ScriptCalls:
         except (CommandError, IndexError):
             return True  # too few arguments to contain keys, so no key is forbidden
 
-    def _check_allowed(self, row: Command, args: Args) -> None:
-        """Raise CommandError if this script must not call the command. Otherwise show it to MONITOR."""
+    def _admit(self, args: Args, now_s: float) -> Command:
+        """Poll if that is due, and return the row of a command that may run. Raises CommandError."""
+        run = self._context
+        if now_s > run.polls_at_s:
+            run.polls_at_s = now_s + POLL_S
+            self.poll()
+        row = _row_of(args)
         try:
             self._check(row, args)
         except CommandError:
             row.usage.rejected += 1
             raise
-        if self._context.shown is not None:
-            self._context.shown.append((self.db.index, list(args)))
+        if run.shown is not None:
+            run.shown.append((self.db.index, list(args)))
+        return row
 
     def _check(self, row: Command, args: Args) -> None:
         if "noscript" in row.flags:
@@ -305,12 +298,12 @@ class ScriptCalls:
         answer = _OF_THE_CONNECTION.get(row.name)
         if answer is not None:
             return answer(self, args)
-        if self._context.ask_node is not None and row.name.partition("|")[0] in _DESCRIBING:
-            return self._context.ask_node(row, args)
+        if self._context.env is not None and row.name.partition("|")[0] in _DESCRIBING:
+            return self._context.env.describe(self._context.client, row, args)
         raise _not_allowed()
 
     def _read(self, row: Command, args: Args) -> Reply:
-        """Run a read of streams, or one whose keys the client tracks."""
+        """Run a read, and record its keys if the client tracks them."""
         _reject_block(row, args)
         if self._context.reads is not None:  # an error such as WRONGTYPE also tells about the key
             self._context.reads.update(dict.fromkeys(row.key_args(args), self.db.index))
@@ -323,15 +316,15 @@ def carry_out_write(run: Context, row: Command, db: Database, args: Args, now_ms
     if keyspace.migration is not None:
         raise CommandError(READ_ONLY)
     run.has_written = True
-    before = keyspace.changes
+    handler, before = row.handler, keyspace.changes
     keyspace.applying = True
     try:
-        reply = row.handler(db, args, now_ms)
+        reply = handler(db, args, now_ms)
     finally:
         keyspace.applying = False
     if keyspace.changes != before or row.name not in _COUNT_CHANGES:
         effect = _REWRITTEN[row.name](args, reply, now_ms) if row.name in _REWRITTEN else args
-        run.changed(db.index, effect, sum(map(len, effect)))
+        run.changed(db.index, effect, len(b"".join(effect)))  # `sum` takes three times as long
     elif len(args) > _LEAVE_NO_TRACE.get(row.name, 0):
         run.is_exact = False
     return reply
@@ -502,7 +495,7 @@ def _publish(calls: ScriptCalls, args: Args) -> Reply:
     """Return the number of subscribers on this node. The message is sent with the script's reply."""
     run, sharded = calls._context, args[0].upper() == b"SPUBLISH"
     run.messages.append((sharded, args[1], args[2]))
-    return run.audience(sharded, args[1])
+    return 0 if run.env is None else run.env.subscribers(sharded, args[1])
 
 
 def _wait(calls: ScriptCalls, args: Args) -> Reply:

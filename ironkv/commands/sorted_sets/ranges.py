@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from typing import Final, NamedTuple
+from typing import Final
+
+from msgspec import Struct
 
 from ironkv.commands.arguments import PLAIN_FLOAT_MAX, integer
 from ironkv.commands.deletion import delete
@@ -140,7 +142,7 @@ def _count(db: Database, key: bytes, find: Find) -> int:
 # -- returning
 
 
-class RangeQuery(NamedTuple):
+class RangeQuery(Struct, frozen=True):
     """A range, and how to return it."""
 
     find: Find

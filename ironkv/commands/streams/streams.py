@@ -131,6 +131,11 @@ def parse_xadd(args: Args) -> tuple[Cut | None, bool, IdPattern | None, int]:
     [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [MAXLEN | MINID [= | ~] threshold [LIMIT count]]
     * | id field value [field value ...]
     """
+    size = 0
+    for word in args:  # for few words, this is faster than `sum`
+        size += len(word)
+    if args[2] == b"*" and len(args) % 2 and size <= ENTRY_MAX:
+        return None, True, None, 3
     cut: Cut | None = None
     make, place, pattern = True, 2, None
     if args[2] == b"MAXLEN" and args[3] in _SIGNS and len(args) > 5 and args[5] == b"*":
@@ -146,7 +151,7 @@ def parse_xadd(args: Args) -> tuple[Cut | None, bool, IdPattern | None, int]:
         raise CommandError("ERR wrong number of arguments for 'xadd' command")
     if pattern == (0, 0):
         raise CommandError("ERR The ID specified in XADD must be greater than 0-0")
-    if sum(map(len, args)) > ENTRY_MAX and sum(map(len, args[place:])) > ENTRY_MAX:
+    if size > ENTRY_MAX and sum(map(len, args[place:])) > ENTRY_MAX:
         raise CommandError("ERR Elements are too large to be stored")
     return cut, make, pattern, place
 
@@ -170,7 +175,10 @@ def xadd(db: Database, args: Args, now_ms: int) -> Reply:
     last = stream.last_id
     if last == ID_MAX:
         raise CommandError("ERR The stream has exhausted the last possible ID, unable to add more items")
-    id_ = max(now_ms << 64, last + 1) if pattern is None else _id_after(last, pattern)
+    if pattern is not None:
+        id_ = _id_after(last, pattern)
+    elif (id_ := now_ms << 64) <= last:
+        id_ = last + 1
     stream.add(id_, args[place:])
     db.notify(b"xadd", key)
     if cut is not None and stream.trim(cut):

@@ -19,7 +19,7 @@ from ironkv.raft.core import RaftCore
 from ironkv.raft.messages import Message, Role
 from ironkv.storage import codec
 from tests import versions
-from tests.node.virtual import OpenNode
+from tests.node.virtual import OpenNode, fix_script_time
 from tests.sim import describe
 from tests.sim.checks import Violation, must
 from tests.sim.whole import threads
@@ -362,6 +362,7 @@ class Process(OpenNode):
         super().__init__(settings)
         # Lua reads this clock about once per ms, so LONG steps take long on every machine.
         self.dispatch.scripts.clock_ns = count(0, 4_000_000).__next__
+        fix_script_time(self, 60)  # so that scripts often pause
         self.persistence.directory.incarnation = computer.incarnation
         self.loop: Any = Loop(computer)
         self.scheduler._loop = self.loop
