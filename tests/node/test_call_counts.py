@@ -25,6 +25,13 @@ CALLS = {"SET, one client": 295, "SET, 50 clients": 18.8, "GET, one client": 12,
 """Calls per request on all three nodes. Update them when a change is worth its cost, or saves some."""
 REQUESTS = {"SET": "SET key value", "GET": "GET key", "EVAL": "EVAL return(redis.call('incr','count')) 0"}
 GROWTH = 1.15
+CLOCKS = (
+    "ironkv.server.hot_path.perf_counter_ns",
+    "ironkv.server.script_runner.perf_counter_ns",
+    "ironkv.commands.scripting.redis_call.perf_counter",
+    "ironkv.replication.proposals.perf_counter_ns",
+)
+"""Clocks that stand still here. On a busy machine, a request would need further calls to count as slow."""
 PACKAGE = str(Path(ironkv.__file__).parent)
 
 
@@ -63,6 +70,8 @@ def test_calls_per_request_do_not_grow(
 ) -> None:
     monkeypatch.setattr("ironkv.server.connection.run_common", run_common)  # without `hot_path_check`
     monkeypatch.setattr(Proposals, "_merges", merge_check.merges)
+    for clock in CLOCKS:
+        monkeypatch.setattr(clock, lambda: 0)
     cluster = make_cluster(3).boot()
     leader = cluster.elect()
     clients = [leader.client() for _ in range(50 if "50" in what else 1)]
