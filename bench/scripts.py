@@ -1,4 +1,4 @@
-"""Scripts: rate and processor time of small EVALs, beside a redis-server that flushes each write."""
+"""Scripts: rate and processor time of small EVALs and of BullMQ, beside redis-server with fsync."""
 
 from __future__ import annotations
 
@@ -14,8 +14,10 @@ from bench.cost import Server, servers
 from bench.servers import IRONKV, REDIS_ALWAYS, benchmark_program
 from bench.targets import Target
 
-INCR: Final = "one INCR"
-QUEUE: Final = "bounded queue"
+INCR: Final = "EVAL of one INCR"
+QUEUE: Final = "EVAL of a bounded queue"
+BULLMQ: Final = "BullMQ with 4 workers"
+CLIENT_PROGRAMS: Final = Path(__file__).parents[1] / "tests" / "clients" / "node"
 SCRIPTS: Final = {
     INCR: ("return redis.call('incr', KEYS[1])", "1", "n:__rand_int__"),
     QUEUE: (
@@ -26,7 +28,7 @@ SCRIPTS: Final = {
     ),
 }  # fmt: skip
 """Arguments of EVAL, by name."""
-LIMITS: Final = {INCR: (0.21, 0.33), QUEUE: (0.20, 0.25)}
+LIMITS: Final = {INCR: (0.21, 0.33), QUEUE: (0.20, 0.25), BULLMQ: (0.20, 0.30)}
 """Targets for the rate to Redis, by script: (at least, aim)."""
 PROCESSOR: Final = Target("EVAL of one INCR, processor time on all nodes", 185, 120, " µs", True)
 CLIENTS: Final = 50
@@ -38,9 +40,9 @@ class Evals:
     """Results of one script, a value for each round."""
 
     rates: dict[str, list[float]] = field(default_factory=dict)
-    """Scripts per second, by server."""
+    """Scripts or jobs per second, by server."""
     processor_us: list[float] = field(default_factory=list)
-    """Processor time of all three nodes for each script, in µs."""
+    """Processor time of all three nodes for each script or job, in µs."""
 
     def ratio(self) -> float:
         """Return the median ratio of IronKV's rate to that of Redis."""
@@ -48,35 +50,45 @@ class Evals:
 
 
 def measure(parent: Path, rounds: int, requests: int, log: Callable[[str], None]) -> dict[str, Evals]:
-    """Run each script `requests` times on both servers in turns."""
-    found = {name: Evals() for name in SCRIPTS}
+    """Run each script `requests` times, and half as many jobs, on both servers in turns."""
+    counts = dict.fromkeys(SCRIPTS, requests)
+    if (CLIENT_PROGRAMS / "node_modules").exists():
+        counts[BULLMQ] = requests // 2
+    else:
+        log("! BullMQ is not measured: run `npm ci --prefix tests/clients/node` first")
+    found = {name: Evals() for name in counts}
     with servers(parent, floor=False) as running:
         for name, evals in found.items():
             for server in running.values():
-                _rate(server, name, requests // 10)
+                _rate(server, name, counts[name] // 10)
             for _ in range(rounds):
                 before = running[IRONKV].processor_us()
                 for each, server in running.items():
-                    evals.rates.setdefault(each, []).append(_rate(server, name, requests))
+                    evals.rates.setdefault(each, []).append(_rate(server, name, counts[name]))
                     if each == IRONKV:
-                        evals.processor_us.append((server.processor_us() - before) / requests)
-            log(f"{name:<14} {evals.ratio():.2f} of the rate of redis")
+                        evals.processor_us.append((server.processor_us() - before) / counts[name])
+            log(f"{name:<24} {evals.ratio():.2f} of the rate of redis")
     return found
 
 
 def _rate(server: Server, name: str, requests: int) -> float:
-    """Return the scripts per second of one run of redis-benchmark."""
-    options = ["-c", CLIENTS, "-n", requests, "-r", KEYS]
-    words = [benchmark_program(), "-p", server.port, *options, "--csv", "eval", *SCRIPTS[name]]
-    command = [str(word) for word in words]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=True)
-    return float(list(csv.reader(done.stdout.splitlines()))[-1][1])
+    """Return the scripts or jobs per second of one run."""
+    if name == BULLMQ:
+        url = f"redis://127.0.0.1:{server.port}"
+        return float(_output("node", CLIENT_PROGRAMS / "bullmq_rate.mjs", url, requests).split()[0])
+    options = ["-p", server.port, "-c", CLIENTS, "-n", requests, "-r", KEYS]
+    table = _output(benchmark_program(), *options, "--csv", "eval", *SCRIPTS[name])
+    return float(list(csv.reader(table.splitlines()))[-1][1])
+
+
+def _output(*words: object) -> str:
+    return subprocess.run([*map(str, words)], capture_output=True, text=True, timeout=120, check=True).stdout
 
 
 def stats(found: dict[str, Evals]) -> list[tuple[Target, float]]:
     """Return the targets with their values."""
     rates = [
-        (Target(f"EVAL of {name}, to redis fsync always", *LIMITS[name]), evals.ratio())
+        (Target(f"{name}, to redis fsync always", *LIMITS[name]), evals.ratio())
         for name, evals in found.items()
     ]
     return [*rates, (PROCESSOR, median(found[INCR].processor_us))]
@@ -86,7 +98,7 @@ def answers(found: dict[str, Evals]) -> list[list[str]]:
     """Return the rows of the table."""
     return [
         [
-            f"EVAL of {name}, {CLIENTS} connections",
+            name if name == BULLMQ else f"{name}, {CLIENTS} connections",
             f"{median(evals.rates[IRONKV]):,.0f}/s, {median(evals.processor_us):,.0f} µs;"
             f" redis {median(evals.rates[REDIS_ALWAYS]):,.0f}/s",
         ]
