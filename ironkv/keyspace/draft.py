@@ -19,8 +19,8 @@ from __future__ import annotations
 
 import random
 from binascii import crc_hqx
-from collections.abc import Callable, Iterator
-from typing import Any, ClassVar, cast
+from collections.abc import Callable, Collection, Iterator
+from typing import Any, ClassVar, Final, cast
 
 from ironkv.keyspace.expiry import ExpiryIndex
 from ironkv.keyspace.field_expiry import Deadlines, ExpiringHash, LiveFields
@@ -30,6 +30,9 @@ from ironkv.keyspace.overlay import layered, settle, settled
 from ironkv.keyspace.slots import BRACE, SLOTS, slot_of
 from ironkv.keyspace.streams import Stream
 from ironkv.keyspace.values import Value
+
+CHECKS_PER_CHANGE: Final = 16
+"""Listened keys whose check takes about as long as applying one effect."""
 
 
 class _Slots(dict[int, Any]):
@@ -255,11 +258,13 @@ class Draft(Keyspace):
         """Make all changes in the keyspace below, and return True.
 
         Return False, without any change, if the effects must be applied instead. A listener must hear of each
-        change. An expired key may be removed on a draft by a command that is not logged, or from the keyspace
-        by a purge since the run. The draft must not be used any more.
+        change of its keys. An expired key may be removed on a draft by a command that is not logged, or from
+        the keyspace by a purge since the run. The draft must not be used any more.
         """
         below = self.below
-        if not self.is_exact or below.listener is not None or self.applied_index != below.applied_index:
+        if not self.is_exact or self.applied_index != below.applied_index:
+            return False
+        if below.listener is not None and self._may_have_changed(below.listened_keys):
             return False
         if self.expired or self._expired_before != (below.expired, below.expired_fields):
             return False
@@ -273,6 +278,18 @@ class Draft(Keyspace):
         below.changes += self.changes
         self.is_merged = True
         return True
+
+    def _may_have_changed(self, keys: Collection[tuple[int, bytes]] | None) -> bool:
+        """Return whether one of these keys, by database index, may have changed. None stands for all keys.
+
+        The workers of idle job queues are always blocked, and must not slow down the scripts of busy ones.
+        """
+        if keys is None or len(keys) > CHECKS_PER_CHANGE * self.changes:
+            return True
+        return any(
+            (database := self.databases[index]) is not None and database.write_seen[slot_of(key)]
+            for index, key in keys
+        )
 
     def close(self) -> None:
         """Free the copies at once. The draft must not be used any more.

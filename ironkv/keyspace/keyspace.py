@@ -36,7 +36,7 @@ from __future__ import annotations
 import random
 from binascii import crc_hqx
 from bisect import bisect_right
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import accumulate, compress, islice
 from typing import ClassVar, Final
 
@@ -532,6 +532,7 @@ class Keyspace:
         "feature_level",
         "hits",
         "libraries",
+        "listened_keys",
         "listener",
         "make_accesses",
         "migration",
@@ -606,6 +607,8 @@ class Keyspace:
         """Called with a slot's values before they or their deadlines change (see the module's docstring)."""
         self.listener: Callable[[Database, bytes, bytes], None] | None = None
         """Called with (database, event, key) after a change."""
+        self.listened_keys: Collection[tuple[int, bytes]] | None = None
+        """(Database index, key) of the only keys whose events `listener` needs; None if it needs all."""
         self.on_users: Callable[[], None] | None = None
         """Called when users have changed."""
         self.before_replace: Callable[[Database, Database | None], None] | None = None

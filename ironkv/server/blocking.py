@@ -259,7 +259,7 @@ class Blocking:
         waiter.queued = waiter.future.waits = True
         for key in waiter.keys:
             self.queues.setdefault((waiter.database, key), {})[waiter] = None
-        self._dispatch.listeners.add(self.heard)
+        self._dispatch.listeners.add(self.heard, self.queues)
         if waiter.until_ms is not None:
             delay_ms = max(0.0, waiter.until_ms - self._dispatch.server.steady_ms())
             waiter.timer = self._dispatch.server.call_later(delay_ms / 1000, lambda: self._time_is_up(waiter))

@@ -108,6 +108,32 @@ def test_listeners_hear_of_each_effect(
     assert watching.ask("EXEC") == [None]
 
 
+def test_clients_blocked_on_other_keys_do_not_prevent_a_merge(
+    cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    script = "return redis.call('INCR', KEYS[1])"
+    run(leader.client(), script, "k")
+    leader.client().ask("BZPOPMIN idle 0")
+    found = applied_effects(monkeypatch)
+    assert run(leader.client(), script, "k") == 2
+    assert not found
+    watching = leader.client()
+    watching.ask("WATCH k", "MULTI", "GET k")
+    assert run(leader.client(), script, "k") == 3
+    assert watching.ask("EXEC") == [None]
+    assert all_equal(cluster)
+
+
+def test_blocked_client_hears_that_a_script_has_deleted_its_key(leader: VirtualNode) -> None:
+    script = "return redis.call('DEL', KEYS[1])"
+    client, blocked = leader.client(), leader.client()
+    run(client, script, "s")
+    client.ask("XGROUP CREATE s g $ MKSTREAM")
+    assert blocked.ask("XREADGROUP GROUP g c BLOCK 0 STREAMS s >") == []
+    assert run(client, script, "s") == 1
+    assert blocked.take()[0].startswith("-NOGROUP")
+
+
 @pytest.mark.parametrize(
     "command",
     [["DEL", "{x}a"], ["UNLINK", "{x}a"], ["INCREX", "{x}a", "EXAT", "1"], ["SET", "{x}a", 1, "NX"]],
