@@ -73,10 +73,10 @@ _size_of: Final = _WordSizes().__getitem__
 
 _id_of_entry: Final[Callable[[Entry], Id]] = itemgetter(0)
 
-_packer: Final = Packer()
+_pack: Final = Packer().pack
 """Packs small entries. `packb` would allocate a new buffer for each."""
 _PACKED_MAX: Final = 64 << 10
-"""Maximum bytes of an entry for `_packer`, which keeps a buffer for the largest."""
+"""Maximum bytes of an entry for `_pack`, which keeps a buffer for the largest."""
 
 
 FRESH_MAX: Final = 500
@@ -177,28 +177,27 @@ class Block:
         items[::2], items[1::2] = self.fields, values
         return self.id_at(place), items
 
-    def add(self, id_: Id, words: list[bytes], size: int) -> None:
-        """Append an entry. `words` are field, value, field, value, and so on: `size` bytes together."""
-        fields, values = words[::2], words[1::2]
-        pack = _packer.pack if size <= _PACKED_MAX else packb
+    def add(self, id_: Id, words: list[bytes]) -> None:
+        """Append an entry. `words` are field, value, field, value, and so on."""
         self.top = id_
         self.taken += 1
         ms, sequence = id_ >> 64, id_ & HALF_MAX
         self.ms.append(ms)
         self.sequences.append(sequence)
         later_ms, further = ms - (self.key >> 64), sequence - (self.key & HALF_MAX)
-        numbers = _SMALL if later_ms <= 127 else _number_size(later_ms)
-        numbers += _SMALL if 0 <= further <= 127 else _number_size(further)
+        size = _SMALL if later_ms <= 127 else _number_size(later_ms)
+        size += _SMALL if 0 <= further <= 127 else _number_size(further)
+        stored: Sequence[bytes | None]
         # The entry also has flags, and its number of elements, so that Redis can iterate backwards.
-        if fields == self.fields:
-            self.packed.append(pack(values))
-            count = _SMALL if len(values) < 125 else _number_size(3 + len(values))
-            self.size += numbers + _SMALL + sum(map(_size_of, values)) + count
+        if words[::2] == self.fields:
+            stored = words = words[1::2]
+            size += 2 * _SMALL if len(words) < 125 else _SMALL + _number_size(3 + len(words))
         else:
-            self.packed.append(pack([None, *words]))
-            few = len(words) < 124
-            counts = 2 * _SMALL if few else _number_size(len(fields)) + _number_size(4 + len(words))
-            self.size += numbers + _SMALL + sum(map(_size_of, words)) + counts
+            stored, count = [None, *words], len(words)
+            size += 3 * _SMALL if count < 124 else _SMALL + _number_size(count // 2) + _number_size(4 + count)
+        size = sum(map(_size_of, words), size)
+        self.size += size
+        self.packed.append(_pack(stored) if size <= _PACKED_MAX else packb(stored))
 
     def drop(self, start: int, stop: int) -> None:
         """Delete the entries from position `start` to before `stop`."""
@@ -349,12 +348,11 @@ class Entries:
         block = self._blocks[-1] if self._blocks else None
         maximum, entries = self._bounds
         for id_, words in self._fresh:
-            size = sum(map(len, words))
-            if block is None or block.taken >= entries or block.size + size >= maximum:
+            if block is None or block.taken >= entries or sum(map(len, words), block.size) >= maximum:
                 block = Block(id_, words[::2])  # where Redis begins a new node
                 self._blocks.append(block)
                 self._keys.append(id_)
-            block.add(id_, words, size)
+            block.add(id_, words)
         self._fresh.clear()
         self._fresh_max = min(FRESH_MAX, self._length // FRESH_PART)
 

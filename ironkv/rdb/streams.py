@@ -193,7 +193,7 @@ def _read_entry(items: Iterator[bytes], block: Block) -> bool:
         raise Corrupt("the number of elements of a stream entry does not match its trailer")
     if id_ < block.key or (id_ <= block.top and block.taken):
         raise Corrupt("the entries of a stream are not in ascending order")
-    block.add(id_, words, sum(map(len, words)))
+    block.add(id_, words)
     if flags & _DELETED:
         block.drop(len(block) - 1, len(block))
     return bool(flags & _DELETED)

@@ -313,7 +313,9 @@ def test_commands_that_scripts_do_not_check_begin_with_their_check(monkeypatch: 
     for row in marked:
         assert row.check is not None
         assert not row.level
-        monkeypatch.setattr(sys.modules[row.handler.__module__], row.check.__name__, check)
+        # XADD's check adds a limit that the effects of a script cannot reach.
+        name = "parse_xadd" if row.name == "XADD" else row.check.__name__
+        monkeypatch.setattr(sys.modules[row.handler.__module__], name, check)
         untouched: Any = None
         with pytest.raises(Checked):
             row.handler(untouched, [b"x"] * max(row.minimum, row.plain_size + 1), 0)

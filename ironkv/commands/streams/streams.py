@@ -131,33 +131,34 @@ def parse_xadd(args: Args) -> tuple[Cut | None, bool, IdPattern | None, int]:
     [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [MAXLEN | MINID [= | ~] threshold [LIMIT count]]
     * | id field value [field value ...]
     """
-    size = 0
-    for word in args:  # for few words, this is faster than `sum`
-        size += len(word)
-    if args[2] == b"*" and len(args) % 2 and size <= ENTRY_MAX:
-        return None, True, None, 3
-    cut: Cut | None = None
-    make, place, pattern = True, 2, None
-    if args[2] == b"MAXLEN" and args[3] in _SIGNS and len(args) > 5 and args[5] == b"*":
-        cut, place = _parse_limit(args[3], args[4], encoding_limits.active.stream_entries), 5
-    elif args[2] != b"*":
-        options = _parse_trimming(args, adding=True)
-        make, place = options.make, options.place
-        if place < len(args) and args[place] != b"*":
-            pattern = parse_pattern(args[place])
-        cut = options.limited()
+    if len(args) % 2:
+        if args[2] == b"*":
+            return None, True, None, 3
+    elif args[2] == b"MAXLEN" and args[3] in _SIGNS and args[5] == b"*" and len(args) > 6:
+        return _parse_limit(args[3], args[4], encoding_limits.active.stream_entries), True, None, 6
+    options = _parse_trimming(args, adding=True)
+    place = options.place
+    pattern = parse_pattern(args[place]) if place < len(args) and args[place] != b"*" else None
+    cut = options.limited()
     place += 1
     if len(args) - place < 2 or (len(args) - place) % 2:
         raise CommandError("ERR wrong number of arguments for 'xadd' command")
     if pattern == (0, 0):
         raise CommandError("ERR The ID specified in XADD must be greater than 0-0")
-    if size > ENTRY_MAX and sum(map(len, args[place:])) > ENTRY_MAX:
+    return cut, options.make, pattern, place
+
+
+def check_xadd(args: Args) -> None:
+    """Check the arguments of XADD, and the size of the entry. Raises CommandError.
+
+    A script needs only `parse_xadd`, because all its effects together must be smaller than `ENTRY_MAX`.
+    """
+    if sum(map(len, args[parse_xadd(args)[3] :])) > ENTRY_MAX:
         raise CommandError("ERR Elements are too large to be stored")
-    return cut, make, pattern, place
 
 
 @checks_first
-@command("XADD", -5, Route.WRITE, "write denyoom fast @stream", keys=ONE_KEY, check=parse_xadd)
+@command("XADD", -5, Route.WRITE, "write denyoom fast @stream", keys=ONE_KEY, check=check_xadd)
 def xadd(db: Database, args: Args, now_ms: int) -> Reply:
     """Add an entry and return its id.
 
