@@ -239,6 +239,8 @@ def _categories(flags: frozenset[str], named: set[str]) -> frozenset[str]:
 
 TABLE: Final[dict[bytes, Command]] = {}
 """Commands by name in upper case and in lower case. `find` handles mixed case."""
+row_named: Final = TABLE.get
+"""`TABLE.get` for hot paths. Python 3.11 creates a bound method at each call on an imported name."""
 
 
 def commands() -> list[Command]:
@@ -326,7 +328,7 @@ def noop_when(name: str, reply: Reply, *, minimum: int) -> Callable[[F], F]:
 
 
 def checks_first(handler: F) -> F:
-    """Mark the command of this handler: it begins with its `check`, before it changes anything."""
+    """Mark the command of this handler: it makes all checks that a script needs before it changes anything."""
     next(row for row in every() if row.handler is handler).checks_first = True
     return handler
 

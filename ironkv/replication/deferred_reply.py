@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Protocol
 
 from ironkv.commands.table import Command
+from ironkv.replication import entry_codec
 from ironkv.resp.replies import Reply
 
 if TYPE_CHECKING:
@@ -54,22 +55,31 @@ class ScriptRequest:
 class Outcome:
     """Result of a ScriptRequest. It replaces the request in the batch."""
 
-    __slots__ = ("context", "effects", "is_void", "ns", "reply", "request")
+    __slots__ = ("_effects", "context", "is_void", "logged", "ns", "reply", "request")
 
     def __init__(
-        self, request: ScriptRequest, reply: Reply, context: Context, ns: int = 0, is_void: bool = False
+        self, request: ScriptRequest, reply: Reply, context: Context, logged: bytes | None, ns: int = 0
     ) -> None:
+        """Create the result of a run. `logged` is None if the run was aborted."""
         self.request = request
         self.reply = reply
         """Reply to the client, sent once the effects are committed."""
         self.context = context
-        """Context of the run: the effects, and the notifications to send once they are committed."""
+        """Context of the run: the notifications to send once the effects are committed."""
         self.ns = ns
         """Duration of the run in nanoseconds."""
-        self.is_void = is_void
+        self.is_void = logged is None
         """Whether the run was aborted. If so, its effects are dropped and the draft is unusable."""
-        self.effects: list[Any] = [] if is_void else context.effects
-        """Items for the log (`commands.scripting.effects`)."""
+        self.logged = logged or b""
+        """Encoded item for the log (`commands.scripting.effects`); empty without effects."""
+        self._effects: list[Any] | None = None
+
+    @property
+    def effects(self) -> list[Any]:
+        """Commands and database indexes in `logged`. A leader that merges its draft does not need them."""
+        if self._effects is None:
+            self._effects = entry_codec.decode_item(self.logged)[1] if self.logged else []
+        return self._effects
 
     @property
     def is_exact(self) -> bool:

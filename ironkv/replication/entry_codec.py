@@ -26,14 +26,22 @@ from ironkv.errors import Fault
 
 VERSION: Final = 1
 Item: TypeAlias = list[Any] | int
+Encoded: TypeAlias = msgspec.Raw
+"""An item that is encoded already."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _SIZE_MAX: Final = 2**31 - 1
 
 
-def encode(stamp_ms: int, items: list[Item]) -> bytes:
+def encode(stamp_ms: int, items: list[Item | Encoded]) -> bytes:
     """Return the data of an entry."""
     return _encode((VERSION, stamp_ms, items))
+
+
+def decode_item(data: bytes) -> list[Any]:
+    """Return a command that this process has encoded."""
+    item: list[Any] = msgspec.msgpack.decode(data)
+    return item
 
 
 def decode(data: bytes) -> tuple[int, list[Item]]:

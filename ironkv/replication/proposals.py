@@ -136,7 +136,7 @@ class Batch:
         owner.batch = self
         owner.pending += count
 
-    def logged(self) -> list[codec.Item]:
+    def logged(self) -> list[codec.Item | codec.Encoded]:
         """Return the items for the log entry."""
         return [logged for item in self.items if (logged := _logged(item)) is not None]
 
@@ -145,7 +145,7 @@ class Batch:
         """Whether the batch has anything to log."""
         if self.ticks or not self.deferred_replies:
             return True
-        return any(type(item) is list or (type(item) is Outcome and item.effects) for item in self.items)
+        return any(type(item) is list or (type(item) is Outcome and item.logged) for item in self.items)
 
     # -- around scripts
 
@@ -203,14 +203,14 @@ def _unlogged(program: list[Any]) -> int:
     return sum(type(item) is not int and (type(item) is not list or item[0] == b"EXEC") for item in program)
 
 
-def _logged(item: Any) -> codec.Item | None:
+def _logged(item: Any) -> codec.Item | codec.Encoded | None:
     """Return an item as it is logged, or None. Deferred replies are left out."""
     if type(item) is list and item[0] == b"EXEC":
         return [item[0], item[1], [each for each in item[2] if type(each) in (list, int)]]
     if type(item) is DeferredReply:
         return None
     if type(item) is Outcome:
-        return [EFFECTS, item.effects] if item.effects else None
+        return codec.Encoded(item.logged) if item.logged else None
     return item  # type: ignore[no-any-return]
 
 
@@ -591,7 +591,7 @@ class Proposals:
                     break
                 is_unused = False
                 draft.is_exact = draft.is_exact and outcome.is_exact
-                size += outcome.context.size
+                size += len(outcome.logged)
                 self._has_run(runner, batch, place, database, outcome)
                 if batch.scripts and (outcome.is_void or size > ENTRY_BYTES or not runner.is_free):
                     self._split(batch, place + 1, database)
@@ -623,7 +623,7 @@ class Proposals:
         """Replace a script by its outcome, and insert the attempts of blocked clients after it."""
         batch.items[place] = outcome
         batch.scripts -= 1
-        if not outcome.effects or not runner.has_blocked_clients:
+        if not outcome.logged or not runner.has_blocked_clients:
             return
         outer, self.open_batch = self.open_batch, Batch()
         runner.follow(outcome.effects)
@@ -653,7 +653,7 @@ class Proposals:
         """Return the reply of a deferred reply or a script. All items before it are applied."""
         if type(item) is not Outcome:
             return self._reply_deferred(item, True)
-        if item.effects and not self._merges():
+        if item.logged and not self._merges():
             keyspace = self._machine.keyspace
             apply_effects(keyspace.database(0), [EFFECTS, item.effects], keyspace.now_ms)
         return self._runner().deliver(item)

@@ -105,18 +105,18 @@ class ToLua:
         return None
 
 
-def short_array(reply: Reply, proto: int) -> list[Any] | None:
-    """Return the Lua values of an array of a few short strings and nulls. Return None for any other reply."""
-    if type(reply) is dict and proto == 2 and len(reply) <= _FEW:
+def short_array(reply: Reply) -> list[Any] | None:
+    """Return the RESP2 values of an array of a few short strings and nulls. Return None for other replies."""
+    if type(reply) is dict and len(reply) <= _FEW:
         reply = list(chain.from_iterable(reply.items()))
     if type(reply) is not list or len(reply) > _FEW:
         return None
     row: list[Any] = []
     for value in reply:
-        if value is None and proto == 2:
-            row.append(False)
-        elif type(value) is bytes and len(value) <= _SHORT:
+        if type(value) is bytes and len(value) <= _SHORT:
             row.append(value)
+        elif value is None:
+            row.append(False)
         else:
             return None
     return row

@@ -25,7 +25,7 @@ from lupa import lua51
 
 from ironkv.errors import CommandError, ReplyError
 from ironkv.resp.replies import OK, Reply, format_float
-from ironkv.scripting.conversion import EXACT, ToLua, error_of, read_written, room_for, short_array
+from ironkv.scripting.conversion import ToLua, error_of, read_written, room_for, short_array
 
 log = logging.getLogger(__name__)
 
@@ -313,7 +313,7 @@ class Interpreter:
                 args.append(_DIGITS.get(value) or b"%d" % value)
             elif type(value) is float:
                 args.append(format_float(value))
-        if not 0 < len(args) == len(values):
+        if len(args) != len(values) or not args:
             return _BAD_ARGUMENT, len(values)
         try:
             try:
@@ -322,13 +322,13 @@ class Interpreter:
                 self._failed = args[0]
                 reply = error.with_traceback(None)
             kind = type(reply)
-            if (kind is int and -EXACT <= reply <= EXACT) or (kind is bytes and len(reply) < LONG_BYTES):
+            if (kind is bytes and len(reply) < LONG_BYTES) or (kind is int and reply.bit_length() < 53):
                 return reply
             if reply is None:
                 return False if self._proto == 2 else None
             if reply is OK:
                 return _OK
-            if (row := short_array(reply, self._proto)) is not None:
+            if self._proto == 2 and (row := short_array(reply)) is not None:
                 return _ARRAY, *row
             if not self._has_room(room_for(reply)):
                 return _ABORTED  # Lua cannot report a failed allocation in lupa

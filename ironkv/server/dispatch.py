@@ -18,7 +18,7 @@ from ironkv.commands.cluster.cluster_view import slot_of_request
 from ironkv.commands.reply_future import ReplyFuture, WouldBlock
 from ironkv.commands.scripting.fcall import needs_no_log
 from ironkv.commands.scripting.redis_call import NoContext, PassedOn
-from ironkv.commands.table import READ, TABLE, WRITE, Args, Command, WrongArity, find
+from ironkv.commands.table import READ, WRITE, Args, Command, WrongArity, find, row_named
 from ironkv.errors import OUT_OF_MEMORY, CommandError, NotAvailable, ReplyError
 from ironkv.keyspace.keyspace import Database, ExpiryNotLogged
 from ironkv.keyspace.listeners import Listeners
@@ -384,7 +384,7 @@ class Dispatch:
         rest = iter(requests)
         row: Command | None = None
         for args in rest:
-            row = TABLE.get(args[0])
+            row = row_named(args[0])
             if row is None or row.subcommands or not row.minimum <= len(args) <= row.maximum:
                 try:
                     row = find(args)

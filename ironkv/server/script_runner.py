@@ -202,7 +202,7 @@ class ScriptRunner:
             try:
                 return self._outcome(request, db, draft.now_ms, context)
             except BaseException as error:  # the node applies nothing until the run reports its end
-                return Outcome(request, internal_error(request.row, error), context, is_void=True)
+                return Outcome(request, internal_error(request.row, error), context, None)
 
         def finished(outcome: Outcome) -> None:
             self.running = None
@@ -220,7 +220,7 @@ class ScriptRunner:
         Also record its statistics, show its commands to MONITOR and publish its messages.
         """
         context, request, dispatch = outcome.context, outcome.request, self._dispatch
-        if self._calls.recent:
+        if self._calls.rows:
             self._calls.publish()
         dispatch.command_stats.script(request, outcome.ns, failed=isinstance(outcome.reply, ReplyError))
         for error in context.errors:
@@ -330,14 +330,14 @@ class ScriptRunner:
 
     def _run_on_loop(self, request: ScriptRequest, db: Database, now_ms: int, budget: Budget) -> Outcome:
         """Run a script on the event loop. Raises TakesLong and ExpiryNotLogged."""
-        before = len(self._calls.recent)
+        calls, failures = len(self._calls.rows), len(self._calls.failed)
         context = self._context(request, self._poll_slice, self._calls)
         began_ns = self.clock_ns()
         self._slice_ends_ns = began_ns + SLICE_NS
         try:
             return self._outcome(request, db, now_ms, context)
         except (TakesLong, ExpiryNotLogged):
-            del self._calls.recent[before:]  # the script will run again
+            self._calls.keep_first(calls, failures)  # the script will run again
             raise
         finally:
             budget.spend(self.clock_ns() - began_ns)
@@ -364,24 +364,24 @@ class ScriptRunner:
         began = perf_counter_ns()
         row, args = request.row, request.args
         reply: Reply
-        is_void = False
+        logged = None
         redis_call.context, encoding_limits.active = context, db.keyspace.encoding_limits
         try:
-            if row.name == "EXEC":
-                reply = _carry_out_transaction(context, db, args, now_ms)
-            else:
-                reply = row.handler(db, args, now_ms)
-        except CommandError as error:
-            reply = error.with_traceback(None)
+            handler = partial(_carry_out_transaction, context) if row.name == "EXEC" else row.handler
+            try:
+                reply = handler(db, args, now_ms)
+            except CommandError as error:  # the writes before it stay, as in Redis
+                reply = error.with_traceback(None)
+            logged = context.take_effects()
         except Abandoned as end:
-            reply, is_void = end.reply, True
+            reply = end.reply
         except ExpiryNotLogged:
             raise
         except Exception as error:
-            reply, is_void = internal_error(row, error), True
+            reply = internal_error(row, error)
         finally:
             redis_call.context, encoding_limits.active = None, encoding_limits.DEFAULT
-        return Outcome(request, reply, context, perf_counter_ns() - began, is_void)
+        return Outcome(request, reply, context, logged, perf_counter_ns() - began)
 
 
 def _carry_out_transaction(context: Context, db: Database, request: list[Any], now_ms: int) -> Reply:

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from ironkv.client.connection import encode
+from ironkv.commands.scripting import redis_call
 from ironkv.commands.scripting.effects import EFFECTS
 from ironkv.commands.table import TABLE
 from ironkv.errors import Fault
@@ -127,6 +128,32 @@ def test_oldest_scripts_of_eval_are_evicted(cluster: Cluster, leader: VirtualNod
     assert slot_codec.digest_of_keyspace(slot_codec.reread(leader.keyspace)) == slot_codec.digest_of_keyspace(
         leader.keyspace
     )
+    assert all_equal(cluster)
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "redis.call('SET', 'k', 1) redis.call('SET', 'l', string.rep('x', 20000))",
+        "redis.call('SET', 'k', 1) redis.call('SET', 'l', string.rep('x', 20000)) error('fails')",
+        "while true do redis.pcall('INCR', 'k') end",
+        LONG + "while true do pcall(redis.call, 'INCR', 'k') end",
+    ],
+    ids=["last command", "error", "endless", "endless in a thread"],
+)
+def test_too_large_effects_end_a_script_and_nothing_is_kept(
+    cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, script: str
+) -> None:
+    monkeypatch.setattr(redis_call, "EFFECTS_BYTES", 10_000)
+    client, before = leader.client(), leader.core.last_index
+    send_script(client, script)
+    send_script(client, "return redis.call('INCR', 'next')")
+    cluster.advance(500)
+    error, following = client.take()
+    assert error.endswith("nothing was done")
+    assert following == 1
+    assert logged(leader, before) == [[b"INCR", b"next"]]
+    assert client.ask("EXISTS k l") == [0]
     assert all_equal(cluster)
 
 
@@ -353,6 +380,23 @@ def test_each_run_is_counted_once(leader: VirtualNode) -> None:
     for name in (b"cmdstat_eval", b"cmdstat_eval_ro"):
         assert b"calls=1," in counts[name]
         assert counts[name].endswith(b"failed_calls=1")
+
+
+def test_commands_of_a_script_that_begins_again_are_counted_once(
+    cluster: Cluster, leader: VirtualNode
+) -> None:
+    client = leader.client()
+    client.ask("CONFIG RESETSTAT")
+    calls = "redis.call('SET', 'k', 'v') redis.pcall('INCR', 'k') "
+    send_script(client, calls)
+    send_script(client, calls + LONG)
+    cluster.advance(500)
+    client.take()
+    (stats,) = client.ask("INFO commandstats")
+    counts = {line.split(b":")[0]: line for line in stats.splitlines()}
+    assert b"calls=2," in counts[b"cmdstat_set"]
+    assert b"calls=2," in counts[b"cmdstat_incr"]
+    assert counts[b"cmdstat_incr"].endswith(b"failed_calls=2")
 
 
 def test_follower_runs_a_long_readonly_script(cluster: Cluster, leader: VirtualNode) -> None:

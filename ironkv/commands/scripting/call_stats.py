@@ -22,19 +22,27 @@ class _Total:
 class CallStats:
     """Calls that the node's statistics lack. One thread at a time may use them.
 
-    A call only appends a record. Adding up many records together costs much less for each of them.
+    A call only appends to lists. Adding up many records together costs much less for each of them.
     """
 
-    __slots__ = ("_totals", "recent")
+    __slots__ = ("_totals", "failed", "rows", "seconds")
 
     def __init__(self) -> None:
-        self.recent: list[tuple[Command, float | None]] = []
-        """(command, seconds) for each call, and also (command, None) if it failed."""
+        self.rows: list[Command] = []
+        """Command of each recent call."""
+        self.seconds: list[float] = []
+        """Duration of each recent call."""
+        self.failed: list[Command] = []
+        """Command of each recent call that has failed."""
         self._totals: defaultdict[Command, _Total] = defaultdict(_Total)
+
+    def keep_first(self, calls: int, failures: int) -> None:
+        """Forget the recent calls after the first `calls`, of which `failures` have failed."""
+        del self.rows[calls:], self.seconds[calls:], self.failed[failures:]
 
     def compact(self) -> None:
         """Add up the recent records if they are many, so that their memory stays bounded."""
-        if len(self.recent) > RECENT_MAX:
+        if len(self.rows) > RECENT_MAX:
             self._add_up()
 
     def publish(self) -> None:
@@ -46,12 +54,13 @@ class CallStats:
         self._totals.clear()
 
     def _add_up(self) -> None:
-        totals = self._totals
-        for row, seconds in self.recent:
-            total = totals[row]
-            if seconds is None:
-                total.failures += 1
-            else:
-                total.calls += 1
-                total.seconds += seconds
-        self.recent.clear()
+        durations: defaultdict[Command, list[float]] = defaultdict(list)
+        for row, seconds in zip(self.rows, self.seconds, strict=True):
+            durations[row].append(seconds)
+        for row, each in durations.items():
+            total = self._totals[row]
+            total.calls += len(each)
+            total.seconds += sum(each)
+        for row in self.failed:
+            self._totals[row].failures += 1
+        self.keep_first(0, 0)

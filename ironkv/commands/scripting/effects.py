@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
-from ironkv.commands.table import TABLE, Handler, logged_handler
+from ironkv.commands.table import Handler, logged_handler, row_named
 from ironkv.errors import Fault
 from ironkv.keyspace.feature_level import check_supported
 from ironkv.keyspace.keyspace import Database
@@ -36,7 +36,7 @@ def apply_effects(db: Database, item: list[Any], now_ms: int) -> Reply:
             if each != db.index:
                 db = keyspace.database(each)
             continue
-        row = TABLE.get(each[0])
+        row = row_named(each[0])
         try:
             (handler_of(each) if row is None or row.subcommands else row.handler)(db, each, now_ms)
         except Fault:
@@ -49,7 +49,7 @@ def apply_effects(db: Database, item: list[Any], now_ms: int) -> Reply:
 
 def handler_of(item: list[Any]) -> Handler:
     """Return the handler of an effect. Raises Fault if this version does not know it."""
-    row = TABLE.get(item[0])
+    row = row_named(item[0])
     if row is not None and not row.subcommands:
         return row.handler
     return HANDLERS.get(item[0]) or logged_handler(item)

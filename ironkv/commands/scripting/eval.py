@@ -14,7 +14,7 @@ from collections.abc import Callable, Collection, Sequence
 from functools import lru_cache
 from typing import Final, NamedTuple, TypeVar, TypeVarTuple
 
-from ironkv.commands.arguments import SMALL_INTEGERS, integer
+from ironkv.commands.arguments import integer
 from ironkv.commands.client.connection import REDIS_VERSION
 from ironkv.commands.containers import container
 from ironkv.commands.scripting import effects, redis_call
@@ -71,6 +71,12 @@ def script_of(text: bytes) -> Script:
     return Script(sha, b"\n" + rest, _flags_of([decode_text(word) for word in words]))
 
 
+@lru_cache(KNOWN_SCRIPTS)
+def _script_with_id(_id: int, text: bytes) -> Script:
+    """Parse a text of the script cache. With its `id` in the key, a hit need not compare two long texts."""
+    return script_of(text)
+
+
 def _flags_of(words: list[str]) -> frozenset[str]:
     if words[0] != "#!lua":
         raise CommandError(f"ERR Unexpected engine in script shebang: {words[0]}")
@@ -96,9 +102,7 @@ _MUST_NOT_RUN: Final = (
 
 def parse_numkeys(args: Args) -> int:
     """Return the number of keys of `EVAL script numkeys [key ...] [arg ...]`. Raises CommandError."""
-    count = SMALL_INTEGERS.get(args[2])
-    if count is None:
-        count = integer(args[2])
+    count = integer(args[2])
     if count > len(args) - 3:
         raise CommandError("ERR Number of keys can't be greater than number of args")
     if count < 0:
@@ -197,7 +201,7 @@ def eval_(db: Database, args: Args, now_ms: int) -> Reply:
 def _keep(db: Database, script: Script, text: bytes, *, loaded: bool) -> None:
     """Add a script to the cache of all nodes."""
     db.keyspace.add_script(script.sha, text, loaded=loaded)
-    context_of_run().changed(db.index, [effects.SCRIPT, script.sha, text, int(loaded)], len(text))
+    context_of_run().changed(db.index, [effects.SCRIPT, script.sha, text, int(loaded)])
 
 
 @runs_on_leader
@@ -211,7 +215,8 @@ def _keep(db: Database, script: Script, text: bytes, *, loaded: bool) -> None:
 )
 def evalsha(db: Database, args: Args, now_ms: int) -> Reply:
     """EVALSHA sha1 numkeys [key ...] [arg ...]."""
-    return _run(db, script_of(_cached(db, args[1])), args, now_ms, False)
+    text = _cached(db, args[1])
+    return _run(db, _script_with_id(id(text), text), args, now_ms, False)
 
 
 @command(
@@ -239,7 +244,8 @@ def evalsha_ro(db: Database, args: Args, now_ms: int) -> Reply:
     """EVALSHA_RO sha1 numkeys [key ...] [arg ...]."""
     context_of_run()
     parse_numkeys(args)
-    return _run(db, script_of(_cached(db, args[1])), args, now_ms, True)
+    text = _cached(db, args[1])
+    return _run(db, _script_with_id(id(text), text), args, now_ms, True)
 
 
 # -- the script cache

@@ -112,9 +112,8 @@ def _add(db: Database, libraries: Sequence[Library], *, flush: bool) -> None:
     if db.keyspace.migration is not None:
         raise CommandError(READ_ONLY)
     plain = [library.plain() for library in libraries]
-    size = sum(len(library.text) for library in libraries)
     effects.add_libraries(db, libraries, flush=flush)
-    context_of_run().changed(db.index, [effects.LIBRARIES, flush, plain], size)
+    context_of_run().changed(db.index, [effects.LIBRARIES, flush, plain])
 
 
 # -- the commands

@@ -11,24 +11,25 @@ from collections.abc import Callable
 from time import perf_counter
 from typing import Any, Final, Protocol, TypeAlias
 
-from msgspec import Struct, field
+from msgspec import Struct, field, msgpack
 
 from ironkv.commands.acl.permissions import Permissions
-from ironkv.commands.arguments import EXPIRY_UNITS, database_index, integer
+from ironkv.commands.arguments import database_index, integer
 from ironkv.commands.scripting.call_stats import CallStats
-from ironkv.commands.strings.conditions import COMPARING
-from ironkv.commands.table import READ, TABLE, WRITE, Args, Command
+from ironkv.commands.scripting.effects import EFFECTS
+from ironkv.commands.scripting.logged_forms import COUNT_CHANGES, LEAVE_NO_TRACE, REWRITTEN
+from ironkv.commands.table import READ, TABLE, WRITE, Args, Command, row_named
 from ironkv.errors import CommandError, NotAvailable
 from ironkv.keyspace.keyspace import Database
 from ironkv.keyspace.migration import READ_ONLY
 from ironkv.resp.quoting import decode_text
-from ironkv.resp.replies import OK, PONG, Members, Reply
+from ironkv.resp.replies import OK, PONG, Reply
 
 EFFECTS_BYTES: Final = 128 << 20
-"""Maximum bytes of the effects of one script."""
+"""Maximum bytes of the effects of one script, as the log holds them."""
 ERRORS_MAX: Final = 1_000
 COMMAND_BYTES: Final = 16
-"""Bytes that each command of the effects counts in addition to its arguments."""
+"""Bytes that each command of the effects counts in addition, for its memory while the script runs."""
 
 POLL_S: Final = 0.001
 """Seconds from one `Context.poll` to the next. The interpreter also polls, while Lua runs."""
@@ -40,6 +41,8 @@ _DESCRIBING: Final = frozenset({"COMMAND", "INFO", "LASTSAVE", "PUBSUB"})
 """LOCAL commands that describe the node, and change nothing."""
 _OPTIONS: Final = {b"COUNT": 2, b"GROUP": 3, b"CLAIM": 2, b"NOACK": 1}
 """Options that may precede BLOCK, with their number of words."""
+
+_encode: Final = msgpack.Encoder().encode
 
 Item: TypeAlias = Any
 """A command, or the index of the database for the following commands."""
@@ -133,8 +136,10 @@ class Context(Struct):
     has_written: bool = False
     """Whether the script has called a write. SCRIPT KILL does not end such a script."""
     effects: list[Item] = field(default_factory=list)
+    measured: int = 0
+    """Number of the first effects that `check_size` has seen."""
     size: int = 0
-    """Bytes of the effects."""
+    """Encoded bytes of these."""
     database: int = -1
     """Index of the database of the last effect."""
     is_exact: bool = True
@@ -144,17 +149,34 @@ class Context(Struct):
     errors: list[CommandError] = field(default_factory=list)
     """Errors of failed commands for INFO errorstats, at most `ERRORS_MAX`."""
 
-    def changed(self, database: int, command: list[Any], size: int) -> None:
-        """Record a command of `size` bytes that changed something.
-
-        Raises Abandoned if the effects become too large.
-        """
+    def changed(self, database: int, command: list[Any]) -> None:
+        """Record a command that changed something."""
         if database != self.database:
             self.database = database
             self.effects.append(database)
         self.effects.append(command)
-        self.size += size + COMMAND_BYTES
-        if self.size > EFFECTS_BYTES:
+
+    def check_size(self) -> None:
+        """Raise Abandoned if the effects are too large. A run checks this at each poll."""
+        new, self.measured = self.effects[self.measured :], len(self.effects)
+        self.size += len(_encode(new)) if new else 0
+        self._check_size(self.size)
+
+    def take_effects(self) -> bytes:
+        """Remove the effects, and return them as an encoded item of the log; empty if there are none.
+
+        Their objects are still in the processor's caches now, but not at the end of a batch. Raises Abandoned
+        if they are too large.
+        """
+        if not self.effects:
+            return b""
+        item = _encode((EFFECTS, self.effects))
+        self._check_size(len(item))
+        self.effects.clear()
+        return item
+
+    def _check_size(self, size: int) -> None:
+        if size + COMMAND_BYTES * len(self.effects) > EFFECTS_BYTES:
             text = f"ERR the effects of this script take more than {EFFECTS_BYTES >> 20} MB; nothing was done"
             raise Abandoned(CommandError(text))
 
@@ -193,7 +215,7 @@ class NoCommands:
 class ScriptCalls:
     """Commands of one run. Implements `scripting.interpreter.Caller`."""
 
-    __slots__ = ("_context", "_is_checked", "_may_add", "_memory", "_read_only", "_recent", "db", "now_ms")
+    __slots__ = ("_context", "_is_checked", "_may_add", "_memory", "_read_only", "_stats", "db", "now_ms")
 
     def __init__(self, run: Context, db: Database, now_ms: int, read_only: bool, may_add: bool) -> None:
         self.db = db
@@ -203,7 +225,7 @@ class ScriptCalls:
         self._read_only = read_only
         self._may_add = may_add
         """Whether commands may add data. They always may after the first write of the script."""
-        self._memory, self._recent = run.watch.memory, run.calls.recent
+        self._memory, self._stats = run.watch.memory, run.calls
         is_restricted = read_only or not may_add or run.permissions is not None
         is_observed = run.shown is not None or run.reads is not None
         self._is_checked = is_restricted or is_observed
@@ -222,7 +244,7 @@ class ScriptCalls:
         run = self._context
         self._memory[STATE] = IN_COMMAND
         began = perf_counter()
-        row = None if self._is_checked or began > run.polls_at_s else TABLE.get(args[0])
+        row = None if self._is_checked or began > run.polls_at_s else row_named(args[0])
         try:
             if row is None or not row.is_simple or not row.minimum <= len(args) <= row.maximum:
                 row = None  # a rejected command does not count as a call
@@ -240,13 +262,14 @@ class ScriptCalls:
             return carry_out_write(run, row, self.db, args, self.now_ms)
         except CommandError as error:
             if row is not None:
-                self._recent.append((row, None))
+                self._stats.failed.append(row)
             if len(run.errors) < ERRORS_MAX:
                 run.errors.append(error)
             raise
         finally:
             if row is not None:
-                self._recent.append((row, perf_counter() - began))
+                self._stats.seconds.append(perf_counter() - began)
+                self._stats.rows.append(row)
             self._memory[STATE] = IN_LUA
 
     def may(self, args: Args) -> bool | None:
@@ -268,6 +291,7 @@ class ScriptCalls:
         if now_s > run.polls_at_s:
             run.polls_at_s = now_s + POLL_S
             self.poll()
+            run.check_size()
         row = _row_of(args)
         try:
             self._check(row, args)
@@ -322,109 +346,11 @@ def carry_out_write(run: Context, row: Command, db: Database, args: Args, now_ms
         reply = handler(db, args, now_ms)
     finally:
         keyspace.applying = False
-    if keyspace.changes != before or row.name not in _COUNT_CHANGES:
-        effect = _REWRITTEN[row.name](args, reply, now_ms) if row.name in _REWRITTEN else args
-        run.changed(db.index, effect, len(b"".join(effect)))  # `sum` takes three times as long
-    elif len(args) > _LEAVE_NO_TRACE.get(row.name, 0):
+    if keyspace.changes != before or row.name not in COUNT_CHANGES:
+        run.changed(db.index, REWRITTEN[row.name](args, reply, now_ms) if row.name in REWRITTEN else args)
+    elif len(args) > LEAVE_NO_TRACE.get(row.name, 0):
         run.is_exact = False
     return reply
-
-
-_COUNT_CHANGES: Final = frozenset((
-    "SET", "SETNX", "MSETNX", "GETDEL", "GETEX", "DEL", "UNLINK", "RENAMENX", "EXPIRE", "PEXPIRE",
-    "EXPIREAT", "PEXPIREAT", "PERSIST", "LPUSHX", "RPUSHX", "LPOP", "RPOP", "LMPOP", "LMOVE",
-    "RPOPLPUSH", "LREM", "LTRIM", "SADD", "SREM", "SPOP", "SMOVE", "HSETNX", "HDEL", "HSETEX", "HGETEX",
-    "HGETDEL", "HEXPIRE", "HPEXPIRE", "HEXPIREAT", "HPEXPIREAT", "HPERSIST", "ZADD", "ZREM",
-    "ZPOPMIN", "ZPOPMAX", "ZMPOP", "ZREMRANGEBYRANK", "ZREMRANGEBYSCORE", "ZREMRANGEBYLEX", "XADD",
-    "XDEL", "XTRIM", "DELEX", "DELIFEQ", "INCREX", "MSETEX",
-))  # fmt: skip
-"""Commands that often change nothing, and whose changes `Keyspace.changes` counts completely.
-
-If a script calls no other writes, and none of these changes anything, it is a read. Any other write is logged
-whenever it succeeds.
-"""
-
-
-_LEAVE_NO_TRACE: Final = {
-    "SET": 6, "SETNX": 3, "DEL": 100, "UNLINK": 100, "EXPIRE": 3, "PEXPIRE": 3,
-    "LPOP": 2, "RPOP": 2, "LREM": 4, "LMOVE": 5, "RPOPLPUSH": 3, "SADD": 3, "SREM": 100,
-    "HDEL": 100, "ZADD": 4, "ZREM": 100, "ZPOPMIN": 2, "ZPOPMAX": 2, "XTRIM": 5,
-}  # fmt: skip
-"""Commands of `_COUNT_CHANGES` -> number of words up to which they leave everything as it is if they change
-nothing. Others may still convert an encoding, for example SADD with two members."""
-
-
-# -- logged forms of commands whose result depends on the time or on random numbers
-
-
-def _expire(args: Args, reply: Reply, now_ms: int) -> Args:
-    unit_ms = 1000 if args[0] == b"EXPIRE" else 1
-    return [b"PEXPIREAT", args[1], b"%d" % (now_ms + unit_ms * integer(args[2])), *args[3:]]
-
-
-def _expire_fields(args: Args, reply: Reply, now_ms: int) -> Args:
-    unit_ms = 1000 if args[0] == b"HEXPIRE" else 1
-    return [b"HPEXPIREAT", args[1], b"%d" % (now_ms + unit_ms * integer(args[2])), *args[3:]]
-
-
-def _setex(args: Args, reply: Reply, now_ms: int) -> Args:
-    unit_ms = 1000 if args[0] == b"SETEX" else 1
-    return [b"SET", args[1], args[3], b"PXAT", b"%d" % (now_ms + unit_ms * integer(args[2]))]
-
-
-def _with_options(first: int) -> Callable[[Args, Reply, int], Args]:
-    def rewritten(args: Args, reply: Reply, now_ms: int) -> Args:
-        found = list(args)
-        place = first
-        while place < len(args) - 1:
-            option = args[place].upper()
-            unit_ms, relative = EXPIRY_UNITS.get(option, (0, False))
-            if relative:
-                found[place : place + 2] = b"PXAT", b"%d" % (now_ms + unit_ms * integer(args[place + 1]))
-            place += 2 if unit_ms or option in COMPARING else 1
-        return found
-
-    return rewritten
-
-
-def _with_field_options(args: Args, reply: Reply, now_ms: int) -> Args:
-    """Rewrite the options before FIELDS. Behind it, any word may be a field."""
-    end = next(place for place, word in enumerate(args) if place > 1 and word.upper() == b"FIELDS")
-    return [*_with_options(2)(args[:end], reply, now_ms), *args[end:]]
-
-
-def _msetex(args: Args, reply: Reply, now_ms: int) -> Args:
-    return _with_options(2 + 2 * integer(args[1]))(args, reply, now_ms)
-
-
-def _restore(args: Args, reply: Reply, now_ms: int) -> Args:
-    left_ms = integer(args[2])
-    if not left_ms or b"ABSTTL" in [word.upper() for word in args[4:]]:
-        return args
-    return [*args[:2], b"%d" % (now_ms + left_ms), *args[3:], b"ABSTTL"]
-
-
-def _spop(args: Args, reply: Reply, now_ms: int) -> Args:
-    members: Any = reply if type(reply) is Members else [reply]
-    return [args[0], args[1], b"%d" % len(members), *members]
-
-
-_REWRITTEN: Final[dict[str, Callable[[Args, Reply, int], Args]]] = {
-    "EXPIRE": _expire,
-    "PEXPIRE": _expire,
-    "SETEX": _setex,
-    "PSETEX": _setex,
-    "SET": _with_options(3),
-    "GETEX": _with_options(2),
-    "HEXPIRE": _expire_fields,
-    "HPEXPIRE": _expire_fields,
-    "HSETEX": _with_field_options,
-    "HGETEX": _with_field_options,
-    "INCREX": _with_options(2),
-    "MSETEX": _msetex,
-    "RESTORE": _restore,
-    "SPOP": _spop,
-}
 
 
 def _row_of(args: Args) -> Command:
