@@ -328,7 +328,7 @@ def noop_when(name: str, reply: Reply, *, minimum: int) -> Callable[[F], F]:
 
 
 def checks_first(handler: F) -> F:
-    """Mark the command of this handler: it makes all checks that a script needs before it changes anything."""
+    """Mark the command of this handler: it begins with all checks that a script needs."""
     next(row for row in every() if row.handler is handler).checks_first = True
     return handler
 
