@@ -178,7 +178,7 @@ class Command:
         self.is_checked = bool(check or level)
         """WRITE: whether `verify` checks anything."""
         self.checks_first = False
-        """WRITE: whether the handler begins with `check(args)`, so that a script needs no other check."""
+        """WRITE: whether the handler begins with all checks that a script needs."""
         if level and not callable(level):
             plain = 0
         self.plain_size = plain or (arity if arity > 0 and not self.is_checked else 0)

@@ -332,11 +332,9 @@ class Interpreter:
                 return _ARRAY, *row
             if not self._has_room(room_for(reply)):
                 return _ABORTED  # Lua cannot report a failed allocation in lupa
-            if kind is bytes:
-                return _LONG, reply
             if isinstance(reply, ReplyError):
                 return _ERROR, str(reply).encode("utf-8", "surrogateescape")
-            return self._to_lua(reply, self._proto)
+            return _LONG, self._to_lua(reply, self._proto)
         except BaseException as problem:
             if self._problem is None:  # else Lua reports the exception that a poll raised inside it
                 self._problem = problem

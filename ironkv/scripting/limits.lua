@@ -18,8 +18,6 @@ end
 local STEP = 1000
 local POLL_S = 0.001
 local WORK_KB = 1024 * 1024
-local INLINE = 24 -- more arguments of a command are passed as one table, because lupa copies them all for each of them
-local SMALL_KB = 32 * 1024 -- with more memory in use, all are: that way checks the room for arguments and reply
 
 local STOP = "script stopped" -- the error that scripts cannot catch
 local OUT_OF_MEMORY = "not enough memory"
@@ -54,7 +52,7 @@ end
 local function measure()
   local now_kb = collect("count")
   local growth = now_kb - used_kb
-  used_kb, S.inline_max = now_kb, now_kb < SMALL_KB and INLINE or 0
+  used_kb = now_kb
   if growth > largest_kb then
     largest_kb = growth
     set_step()

@@ -39,6 +39,8 @@ local function raise(text) error(failure(text), 0) end
 -- -- calling commands
 
 local OK, ABORTED, BAD_ARGUMENT, ERROR, LONG, ARRAY = 0.5, 1.5, 2.5, 3.5, 4.5, 5.5 -- as in interpreter.py
+local INLINE = 24 -- more arguments are passed as one table, because lupa copies them all for each of them
+local SMALL_KB = 32 * 1024 -- with more memory in use, all are: that way checks the room for arguments and reply
 local NONE = "Please specify at least one argument for this redis lib call"
 local NOT_TEXT = "Lua redis lib command arguments must be strings or integers"
 
@@ -49,7 +51,7 @@ local function listed(...)
   return ok and args or catchable(problem) and nil
 end
 
-local call = host.call
+local call, memory_kb = host.call, gcinfo
 local function call_many(...) return host.call_many(listed(...)) end
 
 -- Functions by the number that the host returns before an unusual reply. They return the reply, or nil and an error.
@@ -63,7 +65,7 @@ local UNUSUAL = {
     problem.ignore_error_stats_update = true
     return nil, problem
   end,
-  [LONG] = function(reply) -- a long string: such garbage soon fills the memory
+  [LONG] = function(reply) -- it may be large: the hook must run more often then
     S.look()
     return reply
   end,
@@ -75,7 +77,7 @@ local function caller(finish)
     return (finish(UNUSUAL[reply](...)))
   end
   return function(...)
-    return (result((select("#", ...) <= S.inline_max and call or call_many)(...)))
+    return (result((select("#", ...) <= INLINE and memory_kb() < SMALL_KB and call or call_many)(...)))
   end
 end
 

@@ -119,6 +119,32 @@ def test_arguments_too_big_for_lua_are_refused() -> None:
         run(interpreter, "return 1", b"x" * ARGUMENT_BYTES, b"x")
 
 
+class Large(Echo):
+    """Answers GET and MGET with a string of 70 MB, and other commands with the bytes of their arguments."""
+
+    def call(self, args: list[bytes]) -> Reply:
+        if args[0] in (b"GET", b"MGET"):
+            digits = b"1" * (70 << 20)
+            return digits if args[0] == b"GET" else [digits]
+        return sum(map(len, args))
+
+
+@pytest.mark.parametrize("source", ["redis.call('GET', 'k')", "redis.call('MGET', 'k')[1]"])
+def test_host_copies_no_more_arguments_than_fit_into_lua(source: str) -> None:
+    script = f"local s = {source} return redis.call('EXISTS'{', s' * 10})"
+    with pytest.raises(CommandError, match="not enough memory"):
+        run(Interpreter("7.2.4"), script, caller=Large(60))
+
+
+@pytest.mark.parametrize("source", ["redis.call('GET', 'k')", "redis.call('MGET', 'k')[1]"])
+def test_hook_runs_more_often_after_a_large_reply(source: str) -> None:
+    """Each addition reads the whole string, and allocates nothing that would start the garbage collector."""
+    interpreter, began = Interpreter("7.2.4"), time.thread_time()
+    with pytest.raises(Ended):
+        run(interpreter, f"local s = {source} while true do local n = s + 1 end", caller=Large(RUN_S))
+    assert time.thread_time() - began < PROCESSOR_S
+
+
 def test_garbage_is_collected_during_a_run() -> None:
     script = "local x = ARGV[1] for i = 1, 70 do local s = x .. i end return #x"
     assert run(interpreter, script, b"x" * 10**7, caller=Echo(60)) == 10**7

@@ -8,6 +8,8 @@ that were chosen at random. The log holds the effects, never the script.
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import chain
+from operator import length_hint
 from time import perf_counter
 from typing import Any, Final, Protocol, TypeAlias
 
@@ -139,7 +141,7 @@ class Context(Struct):
     measured: int = 0
     """Number of the first effects that `check_size` has seen."""
     size: int = 0
-    """Encoded bytes of these."""
+    """Bytes of their arguments."""
     database: int = -1
     """Index of the database of the last effect."""
     is_exact: bool = True
@@ -157,9 +159,13 @@ class Context(Struct):
         self.effects.append(command)
 
     def check_size(self) -> None:
-        """Raise Abandoned if the effects are too large. A run checks this at each poll."""
+        """Raise Abandoned if the effects are too large.
+
+        A run checks this once in `POLL_S`. Within that time, it cannot copy much.
+        """
         new, self.measured = self.effects[self.measured :], len(self.effects)
-        self.size += len(_encode(new)) if new else 0
+        commands = [item for item in new if type(item) is list]
+        self.size += sum(map(length_hint, chain.from_iterable(commands)))  # a number has no length
         self._check_size(self.size)
 
     def take_effects(self) -> bytes:
@@ -170,6 +176,8 @@ class Context(Struct):
         """
         if not self.effects:
             return b""
+        if perf_counter() > self.polls_at_s:  # the last command may be too large to be copied again
+            self.check_size()
         item = _encode((EFFECTS, self.effects))
         self._check_size(len(item))
         self.effects.clear()
