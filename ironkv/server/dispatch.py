@@ -435,9 +435,7 @@ class Dispatch:
         except ExpiryNotLogged:
             self.deferred_replies.read_after_expiry(connection, row, args)
         except NoContext:
-            if not self.scripts.read(connection, row, args):
-                _put_back(connection, *rest)
-                return True, False
+            return True, self._read_by_script(connection, row, args, rest)
         except WouldBlock as nothing:
             if server.leading:
                 self.blocking.begin_reading(connection, row, args, nothing.reading)
@@ -450,6 +448,18 @@ class Dispatch:
         except Exception as error:
             connection.answer(internal_error(row, error))
         return True, True
+
+    def _read_by_script(
+        self, connection: ClientState, row: Command, args: Args, rest: Iterator[Request]
+    ) -> bool:
+        """Answer a read-only script. Return False if the client must wait; `rest` is in the backlog then."""
+        if self.scripts.postpones_read(connection):
+            _put_back(connection, args, *rest)
+        elif self.scripts.read(connection, row, args):
+            return True
+        else:
+            _put_back(connection, *rest)
+        return False
 
     def _read_behind_writes(
         self, connection: ClientState, row: Command, args: Args, rest: Iterator[Request], readable: bool
@@ -535,10 +545,7 @@ class Dispatch:
             self.reply_in_order(connection, self._not_leader(connection, row, args))
             return False
         if row.runs_lua and self._may_read_by_script(connection, row, args):
-            if self.scripts.read(connection, row, args):
-                return False
-            _put_back(connection, *rest)
-            return True
+            return not self._read_by_script(connection, row, args, rest)
         no_room = self.server.no_room if row.adds_data else None
         if no_room is not None:
             if connection.pending:  # earlier writes of the client may free memory

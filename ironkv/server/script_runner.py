@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import hashlib
 import logging
+from collections import deque
 from collections.abc import Callable
 from functools import partial
 from time import perf_counter, perf_counter_ns
@@ -62,12 +63,14 @@ class TakesLong(EndOfRun):
 class Budget:
     """Time budget of scripts for one iteration of the event loop."""
 
-    __slots__ = ("_server", "_spent_ns", "is_spent")
+    __slots__ = ("_server", "_spent_ns", "is_spent", "waiting")
 
     def __init__(self, server: Replica) -> None:
         self._server = server
         self._spent_ns = 0
         self.is_spent = False
+        self.waiting: deque[ClientState] = deque()
+        """Suspended clients, oldest first. The next request of each needs the budget, and may read."""
 
     def spend(self, ns: int) -> None:
         """Count the nanoseconds of a run."""
@@ -80,6 +83,8 @@ class Budget:
         if self.is_spent:
             self._server.wake()
         self._spent_ns, self.is_spent = 0, False
+        while self.waiting and not self.is_spent:  # now, so that no new request overtakes them
+            self.waiting.popleft().may_read(1)
 
 
 class Run:
@@ -265,6 +270,16 @@ class ScriptRunner:
 
     # -- read-only scripts: any node runs them on its state
 
+    def postpones_read(self, connection: ClientState) -> bool:
+        """Suspend a client if read-only scripts have spent their budget, and return whether it must wait.
+
+        The state must be current for the request, and the caller must put the request back into the backlog.
+        """
+        if self.read_budget.is_spent:
+            connection.suspended = True
+            self.read_budget.waiting.append(connection)
+        return self.read_budget.is_spent
+
     def read(self, connection: ClientState, row: Command, args: Args) -> bool:
         """Answer a read-only script. Return False if the connection must wait."""
         request = ScriptRequest(connection, row, args)
@@ -287,9 +302,6 @@ class ScriptRunner:
             self._read_in_thread(request, keyspace.now_ms, future)
             return False
         connection.answer(self.deliver(outcome))
-        if self.read_budget.is_spent:
-            self._dispatch.suspensions.until_next_turn(connection)
-            return False
         return True
 
     def _read_in_thread(self, request: ScriptRequest, now_ms: int, future: ReplyFuture) -> None:

@@ -1,4 +1,4 @@
-"""Suspended connections, which wait for a ReadIndex round, a pending reply (`ReplyFuture`) or their turn.
+"""Suspended connections, which wait for a ReadIndex round or a pending reply (`ReplyFuture`).
 
 Their new requests join the backlog, which runs when the wait ends.
 """
@@ -29,7 +29,7 @@ class Suspensions:
         self._dispatch.server.wake()
 
     def granted(self, connection: ClientState, requests: int) -> None:
-        """Run the first `requests` of the backlog after a successful ReadIndex round."""
+        """Run the first `requests` of the backlog, for which the state is known to be current."""
         backlog = connection.backlog
         connection.suspended = False
         if connection.forwarded is not None:
@@ -71,17 +71,6 @@ class Suspensions:
         connection.suspended = True
         connection.future = future
         future.then(arrived)
-
-    def until_next_turn(self, connection: ClientState) -> None:
-        """Suspend a connection until the event loop has served its sockets and timers."""
-
-        def resume() -> None:
-            connection.suspended = False
-            self._dispatch.schedule_flush(connection)
-            self._dispatch.server.wake()
-
-        connection.suspended = True
-        self._dispatch.server.call_later(0, resume)
 
     def resume(self, connection: ClientState) -> None:
         """Run the whole backlog, because nothing blocks it any more."""

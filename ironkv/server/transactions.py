@@ -299,7 +299,7 @@ class Transactions:
             if not connection.pending:
                 dispatch.suspensions.for_read(connection)
             return False
-        if queue.has_script and connection.pending:
+        if queue.has_script and (connection.pending or dispatch.scripts.postpones_read(connection)):
             return False
         connection.transaction = None
         void = watch is not None and self._is_void(watch)

@@ -157,6 +157,14 @@ def test_too_large_effects_end_a_script_and_nothing_is_kept(
     assert all_equal(cluster)
 
 
+def test_a_command_above_the_limit_of_effects_is_not_encoded(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr(redis_call, "_encode")
+    context = redis_call.Context()
+    context.changed(0, [b"RPUSH", b"l", *[bytes(1 << 20)] * 200])
+    with pytest.raises(redis_call.Abandoned):
+        context.take_effects()
+
+
 def test_a_log_with_scripts_of_older_versions_is_refused() -> None:
     for item in (
         [b"EVAL", b"return 1", b"0"],
@@ -557,6 +565,21 @@ def test_long_script_on_a_follower_finds_a_key_until_its_expiry_is_logged(
 # -- many short scripts
 
 
+def time_scripts(node: VirtualNode) -> list[int]:
+    """Let each script take 2 ms. Return a list that gets their time in each iteration of the loop, in ns."""
+    runner, times_ns = node.dispatch.scripts, [0]
+
+    def clock_ns() -> int:
+        if not times_ns[-1]:
+            node.dispatch.server.call_later(0, lambda: times_ns.append(0))
+        times_ns[-1] += 2_000_000
+        return sum(times_ns)
+
+    runner.clock_ns = clock_ns
+    runner.batch_budget, runner.read_budget = Budget(node.dispatch.server), Budget(node.dispatch.server)
+    return times_ns
+
+
 @pytest.mark.parametrize(
     ("command", "body"), [("EVAL", "redis.call('incr', 'n')"), ("EVAL", ""), ("EVAL_RO", "")]
 )
@@ -566,19 +589,53 @@ def test_a_pipeline_of_short_scripts_lets_timers_run(
     """Each script takes 2 ms here, so all of them would hold the event loop for 0.6 s."""
     client, text = leader.client(), f"{body} return tonumber(KEYS[1])"
     assert run(client, text, "0") == 0
-    runner, times_ns = leader.dispatch.scripts, [0]
-
-    def clock_ns() -> int:
-        if not times_ns[-1]:
-            leader.dispatch.server.call_later(0, lambda: times_ns.append(0))
-        times_ns[-1] += 2_000_000
-        return sum(times_ns)
-
-    runner.clock_ns = clock_ns
-    runner.batch_budget, runner.read_budget = Budget(leader.dispatch.server), Budget(leader.dispatch.server)
+    times_ns = time_scripts(leader)
     client.raw(b"".join(encode([command, text, "1", str(number)]) for number in range(300)))
     cluster.advance(100)
     assert client.take() == [*range(300)]
     assert max(times_ns) < 3 * TURN_NS  # this clock also counts 2 ms between two scripts
     assert client.ask("GET n") == [b"301" if body else None]
     assert all_equal(cluster)
+
+
+@pytest.mark.parametrize(
+    ("on_leader", "lines"),
+    [
+        (True, ["EVAL_RO"]),
+        (True, ["EVAL"]),
+        (False, ["EVAL_RO"]),
+        (False, ["MULTI", "EVAL_RO", "EXEC"]),
+    ],
+)
+def test_short_scripts_of_many_clients_let_timers_run(
+    cluster: Cluster, leader: VirtualNode, on_leader: bool, lines: list[str]
+) -> None:
+    text = "#!lua flags=no-writes\nreturn redis.call('STRLEN', 'k')"
+    leader.client().ask("SET k value")
+    assert run(leader.client(), text) == 5
+    node = leader if on_leader else cluster.followers()[0]
+    clients, times_ns = [node.client() for _ in range(300)], time_scripts(node)
+    requests = b"".join(encode([line, text, "0"] if "EVAL" in line else [line]) for line in lines)
+    for client in clients:
+        client.raw(requests + encode(["ECHO", "end"]))
+    other = node.client()
+    other.send("PING")
+    assert other.take() == [b"PONG"]
+    cluster.advance(100)
+    for client in clients:
+        assert client.take()[-2:] == [[5] if "EXEC" in lines else 5, b"end"]
+    assert max(times_ns) < 3 * TURN_NS
+
+
+def test_waiting_readonly_scripts_run_before_newer_ones(cluster: Cluster, leader: VirtualNode) -> None:
+    clients = [leader.client() for _ in range(200)]
+    time_scripts(leader)
+    for client in clients:
+        send_script(client, "return 1", command="EVAL_RO")
+    first, last = clients[0], clients[-1]
+    first.take()
+    first.raw(encode(["EVAL_RO", "return 1", "0"]) * 1000)
+    answered_before: list[int] = []
+    last.transport.write = lambda data: answered_before.append(len(first.take()))  # type: ignore[method-assign]
+    cluster.advance(100)
+    assert answered_before[0] <= 1
