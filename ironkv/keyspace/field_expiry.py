@@ -126,7 +126,8 @@ class Deadlines:
         return True
 
     def _tidy(self) -> None:
-        if len(self._order) > 2 * len(self.by_name) + FEW:
+        # Without deadlines, no purge calls `first`. An outdated `from_ms` would cause ticks for ever.
+        if not self.by_name or len(self._order) > 2 * len(self.by_name) + FEW:
             self._order = [(deadline_ms, name) for name, deadline_ms in self.by_name.items()]
             heapify(self._order)
 

@@ -96,6 +96,16 @@ def test_expired_key_stays_expired_under_the_next_leader(make_cluster: Maker) ->
         assert node.client().ask("GET a") == [None]
 
 
+@pytest.mark.parametrize("command", ["DEL h", "PEXPIRE h 10", "SET h v", "MOVE h 1", "HPERSIST h FIELDS 1 f"])
+def test_leader_logs_no_ticks_for_field_deadlines_that_are_gone(cluster: Cluster, command: str) -> None:
+    leader = cluster.leader()
+    leader.client().ask("HSETEX h PX 3000 FIELDS 1 f v", command)
+    cluster.advance(5_000)
+    before = leader.core.last_index
+    cluster.advance(1_000)
+    assert leader.core.last_index == before
+
+
 def test_expired_keys_are_deleted_without_being_read(make_cluster: Maker) -> None:
     cluster = make_cluster().boot()
     leader = cluster.elect()
