@@ -157,12 +157,14 @@ def test_too_large_effects_end_a_script_and_nothing_is_kept(
     assert all_equal(cluster)
 
 
-def test_a_command_above_the_limit_of_effects_is_not_encoded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_command_above_the_limit_of_effects_is_not_encoded(
+    cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.delattr(redis_call, "_encode")
-    context = redis_call.Context()
-    context.changed(0, [b"RPUSH", b"l", *[bytes(1 << 20)] * 200])
-    with pytest.raises(redis_call.Abandoned):
-        context.take_effects()
+    client = leader.client()
+    send_script(client, f"local s = string.rep('x', 1e7) return redis.call('RPUSH', 'l'{', s' * 20})")
+    cluster.advance(500)
+    assert client.take()[0].endswith("nothing was done")
 
 
 def test_a_log_with_scripts_of_older_versions_is_refused() -> None:

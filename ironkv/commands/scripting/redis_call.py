@@ -123,6 +123,8 @@ class Context(Struct):
     """Called every few milliseconds of a run. It raises an exception to end the run."""
     polls_at_s: float = 0.0
     """Time of the next poll, by `perf_counter`."""
+    has_polled: bool = False
+    """Whether a command has found a poll due."""
     permissions: Permissions | None = None
     """Permissions of the script's user. None allows everything."""
     no_room: NotAvailable | None = None
@@ -176,7 +178,7 @@ class Context(Struct):
         """
         if not self.effects:
             return b""
-        if perf_counter() > self.polls_at_s:  # the last command may be too large to be copied again
+        if self.has_polled or perf_counter() > self.polls_at_s:  # only such a run can have copied much
             self.check_size()
         item = _encode((EFFECTS, self.effects))
         self._check_size(len(item))
@@ -297,7 +299,7 @@ class ScriptCalls:
         """Poll if that is due, and return the row of a command that may run. Raises CommandError."""
         run = self._context
         if now_s > run.polls_at_s:
-            run.polls_at_s = now_s + POLL_S
+            run.polls_at_s, run.has_polled = now_s + POLL_S, True
             self.poll()
             run.check_size()
         row = _row_of(args)
