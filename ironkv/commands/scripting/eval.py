@@ -14,7 +14,7 @@ from collections.abc import Callable, Collection, Sequence
 from functools import lru_cache
 from typing import Final, NamedTuple, TypeVar, TypeVarTuple
 
-from ironkv.commands.arguments import integer
+from ironkv.commands.arguments import SMALL_INTEGERS, integer
 from ironkv.commands.client.connection import REDIS_VERSION
 from ironkv.commands.containers import container
 from ironkv.commands.scripting import effects, redis_call
@@ -102,7 +102,9 @@ _MUST_NOT_RUN: Final = (
 
 def parse_numkeys(args: Args) -> int:
     """Return the number of keys of `EVAL script numkeys [key ...] [arg ...]`. Raises CommandError."""
-    count = integer(args[2])
+    count = SMALL_INTEGERS.get(args[2])
+    if count is None:
+        count = integer(args[2])
     if count > len(args) - 3:
         raise CommandError("ERR Number of keys can't be greater than number of args")
     if count < 0:
