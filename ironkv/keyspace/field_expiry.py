@@ -126,8 +126,9 @@ class Deadlines:
         return True
 
     def _tidy(self) -> None:
-        # Without deadlines, no purge calls `first`. An outdated `from_ms` would cause ticks for ever.
-        if not self.by_name or len(self._order) > 2 * len(self.by_name) + FEW:
+        if not self.by_name:  # no purge calls `first` now, so an outdated place would cause ticks for ever
+            self._order = []
+        elif len(self._order) > 2 * len(self.by_name) + FEW:
             self._order = [(deadline_ms, name) for name, deadline_ms in self.by_name.items()]
             heapify(self._order)
 

@@ -63,7 +63,7 @@ class TakesLong(EndOfRun):
 class Budget:
     """Time budget of scripts for one iteration of the event loop."""
 
-    __slots__ = ("_server", "_spent_ns", "is_spent", "waiting")
+    __slots__ = ("_server", "_spent_ns", "_was_emptied", "is_spent", "waiting")
 
     def __init__(self, server: Replica) -> None:
         self._server = server
@@ -71,6 +71,8 @@ class Budget:
         self.is_spent = False
         self.waiting: deque[ClientState] = deque()
         """Suspended clients, oldest first. The next request of each needs the budget, and may read."""
+        self._was_emptied = True
+        """Whether the last renewal has served all waiting clients."""
 
     def spend(self, ns: int) -> None:
         """Count the nanoseconds of a run."""
@@ -83,8 +85,11 @@ class Budget:
         if self.is_spent:
             self._server.wake()
         self._spent_ns, self.is_spent = 0, False
+        if self._was_emptied:  # the first client has spent the rest of that budget, so it is another's turn
+            self.waiting.rotate(-1)
         while self.waiting and not self.is_spent:  # now, so that no new request overtakes them
             self.waiting.popleft().may_read(1)
+        self._was_emptied = not self.waiting
 
 
 class Run:

@@ -157,6 +157,14 @@ def test_too_large_effects_end_a_script_and_nothing_is_kept(
     assert all_equal(cluster)
 
 
+def test_empty_arguments_count_towards_the_limit_of_effects(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(redis_call, "EFFECTS_BYTES", 10_000)
+    context = redis_call.Context()
+    context.changed(0, [b"HSET", b"h", *[b""] * 6_000])
+    with pytest.raises(redis_call.Abandoned):
+        context.check_size()
+
+
 def test_a_command_above_the_limit_of_effects_is_not_encoded(
     cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -641,3 +649,14 @@ def test_waiting_readonly_scripts_run_before_newer_ones(cluster: Cluster, leader
     last.transport.write = lambda data: answered_before.append(len(first.take()))  # type: ignore[method-assign]
     cluster.advance(100)
     assert answered_before[0] <= 1
+
+
+def test_pipelines_of_readonly_scripts_take_turns(cluster: Cluster, leader: VirtualNode) -> None:
+    first, second, last = (leader.client() for _ in range(3))
+    time_scripts(leader)
+    for client, scripts in ((first, 2_000), (second, 2_000), (last, 30)):
+        client.raw(encode(["EVAL_RO", "return 1", "0"]) * scripts)
+    before: list[Any] = []
+    last.transport.write = lambda data: before.extend(first.take() + second.take())  # type: ignore[method-assign]
+    cluster.advance(100)
+    assert 0 < len(before) < 300

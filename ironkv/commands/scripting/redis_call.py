@@ -32,6 +32,8 @@ EFFECTS_BYTES: Final = 128 << 20
 ERRORS_MAX: Final = 1_000
 COMMAND_BYTES: Final = 16
 """Bytes that each command of the effects counts in addition, for its memory while the script runs."""
+WORD_BYTES: Final = 2
+"""Bytes that the log needs for an empty argument."""
 
 POLL_S: Final = 0.001
 """Seconds from one `Context.poll` to the next. The interpreter also polls, while Lua runs."""
@@ -143,7 +145,7 @@ class Context(Struct):
     measured: int = 0
     """Number of the first effects that `check_size` has seen."""
     size: int = 0
-    """Bytes of their arguments."""
+    """Estimated bytes of these in the log."""
     database: int = -1
     """Index of the database of the last effect."""
     is_exact: bool = True
@@ -168,6 +170,7 @@ class Context(Struct):
         new, self.measured = self.effects[self.measured :], len(self.effects)
         commands = [item for item in new if type(item) is list]
         self.size += sum(map(length_hint, chain.from_iterable(commands)))  # a number has no length
+        self.size += WORD_BYTES * sum(map(len, commands))
         self._check_size(self.size)
 
     def take_effects(self) -> bytes:
