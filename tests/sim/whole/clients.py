@@ -198,6 +198,8 @@ class Client(Caller):
             isinstance(each, Error) for each in request.replies
         ):
             self._watched = [(op.key, reply)]
+        if op.kind == "append and get" and isinstance(reply, list) and str(reply[0]).startswith("MISCONF"):
+            op.kind, reply = "get", reply[1]  # the disk became full between EXEC and the run of its scripts
         if op.kind == "pop" and isinstance(reply, list):
             reply = reply[1]  # BLPOP names the key, too
         if op.kind == "lock field" and not isinstance(reply, Error):

@@ -80,7 +80,7 @@ class Cluster:
         self.founders = [f"n{number + 1}" for number in range(chance.choice((3, 3, 3, 5)))]
         self.names = list(self.founders)
         self.scripted = seed % 8 == 4 or seed % 7 == 0
-        """Whether clients send many commands in scripts. No seed that ever failed is one of these."""
+        """Whether clients send many commands in scripts."""
         self.watching = seed % 11 in (3, 8, 10)
         """Whether clients send WATCH and blocking commands. No seed that ever failed is one of these."""
         self.upgrading = seed % 9 == 4
