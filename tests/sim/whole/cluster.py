@@ -347,8 +347,21 @@ class Cluster:
                 self.world.after(STORM_MS + self.chance.uniform(-2000, 300), self._plant)
             self.world.run_until(STORM_MS)
             self._calm()
+            if self.planting:
+                self._move_clients_if_idle(0)
             self.world.run_until(STORM_MS + CALM_MS + SETTLING_MS * (self.changing or self.planting))
             self._demand_progress()
+
+    def _move_clients_if_idle(self, entries_before: int) -> None:
+        """Move the clients to the leader if none writes. Nodes compare states only at entries."""
+        entries, leaders = len(self.checks.log), self.leaders()
+        if entries == entries_before and leaders:
+            for client in self.clients:
+                if not client.waiting:
+                    client.hang_up()
+                    client.connect(leaders[0])
+        if self.world.now < STORM_MS + CALM_MS:
+            self.world.after(500, lambda: self._move_clients_if_idle(entries))
 
     def _plant(self) -> None:
         """Change a key that no client reads, on one node alone."""

@@ -401,8 +401,11 @@ class Process(OpenNode):
 
     def run_in_thread(self, work: Callable[[], T], done: Callable[[T], None]) -> None:
         """Simulate a script's thread, which finishes after a delay."""
-        chance = self.computer.cluster.chance
-        self.loop.call_later(chance.expovariate(1 / 0.05), self.scheduler.guard, lambda: done(work()))
+        cluster = self.computer.cluster
+        delay_s = cluster.chance.expovariate(1 / 0.05)
+        if cluster.world.now >= cluster.calm_from:  # the last write has a time limit, and waits for scripts
+            delay_s = min(delay_s, 0.02)
+        self.loop.call_later(delay_s, self.scheduler.guard, lambda: done(work()))
 
     def fail(self, fault: Fault) -> None:
         cause = sys.exception()
