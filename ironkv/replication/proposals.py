@@ -531,6 +531,8 @@ class Proposals:
                 return False
         if batch.fate is CONFIRMED or batch.changes_something:
             return True
+        if log.next_index is None:  # its reads must see the entries in flight
+            return False
         batch.stamp_ms = batch.stamp_ms or stamp_ms
         reads = any(type(item) is DeferredReply for item in batch.items)
         if reads and self._machine.keyspace.may_have_unlogged_expiry(batch.stamp_ms):
@@ -614,6 +616,8 @@ class Proposals:
             self._has_run(self._runner(), batch, place, database, outcome)
             if len(batch.items) > place + 1:
                 self._split(batch, place + 1, database)
+            elif batch is self.open_batch:  # a later script would not see the effects of this one
+                self.close_batch()
             batch.fate = GATHERED
 
         batch.fate = WAITS
