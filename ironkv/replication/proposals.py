@@ -331,7 +331,7 @@ class Proposals:
         batch = self.open_batch
         if batch.scripts or batch.decision is not None or batch.effects:
             self.write(owner, [effects], 0)
-            batch.name = None
+            self.open_batch.name = None  # `write` may have begun another batch
             return
         batch.items.insert(0, effects)
         batch.owners.insert(0, owner)

@@ -98,7 +98,7 @@ class Barriers:
             return
         self._last_number = number = self._last_number + 1
         self._asked[number] = peers, work
-        for peer in peers:
+        for peer in sorted(peers):  # in a fixed order, so that a simulated run can be repeated
             self._send(peer, [APPLY, number])
         server.call_later(server.timeout_ms / 1000, lambda: self._end(number))
 

@@ -8,20 +8,14 @@ import random
 import subprocess
 import sys
 import time
-from pathlib import Path
 
 import pytest
 
+from tests.sim.whole import knobs, seeds
 from tests.sim.whole.cluster import run
 
 FRESH_S = float(os.environ.get("IRONKV_FRESH_S", "10"))
 """Seconds for which new seeds run; `tools/test --nightly` runs them for hours."""
-FAILED = Path(__file__).parent / "whole" / "failed_seeds.txt"
-
-
-def failed_seeds() -> list[int]:
-    lines = (line.split("#")[0].strip() for line in FAILED.read_text().splitlines())
-    return [int(line) for line in lines if line]
 
 
 def run_one(seed: int) -> None:
@@ -31,8 +25,13 @@ def run_one(seed: int) -> None:
         pytest.fail(f"{type(error).__name__}: {error}\nreplay: ./tools/sim --replay {seed}", pytrace=False)
 
 
+def test_each_drawn_constant_exists() -> None:
+    for path in knobs.CONSTANTS:
+        assert knobs.holders(path)
+
+
 def test_seeds_that_failed_before() -> None:
-    for seed in failed_seeds():
+    for seed in seeds.FAILED:
         run_one(seed)
 
 

@@ -5,6 +5,8 @@ journal, snapshots and their transfer, recovery, compaction and the state machin
 simulated:
 
     world       time and random numbers: clocks that drift and jump, an event queue
+    knobs       the thresholds that each seed draws: sizes of batches, chunks and buffers, often tiny
+    script_time the drawn time of scripts, which moves some of them to the thread
     lmdb        LMDB in memory, on disks that fail, fill up, and lose unsynced data
     threads     the threads of journal and snapshots, as delays
     computer    a machine: its clock and disk, and the process that runs on it

@@ -13,6 +13,7 @@ import traceback
 from dataclasses import astuple, dataclass
 from multiprocessing import get_context
 from multiprocessing.queues import Queue
+from pathlib import Path
 
 from tests import hot_path_check, merge_check
 from tests.sim.whole import cluster
@@ -22,6 +23,7 @@ merge_check.install()
 
 SECONDS_A_RUN = (cluster.STORM_MS + cluster.CALM_MS + 1500) / 1000
 """Simulated seconds in one run."""
+FAILURES = Path("build/failed_seeds.txt")
 
 
 @dataclass
@@ -97,8 +99,11 @@ def work(seeds: range, until: float, results: Queue[tuple[int, str | None, Tally
     results.put(None)
 
 
-def many(first: int, runs: int, minutes: float, jobs: int, *, only_one: bool) -> int:
-    """Run seeds from `first` on, until the number of runs or the time is reached."""
+def many(first: int, runs: int, minutes: float, jobs: int, failures: Path, *, only_one: bool) -> int:
+    """Run seeds from `first` on, until the number of runs or the time is reached.
+
+    Each seed that fails is appended to `failures`, as a line for `failed_seeds.txt`.
+    """
     started = said = time.monotonic()
     failed: list[int] = []
     total = Tally()
@@ -123,6 +128,9 @@ def many(first: int, runs: int, minutes: float, jobs: int, *, only_one: bool) ->
         if violation is not None:
             failed.append(seed)
             print(f"seed {seed}: {violation}\n  replay: ./tools/sim --replay {seed}", flush=True)
+            failures.parent.mkdir(parents=True, exist_ok=True)
+            with failures.open("a") as file:
+                print(f"{seed}  # {violation.splitlines()[0][:200]}", file=file)
             if only_one:
                 for process in processes:
                     process.terminate()
@@ -134,6 +142,8 @@ def many(first: int, runs: int, minutes: float, jobs: int, *, only_one: bool) ->
     for process in processes:
         process.join()
     report(total, len(failed), time.monotonic() - started)
+    if failed:
+        print(f"the seeds that failed are in {failures}")
     return 1 if failed else 0
 
 
@@ -160,6 +170,9 @@ def main() -> int:
     parser.add_argument("--first", type=int, metavar="SEED", help="where to begin (else anywhere)")
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="processes (else one per core)")
     parser.add_argument("--replay", type=int, metavar="SEED", help="one run, with its trace")
+    parser.add_argument(
+        "--failures", type=Path, default=FAILURES, metavar="FILE", help=f"list of failing seeds ({FAILURES})"
+    )
     parser.add_argument("-x", action="store_true", help="stop at the first violation")
     asked = parser.parse_args()
     if asked.replay is not None:
@@ -167,7 +180,7 @@ def main() -> int:
     first = asked.first if asked.first is not None else random.SystemRandom().randrange(1 << 40)
     minutes = asked.minutes or (float("inf") if asked.seeds < 1_000_000_000 else 1)
     print(f"from seed {first} on, {asked.jobs} processes")
-    return many(first, asked.seeds, minutes, asked.jobs, only_one=asked.x)
+    return many(first, asked.seeds, minutes, asked.jobs, asked.failures, only_one=asked.x)
 
 
 if __name__ == "__main__":

@@ -57,16 +57,14 @@ CONDITIONAL = {
 """Operations that write only under a condition. They replace some of the others in `comparing_values`."""
 
 
-LONG = 3_000_000
-"""Iterations of a loop that make a script run in a thread."""
-SCRIPT = b"for i = 1, tonumber(table.remove(ARGV)) do end return redis.call(unpack(ARGV))"
+SCRIPT = b"return redis.call(unpack(ARGV))"
 
 
-def _in_script(command: list[bytes], turns: int) -> list[bytes]:
+def _in_script(command: list[bytes]) -> list[bytes]:
     """Return a script that calls the command."""
     if command[0] in (b"MULTI", b"EXEC", b"WATCH"):
         return command
-    return [b"EVAL", SCRIPT, b"0", *command, b"%d" % turns]
+    return [b"EVAL", SCRIPT, b"0", *command]
 
 
 class Client(Caller):
@@ -175,7 +173,7 @@ class Client(Caller):
         elif self.cluster.watching and what == "get" and kind == b"register":
             commands = [[b"WATCH", key], *commands]
         if self.cluster.scripted and chance.random() < 0.5:
-            commands = [_in_script(command, chance.choice((0, 0, 0, LONG))) for command in commands]
+            commands = [_in_script(command) for command in commands]
         return Request(commands, op)
 
     # -- replies

@@ -22,13 +22,15 @@ from ironkv.config.settings import Settings, validate
 from ironkv.raft.configuration import Configuration
 from tests import versions
 from tests.sim.checks import Violation, must
-from tests.sim.whole import threads, troubles
-from tests.sim.whole.callers import FIRST_PORT
+from tests.sim.whole import seeds, threads, troubles
+from tests.sim.whole.callers import FIRST_PORT, Caller, Request
 from tests.sim.whole.checks import Checks
 from tests.sim.whole.clients import CACHE, CACHED_KEYS, Client
 from tests.sim.whole.computer import Broken, Computer, Process
+from tests.sim.whole.knobs import Knobs
 from tests.sim.whole.lmdb import Disk, Lmdb
 from tests.sim.whole.membership import Operator, added
+from tests.sim.whole.script_time import ScriptTime
 from tests.sim.whole.streams import Streams
 from tests.sim.whole.world import Memory, World
 
@@ -60,6 +62,8 @@ class Cluster:
         self._depth = len(path.parts)
         self.world = World(seed)
         self.chance = chance = self.world.chance
+        self.knobs = Knobs(seed, drawn=seed not in seeds.PLAIN)
+        self.script_time = ScriptTime(self.knobs.chance("scripts"))
         self.weather = self.storm = troubles.draw(chance)
         self.stormy = True
         self.calm_from = STORM_MS
@@ -121,6 +125,7 @@ class Cluster:
         self.computers = {name: Computer(self, name) for name in self.names}
         self.clients = [Client(self, number) for number in range(CLIENTS)]
         self.tell(f"{self.weather} reads={self.reads} on_follower_write={self.mode}")
+        self.tell(str(self.knobs))
 
     def tell(self, line: str) -> None:
         if self.trace:
@@ -136,32 +141,34 @@ class Cluster:
         ]
         me = self.names.index(name)
         join = f"10.0.0.1:{FIRST_PORT}" if computer.joins else ""
-        return validate(
-            {
-                "node": {"id": name, "data_dir": str(self.path / name)},
-                "server": {"bind": "10.0.0.1", "port": FIRST_PORT + me, "on_follower_write": self.mode},
-                "cluster": {
-                    "enabled": True,
-                    "name": "c",
-                    "port": 8000 + me,
-                    "nodes": members,
-                    "join": join,
-                    "allow_insecure": True,
-                    "compare_every_s": int(self.comparing),
-                },
-                "raft": {
-                    "heartbeat_ms": HEARTBEAT_MS,
-                    "election_timeout_ms": TIMEOUT_MS,
-                    "reads": self.reads,
-                },
-                "snapshot": {
-                    "trailing_log_entries": self.keep_entries,
-                    "trailing_log_bytes": 0 if self.keep_entries < 9 else 1 << 20,
-                },
-                "journal": {"map_size": 64 << 20},
-                "limits": EVICTING if self.evicting else {},
-            }
-        )
+        sections: dict[str, dict[str, Any]] = {
+            "node": {"id": name, "data_dir": str(self.path / name)},
+            "server": {"bind": "10.0.0.1", "port": FIRST_PORT + me, "on_follower_write": self.mode},
+            "cluster": {
+                "enabled": True,
+                "name": "c",
+                "port": 8000 + me,
+                "nodes": members,
+                "join": join,
+                "allow_insecure": True,
+                "compare_every_s": int(self.comparing),
+            },
+            "raft": {
+                "heartbeat_ms": HEARTBEAT_MS,
+                "election_timeout_ms": TIMEOUT_MS,
+                "reads": self.reads,
+            },
+            "snapshot": {
+                "trailing_log_entries": self.keep_entries,
+                "trailing_log_bytes": 0 if self.keep_entries < 9 else 1 << 20,
+            },
+            "journal": {"map_size": 64 << 20},
+            "limits": dict(EVICTING) if self.evicting else {},
+        }
+        for path, value in self.knobs.settings.items():
+            section, _, setting = path.partition(".")
+            sections.setdefault(section, {}).setdefault(setting, value)
+        return validate(sections)
 
     # -- the disks
 
@@ -324,6 +331,17 @@ class Cluster:
             computer.do(lambda: computer.process and computer.process.persistence.begin())
         self.world.after(self.chance.expovariate(1 / self.snapshot_every), self._keep_house)
 
+    def _limit_encodings(self) -> None:
+        """Send the drawn limits of encodings to the leaders, until one has applied them."""
+        words = [str(word).encode() for pair in self.knobs.encodings.items() for word in pair]
+        for leader in self.leaders():
+            if leader.process is not None and leader.process.keyspace.encoding_limits.chosen():
+                return
+            operator = Caller(self, "an operator")
+            operator.connect(leader)
+            operator.send([Request([[b"CONFIG", b"SET", *words]], None)])
+        self.world.after(700, self._limit_encodings)
+
     def _look_around(self) -> None:
         self.checks.logs_match()
         self.world.after(250, self._look_around)
@@ -343,6 +361,8 @@ class Cluster:
                     self.world.after(at, lambda each=each: self._upgrade(each))  # type: ignore[misc]
             self.world.after(250, self._look_around)
             self.world.after(600, self._keep_house)
+            if self.knobs.encodings:
+                self.world.after(1200, self._limit_encodings)
             if self.planting:
                 self.world.after(STORM_MS + self.chance.uniform(-2000, 300), self._plant)
             self.world.run_until(STORM_MS)
@@ -388,7 +408,11 @@ class Cluster:
         def worker(name: str) -> threads.Worker:
             return threads.Worker(turn())
 
-        with self.world.applied(Lmdb(self.disk_of), writer, worker, self.statvfs, Memory(self.memory)):
+        with (
+            self.world.applied(Lmdb(self.disk_of), writer, worker, self.statvfs, Memory(self.memory)),
+            self.knobs.applied(),
+            self.script_time.applied(),
+        ):
             try:
                 yield
             finally:

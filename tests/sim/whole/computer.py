@@ -6,7 +6,7 @@ import shutil
 import sys
 from collections.abc import Callable, Iterable
 from copy import deepcopy
-from itertools import count
+from math import inf
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from ironkv.config.settings import Settings
@@ -19,7 +19,7 @@ from ironkv.raft.core import RaftCore
 from ironkv.raft.messages import Message, Role
 from ironkv.storage import codec
 from tests import versions
-from tests.node.virtual import OpenNode, fix_script_time
+from tests.node.virtual import OpenNode
 from tests.sim import describe
 from tests.sim.checks import Violation, must
 from tests.sim.whole import threads
@@ -360,9 +360,7 @@ class Process(OpenNode):
         The node sends its replies over these connections.
         """
         super().__init__(settings)
-        # Lua reads this clock about once per ms, so LONG steps take long on every machine.
-        self.dispatch.scripts.clock_ns = count(0, 4_000_000).__next__
-        fix_script_time(self, 60)  # so that scripts often pause
+        self.dispatch.scripts.clock_ns = computer.cluster.script_time.now_ns
         self.persistence.directory.incarnation = computer.incarnation
         self.loop: Any = Loop(computer)
         self.scheduler._loop = self.loop
@@ -400,12 +398,16 @@ class Process(OpenNode):
             self.persistence.directory.close()
 
     def run_in_thread(self, work: Callable[[], T], done: Callable[[T], None]) -> None:
-        """Simulate a script's thread, which finishes after a delay."""
+        """Simulate a script's thread. Requests arrive before its commands run, and after them."""
         cluster = self.computer.cluster
-        delay_s = cluster.chance.expovariate(1 / 0.05)
-        if cluster.world.now >= cluster.calm_from:  # the last write has a time limit, and waits for scripts
-            delay_s = min(delay_s, 0.02)
-        self.loop.call_later(delay_s, self.scheduler.guard, lambda: done(work()))
+        # The last write has a time limit, and waits for scripts.
+        before_ms, after_ms = cluster.script_time.thread_run(inf if cluster.stormy else 20)
+
+        def run() -> None:
+            result = work()
+            self.loop.call_later(after_ms / 1000, self.scheduler.guard, done, result)
+
+        self.loop.call_later(before_ms / 1000, self.scheduler.guard, run)
 
     def fail(self, fault: Fault) -> None:
         cause = sys.exception()

@@ -54,6 +54,7 @@ class World:
     """The simulated world. `now` is the true time in ms since the run began."""
 
     def __init__(self, seed: int) -> None:
+        self._seed = seed
         self.chance = random.Random(seed)
         self.now = 0.0
         self._events: list[tuple[float, int, Callable[[], Any]]] = []
@@ -101,6 +102,10 @@ class World:
             time_ns=lambda: int(self.wall_ms() * 1e6),
         )
         generators = SimpleNamespace(Random=lambda *seed: random.Random(*(seed or (chance.getrandbits(64),))))
+        aside = random.Random(
+            self._seed
+        )  # for numbers that were added later, so that old seeds keep their runs
+        others = SimpleNamespace(Random=lambda: aside, SystemRandom=lambda: aside)
         numbers = SimpleNamespace(
             randbits=chance.getrandbits, token_hex=lambda size: f"{chance.getrandbits(8 * size):0{2 * size}x}"
         )
@@ -113,6 +118,10 @@ class World:
             "ironkv.node.replica.time": times,
             "ironkv.node.view.time": times,
             "ironkv.storage.journal.time": times,
+            "ironkv.server.rate_limits.time": times,
+            "ironkv.server.barriers.random": others,
+            "ironkv.server.forwarding.follower.random": others,
+            "ironkv.server.hot_keys.random": others,
             "ironkv.node.eviction.process_memory": memory,
             "ironkv.node.write_admission.process_memory": memory,
             "ironkv.node.counted_memory.KEYS_MAX": -1,  # `memory` counts the keys

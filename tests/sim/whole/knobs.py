@@ -1,0 +1,165 @@
+"""The thresholds that each seed draws for itself, as FoundationDB's BUGGIFY does.
+
+With the real values, a run of a few seconds never fills a batch, a frame or a buffer. With tiny ones, the
+code behind each threshold runs in most seeds. No value may change a reply or the state.
+
+To add a threshold, add a line to `CONSTANTS`, `SETTINGS` or `ENCODINGS`. Each line has its own random
+numbers, so a new one does not change what a seed draws for the others.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import importlib
+import random
+import sys
+from collections.abc import Iterator, Mapping
+from functools import cache
+from types import ModuleType
+from typing import Final, TypeAlias
+from unittest import mock
+
+Table: TypeAlias = Mapping[str, tuple[float, ...]]
+"""Name of a threshold -> the values that may replace the real one."""
+
+MS: Final = 1_000_000
+"""Nanoseconds of a millisecond."""
+
+CONSTANTS: Final[Table] = {
+    # scripts
+    "server.script_runner.SLICE_NS": (1, 2 * MS, 40 * MS),
+    "server.script_runner.TURN_NS": (40 * MS, 60 * MS),  # not below SLICE_NS
+    "commands.scripting.call_stats.RECENT_MAX": (0, 2),
+    # batches and entries
+    "replication.proposals.ENTRY_COMMANDS": (1, 2, 3, 8),
+    "replication.proposals.ENTRY_BYTES": (1, 60, 400),
+    "replication.proposals.CHECKED_COMMANDS_MAX": (0, 3),
+    "replication.state_machine.PURGE_MAX": (1, 2, 5),
+    "replication.driver.APPLY_AT_ONCE": (1, 3),
+    "replication.driver.SLICE_MS": (0.0,),
+    "replication.driver.SLOW_COMMIT_MS": (0.0, 1.0, 200.0),
+    "replication.driver.WRITTEN_LATER_MAX": (1, 3),
+    "replication.driver.WRITTEN_LATER_BYTES": (1, 300),
+    "node.raft_core.APPLY_BYTES": (1, 200),
+    "commands.bulk.RUN_MIN": (2, 3),
+    "commands.bulk.WORDS_MAX": (3, 5),
+    # connections and their buffers
+    "server.backpressure.SOLE_WRITER_BYTES": (1, 200),
+    "server.backpressure.SHARED_WRITER_BYTES": (1, 100),
+    "server.backpressure.CHUNK_MAX": (1, 150),
+    "server.client_state.PENDING_MAX": (1, 4),
+    "server.client_state.BACKLOG_BYTES": (1, 200),
+    "server.client_state.OUT_SLICE": (8, 64),
+    "server.connection.FULL": (1, 150),
+    "server.pipeline.RUN_MIN": (2, 3),
+    "server.transactions.DEFER_BEHIND_MAX": (1, 2, 4),
+    "server.blocking.ATTEMPTS_MAX": (1, 2),
+    "server.forwarding.channel.FRAME_BYTES": (16, 100),
+    "server.hot_keys.KEPT": (1, 3),
+    "server.tracking.STALE_SPARE": (0, 2),
+    "server.rate_limits.KNOWN_MAX": (2, 4),
+    "resp.parser.SINGLE": (0, 30),
+    "resp.replies.SHORT": (1, 8),
+    "resp.replies.LARGE": (1, 8),
+    "resp.replies.MANY": (2, 3),
+    "resp.replies.LONG": (1, 4),
+    "resp.replies._PIECE": (1, 3),
+    # the keyspace
+    "keyspace.keyspace.SWEEP_WORTH": (0, 2),
+    "keyspace.expiry.CROWD": (1, 3),
+    "keyspace.expiry.FEW": (0, 2),
+    "keyspace.field_expiry.FEW": (0, 1),
+    "keyspace.field_expiry.COUNTED": (1, 3),
+    "keyspace.overlay.FEW": (0, 2),
+    "keyspace.overlay.PART": (1, 3),
+    "keyspace.lists.BLOCK": (4, 8),
+    "keyspace.zsets.BLOCK": (4, 8),
+    "keyspace.stream_blocks.FRESH_MAX": (0, 2),
+    "node.eviction.KEYS_MAX": (1, 2),
+    # snapshots
+    "snapshots.chunks.CHUNK_BYTES": (1, 200),
+    "snapshots.writer.ORDER_BYTES": (1, 300),
+    "snapshots.writer.QUEUED_MAX": (600,),
+    "snapshots.store.PRUNE_KEYS": (2, 10),
+    "snapshots.slot_codec.PART_BYTES": (40, 200),
+    "snapshots.slot_codec.PIECE_ITEMS": (2, 4),
+    "snapshots.slot_codec.PART_KEYS": (1, 2),
+    "snapshots.transfer.FETCH_BYTES": (
+        300,
+        2_000,
+    ),  # not PART_BYTES: parts need a network that keeps the order
+    "node.state_refetch.READ_BYTES": (1, 300),
+}
+"""Constants by their module below `ironkv`. They also change in the modules that import them by name."""
+
+SETTINGS: Final[Table] = {
+    "limits.max_proposal_bytes": (1 << 20,),
+}
+"""Settings of the nodes, as `section.name`."""
+
+ENCODINGS: Final[Table] = {
+    "hash-max-listpack-entries": (0, 2),
+    "hash-max-listpack-value": (1, 4),
+    "list-max-listpack-size": (1, 3),
+    "set-max-intset-entries": (0, 2),
+    "set-max-listpack-entries": (0, 2),
+    "set-max-listpack-value": (1, 4),
+    "zset-max-listpack-entries": (0, 2),
+    "zset-max-listpack-value": (1, 4),
+    "stream-node-max-entries": (1, 3),
+    "stream-node-max-bytes": (40,),
+    "hll-sparse-max-bytes": (0, 30),
+}
+"""Limits of encodings. They are part of the state, so a client sets them with CONFIG SET."""
+
+
+class Knobs:
+    """The thresholds of one seed that differ from the real ones."""
+
+    def __init__(self, seed: int, *, drawn: bool = True) -> None:
+        self._seed = seed
+        # If all were tiny, one would hide the other: a batch of one command never reaches a limit of bytes.
+        self._share = self.chance("share").choice((0.05, 0.2, 0.2, 0.5)) if drawn else 0.0
+        self.constants = self._draw(CONSTANTS)
+        self.settings = self._draw(SETTINGS)
+        self.encodings = self._draw(ENCODINGS)
+
+    def chance(self, purpose: str) -> random.Random:
+        """Return random numbers that depend only on the seed and their purpose."""
+        return random.Random(f"{self._seed} {purpose}")
+
+    def _draw(self, table: Table) -> dict[str, float]:
+        chances = {name: self.chance(name) for name in table}
+        return {
+            name: each.choice(table[name]) for name, each in chances.items() if each.random() < self._share
+        }
+
+    def __str__(self) -> str:
+        drawn = self.constants | self.settings | self.encodings
+        return " ".join(f"{name}={value}" for name, value in drawn.items()) or "the real thresholds"
+
+    @contextlib.contextmanager
+    def applied(self) -> Iterator[None]:
+        """Replace the constants during the block."""
+        with contextlib.ExitStack() as stack:
+            for path, value in self.constants.items():
+                for module in holders(path):
+                    stack.enter_context(mock.patch.object(module, path.rpartition(".")[2], value))
+            yield
+
+
+@cache
+def holders(path: str) -> list[ModuleType]:
+    """Return the module that defines a constant, and those that import it. Raises AttributeError."""
+    place, _, name = path.rpartition(".")
+    home = importlib.import_module(f"ironkv.{place}")
+    value = getattr(home, name)
+    importers = [
+        module
+        for title, module in sys.modules.items()
+        if title.startswith("ironkv.")
+        and module is not home
+        and vars(module).get(name) is value
+        and name not in vars(module).get("__annotations__", ())  # another constant of the same name
+    ]
+    return [home, *importers]

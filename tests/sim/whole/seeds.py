@@ -1,0 +1,13 @@
+"""The seeds that have failed, from `failed_seeds.txt`."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final
+
+FILE: Final = Path(__file__).parent / "failed_seeds.txt"
+_LINES: Final = [words for line in FILE.read_text().splitlines() if (words := line.split("#")[0].split())]
+
+FAILED: Final = [int(words[0]) for words in _LINES]
+PLAIN: Final = frozenset(int(words[0]) for words in _LINES if words[1:] == ["plain"])
+"""Seeds that failed before thresholds and workloads were drawn. They draw neither, to keep their meaning."""
