@@ -8,6 +8,7 @@ from __future__ import annotations
 import gc
 import logging
 import os
+import resource
 import sys
 from pathlib import Path
 
@@ -17,7 +18,7 @@ import uvloop
 from ironkv import exit_status, log_format
 from ironkv.config.settings import ConfigError, Settings, load
 from ironkv.errors import Fault
-from ironkv.node.open_files import raise_open_files_limit
+from ironkv.open_files import OWN_FILES, raise_open_files_limit
 from ironkv.storage.integrity_check import check_unlocked
 
 
@@ -33,13 +34,24 @@ def main() -> None:
     log_format.begin(settings.log.level, settings.log.format)
     for warning in settings.warnings:
         logging.warning("%s", warning)
+    _fit_maxclients(settings)
+    sys.exit(_serve(settings))
+
+
+def _fit_maxclients(settings: Settings) -> None:
+    """Raise the limit on open files for `limits.maxclients`, or else lower the setting, as Redis does."""
     wanted = settings.limits.maxclients
-    allowed = raise_open_files_limit(wanted)
+    allowed = settings.limits.maxclients = raise_open_files_limit(wanted)
     if allowed < wanted:
         logging.warning(
-            "the limit of open files allows only %d clients, but limits.maxclients is %d", allowed, wanted
+            "You requested maxclients of %d requiring at least %d max file descriptors. Current maximum open "
+            "files is %d. maxclients has been reduced to %d to compensate for low ulimit. If you need higher "
+            "maxclients increase 'ulimit -n'.",
+            wanted,
+            wanted + OWN_FILES,
+            resource.getrlimit(resource.RLIMIT_NOFILE)[0],
+            allowed,
         )
-    sys.exit(_serve(settings))
 
 
 def _status_of(error: Exception, otherwise: int) -> int:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import resource
 from pathlib import Path
 from typing import Final
 
@@ -11,6 +13,9 @@ DATA_SHARE: Final = 0.75
 The rest is for snapshots, client buffers, journal pages, and the gaps that deleted data leaves between live
 data.
 """
+CLIENTS_SHARE: Final = 0.125
+"""Share of a container's memory, or of a limited address space, that the buffers of clients may take."""
+CLIENTS_SHARE_OF_MACHINE: Final = 0.25
 _FILES: Final = {
     "": ("sys/fs/cgroup", "memory.max"),
     "memory": ("sys/fs/cgroup/memory", "memory.limit_in_bytes"),
@@ -46,3 +51,11 @@ def _read(file: Path) -> int | None:
 def default_maxmemory() -> int:
     """Return the default of `limits.maxmemory` in bytes, or 0 for no limit."""
     return int((memory_limit() or 0) * DATA_SHARE)
+
+
+def default_maxmemory_clients() -> int:
+    """Return the bytes that the buffers of all clients may take while `limits.maxmemory_clients` is 0."""
+    machine = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    space = resource.getrlimit(resource.RLIMIT_AS)[0]
+    limits = [limit for limit in (memory_limit(), space) if limit and limit != resource.RLIM_INFINITY]
+    return int(min([machine * CLIENTS_SHARE_OF_MACHINE, *(limit * CLIENTS_SHARE for limit in limits)]))

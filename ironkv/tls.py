@@ -19,6 +19,7 @@ from ipaddress import ip_address
 from typing import Any, Final, NamedTuple
 
 from ironkv.errors import IronKVError
+from ironkv.open_files import descriptor_ceiling
 
 log = logging.getLogger(__name__)
 
@@ -30,7 +31,7 @@ CLIENT_CERTIFICATES: Final = {
 }
 HANDSHAKE_S: Final = 10.0
 BACKLOG: Final = 4096
-AT_ONCE: Final = 64
+AT_ONCE: Final = 16
 """Maximum connections accepted in one iteration of the event loop."""
 NO_FILE_S: Final = 1.0
 """Seconds without accepting connections after the process has run out of file descriptors."""
@@ -126,22 +127,33 @@ def is_for(certificate: Any, *wanted: str) -> bool:
     return False
 
 
-class _Greeter:
-    """Acceptor that performs the TLS handshake for new connections.
+class PortLimits(NamedTuple):
+    """Limits on the connections of a port that its protocol objects do not know yet."""
 
-    A connection uses a file descriptor as soon as it is accepted, but its protocol object learns of it only
-    after the handshake. So this class limits the connections in between. Above `maximum()`, it closes the
-    oldest one. That one is silent, because others need only milliseconds.
+    leaves: int
+    """File descriptors that the port leaves for more important uses (`open_files`)."""
+    handshakes: Callable[[], int]
+    """Returns the maximum number of simultaneous TLS handshakes."""
+    on_rejection: Callable[[], bytes] = bytes
+    """Handles a connection that finds no descriptor, and returns what it is sent on a port without TLS."""
+
+
+class _Acceptor:
+    """Acceptor of new connections, which performs the TLS handshake if there is a context.
+
+    A connection uses a file descriptor as soon as it is accepted, but its protocol object learns of it later,
+    with TLS only after the handshake. So this class limits the connections in between. Among too many
+    handshakes it ends the oldest one. That one is silent, because others need only milliseconds.
     """
 
     def __init__(
         self,
         sock: socket.socket,
         factory: Callable[[], asyncio.BaseProtocol],
-        context: ssl.SSLContext,
-        maximum: Callable[[], int],
+        context: ssl.SSLContext | None,
+        limits: PortLimits,
     ) -> None:
-        self._sock, self._factory, self._context, self._max = sock, factory, context, maximum
+        self._sock, self._factory, self._context, self._limits = sock, factory, context, limits
         self._loop = asyncio.get_running_loop()
         self._greeting: dict[asyncio.Task[None], None] = {}
         """Handshakes in progress, the oldest first."""
@@ -153,6 +165,7 @@ class _Greeter:
         self._loop.add_reader(self._sock, self._accept)
 
     def _accept(self) -> None:
+        ceiling = descriptor_ceiling(self._limits.leaves)
         for _ in range(AT_ONCE):
             try:
                 sock, _ = self._sock.accept()
@@ -166,16 +179,35 @@ class _Greeter:
                 self._wait = self._loop.call_later(NO_FILE_S, self._listen)
                 return
             sock.setblocking(False)
-            self._loop.create_task(self._greet(sock))
+            if sock.fileno() >= ceiling:
+                self._reject(sock)
+            else:
+                self._loop.create_task(self._connect(sock) if self._context is None else self._greet(sock))
+
+    def _reject(self, sock: socket.socket) -> None:
+        """Close a connection at once, and make room for the next one if a handshake can give way."""
+        error = self._limits.on_rejection()
+        with sock, contextlib.suppress(OSError):
+            if self._context is None:
+                sock.send(error)
+        self._keep_handshakes(len(self._greeting) - 1)
+
+    async def _connect(self, sock: socket.socket) -> None:
+        with contextlib.suppress(OSError):
+            await self._loop.connect_accepted_socket(self._factory, sock)
+
+    def _keep_handshakes(self, count: int) -> None:
+        """End all handshakes but the newest `count`, and leave at least one."""
+        while len(self._greeting) > max(1, count):
+            oldest = next(iter(self._greeting))
+            del self._greeting[oldest]
+            oldest.cancel()
 
     async def _greet(self, sock: socket.socket) -> None:
         task = asyncio.current_task()
         assert task is not None
         self._greeting[task] = None
-        while len(self._greeting) > max(1, self._max()):
-            oldest = next(iter(self._greeting))
-            del self._greeting[oldest]
-            oldest.cancel()
+        self._keep_handshakes(self._limits.handshakes())
         try:
             with contextlib.suppress(OSError):
                 await self._loop.connect_accepted_socket(
@@ -203,15 +235,11 @@ def is_loopback(host: str) -> bool:
 class Port:
     """A listening port with a replaceable context. Existing connections keep theirs."""
 
-    def __init__(self, factory: Callable[[], asyncio.BaseProtocol], greeting_max: Callable[[], int]) -> None:
-        """Create a closed port.
-
-        `greeting_max` returns the maximum number of simultaneous handshakes, at least one.
-        """
+    def __init__(self, factory: Callable[[], asyncio.BaseProtocol], limits: PortLimits) -> None:
         self._factory = factory
-        self._greeting_max = greeting_max
+        self._limits = limits
         self._sockets: list[socket.socket] = []
-        self._servers: list[asyncio.Server | _Greeter] = []
+        self._servers: list[_Acceptor] = []
 
     async def open(self, host: str, port: int, context: ssl.SSLContext | None) -> None:
         """Listen on every address of `host`. Raises OSError."""
@@ -242,14 +270,10 @@ class Port:
     async def renew(self, context: ssl.SSLContext | None) -> None:
         """Use another context for new connections. No connection is refused during the change."""
         before, self._servers = self._servers, []
-        loop = asyncio.get_running_loop()
         for sock in self._sockets:
             twin = sock.dup()
             twin.setblocking(False)
-            if context is None:
-                self._servers.append(await loop.create_server(self._factory, sock=twin, backlog=BACKLOG))
-            else:
-                self._servers.append(_Greeter(twin, self._factory, context, self._greeting_max))
+            self._servers.append(_Acceptor(twin, self._factory, context, self._limits))
         for server in before:
             server.close()
 

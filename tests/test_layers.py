@@ -21,7 +21,8 @@ MAY_IMPORT: dict[str, set[str]] = {
     "portable_math": set(),
     "packer": set(),
     "clock": {"errors"},
-    "tls": {"errors"},
+    "open_files": set(),
+    "tls": {"errors", "open_files"},
     "config": {"__version__", "cgroups", "errors", "exit_status", "tls"},
     "raft": {"errors"},
     "resp": {"errors"},
@@ -29,7 +30,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "rdb": {"errors", "keyspace"},
     "scripting": {"errors", "portable_math", "resp.replies"},
     "commands": {"errors", "histogram", "keyspace", "portable_math", "rdb", "resp", "scripting"},
-    "peers": {"errors", "clock", "packer", "raft.messages", "tls"},
+    "peers": {"errors", "clock", "open_files", "packer", "raft.messages", "tls"},
     "storage": {"errors", "histogram", "packer", "raft.configuration", "raft.messages"},
     "replication": {
         "errors", "clock", "commands", "histogram", "keyspace", "packer", "peers", "raft", "resp",
@@ -39,14 +40,15 @@ MAY_IMPORT: dict[str, set[str]] = {
         "storage",
     },
     "server": {
-        "errors", "commands", "histogram", "keyspace", "peers", "replication.deferred_reply", "resp", "tls",
+        "errors", "commands", "histogram", "keyspace", "open_files", "peers", "replication.deferred_reply",
+        "resp", "tls",
     },
     "migration": {"errors", "commands", "keyspace", "rdb", "resp"},
     "exit_status": set(),
     "process_info": set(),
     "units": set(),
-    "diagnosis": {"storage.disk_space", "tls", "units"},
-    "http": {"errors", "commands", "config", "diagnosis", "keyspace", "resp", "tls"},
+    "diagnosis": {"open_files", "storage.disk_space", "tls", "units"},
+    "http": {"errors", "commands", "config", "diagnosis", "keyspace", "open_files", "resp", "tls"},
     # These reach a node through its socket, as any client does, or its directory once it is stopped.
     "client": {"tls"},
     "offline": {

@@ -184,6 +184,7 @@ class NodeView(Protocol):
     commands_processed: int
     connections_received: int
     connections_rejected: int
+    query_buffer_disconnections: int
     clients_evicted: int
     """Clients that were disconnected because of `limits.maxmemory_clients`."""
     bytes_in: int

@@ -7,6 +7,7 @@ from typing import Final
 
 from ironkv.diagnosis.findings import Finding, fine, trouble, warning
 from ironkv.diagnosis.node_status import NodeStatus
+from ironkv.open_files import clients_within
 from ironkv.storage.disk_space import NETWORK
 from ironkv.units import size
 
@@ -15,7 +16,8 @@ IN_MEMORY: Final = frozenset({"tmpfs", "ramfs", "devtmpfs"})
 LAYERED: Final = frozenset({"overlay", "aufs"})
 UNFLUSHED: Final = frozenset({"nobarrier", "barrier=0"})
 """Mount options with which a flush does not reach the disk."""
-OWN_FILES: Final = 128
+USUAL_CLIENTS: Final = 10_000
+"""Default of `maxclients`. A node lowers the setting if it may not open enough files."""
 ENOUGH: Final = 100
 """Minimum number of journal writes for meaningful latencies."""
 QUICK_US: Final = 30
@@ -51,10 +53,10 @@ def _well(subject: str, reporting: Sequence[NodeStatus]) -> str:
 
 def _limits(node: NodeStatus) -> Iterator[Finding]:
     files, clients = node.number("host_open_files"), node.number("maxclients")
-    if 0 <= files < clients + OWN_FILES:
+    if files >= 0 and clients >= clients_within(files) < USUAL_CLIENTS:
         yield warning(
-            "limits", f"{node.id} may open {files:,} files, enough for no more than {files - OWN_FILES:,} clients, but "
-            f"maxclients is {clients:,}. Raise the limit (LimitNOFILE=, ulimit -n)",
+            "limits", f"{node.id} may open {files:,} files, enough for no more than {clients_within(files):,} clients. "
+            "Raise the limit (LimitNOFILE=, ulimit -n)",
         )  # fmt: skip
     space = node.number("host_address_space")
     if space >= 0:

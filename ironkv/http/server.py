@@ -20,7 +20,8 @@ from ironkv.http.auth import auth_middleware
 from ironkv.http.console import Console
 from ironkv.http.node_api import Busy
 from ironkv.http.peer_client import PeerClient
-from ironkv.tls import Port
+from ironkv.open_files import HTTP_PORT_LEAVES, strangers_allowed
+from ironkv.tls import Port, PortLimits
 
 if TYPE_CHECKING:
     from ironkv.config.settings import HttpSection
@@ -144,8 +145,9 @@ class HttpServer:
 
         def accept() -> asyncio.Protocol:
             # aiohttp does not count connections in their TLS handshake, but they occupy a slot, too.
-            full = len(self._silent.union(server.connections)) >= CONNECTIONS_MAX
-            if full and not self._made_room(server.connections):
+            connected = (each for each in server.connections if not _is_closing(each))
+            excess = len(self._silent.union(connected)) + 1 - strangers_allowed(CONNECTIONS_MAX)
+            if not all(self._made_room(server.connections) for _ in range(excess)):
                 return _Refused()
             handler = make()
             self._silent.add(handler)
@@ -153,7 +155,7 @@ class HttpServer:
             return handler
 
         assert self._socket is not None
-        self._port = Port(accept, lambda: CONNECTIONS_MAX)
+        self._port = Port(accept, PortLimits(HTTP_PORT_LEAVES, lambda: strangers_allowed(CONNECTIONS_MAX)))
         await self._port.adopt(self._socket, self._context)
 
     def _made_room(self, connections: Iterable[web.RequestHandler]) -> bool:
@@ -241,6 +243,10 @@ class HttpServer:
             "health": health.failures(health.health(stats)),
         }
         return web.json_response({**stats, "failing": checks})
+
+
+def _is_closing(handler: web.RequestHandler) -> bool:
+    return handler.transport is not None and handler.transport.is_closing()
 
 
 def _verdict(request: web.Request, what: str, checks: health.Checks) -> web.Response:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Final
 
+from ironkv.cgroups import default_maxmemory_clients
 from ironkv.config.settings import LIVE
 from ironkv.server.output_limit import OutputLimit
 from ironkv.server.rate_limits import Rates
@@ -18,6 +19,7 @@ LIMITS: Final = (
     "limits.proto_max_bulk_len",
     "limits.client_query_buffer_limit",
     "limits.max_proposal_bytes",
+    "limits.maxmemory_clients",
     "server.tcp_keepalive",
 )
 RATES: Final = (
@@ -46,6 +48,7 @@ def apply_and_watch(view: View, dispatch: Dispatch) -> None:
             proposals_max=limits.max_proposal_bytes,
             keepalive_s=settings.server.tcp_keepalive,
         )
+        dispatch.client_memory.limit(limits.maxmemory_clients or default_maxmemory_clients())
 
     def set_output_limit() -> None:
         dispatch.output_limit = OutputLimit(

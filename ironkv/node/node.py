@@ -217,6 +217,7 @@ class Node:
         cron.every(STORAGE_INTERVAL_S, self.replica_comparison.check)
         cron.every(STORAGE_INTERVAL_S, self.migration.check)
         cron.every(STORAGE_INTERVAL_S, self.replica.update_admission)
+        cron.every(STORAGE_INTERVAL_S, self.dispatch.client_memory.sample)
         cron.every(CRON_INTERVAL_S, self.view.sample)
         cron.every(CRON_INTERVAL_S, self._warn_without_leader)
         cron.every(CRON_INTERVAL_S, process_memory.return_unused)

@@ -15,8 +15,8 @@ from ironkv.commands.reply_future import ReplyFuture
 from ironkv.commands.table import every
 from ironkv.errors import OUT_OF_MEMORY, CommandError
 from ironkv.node.host_info import fingerprint, host_info
-from ironkv.node.open_files import raise_open_files_limit
 from ironkv.node.rdb_transfer import RdbTransfer
+from ironkv.open_files import raise_open_files_limit
 from ironkv.replication.replica_acks import Wait
 from ironkv.resp.replies import Reply
 from ironkv.server.client_cron import Throughput, Totals
@@ -44,7 +44,7 @@ class View:
         self.version = __version__
         self.run_id = secrets.token_hex(20)
         self.commands_processed = self.connections_received = self.connections_rejected = 0
-        self.bytes_in = self.bytes_out = self.clients_evicted = 0
+        self.bytes_in = self.bytes_out = self.clients_evicted = self.query_buffer_disconnections = 0
         self.recovered = 0.0
         self.recovery_s = 0.0
         self.now_s = self.started = time.monotonic()
@@ -122,7 +122,7 @@ class View:
 
     def reset_statistics(self) -> None:
         self.commands_processed = self.connections_received = self.connections_rejected = 0
-        self.bytes_in = self.bytes_out = self.clients_evicted = 0
+        self.bytes_in = self.bytes_out = self.clients_evicted = self.query_buffer_disconnections = 0
         self.keyspace.expired = self.keyspace.expired_fields = 0
         self.keyspace.hits = self.keyspace.misses = 0
         self.keyspace.evicted = self.keyspace.swept = 0

@@ -22,13 +22,14 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple, cast
 
 from ironkv import clock
+from ironkv.open_files import PEER_PORT_LEAVES, strangers_allowed
 from ironkv.peers import wire
 from ironkv.peers.certificates import check_certificate, receive_hello
 from ironkv.peers.events import LinkEvents
 from ironkv.peers.probes import Probe
 from ironkv.peers.secret import Sides, check_nonce, check_proof, nonce, proof
 from ironkv.raft.messages import Message
-from ironkv.tls import Port
+from ironkv.tls import Port, PortLimits
 
 log = logging.getLogger(__name__)
 
@@ -109,7 +110,9 @@ class Links:
         self.dialling_tls: ssl.SSLContext | None = None
         """TLS context for dialled connections. Accepted ones use that of the port."""
         self.leads = leads
-        self._port = Port(lambda: _Accepted(self), lambda: UNIDENTIFIED_MAX)
+        self._port = Port(
+            lambda: _Accepted(self), PortLimits(PEER_PORT_LEAVES, lambda: strangers_allowed(UNIDENTIFIED_MAX))
+        )
         self._dialled: dict[str, _Dialled] = {}
         self._probing: dict[str, _Probing] = {}
         self._inbound: dict[str, _Accepted] = {}
@@ -350,8 +353,9 @@ class Links:
     def joined(self, link: _Accepted) -> None:
         self._accepted.add(link)
         self._unidentified[link] = None
-        if len(self._unidentified) > UNIDENTIFIED_MAX:
-            next(iter(self._unidentified)).transport.abort()
+        for oldest in [*self._unidentified][: -strangers_allowed(UNIDENTIFIED_MAX)]:
+            del self._unidentified[oldest]
+            oldest.transport.abort()
 
     def known(self, link: _Link) -> None:
         """Remove a connection from the unidentified ones."""

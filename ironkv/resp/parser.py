@@ -34,6 +34,8 @@ ARGUMENTS_MAX: Final = 4 * 1024 * 1024
 
 Redis accepts more and blocks for seconds. Here such a pause would trigger an election.
 """
+ARGUMENT_BYTES: Final = 40
+"""Approximate memory of a parsed argument beside its contents, in bytes."""
 OF_HTTP: Final = frozenset((b"post", b"host:"))
 """First words of HTTP requests, which are rejected.
 
@@ -81,6 +83,11 @@ class Exact:
     def held(self) -> int:
         """Buffered bytes of the incomplete request."""
         return len(self._buffer) + self._size
+
+    @property
+    def arguments(self) -> int:
+        """Number of complete arguments of the incomplete request."""
+        return len(self._args)
 
     def take_rest(self) -> bytes:
         """Return the bytes after the last request and remove them from the buffer."""
@@ -220,6 +227,15 @@ class Parser:
     def held(self) -> int:
         """Received bytes that are not part of a returned request yet."""
         return self._exact.held
+
+    @property
+    def overhead(self) -> int:
+        """Approximate bytes that the incomplete request needs in addition to `held`."""
+        return ARGUMENT_BYTES * self._exact.arguments
+
+    def clear(self) -> None:
+        """Free the incomplete request. Feed no more bytes."""
+        self._exact = Exact(self._exact.bulk_max, self._exact.request_max)
 
     @property
     def idle(self) -> bool:

@@ -62,8 +62,6 @@ def close_clients(dispatch: Dispatch, settings: Settings, now_s: float) -> None:
         close_idle(connections.values(), now_s, settings.server.timeout)
     if settings.limits.client_output_buffer_limit:
         close_slow(connections.values(), settings.limits.client_output_buffer_limit)
-    if settings.limits.maxmemory_clients:
-        dispatch.node.clients_evicted += evict(connections.values(), settings.limits.maxmemory_clients)
     if dispatch.pubsub.clients:
         close_lagging(connections.values(), dispatch.output_limit, now_s)
 
@@ -99,22 +97,6 @@ def close_slow(connections: Iterable[ClientState], maximum: int) -> None:
     for connection in slow:
         log.warning("%s does not read its replies: closed", connection.address)
         connection.kill()
-
-
-def evict(connections: Iterable[ClientState], maximum: int) -> int:
-    """Close the clients with the largest buffers, until all buffers need at most `maximum` bytes.
-
-    Clients with CLIENT NO-EVICT or with empty buffers stay connected. Return how many were closed.
-    """
-    sizes = {connection: sum(connection.buffer_sizes()) for connection in connections}
-    excess, evicted = sum(sizes.values()) - maximum, 0
-    for connection in sorted(sizes, key=sizes.__getitem__, reverse=True) if excess > 0 else ():
-        if excess > 0 and sizes[connection] and not connection.no_evict:
-            log.warning("%s evicted: the clients' buffers exceed maxmemory-clients", connection.address)
-            connection.kill()
-            excess -= sizes[connection]
-            evicted += 1
-    return evicted
 
 
 def close_lagging(connections: Iterable[ClientState], limit: OutputLimit, now_s: float) -> None:

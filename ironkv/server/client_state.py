@@ -33,6 +33,8 @@ PENDING_MAX: Final = 20_000
 """Number of owed replies, or of waiting requests, at which the server stops reading the socket."""
 BACKLOG_BYTES: Final = 1 << 20
 """Bytes of waiting requests at which the server stops reading the socket."""
+REQUEST_BYTES: Final = 150
+"""Approximate memory of a short parsed request beside its contents, in bytes."""
 OUT_SLICE: Final = 1 << 20
 """Maximum bytes per write of large output, and in the socket's write buffer."""
 
@@ -187,7 +189,7 @@ class ClientState(ABC):
 
     @abstractmethod
     def buffer_sizes(self) -> tuple[int, int]:
-        """Return the bytes of unfinished requests and of unsent replies."""
+        """Return the bytes of requests that are not parsed yet, and of unsent replies."""
 
     @abstractmethod
     def close(self, last: bytes = b"") -> None:
@@ -196,6 +198,12 @@ class ClientState(ABC):
     @abstractmethod
     def kill(self) -> None:
         """Close the connection at once and discard its replies."""
+
+    @property
+    def memory(self) -> int:
+        """Return the approximate bytes of all its requests and replies that wait on this node."""
+        waiting = self.backlog_bytes + REQUEST_BYTES * len(self.backlog) if self.backlog else 0
+        return sum(self.buffer_sizes()) + waiting + self.queued_bytes + self.parser.overhead
 
     @property
     def is_slow(self) -> bool:

@@ -5,7 +5,8 @@ Three things can stand between a request and its reply:
               write become deferred replies (`replication.proposals`).
     backlog   Requests that wait for a ReadIndex round, a `ReplyFuture` or earlier replies. Requests that
               arrive meanwhile are appended.
-    pauses    Reasons to stop reading the socket: back-pressure limits memory.
+    pauses    Reasons to parse no more requests: back-pressure limits memory. The socket is not read either,
+              unless the client would then wait for ever (`server.read_ahead`).
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from ironkv.resp.parser import GETS, SINGLE
 from ironkv.server.backpressure import CHUNK_MAX
 from ironkv.server.client_state import OUT_SLICE, PENDING_MAX, ClientState
 from ironkv.server.hot_path import run_common
+from ironkv.server.read_ahead import ReadAhead
 
 if TYPE_CHECKING:
     from ironkv.server.dispatch import Dispatch
@@ -28,6 +30,10 @@ FULL: Final = 250_000
 
 libuv would continue with this client, for up to 8 MB of requests, before it serves other clients or nodes.
 """
+LINGER_S: Final = 1.0
+"""Seconds for a rejected client to confirm the end of TLS. `maxclients` does not limit such connections."""
+READ_AHEAD: Final = "read ahead"
+"""Reason of a pause while bytes that were read ahead wait, because new ones must not overtake them."""
 
 
 class Connection(ClientState, asyncio.Protocol):
@@ -36,7 +42,7 @@ class Connection(ClientState, asyncio.Protocol):
     Implements `commands.session.Session`.
     """
 
-    __slots__ = ("_protocol_error", "_unfinished", "_unsent", "transport")
+    __slots__ = ("_counted_output", "_protocol_error", "_unfinished", "_unsent", "read_ahead", "transport")
 
     transport: asyncio.Transport
 
@@ -48,6 +54,10 @@ class Connection(ClientState, asyncio.Protocol):
         """Bytes received since the last chunk that completed a request."""
         self._unsent = 0
         """Bytes in the socket's write buffer at the last call of `takes_replies`."""
+        self._counted_output = 0
+        """Bytes of unsent replies that `ClientMemory` knows of."""
+        self.read_ahead: ReadAhead | None = None
+        """Bytes that were received during a pause; None until the first pause."""
 
     # -- asyncio.Protocol
 
@@ -63,6 +73,9 @@ class Connection(ClientState, asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         if self.closing or self.ending:
+            return
+        if self._pauses:
+            self._keep(data)
             return
         parser = self.parser
         if len(data) < SINGLE and (request := parser.single(data)) is not None:
@@ -80,6 +93,11 @@ class Connection(ClientState, asyncio.Protocol):
             if self.out and not self.dirty:
                 self.flush()
             return
+        self._parse(data)
+
+    def _parse(self, data: bytes) -> None:
+        """Run the requests that a chunk completes."""
+        parser = self.parser
         one_by_one = not parser.trusted
         requests = parser.feed(data)
         if requests:
@@ -93,6 +111,7 @@ class Connection(ClientState, asyncio.Protocol):
         if parser.error is not None:
             self._protocol_error = parser.error
             self.ending = True
+            self._drop_read_ahead()
             self.flush()
         elif self.out and not self.dirty:
             self.flush()
@@ -100,6 +119,7 @@ class Connection(ClientState, asyncio.Protocol):
             self.pause("turn")
             self.dispatch.schedule_flush(self)
             self.dispatch.server.wake()
+        self.dispatch.client_memory.grew(len(data) + parser.overhead)
 
     def _take_further(self) -> None:
         """Run what an unauthenticated client sent behind its first request, which may have been AUTH."""
@@ -116,11 +136,13 @@ class Connection(ClientState, asyncio.Protocol):
             return False  # a blocking command must not take an element for a client that has left
         if self.transport.get_extra_info("sslcontext") is not None:
             return False  # a TLS connection cannot be half-closed
-        return bool(self.pending or self.suspended or self.backlog or self.out)
+        return bool(self.pending or self.suspended or self.backlog or self.out or READ_AHEAD in self._pauses)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.lost = self.closing = True
         self._drop_output()
+        self._drop_read_ahead()
+        self.parser.clear()
         self.backlog.clear()
         if self.future is not None:
             self.future.cancel()
@@ -131,6 +153,9 @@ class Connection(ClientState, asyncio.Protocol):
 
     def resume_writing(self) -> None:
         self.last_active = self.node.now_s
+        self._counted_output = self.heavy
+        if self.read_ahead is not None:
+            self.read_ahead.has_read = True
         self.resume("slow reader")
         self.flush()
         if self.forwarded is not None:
@@ -145,7 +170,7 @@ class Connection(ClientState, asyncio.Protocol):
 
     def pause(self, reason: str) -> None:
         if not self._pauses and not self.lost:
-            self.transport.pause_reading()
+            self._ahead().stop_reading()
         self._pauses.add(reason)
 
     def resume(self, reason: str) -> None:
@@ -153,6 +178,49 @@ class Connection(ClientState, asyncio.Protocol):
             self._pauses.remove(reason)
             if not self._pauses and not self.lost:
                 self.transport.resume_reading()
+            elif self._pauses == {READ_AHEAD}:
+                self.dispatch.server.call_later(0, self._catch_up)
+
+    @property
+    def is_paused(self) -> bool:
+        return bool(self._pauses)
+
+    def _ahead(self) -> ReadAhead:
+        if self.read_ahead is None:
+            self.read_ahead = ReadAhead(self)
+        return self.read_ahead
+
+    def _keep(self, data: bytes) -> None:
+        """Keep bytes that arrive during a pause."""
+        self.last_active = self.node.now_s
+        self._pauses.add(READ_AHEAD)
+        self._ahead().add(data)
+        self.dispatch.client_memory.grew(len(data))
+
+    def _catch_up(self) -> None:
+        """Run one chunk that was read ahead. The next one follows after the requests of other clients."""
+        if self._pauses != {READ_AHEAD} or self.closing:
+            return
+        ahead = self._ahead()
+        self._pauses.add("turn")  # its end in `flush` leads to the next call
+        self.dispatch.schedule_flush(self)
+        self.dispatch.server.wake()
+        try:
+            self._parse(ahead.take())
+        except Exception:  # the event loop does the same after an exception in `data_received`
+            self.kill()
+            raise
+        if not ahead.size:
+            self._drop_read_ahead()
+
+    def _drop_read_ahead(self) -> None:
+        """Forget the bytes that were read ahead, and what is known of how the client reads."""
+        if self.read_ahead is not None:
+            self.read_ahead.clear()
+            self.read_ahead = None
+            self.resume(READ_AHEAD)
+            if self._pauses and not self.lost:
+                self._ahead().stop_reading()
 
     # -- output
 
@@ -182,12 +250,19 @@ class Connection(ClientState, asyncio.Protocol):
                 self.resume("pending")
             if self.dispatch.backpressure.may_resume(self, self.node.now_s):
                 self.resume("weight")
+            if self.is_slow:
+                self._count_output()
         if self.pending or self.suspended or self.lost or self.out:
             return
-        if self.closing or (self.ending and not self.backlog):
+        if self.closing or (self.ending and not self.backlog and READ_AHEAD not in self._pauses):
             self._close()
         elif self.backlog:
             self.dispatch.suspensions.resume(self)
+
+    def _count_output(self) -> None:
+        unsent = self.heavy + self.transport.get_write_buffer_size()
+        before, self._counted_output = self._counted_output, unsent
+        self.dispatch.client_memory.grew(max(0, unsent - before))
 
     def _send_slices(self) -> None:
         """Write large output in slices, until the client is slow.
@@ -214,7 +289,7 @@ class Connection(ClientState, asyncio.Protocol):
 
     def _drop_output(self) -> None:
         self.out.clear()
-        self.heavy = 0
+        self.heavy = self._counted_output = 0
 
     def _close(self) -> None:
         """Close the connection after the last reply."""
@@ -231,6 +306,12 @@ class Connection(ClientState, asyncio.Protocol):
             self.transport.write(last)
         self.transport.close()
 
+    def reject(self, error: bytes) -> None:
+        """Send an error to a new client, and close its connection."""
+        self.close(error)
+        if self.transport.get_extra_info("sslcontext") is not None:
+            self.dispatch.server.call_later(LINGER_S, self.transport.abort)
+
     def kill(self) -> None:
         self.lost = self.closing = True  # later replies are discarded
         self._drop_output()
@@ -239,7 +320,8 @@ class Connection(ClientState, asyncio.Protocol):
 
     def buffer_sizes(self) -> tuple[int, int]:
         waiting = 0 if self.lost else self.transport.get_write_buffer_size()
-        return self.parser.held, waiting + sum(map(len, self.out))
+        ahead = 0 if self.read_ahead is None else self.read_ahead.size
+        return self.parser.held + ahead, waiting + sum(map(len, self.out))
 
 
 def _host_port(name: object) -> str:

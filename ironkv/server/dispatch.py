@@ -31,6 +31,7 @@ from ironkv.server.backpressure import CHUNK_MAX, SHARED_WRITER_BYTES, WriteBack
 from ironkv.server.barriers import Barriers
 from ironkv.server.blocking import Blocking
 from ironkv.server.busy_script import BusyScript
+from ironkv.server.client_memory import ClientMemory
 from ironkv.server.client_pause import ClientPause
 from ironkv.server.client_state import BACKLOG_BYTES, OUT_SLICE, PENDING_MAX, ClientState
 from ironkv.server.command_stats import CommandStats
@@ -63,6 +64,7 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
+TOO_MANY_CLIENTS: Final = b"-ERR max number of clients reached\r\n"
 READS_USERS: Final = frozenset(
     {"ACL|DRYRUN", "ACL|GETUSER", "ACL|LIST", "ACL|LOG", "ACL|USERS", "ACL|WHOAMI", "AUTH"}
 )
@@ -89,6 +91,7 @@ class Dispatch:
         "blocking",
         "bulk_max",
         "busy",
+        "client_memory",
         "client_pause",
         "clients_max",
         "closes_if_unknown",
@@ -145,6 +148,7 @@ class Dispatch:
         self.clients_max = clients_max
         self.keepalive_s = keepalive_s
         self.backpressure = WriteBackpressure(proposals, proposals_max)
+        self.client_memory = ClientMemory(self)
         self.suspensions = Suspensions(self)
         self.deferred_replies = DeferredReplies(server, proposals, node.keyspace)
         self.dirty: list[ClientState] = []
@@ -205,7 +209,7 @@ class Dispatch:
         self.node.connections_received += 1
         if len(self.connections) >= self.clients_max:
             self.node.connections_rejected += 1
-            connection.close(b"-ERR max number of clients reached\r\n")
+            connection.reject(TOO_MANY_CLIENTS)
             return
         if self.protected and reject_if_unprotected(self, connection):
             return

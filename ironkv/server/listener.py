@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import ssl
 
+from ironkv.open_files import CLIENT_PORT_LEAVES
 from ironkv.server.connection import Connection
-from ironkv.server.dispatch import Dispatch
-from ironkv.tls import Port
+from ironkv.server.dispatch import TOO_MANY_CLIENTS, Dispatch
+from ironkv.tls import Port, PortLimits
 
 
 class Listener:
@@ -14,9 +15,15 @@ class Listener:
 
     def __init__(self, dispatch: Dispatch) -> None:
         self._dispatch = dispatch
-        self._port = Port(
-            lambda: Connection(dispatch), lambda: dispatch.clients_max - len(dispatch.connections)
+        limits = PortLimits(
+            CLIENT_PORT_LEAVES, lambda: dispatch.clients_max - len(dispatch.connections), self._on_rejection
         )
+        self._port = Port(lambda: Connection(dispatch), limits)
+
+    def _on_rejection(self) -> bytes:
+        self._dispatch.node.connections_received += 1
+        self._dispatch.node.connections_rejected += 1
+        return TOO_MANY_CLIENTS
 
     async def open(self, host: str, port: int, tls: ssl.SSLContext | None = None) -> None:
         """Listen on the port. Raises OSError if it is not available."""

@@ -34,7 +34,7 @@ def reject_if_unprotected(dispatch: Dispatch, connection: Connection) -> bool:
     if not dispatch.authorizer.accounts.open or _is_local(connection.transport.get_extra_info("peername")):
         return False
     dispatch.node.connections_rejected += 1
-    connection.close(f"-{LOADING}\r\n".encode() if dispatch.server.loading else DENIED)
+    connection.reject(f"-{LOADING}\r\n".encode() if dispatch.server.loading else DENIED)
     return True
 
 

@@ -58,7 +58,7 @@ class FakeNode:
         self.version = "1.2.3"
         self.loading = self.memory_full = False
         self.commands_processed = self.connections_received = self.connections_rejected = 0
-        self.clients_evicted = 0
+        self.clients_evicted = self.query_buffer_disconnections = 0
         self.bytes_in = self.bytes_out = self.limited_commands = 0
         self.sessions: dict[int, FakeSession] = {}
         self.errors: Counter[str] = Counter()

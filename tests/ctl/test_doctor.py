@@ -110,7 +110,7 @@ def test_healthy_cluster_has_no_findings() -> None:
         ({"requirepass": "", "protected-mode": "no"}, Level.TROUBLE, "access", "no password"),
         ({"requirepass": ""}, Level.WARNING, "access", "rejects clients"),
         ({"cluster.allow_insecure": "yes"}, Level.WARNING, "access", "can act as a node"),
-        ({"host_open_files": "1024"}, Level.WARNING, "limits", "no more than 896 clients"),
+        ({"host_open_files": "1024"}, Level.WARNING, "limits", "no more than 768 clients"),
         ({"host_address_space": str(GIB)}, Level.WARNING, "limits", "ulimit -v"),
         ({"host_memory_limit": str(GIB + GIB // 20)}, Level.TROUBLE, "memory", "kills it"),
         ({"maxmemory": "0"}, Level.WARNING, "memory", "1.00 GiB on node1, node3; none on node2"),

@@ -6,7 +6,8 @@ from typing import Any, cast
 
 import pytest
 
-from ironkv.server.client_cron import SAMPLES, Throughput, Totals, close_idle, close_slow, evict
+from ironkv.server.client_cron import SAMPLES, Throughput, Totals, close_idle, close_slow
+from ironkv.server.client_memory import evict
 from ironkv.server.connection import Connection
 from tests.node.virtual import Maker
 
@@ -15,7 +16,7 @@ class FakeConnection:
     def __init__(self, last_active: float = 0.0, unsent: int = 0, **state: Any) -> None:
         self.address = "127.0.0.1:5"
         self.last_active = last_active
-        self.unsent = unsent
+        self.unsent = self.memory = unsent
         self.pending = state.get("pending", 0)
         self.suspended = state.get("suspended", False)
         self.killed = False
@@ -69,16 +70,16 @@ def test_clients_that_do_not_read_are_closed() -> None:
 def test_clients_with_the_largest_buffers_are_evicted() -> None:
     fakes = [FakeConnection(unsent=unsent) for unsent in (10, 500, 400)]
     fakes.append(FakeConnection(unsent=600, no_evict=True))
-    assert evict(as_connections(*fakes), 1510) == 0
+    assert evict(as_connections(*fakes), 1510) == (0, 1510)
     assert killed(*fakes) == [False] * 4
-    assert evict(as_connections(*fakes), 1000) == 2
+    assert evict(as_connections(*fakes), 1000) == (2, 610)
     assert killed(*fakes) == [False, True, True, False]
 
 
 def test_clients_without_buffers_are_not_evicted() -> None:
     """They would be disconnected every second while a client with CLIENT NO-EVICT needs too much."""
     fakes = [FakeConnection(unsent=600, no_evict=True), FakeConnection(), FakeConnection(unsent=5)]
-    assert evict(as_connections(*fakes), 100) == 1
+    assert evict(as_connections(*fakes), 100) == (1, 600)
     assert killed(*fakes) == [False, False, True]
 
 

@@ -20,6 +20,7 @@ import pytest
 import trustme
 
 from ironkv import tls
+from ironkv.client.connection import encode
 from ironkv.peers import links
 from ironkv.tools.cluster import free_ports
 from tests.peers.test_links import TIMEOUT_S, End, run, until
@@ -175,6 +176,37 @@ def test_unfinished_handshakes_do_not_exhaust_maxclients(tmp_path: Path, authori
         assert len([*descriptors.iterdir()]) <= before + 40
         assert answers(plain)
         assert answers(port, client(authority)), "who speaks TLS is served"
+
+
+def test_rejected_clients_do_not_linger(tmp_path: Path, authority: Authority) -> None:
+    """They neither read the error nor confirm the end of TLS."""
+    files = authority.files("127.0.0.1")
+    with (
+        node(tmp_path, files, IRONKV_TLS_AUTH_CLIENTS="no", IRONKV_LIMITS_MAXCLIENTS="2") as running,
+        contextlib.ExitStack() as stack,
+    ):
+        process, _, port = running
+        descriptors = Path(f"/proc/{process.pid}/fd")
+        before, context = len([*descriptors.iterdir()]), client(authority)
+        for _ in range(10):
+            sock = stack.enter_context(socket.create_connection(("127.0.0.1", port), TIMEOUT_S))
+            stack.enter_context(context.wrap_socket(sock, server_hostname="127.0.0.1"))
+        began = time.monotonic()
+        wait_for(lambda: len([*descriptors.iterdir()]) <= before + 2)
+        assert time.monotonic() - began < 15, "the event loop would wait for 30 s"
+
+
+def test_a_pipeline_is_received_whole_over_tls(tmp_path: Path, authority: Authority) -> None:
+    value = bytes(1_000_000)
+    with (
+        node(tmp_path, authority.files("127.0.0.1"), IRONKV_TLS_AUTH_CLIENTS="no") as (_, _, port),
+        socket.create_connection(("127.0.0.1", port), TIMEOUT_S) as plain,
+        client(authority).wrap_socket(plain, server_hostname="127.0.0.1") as sock,
+    ):
+        sock.sendall(encode(["ECHO", value]) * 40)
+        wanted = b"$1000000\r\n%b\r\n" % value * 40
+        with sock.makefile("rb") as replies:
+            assert replies.read(len(wanted)) == wanted
 
 
 def test_invalid_tls_files_are_rejected(tmp_path: Path, authority: Authority) -> None:

@@ -165,6 +165,7 @@ def stats(node: NodeView) -> Fields:
     yield "expired_subkeys", node.keyspace.expired_fields
     yield "evicted_keys", node.keyspace.evicted
     yield "evicted_clients", node.clients_evicted
+    yield "client_query_buffer_limit_disconnections", node.query_buffer_disconnections
     yield "keyspace_hits", node.keyspace.hits
     yield "keyspace_misses", node.keyspace.misses
     audience = node.pubsub.audience

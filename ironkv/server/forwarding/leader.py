@@ -7,7 +7,7 @@ pop, works as usual. Both nodes check the client's permissions, because the lead
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Any, cast
 
 from ironkv.commands.client.pause_unblock import UNBLOCKED
@@ -180,6 +180,9 @@ class ForwardedSessions:
 
     def __len__(self) -> int:
         return len(self._sessions)
+
+    def __iter__(self) -> Iterator[ForwardedSession]:
+        return iter(self._sessions.values())
 
     def arrived(self, peer: str, message: list[Any]) -> None:
         """Handle a message to the leader. Raises ValueError or TypeError if it is malformed."""

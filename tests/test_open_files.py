@@ -6,7 +6,7 @@ import resource
 
 import pytest
 
-from ironkv.node.open_files import OWN_FILES, raise_open_files_limit
+from ironkv.open_files import OWN_FILES, raise_open_files_limit
 
 
 @pytest.fixture
@@ -43,3 +43,18 @@ def test_unlimited_hard_limit_allows_any_number_of_clients(limits: list[int]) ->
     assert raise_open_files_limit(1_000_000) == 1_000_000
     limits[0] = resource.RLIM_INFINITY
     assert raise_open_files_limit(1_000_000) == 1_000_000
+
+
+def test_a_system_may_refuse_its_own_hard_limit(limits: list[int], monkeypatch: pytest.MonkeyPatch) -> None:
+    def change(_: int, wanted: tuple[int, int]) -> None:
+        if wanted[0] > 2048:
+            raise ValueError("current limit exceeds maximum limit")
+        limits[:] = wanted
+
+    monkeypatch.setattr(resource, "setrlimit", change)
+    assert raise_open_files_limit(10_000) == 2048 - OWN_FILES
+
+
+def test_a_low_limit_leaves_half_for_clients(limits: list[int]) -> None:
+    limits[:] = 256, 256
+    assert raise_open_files_limit(10_000) == 128

@@ -1,0 +1,118 @@
+"""Read-ahead: keeps reading from a client that sends a whole pipeline before it reads any reply.
+
+Back-pressure stops reading a socket until the node has caught up. That is not enough if the node waits for
+the client: for it to read replies, or for the end of its blocking command. Such a client may be stuck in its
+own send call, and both would wait for ever. Redis never stops reading, and queues replies without a limit.
+
+IronKV queues the requests instead, as unparsed bytes, up to `client-query-buffer-limit`. It takes them in
+steps, and only while the client reads nothing. So a client that reads slowly still feels back-pressure.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from ironkv.server.connection import Connection
+
+log = logging.getLogger(__name__)
+
+STALL_S: Final = 0.05
+"""Seconds in which a client reads nothing, after which the node takes one more step of its requests."""
+STEP_BYTES: Final = 8 << 20
+PATIENCE_S: Final = 2.0
+"""Seconds that replace `STALL_S` for a client that has shown that it reads, and before a client is closed.
+
+The kernel's buffers hide up to some megabytes of a slow client's progress.
+"""
+JOINED_BYTES: Final = 64 << 10
+"""Bytes up to which small chunks are joined, so that they need no more memory than their size."""
+
+
+class ReadAhead:
+    """Bytes that a paused connection has received, and the timer that decides whether to take more."""
+
+    __slots__ = ("_allowance", "_chunks", "_connection", "_is_watching", "_unsent", "has_read", "size")
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+        self._chunks: deque[bytearray] = deque()
+        self.size = 0
+        """Bytes that wait to be parsed."""
+        self._allowance = 0
+        """Bytes that are left of the current step."""
+        self._is_watching = False
+        self._unsent = 0
+        """Bytes in the socket's write buffer at the last check."""
+        self.has_read = False
+        """Whether the client has emptied that buffer since then."""
+
+    def add(self, data: bytes) -> None:
+        """Keep received bytes, and stop reading at the end of a step."""
+        chunks = self._chunks
+        if chunks and len(chunks[-1]) + len(data) <= JOINED_BYTES:
+            chunks[-1] += data
+        else:
+            chunks.append(bytearray(data))
+        self.size += len(data)
+        self._allowance -= len(data)
+        if self._allowance <= 0:
+            self.stop_reading()
+
+    def take(self) -> bytes:
+        """Remove and return the oldest chunk. There must be one."""
+        chunk = self._chunks.popleft()
+        self.size -= len(chunk)
+        return bytes(chunk)
+
+    def clear(self) -> None:
+        """Drop all bytes."""
+        self._chunks.clear()
+        self.size = 0
+
+    def stop_reading(self) -> None:
+        """Stop reading the socket, until the connection resumes or the client stalls."""
+        self._allowance = 0
+        self._connection.transport.pause_reading()
+        if not self._is_watching:
+            if not self.size:
+                self._has_progressed()  # what the client has read before the pause says nothing
+            self._watch(STALL_S)
+
+    def _has_progressed(self) -> bool:
+        """Return whether the client has read replies since the last call."""
+        before, self._unsent = self._unsent, self._connection.transport.get_write_buffer_size()
+        has_read, self.has_read = self.has_read, False
+        return has_read or self._unsent < before
+
+    def _watch(self, delay_s: float) -> None:
+        connection = self._connection
+        self._is_watching = True
+        is_full = self.size > connection.dispatch.request_max
+        connection.dispatch.server.call_later(PATIENCE_S if is_full else delay_s, self._check)
+
+    def _check(self) -> None:
+        connection = self._connection
+        self._is_watching = False
+        if connection.read_ahead is not self or connection.lost or not connection.is_paused:
+            return
+        room = connection.dispatch.request_max - self.size
+        if self._has_progressed():
+            # Before the first step, it may only be the kernel that has taken the replies.
+            self._watch(PATIENCE_S if self.size else STALL_S)
+        elif not (connection.is_slow or connection.blocked):
+            self._watch(STALL_S)
+        elif room >= 0:
+            self._allowance = min(STEP_BYTES, room + 1)
+            connection.transport.resume_reading()
+        else:
+            log.warning(
+                "Closing client that reached max query buffer length: %s has sent %d bytes that cannot run "
+                "yet. It must read its replies, or client-query-buffer-limit must be raised",
+                connection.address,
+                self.size,
+            )
+            connection.node.query_buffer_disconnections += 1
+            connection.kill()

@@ -1,0 +1,52 @@
+"""More connections than a node may open files: peers, probes and the disk still get theirs."""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+import urllib.request
+from pathlib import Path
+
+import pytest
+
+from ironkv.client.connection import ErrorReply
+from ironkv.tools.cluster import ThrowawayCluster, wait_for
+from tests.cluster.conftest import VERY_CALM
+
+
+def test_clients_leave_files_for_raft_and_the_disk(tmp_path: Path) -> None:
+    cluster = ThrowawayCluster(parent=tmp_path, settings={**VERY_CALM, "http": {"enabled": True}})
+    for node in cluster.nodes:
+        node.command = ("sh", "-c", 'ulimit -n 300; exec "$@"', "sh", *node.command)
+    with cluster, contextlib.ExitStack() as stack:
+        leader = cluster.wait_for_leader()
+        follower = cluster.followers(leader)[0]
+        client = stack.enter_context(leader.connect())
+        assert client.call("CONFIG", "GET", "maxclients") == [b"maxclients", b"150"]
+        assert "maxclients has been reduced to 150" in leader.log_path.read_text()
+        with pytest.raises(ErrorReply, match="try with 150"):
+            client.call("CONFIG", "SET", "maxclients", 151)
+
+        def connect(port: int | None, count: int) -> list[socket.socket]:
+            address = ("127.0.0.1", port or 0)
+            return [stack.enter_context(socket.create_connection(address, 30)) for _ in range(count)]
+
+        follower.kill()
+        for rejected in connect(leader.port, 320)[150:]:
+            assert rejected.recv(100) == b"-ERR max number of clients reached\r\n"
+        connect(leader.settings.http_port, 100)
+        connect(leader.settings.cluster_port, 130)
+        client.call("SET", "a", 1)
+        assert client.call("SAVE") == "OK"
+        follower.start()
+
+        def reads() -> bool:
+            with contextlib.suppress(OSError, ErrorReply), follower.connect() as other:
+                return other.call("GET", "a") == b"1"
+            return False
+
+        wait_for(reads, "the follower is back")
+        with urllib.request.urlopen(
+            f"http://127.0.0.1:{leader.settings.http_port}/livez", timeout=30
+        ) as reply:
+            assert reply.status == 200
