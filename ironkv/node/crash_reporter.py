@@ -40,7 +40,7 @@ from ironkv.peers import wire
 from ironkv.peers.events import LinkEvents
 from ironkv.peers.links import Links
 from ironkv.peers.probes import BUSY_LIMIT_S
-from ironkv.storage.directory import sync_directory
+from ironkv.storage.flush import sync_directory
 
 log = logging.getLogger(__name__)
 

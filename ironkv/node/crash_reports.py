@@ -103,5 +103,5 @@ def _load(file: Path) -> Iterator[tuple[bytes, bytes]]:
             try:
                 sha, report = json.loads(line)
                 yield sha.encode(), report.encode()
-            except (ValueError, AttributeError):  # the power failed while it was written
+            except (ValueError, TypeError, AttributeError):  # the power failed while it was written
                 log.warning("%s has a line that cannot be read", file)

@@ -37,7 +37,7 @@ from ironkv.storage.codec import checksum_of
 from ironkv.storage.directory import DataDirectory
 from ironkv.storage.disk_space import LARGE, DiskSpace
 from ironkv.storage.io_thread import Done, IoThread
-from ironkv.storage.journal import Journal, JournalWriter
+from ironkv.storage.journal import AFTER_A_LOSS, Journal, JournalWriter
 
 if TYPE_CHECKING:
     from ironkv.config.settings import Settings
@@ -132,14 +132,18 @@ class Persistence:
         self.members: list[tuple[int, Configuration]] = []
         """Configurations in the snapshot and in the log after it, each with its index. Set by `recover`."""
         try:
-            self.journal = Journal(path / "journal", settings.journal.map_size, write_ahead=True)
+            # `_reconcile` refuses a loss, before anything is written.
+            self.journal = Journal(
+                path / "journal", settings.journal.map_size, write_ahead=True, accept_loss=True
+            )
             self.snapshots = SnapshotStore(path / "snapshots")
         except BaseException:
             self.directory.close()
             raise
-        self._mismatch = find_mismatch(self.journal, self.snapshots)
-        """Reason why the journal is not the one that the newest snapshot was made from, or None."""
-        missing = self.journal.hard is None and self.snapshots.newest is not None
+        loss, is_empty = self.journal.loss, self.journal.hard is None
+        self._mismatch = None if is_empty else find_mismatch(self.journal, self.snapshots) or loss
+        """Reason why the journal has lost writes, or is not the one of the newest snapshot; or None."""
+        missing = is_empty and (self.snapshots.newest is not None or loss is not None)
         if missing or (self._mismatch and settings.snapshot.load_index):
             self.directory.renew(settings.node.id, cluster.name)
         self.writer = JournalWriter(self.journal, self._trim_failed)
@@ -313,10 +317,16 @@ class Persistence:
                 f"the journal is missing, and no other node has the writes after snapshot {index}. Restore "
                 f"the journal, or continue without these writes: --recover-snapshot {index}"
             )
-        if self._mismatch and not done_on_loop:
+        if newest is None and journal.loss and not self._others:
             raise Fault(
-                f"{self._mismatch}. {REJOIN}; or continue with this snapshot: --recover-snapshot {index}"
+                f"the journal {journal.path} is missing, and this node knows no other that has its writes. "
+                "Restore the journal or a backup, or move the data directory away to start empty"
             )
+        # The lost entries of a cluster's only voter may have added members, so it must not simply continue.
+        may_continue = newest is not None and bool(self._others or not self._settings.cluster.enabled)
+        if self._mismatch and not (done_on_loop and may_continue):
+            hint = f"; or continue from the newest snapshot: --recover-snapshot {index}"
+            raise Fault(f"{self._mismatch}. {AFTER_A_LOSS}{hint if may_continue else ''}")
         forgot = bool(self._mismatch and self._others)
         if newest is not None and (forgot or journal.last_index < index or journal.term(index) != term):
             log.info("the journal ends before snapshot %d or differs from it: emptying the journal", index)

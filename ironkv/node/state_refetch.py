@@ -17,7 +17,8 @@ from ironkv.commands import command_usage
 from ironkv.keyspace.keyspace import Keyspace
 from ironkv.replication.state_machine import StateMachine
 from ironkv.snapshots.store import Manifest
-from ironkv.storage.directory import replacing, sync_directory
+from ironkv.storage.directory import replacing
+from ironkv.storage.flush import sync_directory
 
 if TYPE_CHECKING:
     from ironkv.node.persistence import Persistence, PersistenceEnv
@@ -31,6 +32,16 @@ PAUSE_MS: Final = 10.0
 READ_BYTES: Final = 256 << 10
 
 
+def _difference_in(file: Path) -> int:
+    """Return the index in the file, or 0 without a file. A damaged one still says that the state differed."""
+    try:
+        return max(int(file.read_bytes()), 1)
+    except FileNotFoundError:
+        return 0
+    except ValueError:
+        return 1
+
+
 class StateRefetch:
     def __init__(
         self, storage: Persistence, env: PersistenceEnv, machine: StateMachine, directory: Path
@@ -39,7 +50,7 @@ class StateRefetch:
         self._env = env
         self._machine = machine
         self._file = directory / FILE
-        self._difference = int(self._file.read_text()) if self._file.exists() else 0
+        self._difference = _difference_in(self._file)
         """Index of the entry at which the state differed; 0 once a later snapshot is on this disk."""
         self._copy: StateMachine | None = None
         """State from the leader's snapshot, while the log is applied to it."""

@@ -18,7 +18,7 @@ from typing import Final
 
 import lmdb
 
-from ironkv.errors import Fault, IronKVError
+from ironkv.errors import IronKVError
 from ironkv.exit_status import ArgumentParser
 from ironkv.offline import output
 from ironkv.offline.create import verify_parts, write_snapshot
@@ -26,7 +26,7 @@ from ironkv.offline.data_dir import OfflineNode, Progress
 from ironkv.offline.output import as_json, line, size
 from ironkv.raft.messages import Entry, Persist, WriteId
 from ironkv.snapshots import slot_codec
-from ironkv.storage.directory import sync_directory
+from ironkv.storage.flush import sync_directory
 from ironkv.storage.journal import Journal
 
 TEMPORARY: Final = "compact.new"
@@ -104,8 +104,6 @@ def compact(node: OfflineNode, report: Progress, step: Callable[[str], None] = l
 
 
 def _compacted(node: OfflineNode, temporary: Path, report: Progress, step: Callable[[str], None]) -> str:
-    if node.contradiction is not None:
-        raise Fault(f"{node.path}: {node.contradiction}. Nothing was changed")
     machine = node.state(progress=report)
     digest = slot_codec.digest_of_keyspace(machine.keyspace)
     step("snapshots")
@@ -139,6 +137,7 @@ def _write_journal(path: Path, node: OfflineNode, index: int) -> None:
     try:
         hard = node.journal.hard
         journal.hard = hard
+        journal.continue_after(*node.journal.position)
         journal.reset(index, _term(node, index), recovering=hard is None or hard.recovering)
         batch: list[Entry] = []
 

@@ -21,7 +21,7 @@ from ironkv.snapshots.journal_check import find_mismatch
 from ironkv.snapshots.store import Manifest, SnapshotStore
 from ironkv.storage.directory import READABLE, first_of, locked, release
 from ironkv.storage.integrity_check import check_files
-from ironkv.storage.journal import Journal
+from ironkv.storage.journal import AFTER_A_LOSS, Journal
 
 
 class InUse(Fault):
@@ -39,10 +39,10 @@ class OfflineNode:
     """Data directory of a stopped node: journal, snapshots and identity.
 
     The constructor raises Fault if the path is not a data directory or is damaged, and InUse if a node uses
-    it.
+    it. With `accept_loss`, a journal that has lost its last writes is opened all the same (`loss`).
     """
 
-    def __init__(self, path: Path, *, writable: bool = False) -> None:
+    def __init__(self, path: Path, *, writable: bool = False, accept_loss: bool = False) -> None:
         self.path = path
         if not (path / "identity").is_file():
             raise Fault(f"{path} is no data directory of an IronKV node: it has no identity file")
@@ -52,12 +52,18 @@ class OfflineNode:
         self._locks = _taken(path)
         try:
             check_files(path)
-            self.journal = Journal(path / "journal", readonly=not writable)
+            self.journal = Journal(path / "journal", readonly=not writable, accept_loss=True)
             there = (path / "snapshots" / "data.mdb").exists()
             self.snapshots = SnapshotStore(path / "snapshots", readonly=True) if there else None
         except BaseException:
             release(self._locks)
             raise
+        mismatch = find_mismatch(self.journal, self.snapshots) if self.snapshots is not None else None
+        self.loss = mismatch or self.journal.loss
+        """Reason why the directory may lack acknowledged writes, or None."""
+        if self.loss is not None and not accept_loss:
+            self.close()
+            raise Fault(f"{self.loss}. {AFTER_A_LOSS}")
 
     def __enter__(self) -> Self:
         return self
@@ -101,11 +107,6 @@ class OfflineNode:
         if not joined or self.journal.first_index == 1:  # replay can begin with an empty state
             return self.journal.first_index - 1, self.last
         return min(joined), self.last
-
-    @property
-    def contradiction(self) -> str | None:
-        """Reason why the journal cannot continue the newest snapshot, or None."""
-        return find_mismatch(self.journal, self.snapshots) if self.snapshots is not None else None
 
     def _joins(self, manifest: Manifest) -> bool:
         """Return True if the journal continues the snapshot without a gap."""

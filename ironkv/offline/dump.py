@@ -48,7 +48,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options = _parser().parse_args(arguments)
 
     def run() -> int:
-        with OfflineNode(output.must_exist(options.directory)) as node:
+        with OfflineNode(output.must_exist(options.directory), accept_loss=options.accept_loss) as node:
             if options.log:
                 _log(node, options)
             else:
@@ -66,6 +66,9 @@ def _parser() -> argparse.ArgumentParser:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("directory", type=Path, metavar="DIR", help="the node's data directory")
+    parser.add_argument(
+        "--accept-loss", action="store_true", help="show a journal that has lost its last writes"
+    )
     what = parser.add_mutually_exclusive_group()
     what.add_argument("--log", action="store_true", help="the journal's entries, one command per line")
     what.add_argument("--keys", metavar="PATTERN", help="the keys that match a glob pattern")

@@ -26,6 +26,9 @@ If several have this term, choose the highest index (`ironkv-dump DIR`). A longe
 the newer entries. Entries that only the lost nodes held are lost. Entries of this directory that were never
 acknowledged become committed.
 
+A directory whose journal has lost its last writes is refused. If there is no better one, `--accept-loss`
+uses the entries before the damage.
+
 The old directory is not changed. The new cluster needs another name, so that no node of the old cluster can
 join it. Set `cluster.name`, leave only this node in `cluster.nodes`, and start it. Then add new nodes with
 `--join`."""
@@ -41,6 +44,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("directory", type=Path, metavar="DIR", help="the data directory of a stopped node")
     parser.add_argument("--into", type=Path, required=True, metavar="NEW", help="the new directory")
     parser.add_argument("--cluster", required=True, metavar="NAME", help="the new cluster's name")
+    parser.add_argument(
+        "--accept-loss", action="store_true", help="use a journal that has lost its last writes"
+    )
     parser.add_argument("--yes", action="store_true", help="do not ask for confirmation")
     parser.add_argument("--dry-run", action="store_true", help="show what would be done")
     parser.add_argument("--json", action="store_true", help="print JSON for programs")
@@ -54,7 +60,8 @@ def _recover(options: argparse.Namespace) -> int:
     into: Path = options.into
     if into.exists():
         raise FileExistsError(f"{into} exists already")
-    with OfflineNode(output.must_exist(options.directory)) as node, output.progress(options.json) as report:
+    node = OfflineNode(output.must_exist(options.directory), accept_loss=options.accept_loss)
+    with node, output.progress(options.json) as report:
         name, old = str(node.identity["node"]), node.identity.get("cluster")
         if old == options.cluster:
             raise Fault(
@@ -72,6 +79,8 @@ def _recover(options: argparse.Namespace) -> int:
             "last entry": node.last, "of term": node.last_term, "unsure entries": node.last - node.committed,
             "keys": sum(len(database) for database in machine.keyspace.used()),
         }  # fmt: skip
+        if node.loss is not None:
+            facts["accepted loss"] = node.loss
         _print(options, facts)
         if options.dry_run or not (options.yes or _agreed(options.cluster)):
             return 0 if options.dry_run else 1

@@ -101,7 +101,7 @@ def check(directory: Path, report: Progress) -> Findings:
     """Read and check the whole directory. Raises Fault only if it is in use or is not a data directory."""
     found = Findings(str(directory))
     try:
-        node = OfflineNode(directory)
+        node = OfflineNode(directory, accept_loss=True)
     except Fault as fault:
         if "in use" in str(fault) or "no data directory" in str(fault):
             raise
@@ -153,8 +153,8 @@ def _check_journal(node: OfflineNode, found: Findings, report: Progress) -> None
         )
     if journal.last_index > node.committed:
         found.notes.append(f"entries after {node.committed} may not have been committed")
-    if node.contradiction is not None:
-        found.problems.append(node.contradiction)
+    if node.loss is not None:
+        found.problems.append(node.loss)
     elif newest is not None and journal.last_index < newest.index:
         found.notes.append(
             "the journal ends before the snapshot: at the next start it begins again after the snapshot"

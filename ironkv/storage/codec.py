@@ -24,11 +24,13 @@ from ironkv.raft.messages import Entry, EntryKind
 ENTRY_FORMAT: Final = 1
 HARD_FORMAT: Final = 2
 """Format of the hard state. Format 1 had no flags; it is read as if none were set."""
-HARD_WITH_WAL: Final = 3
+HARD_WITH_WAL: Final = 4
 """Format of the hard state while the write-ahead log may hold newer records.
 
-Older versions do not know that file. They refuse this format, so that they do not lose these records.
+Older versions cannot read that file. They refuse this format, so that they do not lose these records.
 """
+HARD_WITH_UNSTAMPED_WAL: Final = 3
+"""The same for a write-ahead log of the format before (`wal_format.read_unstamped`). It is only read."""
 WAL_FORMAT: Final = 1
 BASE_FORMAT: Final = 1
 Buffer: TypeAlias = bytes | memoryview
@@ -38,6 +40,7 @@ _HARD: Final = Struct("<BQQB")
 _HARD_1: Final = Struct("<BQQ")
 _BASE: Final = Struct("<BQQI")
 _WAL: Final = Struct("<BQQ")
+WAL_BYTES: Final = _CRC.size + _WAL.size
 _RECOVERING: Final = 1
 _INDEX: Final = Struct(">Q")
 _HEAD: Final = _CRC.size + _ENTRY.size
@@ -141,15 +144,15 @@ def decode_hard(record: bytes) -> Hard:
     if body[0] == 1:
         _, term, commit = _HARD_1.unpack_from(body)
         return Hard(term, _name(body[_HARD_1.size :]), commit)
-    if body[0] not in (HARD_FORMAT, HARD_WITH_WAL) or len(body) < _HARD.size:
+    if body[0] not in (HARD_FORMAT, HARD_WITH_WAL, HARD_WITH_UNSTAMPED_WAL) or len(body) < _HARD.size:
         raise Fault(f"the journal has format {body[0]}, this ironkv reads {HARD_FORMAT}")
     _, term, commit, flags = _HARD.unpack_from(body)
     return Hard(term, _name(body[_HARD.size :]), commit, bool(flags & _RECOVERING))
 
 
-def needs_wal(record: bytes) -> bool:
-    """Return whether the write-ahead log may have later writes than the LMDB file with this hard state."""
-    return record[_CRC.size] == HARD_WITH_WAL
+def format_of(hard: bytes) -> int:
+    """Return the format of a verified record of the hard state."""
+    return hard[_CRC.size]
 
 
 def _name(data: bytes) -> str | None:
@@ -186,13 +189,13 @@ def decode_base(record: bytes) -> Base:
 
 
 def encode_wal(identity: int, number: int) -> bytes:
-    """Encode which write-ahead log belongs to this LMDB file, and its last record that LMDB contains."""
+    """Encode the id of a journal and the number of one of its writes (`storage.wal_format`)."""
     body = _WAL.pack(WAL_FORMAT, identity, number)
     return _CRC.pack(crc32(body)) + body
 
 
 def decode_wal(record: bytes) -> tuple[int, int]:
-    """Decode the id of the write-ahead log and the number of its last moved record. Raises Fault."""
+    """Decode the id of a journal and the number of one of its writes. Raises Fault."""
     body = record[_CRC.size :]
     if len(body) != _WAL.size or crc32(body) != int.from_bytes(record[: _CRC.size], "little"):
         raise Fault("the journal's record of its write-ahead log is damaged")

@@ -4,6 +4,7 @@ DIR/LOCK       locked (flock) by the process that uses the directory, as is the 
 DIR/identity   JSON: format, node, cluster, members, birth, and addresses if the node joined a running
                cluster; written once, before anything else
 DIR/journal/   LMDB environment of the log
+DIR/journal.mark  number of the journal's last write (`storage.high_water`)
 DIR/snapshots/ LMDB environment of the snapshots
 """
 
@@ -24,6 +25,7 @@ from typing import Any, BinaryIO, Final
 from ironkv.errors import Fault
 from ironkv.raft.configuration import ALONE, Configuration, addresses_of
 from ironkv.storage.disk_space import NETWORK, filesystem
+from ironkv.storage.flush import flush, sync_directory
 
 log = logging.getLogger(__name__)
 
@@ -185,15 +187,6 @@ def first_of(identity: Mapping[str, Any]) -> Configuration:
     return Configuration(frozenset(members), addresses=addresses_of(identity.get("addresses", {})))
 
 
-def sync_directory(path: Path) -> None:
-    """Make the names in a directory durable: fsync of a file does not cover its name."""
-    handle = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(handle)
-    finally:
-        os.close(handle)
-
-
 @contextmanager
 def replacing(file: Path) -> Iterator[BinaryIO]:
     """Write a new file that atomically replaces `file`.
@@ -206,7 +199,7 @@ def replacing(file: Path) -> Iterator[BinaryIO]:
         with beside.open("wb") as out:
             yield out
             out.flush()
-            os.fsync(out.fileno())
+            flush(out.fileno())
         beside.rename(file)
     except BaseException:
         beside.unlink(missing_ok=True)

@@ -3,7 +3,7 @@
 Tables      entries   index, u64 big-endian  →  record(kind, term, data)      (storage.codec)
             node      b"hard"                →  record(term, voted_for, commit hint, recovering)
                       b"base"                →  record(index, term, crc) of the entry before the first
-                      b"wal"                 →  record(id, number) of the write-ahead log (storage.wal)
+                      b"wal"                 →  record(id, number) of the last checkpoint (storage.wal_format)
 
 Small writes go to the write-ahead log. The *tail* are the entries that only this file has; a copy of their
 records is in memory. A write that does not fit moves the tail to LMDB, in the same transaction.
@@ -20,6 +20,8 @@ Invariants, true between writes
         entries below it later, oldest first, so no reader meets an entry that is being removed
     J7  the tail continues the entries in LMDB without a gap. Its dict only grows; a move to LMDB replaces it
         after the commit. So a reader that takes the dict first, and then a transaction, misses no entry
+    J8  opening a journal that may have lost a durable write changes no evidence of that: the write-ahead log
+        and the high-water mark stay as they are until the next write
 
 One thread writes (`JournalWriter`). Any thread may read, in transactions that end before the call returns.
 Never use writemap, metasync=False or sync=False: https://lmdb.readthedocs.io/ , docs/decisions/.
@@ -49,9 +51,12 @@ from ironkv.raft.messages import Entry, Persist
 from ironkv.storage import codec
 from ironkv.storage.async_write import AsyncWriter
 from ironkv.storage.disk_space import free_bytes, is_full, preallocated_bytes
+from ironkv.storage.flush import flush_drive
+from ironkv.storage.high_water import HighWaterMark
 from ironkv.storage.io_thread import Done
 from ironkv.storage.lmdb_env import open_env
-from ironkv.storage.wal import PAYLOAD_MAX, WriteAheadLog
+from ironkv.storage.wal import WriteAheadLog
+from ironkv.storage.wal_format import PAYLOAD_MAX
 
 log = logging.getLogger(__name__)
 
@@ -70,6 +75,13 @@ HARD_BYTES: Final = 256
 """Maximum bytes of a write to the write-ahead log without entries."""
 HINT_EVERY: Final = 32
 """Writes between two updates of the commit hint. Each update dirties one more page, for a mere hint."""
+LOST_WRITES_MAX: Final = 1 << 32
+"""Numbers that are skipped after a loss, so that nothing that remains of the lost writes looks newer."""
+AFTER_A_LOSS: Final = (
+    "This node may have lost acknowledged writes and its vote. Nothing was changed. While the other nodes "
+    "are up and healthy, move its data directory away and start it empty: it fetches everything from them. "
+    "Without other nodes, restore a backup, or keep what is left with `ironkv-recover --accept-loss`"
+)
 
 
 class DiskFull(IronKVError):
@@ -80,9 +92,19 @@ class Journal:
     """Durable log of one node. Opening it raises Fault if its contents fail verification."""
 
     def __init__(
-        self, path: Path, map_size: int = 64 << 30, *, readonly: bool = False, write_ahead: bool = False
+        self,
+        path: Path,
+        map_size: int = 64 << 30,
+        *,
+        readonly: bool = False,
+        write_ahead: bool = False,
+        accept_loss: bool = False,
     ) -> None:
-        """With `write_ahead`, small writes go to the write-ahead log. Its records are always read."""
+        """With `write_ahead`, small writes go to the write-ahead log. Its records are always read.
+
+        With `accept_loss`, a journal that has lost its last writes opens with what is left, and sets `loss`.
+        So does one that has lost everything, because without `hard` it cannot pass for complete.
+        """
         self.path = path
         self._readonly, self._write_ahead = readonly, write_ahead
         try:
@@ -102,7 +124,10 @@ class Journal:
         self.last_write_ms = 0.0
         self.hard: codec.Hard | None = None
         """Hard state found at open; None if this journal never had one."""
-        self._wal: WriteAheadLog | None = None
+        self.loss: str | None = None
+        """Reason why durable writes may be missing, as found at open; or None."""
+        self._wal = WriteAheadLog(path / WAL_FILE, secrets.randbits(63), 0)
+        self._mark = HighWaterMark(path)
         self._tail: dict[int, bytes] = {}
         """Records of the entries that only the write-ahead log has, by index (J7)."""
         self._tail_hard = b""
@@ -115,6 +140,9 @@ class Journal:
         """Time in s at which `start` began a write, and its size on disk in bytes."""
         try:
             self._read_hard()
+            self._compare_with_mark()
+            if not accept_loss:
+                self._refuse_loss()
             self._read_bounds()
             self._check()
         except BaseException:
@@ -126,22 +154,62 @@ class Journal:
         with self._env.begin(db=self._node) as txn:
             hard, wal = txn.get(_HARD), txn.get(_WAL)
         self.hard = codec.decode_hard(hard) if hard is not None else None
+        version = codec.format_of(hard) if hard is not None else codec.HARD_FORMAT
+        needs_wal = version > codec.HARD_FORMAT  # otherwise the node has stopped cleanly
         if wal is None:
+            if needs_wal:
+                raise Fault(f"journal {self.path} has lost its record of the write-ahead log: it is damaged")
             return
-        if hard is not None and codec.needs_wal(hard) and not (self.path / WAL_FILE).exists():
-            raise Fault(
-                f"{self.path / WAL_FILE} is missing, which has the last acknowledged writes and the vote"
-            )
+        self._wal = WriteAheadLog(self.path / WAL_FILE, *codec.decode_wal(wal))
+        is_unstamped = version == codec.HARD_WITH_UNSTAMPED_WAL
         try:
-            self._wal = WriteAheadLog(self.path / WAL_FILE, *codec.decode_wal(wal), readonly=self._readonly)
-            payloads = self._wal.recover()
+            found = self._wal.recover(readonly=self._readonly, is_unstamped=is_unstamped)
         except OSError as error:
             raise Fault(f"the write-ahead log of journal {self.path} cannot be read: {error}") from error
-        for payload in payloads:
+        if found.damage is not None and (needs_wal or found.is_ahead):
+            self.loss = f"{self._wal.path} {found.damage}"
+        for payload in found.payloads:
             hard, first, records = msgpack.unpackb(payload)
             if hard:
                 self.hard, self._tail_hard = codec.decode_hard(hard), hard
             self._tail.update(zip(range(first, first + len(records)), records, strict=True))
+        if needs_wal and not self._wal.size:
+            self._give_up_wal()
+
+    def _compare_with_mark(self) -> None:
+        """Set `loss` if the high-water mark knows of writes that this journal lacks."""
+        identity, number = self._mark.read() or self.position
+        if self.loss is None and identity != self._wal.identity:
+            self.loss = f"{self.path} is not the journal that this node wrote, according to {self._mark.path}"
+        elif self.loss is None and number > self._wal.number:
+            self.loss = (
+                f"journal {self.path} ends with write {self._wal.number}, but {self._mark.path} has recorded "
+                f"write {number}: the journal is an older copy, or its end is damaged"
+            )
+        if self.loss is not None:
+            self.continue_after(identity, max(number, self._wal.number) + LOST_WRITES_MAX)
+            self._give_up_wal()
+        elif self._write_ahead and self.hard is not None:
+            self._mark.write(*self.position)  # the node may acknowledge a write that the last process began
+
+    def _refuse_loss(self) -> None:
+        if self.loss is not None and self.hard is not None:
+            raise Fault(f"{self.loss}. {AFTER_A_LOSS}")
+
+    def _give_up_wal(self) -> None:
+        """Let the next commit release LMDB from the write-ahead log. The commit after it makes a new one."""
+        if self.hard is not None:
+            self._tail_hard = codec.encode_hard(self.hard)
+
+    @property
+    def position(self) -> tuple[int, int]:
+        """Id of this journal, and the number of its last write."""
+        return self._wal.identity, self._wal.number
+
+    def continue_after(self, identity: int, number: int) -> None:
+        """Take the place of the journal that had this `position`. Call it before the first write."""
+        self._wal.close()
+        self._wal = WriteAheadLog(self.path / WAL_FILE, identity, number)
 
     def _read_bounds(self) -> None:
         """Read the bounds of the log. Raises Fault if entries are missing."""
@@ -274,7 +342,7 @@ class Journal:
         end = (info["last_pgno"] + 1) * page
         end += preallocated_bytes(self.path / "data.mdb", end)
         return {
-            "bytes_used": end + (self._wal.size if self._wal is not None else 0),
+            "bytes_used": end + self._wal.size,
             "bytes_mapped": info["map_size"],
             "first_index": self.first_index,
             "last_index": self.last_index,
@@ -306,7 +374,7 @@ class Journal:
     def _append(self, persist: Persist) -> bool:
         """Write to the write-ahead log. Return False if this write is for LMDB."""
         size = self._size_in_wal(persist)
-        if size is None or self._wal is None:
+        if size is None:
             return False
         if not self._wal.has_room(size):
             self._commit(None, TRIM_ALONG)
@@ -323,7 +391,7 @@ class Journal:
 
         Raises OSError if the system does not support it.
         """
-        return self._wal.async_writer() if self._wal is not None else None
+        return self._wal.async_writer()
 
     def start(self, persist: Persist, writer: AsyncWriter) -> bool:
         """Start a write that fits into the write-ahead log. Return False if it needs `write`.
@@ -331,7 +399,7 @@ class Journal:
         `end` must follow before any other write. Raises OSError; the next write must then be `write`.
         """
         size = self._size_in_wal(persist)
-        if size is None or self._wal is None or self._failed or not self._wal.has_room(size):
+        if size is None or self._failed or not self._wal.has_room(size):
             return False
         self._started = perf_counter()
         try:
@@ -357,7 +425,7 @@ class Journal:
     def _size_in_wal(self, persist: Persist) -> int | None:
         """Return the maximum size in bytes of a write in the write-ahead log; None if it is for LMDB."""
         # The first write after a start marks LMDB's hard state (`codec.HARD_WITH_WAL`).
-        if self._promise is None or persist.reset is not None:
+        if self._promise is None or persist.reset is not None or not self._wal.size:
             return None
         entries = persist.entries
         if not entries:
@@ -385,6 +453,7 @@ class Journal:
         self.last_index = index - 1
         if hard:
             self._tail_hard = hard
+        self._mark.write(self._wal.identity, self._wal.number)
 
     def _hard_of(self, persist: Persist, version: int) -> bytes:
         """Return the record of the hard state. It is empty if at most the commit hint has changed."""
@@ -413,23 +482,30 @@ class Journal:
     @contextmanager
     def _transaction(self) -> Iterator[lmdb.Transaction]:
         """Begin a write transaction that first moves the tail to LMDB."""
-        if self._wal is None and self._write_ahead:
-            self._wal = WriteAheadLog(self.path / WAL_FILE, secrets.randbits(63), 0, readonly=False)
+        wal = self._wal
+        if self._write_ahead and not wal.size and not self._tail_hard:
+            self._promise = None  # LMDB's hard state must name the new file before that takes a record
+            wal.create()
+        checkpoint = wal.begin_checkpoint()
         with self._env.begin(write=True) as txn:
             if self._tail:
                 records = [(codec.key_of(index), record) for index, record in self._tail.items()]
                 txn.cursor(self._entries).putmulti(records, append=True)
             if self._tail_hard:
                 txn.put(_HARD, self._tail_hard, db=self._node)
-            if self._wal is not None:
-                txn.put(_WAL, codec.encode_wal(self._wal.identity, self._wal.number), db=self._node)
+            txn.put(_WAL, codec.encode_wal(wal.identity, checkpoint), db=self._node)
             yield txn
         self._tail, self._tail_hard = {}, b""
-        if self._wal is not None and self._write_ahead:
-            self._wal.restart()
+        wal.end_checkpoint()
+        try:
+            flush_drive(self.path / "data.mdb")
+        except OSError as error:  # the commit cannot be taken back
+            raise Fault(self._explain(error)) from error
+        if self._write_ahead:
+            self._mark.write(wal.identity, checkpoint)
 
     def _put(self, txn: lmdb.Transaction, persist: Persist) -> None:
-        version = codec.HARD_WITH_WAL if self._write_ahead else codec.HARD_FORMAT
+        version = codec.HARD_WITH_WAL if self._write_ahead and self._wal.size else codec.HARD_FORMAT
         if hard := self._hard_of(persist, version):
             txn.put(_HARD, hard, db=self._node)
         if persist.reset is not None:
@@ -580,8 +656,8 @@ class Journal:
         return f"journal {self.path} could not be written: {error}. Check the disk before starting again"
 
     def close(self) -> None:
-        if self._wal is not None:
-            self._wal.close()
+        self._wal.close()
+        self._mark.close()
         self._env.close()
 
 

@@ -16,7 +16,7 @@ from pathlib import Path
 
 import lmdb
 
-from ironkv.storage.directory import sync_directory
+from ironkv.storage.flush import sync_directory
 
 
 def open_env(path: Path, map_size: int, tables: tuple[bytes, ...], *, readonly: bool) -> lmdb.Environment:

@@ -2,19 +2,7 @@
 
 An LMDB commit writes four pages and flushes twice. Here a record is one synchronous write to preallocated
 pages. The journal moves the records to LMDB in larger transactions, and then this file starts again from its
-beginning (`storage.journal`).
-
-    file    = block, block …                          each begins on a page
-    block   = record | padding, written twice         one write for both copies; the padding has any content
-    record  = magic u32 | crc u32 | id u64 | number u64 | length u32 | payload      (little-endian)
-
-`id` names the LMDB file that the record belongs to. `number` grows by one with each record, and LMDB stores
-the number of the last record that it contains. So records of an earlier pass over the file are recognized.
-
-Why two copies: a power cut may tear the last block. That write was not acknowledged, so it may be dropped.
-But a record that was acknowledged and decayed later must not be dropped. Decay damages one copy, and the
-other one is valid. If both are damaged and no record follows, the write never ended. If one follows, an
-acknowledged write is lost: a Fault.
+beginning (`storage.journal`). `storage.wal_format` has the format, and says how damage is recognized.
 """
 
 from __future__ import annotations
@@ -23,134 +11,120 @@ import os
 from contextlib import suppress
 from pathlib import Path
 from random import uniform
-from struct import Struct
 from typing import Final
 
-from isal.isal_zlib import crc32
-
-from ironkv.errors import Fault
 from ironkv.storage.async_write import AsyncWriter
-from ironkv.storage.directory import sync_directory
 from ironkv.storage.disk_space import free_bytes
+from ironkv.storage.flush import flush_drive, sync_directory
+from ironkv.storage.wal_format import (
+    BLOCK_MAX,
+    PAGE,
+    PAYLOAD_MAX,
+    START,
+    Contents,
+    Pages,
+    copy_bytes,
+    read_unstamped,
+)
 
-PAGE: Final = 4096
-"""Bytes. No disk has larger sectors, so damage to one copy does not reach the other."""
 FIRST_BYTES: Final = 1 << 20
 """Size of a new file."""
 LAST_BYTES: Final = 16 << 20
 """Size to which the file grows while it is used."""
-PAYLOAD_MAX: Final = 256 << 10
-"""Largest payload in bytes. LMDB writes large ones once, and its fixed cost matters less for them."""
-_MAGIC: Final = 0x4C41574B
-_PREFIX: Final = Struct("<II")
-_HEAD: Final = Struct("<QQI")
-_SIZE: Final = _PREFIX.size + _HEAD.size
-_PADDING: Final = bytes(PAGE)
 
 
 class WriteAheadLog:
-    """Numbered records of one journal. One thread at a time may use it."""
+    """Numbered records of one journal. One thread at a time may use it. All methods may raise OSError."""
 
-    def __init__(self, path: Path, identity: int, number: int, *, readonly: bool) -> None:
-        """Open the file, and create it if it is missing. `number` is the last record that LMDB contains.
-
-        Raises OSError.
-        """
+    def __init__(self, path: Path, identity: int, checkpoint: int) -> None:
+        """`checkpoint` is the number that LMDB has stored. The file is not touched yet."""
         self.path = path
         self.identity = identity
-        self.number = number
-        """Number of the newest record."""
-        self._at = 0
+        self.number = checkpoint
+        """Number of the newest record or checkpoint."""
+        self.size = 0
+        """Bytes of the file that are in use; 0 while it cannot take records."""
+        self._checkpoint = checkpoint
+        self._pages = Pages(identity)
+        self._at = START
         """Offset of the next block."""
-        self.size = path.stat().st_size if path.exists() else 0
-        """Size of the file in bytes."""
+        self._end = 0
+        """Offset up to which blocks are written before the next checkpoint."""
         self._fd = -1
-        if not readonly:
-            if self.size < FIRST_BYTES:
-                self._grow(FIRST_BYTES)
-            self._fd = os.open(path, os.O_RDWR | os.O_DSYNC)
-        self._end = self._random_end()
-        """Offset up to which blocks are written before the next `restart`."""
+
+    def recover(self, *, readonly: bool, is_unstamped: bool = False) -> Contents:
+        """Read the records that LMDB does not contain, and continue after them.
+
+        A file that is damaged, or has the format before (`is_unstamped`), stays as it is until `create`.
+        """
+        try:
+            data = self._read()
+        except FileNotFoundError:
+            return Contents(damage="is missing")
+        if is_unstamped:
+            found = read_unstamped(data, self.identity, self._checkpoint)
+        else:
+            found = self._pages.read(data, self._checkpoint)
+        self.number += len(found.payloads)
+        if found.damage is None and not is_unstamped:
+            self.size = found.size
+            if not readonly:
+                self._write_again(data, found.payloads)
+        return found
+
+    def _write_again(self, data: bytes, payloads: list[bytes]) -> None:
+        """Restore both copies of each record, and all stamps.
+
+        Also, after a failed write, the page cache may have records that the disk does not have.
+        """
+        numbered = enumerate(payloads, self._checkpoint + 1)
+        if blocks := b"".join([self._pages.block(number, payload) for number, payload in numbered]):
+            self._write(blocks, START)
+        self._at = START + len(blocks)
+        for at in self._pages.unstamped(data, self._at, self.size):
+            self._write(self._pages.free, at)
+
+    def create(self) -> None:
+        """Write an empty file. LMDB must not depend on the old one."""
+        self.path.touch(0o600)
+        sync_directory(self.path.parent)
+        self._grow(FIRST_BYTES)
 
     def _grow(self, size: int) -> None:
-        """Write zeros up to `size`, so that no later write has to allocate blocks."""
-        fd = os.open(self.path, os.O_WRONLY | os.O_CREAT, 0o600)
-        try:
-            at = self.size
-            while at < size:
-                at += os.pwrite(fd, bytes(size - at), at)
-            os.fsync(fd)
-        finally:
-            os.close(fd)
-        if not self.size:
-            sync_directory(self.path.parent)
+        """Write free pages up to `size`, so that no later write has to allocate blocks."""
+        self._write(self._pages.free * ((size - self.size) // PAGE), self.size)
         self.size = size
 
-    def _random_end(self) -> int:
-        """Return where this pass over the file ends. The largest record fits before.
+    def begin_checkpoint(self) -> int:
+        """Return the number that LMDB must store with its next commit, which `end_checkpoint` follows."""
+        if self.size:
+            is_busy = self._at > self._end // 2 > 0
+            if is_busy and self.size < LAST_BYTES and free_bytes(self.path) > 16 * LAST_BYTES:
+                with suppress(OSError):  # such as a quota: the file keeps its size
+                    self._grow(min(4 * self.size, LAST_BYTES))
+            self._write(self._pages.header(self.number + 1, self._checkpoint, self.size), 0)
+        self._end = 0  # a record would take the number of the checkpoint
+        return self.number + 1
 
-        With a fixed end, all nodes would move the same records to LMDB at the same time. Then no majority
-        could write.
-        """
-        return int(self.size * uniform(0.6, 1))
-
-    def recover(self) -> list[bytes]:
-        """Return the payloads that LMDB does not contain, in order.
-
-        Raises OSError, or Fault if one of them is lost.
-        """
-        data = self.path.read_bytes() if self.size else b""
-        payloads: list[bytes] = []
-        while (found := self._find(data)) is not None:
-            payload, self._at = found
-            payloads.append(payload)
-            self.number += 1
-        for at in range(self._at, len(data), PAGE):
-            record = self._parse(data, at)
-            if record is not None and record[0] > self.number:
-                raise Fault(
-                    f"{self.path} has record {record[0]}, but record {self.number + 1} before it is damaged: "
-                    "acknowledged writes are missing"
-                )
-        if self._fd >= 0 and self._at:
-            # After a failed write, the page cache may have records that the disk does not have.
-            self._write([data[: self._at]], 0)
-        return payloads
-
-    def _find(self, data: bytes) -> tuple[bytes, int] | None:
-        """Return the payload of the next record and the offset after its block. None if there is none."""
-        wanted = self.number + 1
-        for at in range(self._at, min(self._at + _padded(PAYLOAD_MAX) + PAGE, len(data)), PAGE):
-            record = self._parse(data, at)
-            if record is not None:
-                number, payload = record
-                size = _padded(len(payload))
-                if number == wanted and at in (self._at, self._at + size):
-                    return payload, self._at + 2 * size
-        return None
-
-    def _parse(self, data: bytes, at: int) -> tuple[int, bytes] | None:
-        """Return the number and payload of the record at `at`; None if there is no valid one."""
-        magic, crc = _PREFIX.unpack_from(data, at)
-        if magic != _MAGIC:
-            return None
-        identity, number, length = _HEAD.unpack_from(data, at + _PREFIX.size)
-        end = at + _SIZE + length
-        if identity != self.identity or end > len(data):
-            return None
-        if crc32(memoryview(data)[at + _PREFIX.size : end]) != crc:
-            return None
-        return number, data[at + _SIZE : end]
+    def end_checkpoint(self) -> None:
+        """Start again from the beginning of the file, now that LMDB contains all records."""
+        self._checkpoint = self.number = self.number + 1
+        self._at = START
+        # The largest block fits before this end. With a fixed one, all nodes would move the same records to
+        # LMDB at the same time. Then no majority could write.
+        self._end = int(self.size * uniform(0.6, 1))
 
     def has_room(self, length: int) -> bool:
-        """Return whether a payload of `length` bytes fits before the next `restart`."""
-        return length <= PAYLOAD_MAX and self._at + 2 * _padded(length) <= self._end
+        """Return whether a payload of `length` bytes fits before the next checkpoint."""
+        return length <= PAYLOAD_MAX and self._at + 2 * copy_bytes(length) <= self._end
 
     def append(self, payload: bytes) -> None:
-        """Write a record, durable on return. Raises OSError; the next write must then go to LMDB."""
-        head, size = self._next_head(payload), _padded(len(payload))
-        self._write([head, payload, _PADDING[: size - len(head) - len(payload)]] * 2, self._at)
-        self._at += 2 * size
+        """Write a record, durable on return. After an OSError, the next write must go to LMDB."""
+        # The number grows also if the write fails: one copy may be on disk, and must not count later.
+        self.number += 1
+        block = self._pages.block(self.number, payload)
+        self._write(block, self._at)
+        self._at += len(block)
 
     def async_writer(self) -> AsyncWriter | None:
         """Open the file for asynchronous writes. Return None if it has no free page.
@@ -160,8 +134,9 @@ class WriteAheadLog:
         """
         if self._at >= self.size:
             return None
-        writer = AsyncWriter(self.path, RECORD_MAX)
+        writer = AsyncWriter(self.path, BLOCK_MAX)
         try:
+            writer.buffer[:PAGE] = self._pages.free
             writer.start(PAGE, self._at)
             writer.end()
         except OSError:
@@ -170,47 +145,26 @@ class WriteAheadLog:
         return writer
 
     def start(self, payload: bytes, writer: AsyncWriter) -> int:
-        """Start to write a record, and return its size on disk. Raises OSError, as `append` does."""
-        head, size = self._next_head(payload), _padded(len(payload))
-        for copy in (0, size):
-            begin = copy + len(head)
-            writer.buffer[copy:begin] = head
-            writer.buffer[begin : begin + len(payload)] = payload
+        """Start to write a record, as `append` does, and return its size on disk."""
+        self.number += 1
+        record, size = self._pages.record(self.number, payload), copy_bytes(len(payload))
+        writer.buffer[: len(record)] = writer.buffer[size : size + len(record)] = record
         writer.start(2 * size, self._at)
         self._at += 2 * size
         return 2 * size
 
-    def _next_head(self, payload: bytes) -> bytes:
-        """Return what precedes the payload of the next record."""
-        # The number grows also if the write fails: one copy may be on disk, and must not count later.
-        self.number += 1
-        head = _HEAD.pack(self.identity, self.number, len(payload))
-        return _PREFIX.pack(_MAGIC, crc32(payload, crc32(head))) + head
+    def _read(self) -> bytes:
+        return self.path.read_bytes()
 
-    def _write(self, parts: list[bytes], at: int) -> None:
-        size = sum(map(len, parts))
-        written = os.pwritev(self._fd, parts, at)
-        if written != size:
-            raise OSError(f"{self.path}: only {written} of {size} bytes were written")
-
-    def restart(self) -> None:
-        """Start again from the beginning of the file, once LMDB contains all records."""
-        if self.size < LAST_BYTES and self._at > self._end // 2 and free_bytes(self.path) > 16 * LAST_BYTES:
-            with suppress(OSError):  # such as a quota: the file keeps its size, and LMDB has all records
-                self._grow(min(4 * self.size, LAST_BYTES))
-        self._at = 0
-        self._end = self._random_end()
+    def _write(self, data: bytes, at: int) -> None:
+        if self._fd < 0:
+            self._fd = os.open(self.path, os.O_RDWR | os.O_DSYNC)
+        written = os.pwrite(self._fd, data, at)
+        if written != len(data):
+            raise OSError(f"{self.path}: only {written} of {len(data)} bytes were written")
+        flush_drive(self.path)
 
     def close(self) -> None:
         if self._fd >= 0:
             os.close(self._fd)
             self._fd = -1
-
-
-def _padded(length: int) -> int:
-    """Return the size of a block that holds a payload of `length` bytes."""
-    return -(-(_SIZE + length) // PAGE) * PAGE
-
-
-RECORD_MAX: Final = 2 * _padded(PAYLOAD_MAX)
-"""Largest size of a record on disk, in bytes."""

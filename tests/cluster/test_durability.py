@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import time
 
 from ironkv.tools.cluster import ThrowawayCluster, wait_for
@@ -65,3 +66,26 @@ def test_single_node_keeps_acknowledged_writes_after_sigkill(lone_node: Throwawa
     with node.connect() as client:
         assert load.check(client) == []
         assert client.call("SET", "goes on", "1") == "OK"
+
+
+def test_follower_whose_write_ahead_log_was_cut_forms_no_majority(cluster: ThrowawayCluster) -> None:
+    """With the node that was down, it could elect a leader that lacks the acknowledged writes."""
+    leader = cluster.wait_for_leader()
+    absent, damaged = cluster.followers(leader)
+    cluster.write("SET", "before", "1")
+    absent.kill()
+    for _ in range(20):
+        cluster.write("INCR", "counter")
+    cluster.kill_all()
+    wal = damaged.data_dir / "journal" / "wal"
+    whole = wal.read_bytes()
+    absent.start()
+    for content in (whole[: 64 << 10], whole[: 64 << 10].ljust(len(whole), b"\0")):
+        wal.write_bytes(content)
+        damaged.start()
+        assert damaged.exit_status(30) == 70
+        assert "may have lost acknowledged writes" in damaged.log_tail(3)
+    shutil.rmtree(damaged.data_dir)
+    cluster.start()
+    with damaged.connect() as client:
+        assert client.call("GET", "counter") == b"20"

@@ -11,6 +11,7 @@ WRITES: Final = (WHOLE, "tests/node/test_overlooked.py", "tests/node/test_propos
 CLOCK: Final = ("tests/test_clock.py", WHOLE)
 STATE: Final = ("tests/test_state_machine.py", WHOLE, "tests/test_snapshot_capture.py")
 JOURNAL: Final = ("tests/storage/test_journal.py", WHOLE)
+DAMAGE: Final = ("tests/node/test_damaged_files.py",)
 SNAPSHOTS: Final = ("tests/storage/test_snapshots.py", WHOLE, "tests/node/test_recovery.py")
 TRANSFER: Final = ("tests/node/test_overlooked.py", WHOLE, "tests/node/test_transfer.py")
 MEMBERS: Final = (WHOLE,)
@@ -816,6 +817,41 @@ PLANTS: Final = (
         JOURNAL,
     ),
     Plant(
+        "a write-ahead log that was cut short passes for complete",
+        "storage/journal.py",
+        "if found.damage is not None and (needs_wal or found.is_ahead):",
+        "if found.damage is not None and found.is_ahead:",
+        (*DAMAGE, WHOLE),
+    ),
+    Plant(
+        "zeros over the last records pass for a torn write",
+        "storage/wal_format.py",
+        "elif lost := self.unstamped(data, end, min(end + BLOCK_MAX, found.size)):",
+        "elif lost := []:",
+        (*DAMAGE, WHOLE),
+    ),
+    Plant(
+        "a write-ahead log of an earlier checkpoint passes for empty",
+        "storage/wal_format.py",
+        "elif checkpoint not in (begun, previous):",
+        "elif False:",
+        (*DAMAGE, WHOLE),
+    ),
+    Plant(
+        "an earlier copy of the journal passes for the newest",
+        "storage/journal.py",
+        "elif self.loss is None and number > self._wal.number:",
+        "elif False:",
+        DAMAGE,
+    ),
+    Plant(
+        "the offline tools use a journal that has lost writes",
+        "offline/data_dir.py",
+        "if self.loss is not None and not accept_loss:",
+        "if False:",
+        DAMAGE,
+    ),
+    Plant(
         "recovery applies what is not known to be committed",
         "node/persistence.py",
         "            if entry.index <= known:\n",
@@ -922,7 +958,7 @@ PLANTS: Final = (
     Plant(
         "a restart forgets that the state is wrong",
         "node/state_refetch.py",
-        "int(self._file.read_text()) if self._file.exists() else 0",
+        "_difference_in(self._file)",
         "0",
         COMPARISON,
     ),

@@ -327,7 +327,7 @@ def test_node_with_an_older_copy_of_its_journal_refuses_to_start(make_cluster: M
     for _ in range(2):
         with pytest.raises(Fault, match=f"older copy.*--recover-snapshot {newest.index}"):
             cluster.boot(leader.id)
-    with OfflineNode(cluster.path / leader.id) as node, pytest.raises(Fault, match="older copy"):
+    with pytest.raises(Fault, match="older copy"), OfflineNode(cluster.path / leader.id) as node:
         compact(node, lambda doing, done: None)
     assert verify.main([str(cluster.path / leader.id)]) == 1
     cluster.snapshot["load_index"] = newest.index

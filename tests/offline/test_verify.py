@@ -43,7 +43,7 @@ def test_empty_directory_passes(builder: Builder) -> None:
     ("part", "table", "place", "says"),
     [
         ("journal", b"entries", 2, "journal entry"),
-        ("journal", b"node", -1, "term and vote"),
+        ("journal", b"node", -2, "term and vote"),
         ("journal", b"node", 0, "first entry"),
         ("snapshots", b"images", 3, "of snapshot"),
         ("snapshots", b"manifests", 0, "manifest"),

@@ -207,6 +207,8 @@ def test_a_missing_record_is_noticed(journal: Journal, path: Path) -> None:
     journal.write(persist(*entries(1, 4), commit=4))
     journal.close()
     for table, key, value in records(path):
+        if key == b"wal":  # this journal does not depend on a write-ahead log
+            continue
         change(path, table, key, None)
         _must_not_be_believed(path)
         change(path, table, key, value)
@@ -242,9 +244,9 @@ def test_entries_of_another_log_are_noticed(journal: Journal, path: Path, tmp_pa
 def test_a_journal_of_a_later_format_is_refused(journal: Journal, path: Path) -> None:
     journal.write(persist(*entries(1, 1)))
     journal.close()
-    hard = b"\x04" + bytes(17)
+    hard = b"\x05" + bytes(17)
     change(path, b"node", b"hard", codec._CRC.pack(codec.crc32(hard)) + hard)
-    with pytest.raises(Fault, match="format 4"):
+    with pytest.raises(Fault, match="format 5"):
         Journal(path, MAP)
     change(path, b"node", b"hard", codec.encode_hard(codec.Hard(1)))
     reopen(journal)

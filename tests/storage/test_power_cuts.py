@@ -82,9 +82,7 @@ class Marked:
             keep = chance.choice((0.0, 0.3, 0.7, 1.0))
             into = folder / f"{place}"
             if place in moments and disk.is_synchronous(step):
-                # Both copies of a record in the write-ahead log are written by one call.
-                call = [each for each in self.steps[place : place + 2] if each.fd == step.fd]
-                with disk.during(call):
+                with disk.during([step]):
                     disk.cut(into / self.root.name, chance, keep)
                 yield into, self.durable[place]
                 shutil.rmtree(into)

@@ -3,110 +3,178 @@
 from __future__ import annotations
 
 import errno
+import itertools
 import os
 import random
+import struct
+import zlib
 from collections.abc import Callable
 from pathlib import Path
 
 import lmdb
+import msgpack
 import pytest
 
 from ironkv.errors import Fault
 from ironkv.raft.messages import Entry, EntryKind, Persist, WriteId
 from ironkv.storage import codec, wal
 from ironkv.storage.journal import DiskFull, Journal
-from ironkv.storage.wal import PAGE, WriteAheadLog
+from ironkv.storage.wal import WriteAheadLog
+from ironkv.storage.wal_format import PAGE, PAYLOAD_MAX, START, Contents
 
 MAP = 64 << 20
 
 
-def opened(path: Path, number: int = 0, identity: int = 7, *, readonly: bool = False) -> WriteAheadLog:
-    return WriteAheadLog(path / "wal", identity, number, readonly=readonly)
+def checkpoint(log: WriteAheadLog) -> None:
+    log.begin_checkpoint()
+    log.end_checkpoint()
 
 
-def recovered(path: Path, number: int = 0, identity: int = 7) -> list[bytes]:
-    log = opened(path, number, identity, readonly=True)
+def created(path: Path) -> WriteAheadLog:
+    """Return an empty log at checkpoint 1."""
+    log = WriteAheadLog(path / "wal", 7, 0)
+    log.create()
+    checkpoint(log)
+    return log
+
+
+def contents(path: Path, number: int = 1, identity: int = 7, *, readonly: bool = True) -> Contents:
+    log = WriteAheadLog(path / "wal", identity, number)
     try:
-        return log.recover()
+        return log.recover(readonly=readonly)
     finally:
         log.close()
 
 
+def recovered(path: Path, number: int = 1, *, readonly: bool = True) -> list[bytes]:
+    found = contents(path, number, readonly=readonly)
+    assert found.damage is None
+    return found.payloads
+
+
+PAYLOADS = [b"one", b"two" * 2000, b"three"]
+PAGES = {"header": (0, 1), "one": (2, 3), "two": (4, 6), "three": (8, 9)}
+"""Pages on which the copies of the records in `log` begin."""
+
+
 @pytest.fixture
 def log(tmp_path: Path) -> WriteAheadLog:
-    log = opened(tmp_path)
-    for payload in (b"one", b"two" * 2000, b"three"):
+    log = created(tmp_path)
+    for payload in PAYLOADS:
         log.append(payload)
     return log
 
 
-def damage(path: Path, page: int) -> None:
-    data = bytearray((path / "wal").read_bytes())
-    data[page * PAGE + 29] ^= 1
-    (path / "wal").write_bytes(data)
-
-
-PAGES = {"one": (0, 1), "two": (2, 4), "three": (6, 7)}
-"""Pages on which the copies of the records in `log` begin."""
+def overwrite(path: Path, at: int, data: bytes) -> None:
+    with (path / "wal").open("r+b") as file:
+        file.seek(at)
+        file.write(data)
 
 
 def test_records_that_lmdb_does_not_contain_are_recovered(log: WriteAheadLog, tmp_path: Path) -> None:
-    assert recovered(tmp_path) == [b"one", b"two" * 2000, b"three"]
-    assert recovered(tmp_path, number=3) == []
+    assert recovered(tmp_path) == PAYLOADS
+    assert log.begin_checkpoint() == 5
+    assert recovered(tmp_path) == PAYLOADS, "the commit may fail"
+    assert recovered(tmp_path, number=5) == []
 
 
-def test_torn_last_record_is_dropped_and_replaced(log: WriteAheadLog, tmp_path: Path) -> None:
-    for page in PAGES["three"]:
-        damage(tmp_path, page)
-    again = opened(tmp_path)
-    assert again.recover() == [b"one", b"two" * 2000]
-    again.append(b"another")
-    assert recovered(tmp_path) == [b"one", b"two" * 2000, b"another"]
+@pytest.mark.parametrize("seed", range(10))
+def test_torn_write_is_complete_or_dropped(log: WriteAheadLog, tmp_path: Path, seed: int) -> None:
+    """Each sector has its old or its new content. The old one is free, or from the pass before."""
+    rng = random.Random(seed)
+    checkpoint(log)
+    log.append(b"whole")
+    old, payload = (tmp_path / "wal").read_bytes(), rng.randbytes(rng.choice((10, 3000, 20_000)))
+    log.append(payload)
+    new = (tmp_path / "wal").read_bytes()
+    for share in (0.0, 0.1, 0.5, 0.9, 0.99):
+        sectors = [(new if rng.random() < share else old)[at : at + 512] for at in range(0, 20 * PAGE, 512)]
+        overwrite(tmp_path, 0, b"".join(sectors))
+        assert recovered(tmp_path, number=5) in ([b"whole"], [b"whole", payload])
 
 
 @pytest.mark.parametrize("name", PAGES)
 @pytest.mark.parametrize("copy", [0, 1])
 def test_one_decayed_copy_loses_nothing(log: WriteAheadLog, tmp_path: Path, name: str, copy: int) -> None:
-    damage(tmp_path, PAGES[name][copy])
-    assert recovered(tmp_path) == [b"one", b"two" * 2000, b"three"]
+    overwrite(tmp_path, PAGES[name][copy] * PAGE, bytes(PAGE))
+    assert recovered(tmp_path) == PAYLOADS
 
 
-@pytest.mark.parametrize("name", ["one", "two"])
-def test_loss_of_an_acknowledged_record_is_a_fault(log: WriteAheadLog, tmp_path: Path, name: str) -> None:
-    for page in PAGES[name]:
-        damage(tmp_path, page)
-    with pytest.raises(Fault, match="acknowledged writes are missing"):
-        recovered(tmp_path)
+def test_start_restores_the_second_copy(log: WriteAheadLog, tmp_path: Path) -> None:
+    for page in PAGES["three"]:
+        overwrite(tmp_path, page * PAGE, bytes(PAGE))
+        assert recovered(tmp_path, readonly=False) == PAYLOADS
+
+
+def test_start_restores_the_stamps_of_free_pages(log: WriteAheadLog, tmp_path: Path) -> None:
+    """Otherwise the log would look damaged when its end comes near them."""
+    before = (tmp_path / "wal").read_bytes()
+    overwrite(tmp_path, 200 * PAGE, bytes(3 * PAGE))
+    assert recovered(tmp_path, readonly=False) == PAYLOADS
+    assert (tmp_path / "wal").read_bytes() == before
+
+
+def test_no_run_of_lost_bytes_passes_for_the_end(log: WriteAheadLog, tmp_path: Path) -> None:
+    rng, whole = random.Random(1), (tmp_path / "wal").read_bytes()[: 12 * PAGE]
+    places = [page * PAGE + offset for page in range(11) for offset in (0, 30)]
+    for begin, end in itertools.combinations(places, 2):
+        overwrite(tmp_path, begin, rng.choice((bytes, rng.randbytes))(end - begin))
+        found = contents(tmp_path)
+        assert found.damage is not None or found.payloads == PAYLOADS, (begin, end)
+        overwrite(tmp_path, 0, whole)
+
+
+@pytest.mark.parametrize("size", [0, 1, PAGE, START, 8 * PAGE, 64 << 10, wal.FIRST_BYTES - 1])
+def test_shorter_file_is_damaged(log: WriteAheadLog, tmp_path: Path, size: int) -> None:
+    os.truncate(tmp_path / "wal", size)
+    assert contents(tmp_path, readonly=False).damage == f"is cut short, to {size} bytes"
+    assert (tmp_path / "wal").stat().st_size == size
+
+
+def test_file_and_lmdb_of_different_checkpoints_do_not_match(log: WriteAheadLog, tmp_path: Path) -> None:
+    assert "is an older copy, from checkpoint 1" in str(contents(tmp_path, number=5).damage)
+    checkpoint(log)
+    log.append(b"four")
+    assert contents(tmp_path, number=1).is_ahead
+    checkpoint(log)
+    assert "data.mdb is an older copy" in str(contents(tmp_path, number=1).damage)
 
 
 def test_records_of_an_earlier_pass_or_another_journal_are_ignored(
     log: WriteAheadLog, tmp_path: Path
 ) -> None:
-    log.restart()
+    checkpoint(log)
     log.append(b"four")
-    assert recovered(tmp_path, number=3) == [b"four"]
-    assert recovered(tmp_path, number=3, identity=8) == []
+    assert recovered(tmp_path, number=5) == [b"four"]
+    other = contents(tmp_path, number=5, identity=8)
+    assert (other.payloads, other.damage) == ([], "has a damaged header, or belongs to another journal")
+
+
+def fill(log: WriteAheadLog) -> None:
+    while log.has_room(PAYLOAD_MAX):
+        log.append(bytes(PAYLOAD_MAX))
 
 
 def test_file_grows_while_it_is_used(tmp_path: Path) -> None:
-    log = opened(tmp_path)
-    while log.has_room(wal.PAYLOAD_MAX):
-        log.append(bytes(wal.PAYLOAD_MAX))
+    log = created(tmp_path)
+    fill(log)
     assert log.size == wal.FIRST_BYTES
-    log.restart()
+    checkpoint(log)
     assert log.size == (tmp_path / "wal").stat().st_size == 4 * wal.FIRST_BYTES
+    os.truncate(tmp_path / "wal", wal.FIRST_BYTES)
+    assert "cut short" in str(contents(tmp_path, number=log.number).damage)
 
 
 def test_file_that_cannot_grow_keeps_its_size(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    log = opened(tmp_path)
-    while log.has_room(wal.PAYLOAD_MAX):
-        log.append(bytes(wal.PAYLOAD_MAX))
+    log = created(tmp_path)
+    fill(log)
 
     def fail(log: WriteAheadLog, size: int) -> None:
+        os.truncate(log.path, size // 2)
         raise OSError(errno.EDQUOT, "Disk quota exceeded")
 
     monkeypatch.setattr(WriteAheadLog, "_grow", fail)
-    log.restart()
+    checkpoint(log)
     log.append(b"one")
     assert log.size == wal.FIRST_BYTES
     assert recovered(tmp_path, number=log.number - 1) == [b"one"]
@@ -226,8 +294,8 @@ def test_record_of_a_failed_write_does_not_come_back(
 ) -> None:
     """On a full disk, one copy may be written. The repeated write goes to LMDB."""
     with monkeypatch.context() as patch:
-        write = os.pwritev
-        patch.setattr("ironkv.storage.wal.os.pwritev", lambda fd, parts, at: write(fd, parts[:1], at))
+        write = os.pwrite
+        patch.setattr("ironkv.storage.wal.os.pwrite", lambda fd, data, at: write(fd, data[:PAGE], at))
         patch.setattr("ironkv.storage.journal.is_full", lambda path: True)
         with pytest.raises(DiskFull):
             journal.write(written(batch(4), batch(5), term=5))
@@ -246,15 +314,15 @@ def test_recovery_writes_the_records_again(
     journal.close()
     data = (tmp_path / "journal" / "wal").read_bytes()
     sent: list[tuple[bytes, int]] = []
-    write = os.pwritev
+    write = os.pwrite
 
-    def note(fd: int, parts: list[bytes], at: int) -> int:
-        sent.append((b"".join(parts), at))
-        return write(fd, parts, at)
+    def note(fd: int, data: bytes, at: int) -> int:
+        sent.append((data, at))
+        return write(fd, data, at)
 
-    monkeypatch.setattr("ironkv.storage.wal.os.pwritev", note)
+    monkeypatch.setattr("ironkv.storage.wal.os.pwrite", note)
     Journal(tmp_path / "journal", MAP, write_ahead=True).close()
-    assert sent == [(data[: 4 * PAGE], 0)]
+    assert sent[0] == (data[START : START + 4 * PAGE], START)
 
 
 def test_nodes_with_equal_records_move_them_at_different_times(tmp_path: Path) -> None:
@@ -262,7 +330,7 @@ def test_nodes_with_equal_records_move_them_at_different_times(tmp_path: Path) -
     counts: list[int] = []
     for name in "abcde":
         (tmp_path / name).mkdir()
-        log = opened(tmp_path / name)
+        log = created(tmp_path / name)
         counts.append(0)
         while log.has_room(1):
             log.append(b"x")
@@ -270,3 +338,41 @@ def test_nodes_with_equal_records_move_them_at_different_times(tmp_path: Path) -
         log.close()
     assert len(set(counts)) > 1
     assert min(counts) * 2 * PAGE >= wal.FIRST_BYTES // 2
+
+
+@pytest.fixture
+def unstamped(tmp_path: Path) -> Path:
+    """Return a journal as the version before stamps left it when it was killed, with entries 1 to 3."""
+    path = tmp_path / "journal"
+    journal = Journal(path, MAP)
+    journal.write(written(batch(1)))
+    chain = journal._chain
+    journal.close()
+    with lmdb.open(str(path), max_dbs=2) as environment, environment.begin(write=True) as txn:
+        node = environment.open_db(b"node", txn)
+        txn.put(b"hard", codec.encode_hard(codec.Hard(1, "n1"), 3), db=node)
+        txn.put(b"wal", codec.encode_wal(7, 0), db=node)
+    file = b""
+    for number in (1, 2):
+        record, chain = codec.encode_entry(batch(number + 1), chain)
+        payload = msgpack.packb([codec.encode_hard(codec.Hard(number, "n2"), 3), number + 1, [record]])
+        body = struct.pack("<QQI", 7, number, len(payload)) + payload
+        file += (struct.pack("<II", 0x4C41574B, zlib.crc32(body)) + body).ljust(PAGE, b"\0") * 2
+    (path / "wal").write_bytes(file.ljust(1 << 20, b"\0"))
+    return path
+
+
+@pytest.mark.parametrize("writes", range(4))
+def test_log_of_the_format_before_is_read_and_replaced(unstamped: Path, writes: int) -> None:
+    journal = Journal(unstamped, MAP, write_ahead=True)
+    assert journal.hard == codec.Hard(2, "n2")
+    for index in range(4, 4 + writes):
+        journal.write(written(batch(index), term=3))
+    journal.close()
+    again = Journal(unstamped, MAP, write_ahead=True)
+    assert held(again) == [batch(index) for index in range(1, 4 + writes)]
+    again.close()
+    os.truncate(unstamped / "wal", PAGE)
+    if writes != 1:  # the first write moves all records to LMDB
+        with pytest.raises(Fault, match="cut short"):
+            Journal(unstamped, MAP, write_ahead=True)

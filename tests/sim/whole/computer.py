@@ -263,6 +263,8 @@ class Computer:
         self.cluster.tell(f"{self.name} loses its journal")
         left = Disk()
         left.environments["snapshots"] = deepcopy(self.disk.environments.get("snapshots", {}))
+        if len(self.cluster.founders) > 1:  # an only founder would stop, because it knows no other node
+            left.mark = self.disk.mark
         self._lose(left)
         shutil.rmtree(self.path / "journal", ignore_errors=True)
 

@@ -15,10 +15,11 @@ from typing import Any
 
 import msgpack
 
-from ironkv.storage import codec
-from ironkv.storage.wal import PAYLOAD_MAX
+from ironkv.storage import codec, wal
+from ironkv.storage.wal_format import PAGE, START, copy_bytes
 
-PAGE = 4096
+WAL_BYTES = 64 * PAGE
+"""Size of the write-ahead log's file."""
 
 
 class Error(Exception):
@@ -85,6 +86,12 @@ class Disk:
         self.damaged = 0
         self.wal: list[tuple[int, int, bytes]] = []
         """Write-ahead log of the journal: (id, number, payload) by position."""
+        self.wal_file = bytearray()
+        """The same as the node reads it. Damage changes only this."""
+        self.earlier_wal_file = b""
+        """The file as it was before the last checkpoint."""
+        self.mark: tuple[int, int] | None = None
+        """The journal's high-water mark."""
         self._whole: list[tuple[Table, bytes, bytes | None]] = []
 
     def append(self, at: int, record: tuple[int, int, bytes]) -> None:
@@ -178,6 +185,27 @@ class Disk:
         self.damaged += 1
         return True
 
+    def damage_wal(self, chance: Any) -> bool:
+        """Take records from the write-ahead log that only this file has. Return False if it has none."""
+        sizes = [2 * copy_bytes(len(payload)) for payload in self._unmoved()]
+        if not sizes:
+            return False
+        begin, end = START + sum(sizes[: chance.randrange(len(sizes))]), START + sum(sizes)
+        file = self.wal_file
+        match chance.choice(("cut", "zeros", "noise", "earlier")):
+            case "cut":
+                del file[chance.choice((0, begin)) :]
+            case "zeros":
+                file[begin:end] = bytes(end - begin)
+            case "noise":
+                file[begin:end] = chance.randbytes(end - begin)
+            case _:
+                file[:] = self.earlier_wal_file
+        if chance.random() < 0.7:
+            self.mark = None  # it is not flushed, so the log must reveal the damage by itself
+        self.damaged += 1
+        return True
+
     def as_it_was(self) -> Disk:
         """Return the disk without its damage: the data that the node had before the loss."""
         take_back(self._whole)
@@ -198,9 +226,11 @@ class Lmdb:
     def __init__(self, disk_of: Callable[[Path], Disk]) -> None:
         self._disk_of = disk_of
 
-    def write_ahead_log(self, path: Path, identity: int, number: int, *, readonly: bool) -> WriteAheadLog:
-        path.touch()  # the journal checks that the file exists
-        return WriteAheadLog(self._disk_of(path.parent), identity, number)
+    def write_ahead_log(self, path: Path, identity: int, checkpoint: int) -> WriteAheadLog:
+        return WriteAheadLog(self._disk_of(path.parent), path, identity, checkpoint)
+
+    def high_water_mark(self, journal: Path) -> HighWaterMark:
+        return HighWaterMark(self._disk_of(journal), journal)
 
     def open(self, path: str, **options: Any) -> Environment:
         where = Path(path)
@@ -212,32 +242,57 @@ class Lmdb:
         return Environment(disk, disk.environments.setdefault(name, {}), options["map_size"], bool(synced))
 
 
-class WriteAheadLog:
-    """Replacement for `storage.wal.WriteAheadLog`. It is short, so that records move to LMDB often."""
+class WriteAheadLog(wal.WriteAheadLog):
+    """The real write-ahead log on a file in memory. It is short, so that records move to LMDB often."""
 
     PLACES = 12
-    size = 0
 
-    def __init__(self, disk: Disk, identity: int, number: int) -> None:
-        self._disk, self.identity, self.number = disk, identity, number
-        self._at = 0
+    def __init__(self, disk: Disk, path: Path, identity: int, checkpoint: int) -> None:
+        super().__init__(path, identity, checkpoint)
+        self._disk = disk
 
-    def recover(self) -> list[bytes]:
-        found = [*self._disk._unmoved()]
-        self._at = len(found)
-        self.number += len(found)
-        return found
+    def create(self) -> None:
+        self._grow(WAL_BYTES)
+
+    def begin_checkpoint(self) -> int:
+        self._disk.earlier_wal_file = bytes(self._disk.wal_file)
+        self._end = 0  # so that the file does not grow
+        return super().begin_checkpoint()
+
+    def end_checkpoint(self) -> None:
+        super().end_checkpoint()
+        self._end = self.size
 
     def has_room(self, length: int) -> bool:
-        return length <= PAYLOAD_MAX and self._at < self.PLACES
+        is_first = self._at == START  # it always fits, as in the real file
+        return is_first or (super().has_room(length) and self.number - self._checkpoint < self.PLACES)
 
     def append(self, payload: bytes) -> None:
-        self._disk.append(self._at, (self.identity, self.number + 1, payload))
-        self.number += 1
-        self._at += 1
+        place, record = self.number - self._checkpoint, (self.identity, self.number + 1, payload)
+        try:
+            self._disk.append(place, record)
+        finally:
+            if self._disk.wal[place : place + 1] == [record]:
+                super().append(payload)
 
-    def restart(self) -> None:
-        self._at = 0
+    def _read(self) -> bytes:
+        return bytes(self._disk.wal_file)
+
+    def _write(self, data: bytes, at: int) -> None:
+        self._disk.wal_file[at : at + len(data)] = data
+
+
+class HighWaterMark:
+    """Replacement for `storage.high_water.HighWaterMark`."""
+
+    def __init__(self, disk: Disk, path: Path) -> None:
+        self._disk, self.path = disk, path
+
+    def read(self) -> tuple[int, int] | None:
+        return self._disk.mark
+
+    def write(self, identity: int, number: int) -> None:
+        self._disk.mark = identity, number
 
     def close(self) -> None:
         pass

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from ironkv.errors import NotAvailable
+from tests.sim.checks import must
 
 if TYPE_CHECKING:
     from tests.sim.whole.cluster import Cluster
@@ -132,21 +133,38 @@ def rot(cluster: Cluster, computer: Computer) -> None:
     if not damaged:
         cluster.start_later(computer, 100)
         return
-    cluster.damaged += 1
     cluster.tell(f"a record on the disk of {computer.name} is damaged")
+    _find_damage(cluster, computer, must_stop=False)
 
+
+def cut_wal(cluster: Cluster, computer: Computer) -> None:
+    """Take the last records from the write-ahead log of a stopped node. It must refuse to start."""
+    if not cluster.may_lose_a_disk(computer) or computer.disk.damaged:
+        return
+    computer.crash()
+    if computer.disk.damage_wal(cluster.chance):
+        cluster.tell(f"the write-ahead log of {computer.name} loses records")
+        _find_damage(cluster, computer, must_stop=True)
+    else:
+        cluster.start_later(computer, 100)
+
+
+def _find_damage(cluster: Cluster, computer: Computer, *, must_stop: bool) -> None:
+    """Start a node on its damaged disk, and then replace the disk."""
+    cluster.damaged += 1
     disk = computer.disk
 
     def found_out() -> None:
         if computer.disk is not disk:
             return
         computer.start()
+        must(computer.process is None or not must_stop, f"{computer.name} starts without its last writes")
         # A start does not read every record. An operator replaces the disk in any case.
         computer.crash()
         computer.replace_disk()
         cluster.start_later(computer, 100)
 
-    cluster.world.after(chance.expovariate(1 / 60), found_out)
+    cluster.world.after(cluster.chance.expovariate(1 / 60), found_out)
 
 
 def wipe(cluster: Cluster, computer: Computer) -> None:
@@ -310,6 +328,7 @@ TROUBLES = {
     "full disk": full_disk,
     "stall": stall,
     "rot": rot,
+    "cut wal": cut_wal,
     "wipe": wipe,
     "cut": cut,
     "one way": one_way,

@@ -135,6 +135,7 @@ class World:
             "ironkv.storage.lmdb_env.lmdb": lmdb,
             "ironkv.storage.journal.lmdb": lmdb,
             "ironkv.storage.journal.WriteAheadLog": lmdb.write_ahead_log,
+            "ironkv.storage.journal.HighWaterMark": lmdb.high_water_mark,
             "ironkv.storage.journal.secrets": numbers,
             "ironkv.snapshots.store.lmdb": lmdb,
             "ironkv.storage.disk_space.os": SimpleNamespace(statvfs=statvfs),

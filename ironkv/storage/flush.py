@@ -1,0 +1,48 @@
+"""Flushes: make written bytes survive a power cut, on each operating system.
+
+On macOS, fsync and O_DSYNC only hand the bytes to the drive, which may keep them in its cache. F_FULLFSYNC
+empties that cache (fsync(2) of macOS).
+"""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import os
+from pathlib import Path
+from typing import Final
+
+FULL_FSYNC: Final[int | None] = getattr(fcntl, "F_FULLFSYNC", None)
+"""The command of fcntl that empties the drive's cache, on systems where fsync does not."""
+
+
+def flush(fd: int) -> None:
+    """Make the content of an open file durable. Raises OSError."""
+    if FULL_FSYNC is not None:
+        try:
+            fcntl.fcntl(fd, FULL_FSYNC)
+            return
+        except OSError as error:
+            # Any other error is a failed flush, which a second attempt could report as a success.
+            if error.errno not in (errno.ENOTSUP, errno.EINVAL, errno.ENOTTY):
+                raise
+    os.fsync(fd)
+
+
+def sync_directory(path: Path) -> None:
+    """Make the names in a directory durable: fsync of a file does not cover its name. Raises OSError."""
+    handle = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        flush(handle)
+    finally:
+        os.close(handle)
+
+
+def flush_drive(path: Path) -> None:
+    """Complete a write with O_DSYNC to the file `path`. Only macOS has work left. Raises OSError."""
+    if FULL_FSYNC is not None:
+        handle = os.open(path, os.O_RDONLY)
+        try:
+            flush(handle)
+        finally:
+            os.close(handle)

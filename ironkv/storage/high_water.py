@@ -1,0 +1,47 @@
+"""High-water mark: the number of the journal's last durable write, in a file outside the journal.
+
+An earlier copy of the journal is consistent in itself, so only another file can expose it. The mark is
+written after each write and before its acknowledgement, and is never flushed. So it is never ahead of a
+complete journal. It is exact after the end of a process. After a power cut it may be as old as the system's
+write-back delay, which is about 30 s on Linux.
+
+A mark that is missing or damaged proves nothing, and the next write replaces it.
+"""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+from ironkv.errors import Fault
+from ironkv.storage import codec
+
+
+class HighWaterMark:
+    """The file beside the directory of a journal."""
+
+    def __init__(self, journal: Path) -> None:
+        self.path = journal.with_name(journal.name + ".mark")
+        self._fd = -1
+
+    def read(self) -> tuple[int, int] | None:
+        """Return the journal's id and the number of a write that was durable, or None."""
+        try:
+            with self.path.open("rb") as file:
+                return codec.decode_wal(file.read(codec.WAL_BYTES))
+        except (OSError, Fault):
+            return None
+
+    def write(self, identity: int, number: int) -> None:
+        """Record that write `number` of the journal `identity` is durable."""
+        try:
+            if self._fd < 0:
+                self._fd = os.open(self.path, os.O_WRONLY | os.O_CREAT, 0o600)
+            os.pwrite(self._fd, codec.encode_wal(identity, number), 0)
+        except OSError:  # such as a full disk: the write is durable all the same, and an older mark is true
+            pass
+
+    def close(self) -> None:
+        if self._fd >= 0:
+            os.close(self._fd)
+            self._fd = -1
