@@ -198,8 +198,8 @@ class NodeView(Protocol):
     def memory_full(self) -> bool:
         """Whether this node rejects commands that add data because `maxmemory` is reached."""
 
-    def used_memory(self) -> int:
-        """Return the bytes in use."""
+    def used_memory(self) -> tuple[int, int]:
+        """Return the bytes in use, and the part of them that does not count against `maxmemory`."""
 
     @property
     def limited_commands(self) -> int:

@@ -10,8 +10,7 @@ With more keys, measuring the memory in use takes too long to do it for each bat
 evicted key frees its estimated size. Each measurement corrects the estimate, and the factor. So after each
 batch, about as much is evicted as the batch has added.
 
-The newest entries of the log stay in memory (`raft.log`). They do not count, as Redis does not count what it
-buffers for replicas: evicting keys would not free them.
+The caches of the log and the buffers of clients do not count (`node.buffers`).
 """
 
 from __future__ import annotations
@@ -22,7 +21,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ironkv import clock
 from ironkv.commands.admin.memory import DEADLINE_BYTES, KEY_BYTES, SAMPLES, footprint
-from ironkv.commands.admin.process_memory import process_memory
 from ironkv.commands.scripting.effects import EFFECTS, EVICT, EVICT_VOLATILE
 from ironkv.errors import ReplyError
 from ironkv.keyspace.accesses import AccessFrequencies, AccessTimes
@@ -61,8 +59,10 @@ SHARE: Final = 0.003
 """Maximum share of the time for measurements while the memory in use grows as expected."""
 NOTICEABLE: Final = 16 << 20
 """Minimum growth of the process in bytes at which the next measurement comes soon."""
+UNMEASURED_MAX: Final = 0.125
+"""Maximum share of the keys' memory that is evicted before the next measurement comes soon."""
 SOON: Final = 0.05
-"""Maximum share of the time for measurements in this case."""
+"""Maximum share of the time for measurements in these cases."""
 
 
 class Eviction:
@@ -72,6 +72,7 @@ class Eviction:
         self._replica = replica
         self._keyspace = replica.keyspace
         self._limits = replica.settings.limits
+        self._memory = replica.counted_memory
         self._chooser = VictimChooser(replica.keyspace)
         self.batch: Batch | None = None
         self.pending = 0
@@ -80,10 +81,8 @@ class Eviction:
         """Estimate of the memory in use, in bytes."""
         self._is_counted = False
         """Whether there are so few keys that they are counted."""
-        self._process = self._measured = 0
-        """Memory in use at the last measurement, in bytes, with and without the newest entries of the log."""
-        self._measurement = 0
-        """Value of `process_memory.measurements` at that time."""
+        self._measured: int | None = None
+        """Memory in use at the last measurement, in bytes."""
         self._clears = 0
         """Value of `Keyspace.clears` at the last measurement."""
         self._growth = GROWTH_FIRST
@@ -151,7 +150,7 @@ class Eviction:
     @property
     def makes_room(self) -> bool:
         """Whether evictions make room, so that commands that add data need not be rejected."""
-        return self._is_active and process_memory.measurements > 0 and not self._exhausted
+        return self._is_active and self._memory.measurements > 0 and not self._exhausted
 
     def check(self) -> None:
         """Measure the memory in use if that is cheap enough now, and evict keys if there is too much."""
@@ -161,33 +160,35 @@ class Eviction:
         self._evict()
 
     def _measure(self) -> None:
-        keyspace, limit = self._keyspace, self._limits.maxmemory
-        if self._clears != keyspace.clears:
-            self._clears = keyspace.clears
-            process_memory.forget()
-        counted = self._replica.counted_memory.bytes()
+        keyspace, memory = self._keyspace, self._memory
+        self._clears = keyspace.clears
+        memory.notice_clears()
+        counted = memory.of_few_keys()
         self._is_counted = counted is not None
         if counted is not None:
             self._correct(counted)
             return
         if keyspace.before_write is not None:
             return  # the snapshot in progress still holds deleted values
-        used = process_memory.bytes(SHARE)
-        if used > max(limit, self._process + max(limit // 64, NOTICEABLE)):
-            used = process_memory.bytes(SOON)
-        if process_memory.measurements != self._measurement:
-            if keyspace.pending_free:
-                used = int(used * (1 - keyspace.cleared_share()))
-            self._process = used
-            self._correct(used - self._replica.driver.core.tail_bytes)
+        limit, before = self._limits.maxmemory, memory.measurements
+        used = memory.of_process(SOON if self._may_be_far_off else SHARE)
+        has_grown = used > max(limit, (self._measured or 0) + max(limit // 64, NOTICEABLE))
+        if has_grown and memory.measurements == before:
+            used = memory.of_process(SOON)
+        if memory.measurements != before:
+            self._correct(used)
+
+    @property
+    def _may_be_far_off(self) -> bool:
+        """Whether so much was evicted by the estimate alone that its error may be a large part of the keys."""
+        return self._freed > (self._limits.maxmemory - self._memory.empty) * UNMEASURED_MAX
 
     def _correct(self, used: int) -> None:
         """Replace the estimate by a measurement, and learn from the difference to the last one."""
-        if self._measurement and self._logged > 0:
+        if self._measured is not None and self._logged > 0:
             added = used - self._measured + self._freed
             growth = (self._growth * GROWTH_INERTIA + added) / (GROWTH_INERTIA + self._logged)
             self._growth = min(max(growth, 0.0), GROWTH_MAX)
-        self._measurement = process_memory.measurements
         self._measured = used
         self._used = used - self._in_flight
         self._logged = self._freed = 0
@@ -197,7 +198,7 @@ class Eviction:
         if self._is_active:
             self._logged += size
             self._used += self._growth * size
-            most = self._measured + GROWTH_MAX * self._logged if self._is_counted else self._used
+            most = (self._measured or 0) + GROWTH_MAX * self._logged if self._is_counted else self._used
             if most > self._limits.maxmemory and not (self._scheduled or self.pending):
                 self._scheduled = True
                 self._replica.call_later(DELAY_S, self._evict_now)
@@ -205,7 +206,7 @@ class Eviction:
     def _evict_now(self) -> None:
         self._scheduled = False
         if self._is_active:
-            if self._is_counted:
+            if self._is_counted or self._may_be_far_off:
                 self._measure()
             self._evict()
 
@@ -214,7 +215,7 @@ class Eviction:
     def _evict(self) -> None:
         """Log the deletion of as many keys as exceed the limit, unless one is in flight."""
         excess = self._used - self._limits.maxmemory
-        if self.pending or excess <= 0 or not process_memory.measurements:
+        if self.pending or excess <= 0 or not self._memory.measurements:
             return
         if self._clears != self._keyspace.clears:
             return  # FLUSHALL has made room, and the next measurement tells how much

@@ -18,7 +18,7 @@ from ironkv import clock
 from ironkv.commands.admin import sealed_password
 from ironkv.commands.admin.process_memory import process_memory
 from ironkv.keyspace import feature_level
-from ironkv.node import apply_settings
+from ironkv.node import apply_settings, buffers
 from ironkv.node.address_book import AddressBook
 from ironkv.node.counted_memory import CountedMemory
 from ironkv.node.crash_reports import CrashReports
@@ -113,9 +113,9 @@ class Node:
         self.journal = self.persistence.journal
         replica.persistence = self.persistence
         self.counted_memory = replica.counted_memory = CountedMemory(
-            self.keyspace, lambda: 0 if replica.loading else self.driver.core.tail_bytes
+            self.keyspace, lambda: buffers.log_bytes(replica), lambda: buffers.client_bytes(replica)
         )
-        replica.write_admission = WriteAdmission(settings, self.keyspace, self.counted_memory)
+        replica.write_admission = WriteAdmission(settings, self.counted_memory)
         self.eviction = replica.eviction = Eviction(replica)
 
     def _build_server(self) -> None:

@@ -62,9 +62,12 @@ class View:
     def memory_full(self) -> bool:
         return self._node.replica.no_room is OUT_OF_MEMORY
 
-    def used_memory(self) -> int:
-        counted = self._node.counted_memory.bytes()
-        return process_memory.bytes() if counted is None else counted
+    def used_memory(self) -> tuple[int, int]:
+        memory = self._node.counted_memory
+        counted = memory.of_few_keys()
+        if counted is not None:
+            return counted, 0
+        return memory.without_buffers() + memory.buffers, memory.buffers
 
     @property
     def limited_commands(self) -> int:

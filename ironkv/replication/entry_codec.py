@@ -31,11 +31,15 @@ Encoded: TypeAlias = msgspec.Raw
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _SIZE_MAX: Final = 2**31 - 1
+_CACHED_MAX: Final = 16 << 20
+"""Bytes of an entry above which the log does not keep it in memory (`raft.config`)."""
 
 
 def encode(stamp_ms: int, items: list[Item | Encoded]) -> bytes:
     """Return the data of an entry."""
-    return _encode((VERSION, stamp_ms, items))
+    data = _encode((VERSION, stamp_ms, items))
+    # The encoder leaves up to half of the size unused behind the data, which the log's cache would keep.
+    return bytes(memoryview(data)) if len(data) <= _CACHED_MAX else data
 
 
 def decode_item(data: bytes) -> list[Any]:

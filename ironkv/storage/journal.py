@@ -130,6 +130,8 @@ class Journal:
         self._mark = HighWaterMark(path)
         self._tail: dict[int, bytes] = {}
         """Records of the entries that only the write-ahead log has, by index (J7)."""
+        self._committing = 0
+        """Bytes that the LMDB transaction in progress needs for its pages."""
         self._tail_hard = b""
         """The newest hard state, if only the write-ahead log has it."""
         self._promise: tuple[int, str | None, bool] | None = None
@@ -351,6 +353,11 @@ class Journal:
             "last_write_ms": round(self.last_write_ms, 3),
         }
 
+    @property
+    def memory_bytes(self) -> int:
+        """Bytes in memory for the tail and for the write in progress. Any thread may read it."""
+        return sum(map(len, self._tail.values())) + self._committing
+
     def _pages_used(self) -> int:
         with self._env.begin() as txn:
             stats: list[dict[str, Any]] = [dict(txn.stat(db)) for db in (self._entries, self._node)]
@@ -467,6 +474,8 @@ class Journal:
 
     def _commit(self, persist: Persist | None, drop: int) -> None:
         """Write to LMDB, and remove up to `drop` old entries. Raises DiskFull or Fault."""
+        added = 0 if persist is None else sum([len(entry.data) for entry in persist.entries])
+        self._committing = self.memory_bytes + 2 * added
         try:
             with self._transaction() as txn:
                 if persist is not None:
@@ -477,6 +486,8 @@ class Journal:
         except BaseException:
             self._failed = True
             raise
+        finally:
+            self._committing = 0
         self.commits += 1
 
     @contextmanager

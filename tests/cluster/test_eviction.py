@@ -7,10 +7,8 @@ from ironkv.tools.cluster import TIMEOUT, ThrowawayCluster, wait_for
 
 MB = 1 << 20
 ROOM = 48 * MB
-LOG = 16 * MB
-"""Newest part of the log, which stays in memory and does not count."""
 BUFFERS = 16 * MB
-"""Entries for slow followers, and other buffers that come and go."""
+"""Error of the estimate between two measurements."""
 VALUE = "v" * 400
 WRITES = 100_000
 KEYS_MIN = 25_000
@@ -21,10 +19,20 @@ def facts(client: Client) -> dict[str, str]:
     return info(client.call("INFO"))
 
 
-def has_room(client: Client) -> bool:
-    """Return whether the memory in use is near the limit, apart from the log and other buffers."""
+def excess(client: Client) -> int:
+    """Return the bytes that count against the limit and exceed it."""
     seen = facts(client)
-    return int(seen["used_memory"]) < int(seen["maxmemory"]) + LOG + BUFFERS / 2
+    return int(seen["used_memory"]) - int(seen["mem_not_counted_for_evict"]) - int(seen["maxmemory"])
+
+
+def test_log_caches_do_not_count_against_the_keys_of_a_small_cache() -> None:
+    with ThrowawayCluster(1) as cluster, cluster.connect_to_leader() as client:
+        limit = int(facts(client)["used_memory"]) + 10 * MB
+        client.call("CONFIG", "SET", "maxmemory", limit, "maxmemory-policy", "allkeys-lru")
+        for number in range(400):
+            assert client.call("SET", number, "v" * 100_000) == "OK"
+        wait_for(lambda: excess(client) <= 0, "enough is evicted")
+        assert 70 <= int(client.call("DBSIZE")) <= 110  # type: ignore[call-overload]
 
 
 def test_cache_stays_within_its_memory_also_under_the_next_leader() -> None:
@@ -36,13 +44,12 @@ def test_cache_stays_within_its_memory_also_under_the_next_leader() -> None:
         for part in range(2):
             leader = cluster.wait_for_leader()
             with leader.connect(TIMEOUT) as client:
-                limit = int(facts(client)["maxmemory"])
                 for low in range(0, WRITES, 1_000):
                     keys = [f"{part}:{n}" for n in range(low, low + 1_000)]
                     assert client.pipeline([["SET", key, VALUE] for key in keys]) == ["OK"] * 1_000
                     assert client.call("GET", keys[-1]) == VALUE.encode(), "the newest key is there"
-                    assert int(facts(client)["used_memory"]) < limit + LOG + BUFFERS
-                wait_for(lambda: has_room(client), "enough is evicted")
+                    assert excess(client) < 2 * BUFFERS
+                wait_for(lambda: excess(client) < BUFFERS / 2, "enough is evicted")
                 assert int(client.call("DBSIZE")) > KEYS_MIN  # type: ignore[call-overload]
                 client.call("RAFT", "TRANSFER")
             cluster.wait_for_leader(other_than=leader)

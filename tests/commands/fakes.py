@@ -81,8 +81,8 @@ class FakeNode:
         self.raft |= {"role": "follower", "leader": leader, "leader_address": address}
         self.raft["last_leader"] = leader or self.raft["last_leader"]
 
-    def used_memory(self) -> int:
-        return process_memory.bytes()
+    def used_memory(self) -> tuple[int, int]:
+        return process_memory.bytes(), 0
 
     def tracking_totals(self) -> tuple[int, int, int, int]:
         return 0, 0, 0, 0

@@ -12,7 +12,7 @@ import pytest
 from ironkv.client.connection import encode
 from ironkv.commands.bulk import runs
 from ironkv.keyspace.migration import Migration
-from ironkv.node import counted_memory, eviction, write_admission
+from ironkv.node import buffers, counted_memory
 from ironkv.node.counted_memory import FLUCTUATION
 from ironkv.node.replica import LocalReplica
 from ironkv.snapshots import slot_codec
@@ -30,7 +30,7 @@ OOM = "-OOM command not allowed when used memory > 'maxmemory'."
 class Gauge:
     """Takes the place of `process_memory`: a key of the leader counts 500 bytes.
 
-    The newest part of the log counts, too, as it does in a real process.
+    The caches of the log count, too, as they do in a real process.
     """
 
     def __init__(self, cluster: Cluster) -> None:
@@ -45,11 +45,10 @@ class Gauge:
             self.measurements += 1
             self._measured_ms = self._cluster.now
             leaders = [node for node in self._cluster.nodes.values() if node.leading]
-            self._used = sum(KEY_BYTES * keys_of(node) + node.core.tail_bytes for node in leaders[:1])
+            self._used = sum(
+                KEY_BYTES * keys_of(node) + buffers.log_bytes(node.replica) for node in leaders[:1]
+            )
         return int(self._used)
-
-    def exceeds(self, limit: int, share: float = 0.0) -> bool:
-        return 0 < limit < self.bytes(share)
 
     def forget(self) -> None:
         self._measured_ms = -1.0
@@ -62,7 +61,10 @@ class Buffers:
 
     def bytes(self, share: float = 0.0) -> int:
         self.measurements += 1
-        return BASE + random.randrange(-FLUCTUATION // 2, FLUCTUATION // 2)
+        return BASE + random.randrange(-FLUCTUATION // 4, FLUCTUATION // 4)
+
+    def forget(self) -> None:
+        pass
 
 
 def keys_of(node: VirtualNode) -> int:
@@ -77,8 +79,9 @@ def gauge(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> Gauge:
 def installed_gauge(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> Gauge:
     monkeypatch.setattr(counted_memory, "KEYS_MAX", -1)
     gauge = Gauge(cluster)
-    for module in (eviction, write_admission):
-        monkeypatch.setattr(module, "process_memory", gauge)
+    monkeypatch.setattr(counted_memory, "process_memory", gauge)
+    for node in cluster.nodes.values():
+        node.counted_memory.empty = 0
     return gauge
 
 

@@ -71,7 +71,7 @@ def memory(node: NodeView) -> Fields:
 
     As in Redis, `used_memory` is what the allocators have handed out. The resident size includes free pages.
     """
-    used, resident = node.used_memory(), process_memory.resident_bytes()
+    (used, buffers), resident = node.used_memory(), process_memory.resident_bytes()
     peak = max(used, process_memory.peak)
     yield from _sized("used_memory", used)
     yield from _sized("used_memory_rss", resident)
@@ -81,6 +81,7 @@ def memory(node: NodeView) -> Fields:
     yield from _sized("total_system_memory", _pages("SC_PHYS_PAGES"))
     yield from _sized("maxmemory", node.settings.limits.maxmemory)
     yield "maxmemory_policy", node.settings.limits.maxmemory_policy
+    yield "mem_not_counted_for_evict", buffers
     yield "lazyfree_pending_objects", node.keyspace.cleared_keys()
     yield "lazyfreed_objects", node.keyspace.swept
     scripts, libraries = node.keyspace.scripts, node.keyspace.libraries

@@ -117,11 +117,6 @@ class _ProcessMemory:
         """Make the next call of `bytes` measure, whatever the cost."""
         self._measured_s = -math.inf
 
-    def exceeds(self, limit: int, share: float = USUAL) -> bool:
-        """Return whether more than `limit` bytes are in use. 0 means no limit."""
-        resident, of_files = _resident()
-        return resident - of_files > limit > 0 and self.bytes(share) > limit
-
     def resident_bytes(self) -> int:
         """Return the resident size, mapped files included."""
         return _resident()[0]

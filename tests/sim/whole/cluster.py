@@ -317,9 +317,9 @@ class Cluster:
             self.start_later(computer, 50)
 
     def memory(self) -> int:
-        """Return the memory in use on the node that asks: its cache database, and its newest entries."""
+        """Return the memory in use on the node that asks: that of its cache database."""
         process = self.world.turn_of and self.world.turn_of.process
-        return evictable(process) * KEY_BYTES + process.driver.core.tail_bytes if process else 0
+        return evictable(process) * KEY_BYTES if process else 0
 
     def _keep_house(self) -> None:
         """Take a snapshot on one node. The node's next storage check trims the entries that it covers.

@@ -33,18 +33,15 @@ class Timer:
 
 
 class Memory:
-    """Replacement for `commands.admin.process_memory`. It never lets a node reject writes."""
+    """Replacement for `commands.admin.process_memory`."""
 
     def __init__(self, used: Callable[[], int]) -> None:
         self._used = used
         self.measurements = 0
 
-    def bytes(self, share: float) -> int:
+    def bytes(self, share: float = 0.0) -> int:
         self.measurements += 1
         return self._used()
-
-    def exceeds(self, limit: int, share: float) -> bool:
-        return False
 
     def forget(self) -> None:
         pass
@@ -122,8 +119,9 @@ class World:
             "ironkv.server.barriers.random": others,
             "ironkv.server.forwarding.follower.random": others,
             "ironkv.server.hot_keys.random": others,
-            "ironkv.node.eviction.process_memory": memory,
-            "ironkv.node.write_admission.process_memory": memory,
+            "ironkv.node.counted_memory.process_memory": memory,
+            "ironkv.node.buffers.log_bytes": lambda replica: 0,
+            "ironkv.node.buffers.client_bytes": lambda replica: 0,
             "ironkv.node.counted_memory.KEYS_MAX": -1,  # `memory` counts the keys
             "ironkv.keyspace.accesses.random": chance,
             "ironkv.keyspace.victims.random": chance,
