@@ -60,6 +60,8 @@ class ClusterClock:
         self._peers: dict[str, float] = {}
         self._floor = float("-inf")
         self._anchored = False
+        self.last_shown = (0, 0.0)
+        """Term and cluster time in ms of the latest reading of a leader's clock that this node knows."""
 
     def heard(self, peer: str, wall: float, now: float) -> None:
         """Record the wall clock time that a peer reported."""
@@ -70,6 +72,10 @@ class ClusterClock:
         self._floor = max(self._floor, cluster_ms - now)
         # Until it is elected, a node follows the leader's time, because its own clock may be ahead.
         self.offset_ms = max(self.offset_ms, self._floor) if self._anchored else self._floor
+
+    def note_shown(self, term: int, cluster_ms: float) -> None:
+        """Record that the clock of the leader of `term` has shown this time."""
+        self.last_shown = max(self.last_shown, (term, cluster_ms))
 
     def anchor(self, now: float, wall: float) -> float:
         """Set the cluster time at an election.

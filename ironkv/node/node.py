@@ -210,6 +210,7 @@ class Node:
         )
         cron.every(0.0, LazyFree(self.keyspace, self.scheduler).check)
         cron.every(0.0, self.eviction.advance)
+        cron.every(0.0, self.dispatch.ticks.check)
         cron.every(STORAGE_INTERVAL_S, self.eviction.check)
         cron.every(STORAGE_INTERVAL_S, lambda: self.persistence.run_periodic(clock.boot_ms()))
         cron.every(STORAGE_INTERVAL_S, self.crash_reports.check)

@@ -54,6 +54,7 @@ class PeerEvents(LinkEvents):
         known = core.leader == peer
         if content.cluster_ms and known:
             replica.time.heard_leader(content.cluster_ms, now)
+            replica.time.note_shown(core.term, content.cluster_ms)
         replica.scheduler.guard(replica.driver.received, content.messages, now)
         if content.cluster_ms and not known and core.leader == peer:
             replica.time.heard_leader(content.cluster_ms, now)

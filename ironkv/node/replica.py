@@ -122,16 +122,14 @@ class LocalReplica:
         now = clock.boot_ms()
         if now >= self.driver.readable_until:
             return False
-        self._set_read_time(now)
-        return True
-
-    def set_read_time(self) -> None:
-        self._set_read_time(clock.boot_ms())
-
-    def _set_read_time(self, now: float) -> None:
         keyspace = self.keyspace
         now_ms = self.time.now_ms(now)
         keyspace.now_ms = now_ms if now_ms > keyspace.stamp_ms else keyspace.stamp_ms
+        return True
+
+    def leader_time_ms(self) -> int:
+        # A follower's own estimate only ever moves forward, so it gains on the leader if its clock is faster.
+        return self.time.now_ms(clock.boot_ms()) if self.leading else int(self.time.last_shown[1])
 
     def not_leader(self, slot: int = 0, *, redirect: bool = False) -> NotAvailable:
         return self.redirects.not_leader(slot, redirect=redirect)
@@ -172,6 +170,7 @@ class LocalReplica:
 
     def append_tick(self) -> None:
         self.proposals.open_batch.ticks = self.leading
+        self.driver.core.announce_next_commit()
         self.wake()
 
     # -- scripts

@@ -198,6 +198,11 @@ class RaftCore:
             raise NotLeader(self.leader)
         return self._lead.propose(data)
 
+    def announce_next_commit(self) -> None:
+        """Tell the followers without the usual delay when the next entry is committed, if this node leads."""
+        if self._lead is not None:
+            self._lead.awaited = self._log.last_index + 1
+
     def read(self, read_id: int, now: float) -> None:
         """Request a linearizable read. A later Ready grants it, or says that it cannot be granted."""
         if self._lead is not None:

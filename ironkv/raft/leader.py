@@ -90,6 +90,8 @@ class Leader:
         self._uncommitted_bytes = 0
         self._heartbeat_at = now
         self._notice_at = inf
+        self.awaited = 0
+        """Index of an entry whose commit a follower waits for, so that it is told at once."""
         self._paused_ms = 0.0
         """Time in ms for which this node's event loop was blocked since a majority last answered a round."""
         self.first_of_term = log.last_index + 1
@@ -129,11 +131,12 @@ class Leader:
         # Only entries of this term are counted; earlier ones are committed with them (§5.4.2, figure 8).
         if index <= self._log.commit or index < self.first_of_term:
             return
+        is_awaited = self._log.commit < self.awaited
         self._log.commit = index
         before = self._uncommitted_bytes
         while self._uncommitted and self._uncommitted[0][0] <= index:
             self._uncommitted_bytes -= self._uncommitted.popleft()[1]
-        if before - self._uncommitted_bytes >= LONG_ENTRY:
+        if is_awaited or before - self._uncommitted_bytes >= LONG_ENTRY:
             self._notice_at = now
         elif self._notice_at == inf:
             self._notice_at = now + self._config.heartbeat_ms / 10
@@ -552,7 +555,7 @@ class Leader:
         if self.transfer is not None:
             self._push_transfer()
         if self._notice_at <= now:
-            self._notice_commit()
+            self.notice_commit()
 
     def _start_reads(self, now: float) -> None:
         """Start a round for waiting reads. Reads that arrive during a round share the next one."""
@@ -577,7 +580,7 @@ class Leader:
         if entries:
             progress.sent(entries[-1].index, size_of(entries))
 
-    def _notice_commit(self) -> None:
+    def notice_commit(self) -> None:
         """Send the new commit index to followers that no entry has told: their reads wait for it."""
         self._notice_at = inf
         for peer, progress in self.followers.items():

@@ -494,6 +494,7 @@ class Driver:
         before, self._seen = self._seen, (core.role, core.term, core.leader)
         led, leads = before[0] is LEADER, core.role is LEADER
         if led and (not leads or before[1] != core.term):
+            self.clock.note_shown(before[1], self.clock.now_ms(now))  # for reads that it has granted itself
             self.proposals.orphan(now + self._unknown_after_ms)
         if leads and (not led or before[1] != core.term):
             self._advance_clock(now)

@@ -356,7 +356,7 @@ class ClientState(ABC):
 
     def may_read(self, requests: int) -> None:
         if not self.lost:
-            self.dispatch.suspensions.granted(self, requests)
+            self.dispatch.suspensions.granted(self, requests, self.dispatch.server.leader_time_ms())
 
     def may_not_read(self, requests: int) -> None:
         if not self.lost:

@@ -77,12 +77,6 @@ class DeferredReplies:
             return internal_error(row, error)
 
     def read_after_expiry(self, connection: ClientState, row: Command, args: list[Any]) -> None:
-        """Answer a read that found an expired key. The leader logs the expiry first."""
-        deferred = DeferredReply(connection, row, args, connection.db_index)
-        if self._server.leading:
-            self._proposals.defer_with_tick(deferred)
-            self._server.wake()
-        else:  # the leader has not logged the expiry yet, so at this index the key is alive
-            keyspace = self._keyspace
-            keyspace.now_ms = keyspace.stamp_ms
-            connection.answer(self.answer(deferred, True))
+        """Answer a read on the leader that found an expired key, once an entry has logged the expiry."""
+        self._proposals.defer_with_tick(DeferredReply(connection, row, args, connection.db_index))
+        self._server.wake()

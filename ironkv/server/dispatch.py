@@ -52,6 +52,7 @@ from ironkv.server.replica import Replica
 from ironkv.server.restricted_modes import SUBSCRIBING
 from ironkv.server.script_runner import ScriptRunner
 from ironkv.server.suspension import Suspensions
+from ironkv.server.ticks import Ticks
 from ironkv.server.tracking import Tracking
 from ironkv.server.transactions import DEFER_BEHIND_MAX, Transactions, up_to_multi
 from ironkv.server.watched_keys import WatchedKeys
@@ -122,6 +123,7 @@ class Dispatch:
         "scripts",
         "server",
         "suspensions",
+        "ticks",
         "tracking",
         "transactions",
     )  # fmt: skip
@@ -150,6 +152,7 @@ class Dispatch:
         self.backpressure = WriteBackpressure(proposals, proposals_max)
         self.client_memory = ClientMemory(self)
         self.suspensions = Suspensions(self)
+        self.ticks = Ticks(self, node.keyspace)
         self.deferred_replies = DeferredReplies(server, proposals, node.keyspace)
         self.dirty: list[ClientState] = []
         self.connections: dict[int, ClientState] = {}
@@ -236,6 +239,7 @@ class Dispatch:
         self.transactions.discard(connection)
         self.client_pause.leave(connection)
         self.busy.leave(connection)
+        self.ticks.waiting.pop(connection, None)
         self.pubsub.leave(connection)
         self.monitors.leave(connection)
         self.tracking.end(connection)
@@ -437,6 +441,10 @@ class Dispatch:
             row.usage.failed += 1
             connection.answer(error)
         except ExpiryNotLogged:
+            if not server.leading:
+                _put_back(connection, args, *rest)
+                self.ticks.wait(connection)
+                return False, False
             self.deferred_replies.read_after_expiry(connection, row, args)
         except NoContext:
             return True, self._read_by_script(connection, row, args, rest)
@@ -457,7 +465,7 @@ class Dispatch:
         self, connection: ClientState, row: Command, args: Args, rest: Iterator[Request]
     ) -> bool:
         """Answer a read-only script. Return False if the client must wait; `rest` is in the backlog then."""
-        if self.scripts.postpones_read(connection):
+        if self.ticks.postpones(connection) or self.scripts.postpones_read(connection):
             _put_back(connection, args, *rest)
         elif self.scripts.read(connection, row, args):
             return True
@@ -657,6 +665,8 @@ class Dispatch:
             self.blocking.serve()
         if self.tracking.clients:
             self.tracking.flush()
+        if self.ticks.waiting:
+            self.ticks.release()
         while self.dirty:
             dirty, self.dirty = self.dirty, []
             for connection in dirty:

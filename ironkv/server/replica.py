@@ -65,8 +65,11 @@ class Replica(Protocol):
     def is_current(self) -> bool:
         """Return whether the state is current for every client."""
 
-    def set_read_time(self) -> None:
-        """Set the time of reads to the current cluster time."""
+    def leader_time_ms(self) -> int:
+        """Return the cluster time in ms: that of now on the leader, else the last one that a leader sent."""
+
+    def append_tick(self) -> None:
+        """Log the current time, if this node leads."""
 
     def not_leader(self, slot: int = 0, *, redirect: bool = False) -> NotAvailable:
         """Return the error for a write to this slot on a node that does not lead.

@@ -28,9 +28,12 @@ class Suspensions:
         self._dispatch.reads.wait(connection)
         self._dispatch.server.wake()
 
-    def granted(self, connection: ClientState, requests: int) -> None:
-        """Run the first `requests` of the backlog, for which the state is known to be current."""
-        backlog = connection.backlog
+    def granted(self, connection: ClientState, requests: int, time_ms: int) -> None:
+        """Run the first `requests` of the backlog, for which the state is known to be current.
+
+        `time_ms` is a time that the leader's clock has shown since they arrived.
+        """
+        dispatch, backlog = self._dispatch, connection.backlog
         connection.suspended = False
         if connection.forwarded is not None:
             connection.forwarded.reads_until = None
@@ -38,17 +41,20 @@ class Suspensions:
         ready = [backlog.popleft() for _ in range(min(requests, waiting))]
         size = connection.backlog_bytes * len(ready) // max(1, waiting)
         connection.backlog_bytes -= size
-        self._dispatch.server.set_read_time()
-        self._dispatch.run_weighed(connection, ready, size, readable=True)
-        self._dispatch.schedule_flush(connection)
+        keyspace = dispatch.node.keyspace
+        keyspace.now_ms = max(time_ms, keyspace.stamp_ms)
+        dispatch.run_weighed(connection, ready, size, readable=True)
+        if connection in dispatch.ticks.waiting:
+            dispatch.ticks.waiting[connection].requests = len(backlog) - (waiting - len(ready))
+        dispatch.schedule_flush(connection)
 
     def denied(self, connection: ClientState, requests: int) -> None:
-        """Reject the reads at the head of the backlog after a failed ReadIndex round.
+        """Handle a failed ReadIndex round, for which the first `requests` of the backlog have waited."""
+        if self._dispatch.forwarding is None or not self._dispatch.forwarding.asks_again(connection):
+            self.reject(connection, requests)
 
-        At most the first `requests` of the backlog are rejected: those that waited for the round.
-        """
-        if self._dispatch.forwarding is not None and self._dispatch.forwarding.asks_again(connection):
-            return
+    def reject(self, connection: ClientState, requests: int) -> None:
+        """Reject the reads at the head of the backlog, at most `requests`."""
         backlog = connection.backlog
         connection.suspended = False
         error = self._dispatch.server.no_quorum()

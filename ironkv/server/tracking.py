@@ -289,6 +289,11 @@ class Tracking:
             earliest = {name: at for at, name in sorted(self._deadlines, reverse=True) if name in self._table}
             self._deadlines = sorted((at, name) for name, at in earliest.items())
 
+    @property
+    def first_deadline_ms(self) -> int:
+        """Time before which no key or field expires that a client may have cached."""
+        return self._deadlines[0][0] if self._deadlines else NEVER
+
     def _evict(self) -> None:
         """Invalidate the oldest keys of a full table."""
         excess = len(self._table) - self._keys_max

@@ -299,6 +299,8 @@ class Transactions:
             if not connection.pending:
                 dispatch.suspensions.for_read(connection)
             return False
+        if needs_state and not connection.pending and dispatch.ticks.postpones(connection):
+            return False
         if queue.has_script and (connection.pending or dispatch.scripts.postpones_read(connection)):
             return False
         connection.transaction = None

@@ -559,14 +559,14 @@ def test_key_that_a_long_script_found_expired_stays_expired(
     assert reader.take() == [None]
 
 
-def test_long_script_on_a_follower_finds_a_key_until_its_expiry_is_logged(
+def test_long_script_on_a_follower_finds_no_expired_key(
     cluster: Cluster, leader: VirtualNode
 ) -> None:
     leader.driver.expires_actively = False
     leader.client().ask("SET long 1 EX 100", "SET short 1 EX 5")
     cluster.advance(10_000)
     client = cluster.followers()[0].client()
-    for call, reply in (("'ttl', 'long'", 90), ("'get', 'short'", b"1")):
+    for call, reply in (("'ttl', 'long'", 90), ("'get', 'short'", None)):
         assert run(client, f"{LONG}return redis.call({call})", command="EVAL_RO") is None
         cluster.advance(200)
         assert client.take() == [reply]

@@ -106,6 +106,102 @@ def test_leader_logs_no_ticks_for_field_deadlines_that_are_gone(cluster: Cluster
     assert leader.core.last_index == before
 
 
+READS = {
+    "GET k": None,
+    "PTTL k": -2,
+    "EXISTS k h": 0,
+    "HGET h f": None,
+    "HPTTL h FIELDS 1 f": [-2],
+    "KEYS *": [],
+    "SCAN 0 COUNT 100000": [b"0", []],
+    "RANDOMKEY": None,
+    "MULTI;GET k;EXEC": [None],
+    "EVAL_RO return(redis.call('GET','k')) 0": None,
+    "MULTI;EVAL_RO return(redis.call('HGET','h','f')) 0;EXEC": [None],
+}
+"""Reads, and their last reply once the key `k` and the only field of `h` have expired."""
+
+
+def let_expire(cluster: Cluster) -> None:
+    """Let a key and a field expire at the beginning of a second, long before the leader would log that."""
+    cluster.advance(1024 - right_now(cluster) % 1024)
+    assert cluster.leader().client().ask("SET k 1 PX 100", "HSETEX h PX 100 FIELDS 1 f v") == [b"OK", 1]
+    cluster.advance(101)
+
+
+@pytest.mark.parametrize("reads", ["lease", "read_index"])
+def test_no_node_returns_what_has_expired(make_cluster: Maker, reads: str) -> None:
+    cluster = make_cluster(reads=reads).boot()
+    leader = cluster.elect("node1")
+    for node in (leader, cluster.nodes["node2"]):
+        for commands, reply in READS.items():
+            let_expire(cluster)
+            assert node.client().ask(*commands.split(";"))[-1] == reply, commands
+            assert leader.keyspace.stamp_ms == right_now(cluster), "the expiry is logged before it is shown"
+
+
+def test_a_follower_asks_for_one_tick_and_only_if_a_read_needs_it(cluster: Cluster) -> None:
+    leader, client = cluster.leader(), cluster.followers()[0].client()
+    leader.client().ask("SET other 1 PX 9000")
+    let_expire(cluster)
+    before = leader.core.last_index
+    assert client.ask("GET other") == [b"1"]
+    assert leader.core.last_index == before
+    replies = client.ask("PING", "GET k", *["MULTI", "PUBLISH c m", "GET k", "EXEC"] * 3, "GET other")
+    assert replies == [b"PONG", None, *[b"OK", b"QUEUED", b"QUEUED", [0, None]] * 3, b"1"]
+    assert leader.core.last_index == before + 1
+
+
+def test_a_follower_reads_at_the_time_of_the_leader(cluster: Cluster) -> None:
+    follower = cluster.followers()[0]
+    cluster.leader().client().ask("SET k 1 PX 5000")
+    follower.replica.time.heard_leader(right_now(cluster) + 60_000, cluster.now)  # as after long drift
+    cluster.advance(1_234)
+    assert follower.client().ask("PTTL k") == [5_000 - 1_234]
+
+
+@pytest.mark.parametrize("logs_ticks", [True, False])
+def test_a_follower_waits_if_the_leader_ignores_its_request(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, logs_ticks: bool
+) -> None:
+    """A leader of an earlier version does so."""
+    leader, client = cluster.leader(), cluster.followers()[0].client()
+    monkeypatch.setattr(leader.dispatch.ticks, "on_request", lambda time_ms: None)
+    leader.driver.expires_actively = logs_ticks
+    let_expire(cluster)
+    assert client.ask("GET k", "PING") == []
+    cluster.advance(2_500)
+    reply, pong = client.take()
+    assert reply is None if logs_ticks else reply.startswith("-CLUSTERDOWN")
+    assert pong == b"PONG"
+
+
+@pytest.mark.parametrize("successor", ["node2", "node3"])
+def test_a_read_that_waits_for_a_tick_survives_a_failover(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch, successor: str
+) -> None:
+    cluster = make_cluster().boot()
+    leader, client = cluster.elect("node1"), cluster.nodes["node2"].client()
+    monkeypatch.setattr(leader.dispatch.ticks, "on_request", lambda time_ms: None)
+    let_expire(cluster)
+    assert client.ask("GET k") == []
+    cluster.elect(successor)
+    cluster.advance(200)
+    assert client.take() == [None]
+
+
+@pytest.mark.parametrize("node", ["node1", "node2"])
+def test_a_cached_key_is_invalidated_soon_after_its_deadline(make_cluster: Maker, node: str) -> None:
+    cluster = make_cluster().boot()
+    cluster.elect("node1")
+    cluster.advance(1024 - right_now(cluster) % 1024)
+    cluster.leader().client().ask("SET k 1 PX 100")
+    client = cluster.nodes[node].client()
+    assert client.ask("HELLO 3", "CLIENT TRACKING ON", "GET k")[-1] == b"1"
+    cluster.advance(300)
+    assert client.take() == [[b"invalidate", [b"k"]]]
+
+
 def test_expired_keys_are_deleted_without_being_read(make_cluster: Maker) -> None:
     cluster = make_cluster().boot()
     leader = cluster.elect()

@@ -31,6 +31,7 @@ from ironkv.server.forwarding.messages import (
     PART,
     REFUSED,
     RUN,
+    TICK,
     TRANSACTION,
     UNBLOCK,
     UNWATCH,
@@ -192,6 +193,8 @@ class ForwardedSessions:
             self._dispatch.barriers.arrived(peer, kind, number)
         elif kind == RUN:
             self._run(peer, number, session, *rest)
+        elif kind == TICK:
+            self._dispatch.ticks.on_request(number)
         elif kind == LEFT:
             self._notified.discard(peer)
             self._dispatch.server.wake()

@@ -14,6 +14,7 @@ practically unique for the life of the cluster. `run` numbers the runs of reques
         UNBLOCK  session, run, error  CLIENT UNBLOCK, with an error or as if the timeout was over.
         CLOSE    session              The client has disconnected.
         LEFT     0                    Reply to LEAVING: no more requests follow.
+        TICK     time_ms              Asks for an entry with this timestamp or a later one (`server.ticks`).
     between any two nodes (`server.barriers`; `session` is the number of the barrier)
         APPLY    session              Asks for APPLIED once all that is committed now is applied.
         APPLIED  session
@@ -41,6 +42,7 @@ CLOSE: Final = 5
 LEFT: Final = 6
 APPLY: Final = 7
 APPLIED: Final = 8
+TICK: Final = 9
 PART: Final = 10
 DONE: Final = 11
 REFUSED: Final = 12

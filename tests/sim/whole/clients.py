@@ -8,7 +8,7 @@ from tests.node.virtual import Error
 from tests.sim.checks import must
 from tests.sim.whole.caches import Cache
 from tests.sim.whole.callers import FIRST_PORT, Caller, Request, Wire
-from tests.sim.whole.history import LIMIT, LOCK_MS, UNTICKED_MS, Op
+from tests.sim.whole.history import LIMIT, LOCK_MS, Op
 
 if TYPE_CHECKING:
     from tests.sim.whole.cluster import Cluster
@@ -205,8 +205,6 @@ class Client(Caller):
         self.cache.replied(request, reply)
         if not isinstance(reply, Error):
             op.ended, op.reply = self.cluster.world.now, reply
-            if self.computer is None or not self.computer.leads:
-                op.late_ms = UNTICKED_MS
             self.cluster.checks.served(self.computer, op.began)
         elif str(reply).startswith(NOT_DONE) or any(text in str(reply) for text in NOT_YET):
             history.did_not_happen(op)

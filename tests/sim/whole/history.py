@@ -35,8 +35,6 @@ class Op:
     number: int = 0
     expected: Any = None
     """Value that the key must have for a "swap", or for a write "if equal"."""
-    late_ms: float = 0.0
-    """Additional time for which this node may show an expired key; see UNTICKED_MS."""
 
     def __str__(self) -> str:
         reply = "?" if self.reply is UNKNOWN else repr(self.reply)
@@ -220,7 +218,7 @@ class History:
         reply = op.reply
         taken = (op.value, op.began + LOCK_MS - self.early_by, now + LOCK_MS + self.late_by)
         may_be_gone = state is None or now >= state[1]
-        must_be_gone = state is None or op.began > max(state[2], self.led_since + self.late_by) + op.late_ms
+        must_be_gone = state is None or op.began > max(state[2], self.led_since + self.late_by)
         if op.kind.startswith("lock"):
             if reply is UNKNOWN:
                 return taken if may_be_gone else state
@@ -234,11 +232,6 @@ class History:
         return WRONG if must_be_gone or reply != state[0] else state
 
 
-UNTICKED_MS: Final = 1200.0
-"""Maximum ms for which a follower may show an expired key if no client writes or asks the leader for the key.
-
-The key disappears when the leader logs a tick, after the interval of 1,024 ms that contains the deadline.
-"""
 LIMIT: Final = 8
 """Value above which "incr to limit" does not increment."""
 LOCK_MS: Final = 400
