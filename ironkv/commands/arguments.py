@@ -37,7 +37,7 @@ _is_hexadecimal = re.compile(
 ).match
 _is_infinity = re.compile(rb"[+-]?inf(?:inity)?\Z", re.I).match
 _has_digit_but_zero = re.compile(rb"[+-]?(?:0[xX][0.]*[1-9a-fA-F]|[0.]*[1-9])").match
-_is_cursor = re.compile(rb"([+-]?)0*(\d{1,20})\Z").match
+_is_cursor = re.compile(rb"\s*([+-]?)0*(\d{1,20})\Z").match
 
 
 def integer(text: bytes) -> int:
@@ -85,8 +85,8 @@ def integer_between(text: bytes, minimum: int, maximum: int, complaint: str) -> 
     raise CommandError(complaint)
 
 
-def random_count(text: bytes) -> int:
-    """Parse a number of random elements. A negative one allows repetition. Raises CommandError."""
+def signed_count(text: bytes) -> int:
+    """Parse a number of elements whose sign has a meaning of its own. Raises CommandError."""
     count = integer(text)
     if count == INT64_MIN:  # its absolute value does not fit into 64 bits
         raise CommandError(f"ERR value is out of range, value must between -{INT64_MAX} and {INT64_MAX}")
@@ -139,12 +139,14 @@ def _was_out_of_range(text: bytes, value: float) -> bool:
 
 
 def cursor(text: bytes) -> int:
-    """Parse a SCAN cursor as strtoul does, into 64 bits. Raises CommandError."""
-    if not text:
-        return 0
+    """Parse a SCAN cursor into 64 bits (string2ull). Raises CommandError.
+
+    A negative number is rejected only in its plain form. Other texts are read as strtoull reads them.
+    """
+    text = text.partition(b"\0")[0]
     match = _is_cursor(text)
     number = int(match[2]) if match else -1
-    if match is None or number > UINT64_MAX:
+    if match is None or number > UINT64_MAX or (0 < number <= -INT64_MIN and text == b"-%d" % number):
         raise CommandError("ERR invalid cursor")
     return -number & UINT64_MAX if match[1] == b"-" else number
 

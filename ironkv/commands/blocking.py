@@ -47,16 +47,6 @@ def wait_ms(row: Command, args: Args) -> int | None:
     return timeout_ms(args[1] if row.name in ("BLMPOP", "BZMPOP") else args[-1])
 
 
-def narrowed(row: Command, args: Args, keys: list[bytes]) -> Args:
-    """Return the same request for only these of its keys, in this order."""
-    if row.name in ("BLMPOP", "BZMPOP"):
-        count = len(row.key_args(args))
-        return [*args[:2], b"%d" % len(keys), *keys, *args[3 + count :]]
-    if row.keys == BUT_LAST:
-        return [args[0], *keys, args[-1]]
-    return args
-
-
 def same_request(row: Command, args: Args, other_row: Command, other_args: Args) -> bool:
     """Return whether two commands do the same with a key for which both wait."""
     if row is not other_row:

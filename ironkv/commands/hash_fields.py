@@ -22,6 +22,7 @@ from ironkv.commands.keys.expire import CONDITIONS, allows
 from ironkv.commands.numkeys import number_between
 from ironkv.commands.table import ONE_KEY, Args, Route, command
 from ironkv.errors import CommandError
+from ironkv.keyspace.feature_level import AS_REDIS_8
 from ironkv.keyspace.field_expiry import DEADLINE_MAX, ExpiringHash
 from ironkv.keyspace.hashes import Hash
 from ironkv.keyspace.keyspace import Database
@@ -33,21 +34,37 @@ NO_DEADLINE: Final = -1
 NOT_ALLOWED, DONE, DELETED = range(3)
 """Replies of HEXPIRE for a field: the condition is not met; the deadline is set; the deadline has passed."""
 
+FIELDS_TWICE: Final = "ERR FIELDS keyword specified multiple times"
+NO_FIELDS: Final = "ERR missing FIELDS argument"
+
 
 # -- parsing
 
 
-def _parse_fields(
-    args: Args, at: int, complaint: str = "ERR Number of fields must be a positive integer"
-) -> Args:
-    """Parse FIELDS numfields field [field ...] from position `at` on -> the fields. Raises CommandError."""
-    if args[at].upper() != b"FIELDS":
+def _parse_fields(args: Args) -> Args:
+    """Parse key FIELDS numfields field [field ...] -> the fields. Raises CommandError."""
+    if args[2].upper() != b"FIELDS":
         raise CommandError("ERR Mandatory argument FIELDS is missing or not at the right position")
-    count = number_between(args[at + 1], 1, INT64_MAX, complaint) if at + 1 < len(args) else -1
-    fields = args[at + 2 :]
+    count = number_between(args[3], 1, INT64_MAX, "ERR Number of fields must be a positive integer")
+    fields = args[4:]
     if count != len(fields):
         raise CommandError("ERR The `numfields` parameter must match the number of arguments")
     return fields
+
+
+def _counted(args: Args, at: int, width: int, complaint: str) -> Args:
+    """Return the words after `FIELDS numfields` at position `at`, `width` for each field. Options may follow.
+
+    Raises CommandError.
+    """
+    end = at + 2 + width * number_between(args[at + 1], 1, INT32_MAX, complaint)
+    if end > len(args):
+        raise CommandError("ERR wrong number of arguments")
+    return args[at + 2 : end]
+
+
+def _unknown(word: bytes) -> CommandError:
+    return CommandError(f"ERR unknown argument: {c_text(word)}")
 
 
 def _parse_time(text: bytes, unit_ms: int, relative: bool, command_name: str) -> Expiry:
@@ -73,15 +90,36 @@ class ExpireRequest(NamedTuple):
     expiry: Expiry
     conditions: Sequence[bytes]
     fields: Args
+    level: int
+    """Feature level that this order of the arguments needs."""
 
 
 def _parser(command_name: str, unit_ms: int, relative: bool) -> Callable[[Args], ExpireRequest]:
     def parse(args: Args) -> ExpireRequest:
         expiry = _parse_time(args[2], unit_ms, relative, command_name)
-        condition = args[3].upper()
-        conditions = (condition,) if condition in CONDITIONS else ()
-        complaint = "ERR Parameter `numFields` should be greater than 0"
-        return ExpireRequest(expiry, conditions, _parse_fields(args, 3 + len(conditions), complaint))
+        conditions: list[bytes] = []
+        fields: Args = []
+        at, level = 3, 0
+        while at < len(args):
+            option = args[at].upper()
+            if option == b"FIELDS":
+                if fields:
+                    raise CommandError(FIELDS_TWICE)
+                if at + 2 >= len(args):
+                    raise CommandError("ERR FIELDS requires at least numfields and one field argument")
+                fields = _counted(args, at, 1, "ERR Parameter `numFields` should be greater than 0")
+                at += 1 + len(fields)
+            elif option in CONDITIONS:
+                level = AS_REDIS_8 if fields or conditions else 0
+                conditions.append(option)
+            else:
+                raise _unknown(args[at])
+            at += 1
+        if not fields:
+            raise CommandError(NO_FIELDS)
+        if len(set(conditions)) > 1:
+            raise CommandError("ERR Multiple condition flags specified")
+        return ExpireRequest(expiry, conditions[:1], fields, level)
 
     return parse
 
@@ -136,25 +174,61 @@ def _expire(db: Database, key: bytes, request: ExpireRequest, now_ms: int) -> Re
     return replies
 
 
-@command("HEXPIRE", -6, Route.WRITE, "write fast @hash", keys=ONE_KEY, check=parse_hexpire, heavy=True)
+@command(
+    "HEXPIRE",
+    -6,
+    Route.WRITE,
+    "write fast @hash",
+    keys=ONE_KEY,
+    check=parse_hexpire,
+    heavy=True,
+    level=lambda args: parse_hexpire(args).level,
+)
 def hexpire(db: Database, args: Args, now_ms: int) -> Reply:
     """HEXPIRE key seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]: reply for each field."""
     return _expire(db, args[1], parse_hexpire(args), now_ms)
 
 
-@command("HPEXPIRE", -6, Route.WRITE, "write fast @hash", keys=ONE_KEY, check=parse_hpexpire, heavy=True)
+@command(
+    "HPEXPIRE",
+    -6,
+    Route.WRITE,
+    "write fast @hash",
+    keys=ONE_KEY,
+    check=parse_hpexpire,
+    heavy=True,
+    level=lambda args: parse_hpexpire(args).level,
+)
 def hpexpire(db: Database, args: Args, now_ms: int) -> Reply:
     """HPEXPIRE key milliseconds [NX | XX | GT | LT] FIELDS numfields field [field ...]."""
     return _expire(db, args[1], parse_hpexpire(args), now_ms)
 
 
-@command("HEXPIREAT", -6, Route.WRITE, "write fast @hash", keys=ONE_KEY, check=parse_hexpireat, heavy=True)
+@command(
+    "HEXPIREAT",
+    -6,
+    Route.WRITE,
+    "write fast @hash",
+    keys=ONE_KEY,
+    check=parse_hexpireat,
+    heavy=True,
+    level=lambda args: parse_hexpireat(args).level,
+)
 def hexpireat(db: Database, args: Args, now_ms: int) -> Reply:
     """HEXPIREAT key unix-time-seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]."""
     return _expire(db, args[1], parse_hexpireat(args), now_ms)
 
 
-@command("HPEXPIREAT", -6, Route.WRITE, "write fast @hash", keys=ONE_KEY, check=parse_hpexpireat, heavy=True)
+@command(
+    "HPEXPIREAT",
+    -6,
+    Route.WRITE,
+    "write fast @hash",
+    keys=ONE_KEY,
+    check=parse_hpexpireat,
+    heavy=True,
+    level=lambda args: parse_hpexpireat(args).level,
+)
 def hpexpireat(db: Database, args: Args, now_ms: int) -> Reply:
     """HPEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT] FIELDS numfields field [field ...]."""
     return _expire(db, args[1], parse_hpexpireat(args), now_ms)
@@ -162,7 +236,7 @@ def hpexpireat(db: Database, args: Args, now_ms: int) -> Reply:
 
 def parse_hpersist(args: Args) -> Args:
     """Parse HPERSIST key FIELDS numfields field [field ...] -> the fields."""
-    return _parse_fields(args, 2)
+    return _parse_fields(args)
 
 
 @command("HPERSIST", -5, Route.WRITE, "write fast @hash", keys=ONE_KEY, check=parse_hpersist, heavy=True)
@@ -190,7 +264,7 @@ def _persist(hash_: Hash, field: bytes) -> bool:
 
 def _about_deadlines(db: Database, args: Args, convert: Callable[[int], int]) -> Reply:
     """Return `convert(deadline)` for each field, or NO_FIELD or NO_DEADLINE."""
-    fields, hash_ = _parse_fields(args, 2), find_hash(db, args[1])
+    hash_, fields = find_hash(db, args[1]), _parse_fields(args)
     replies: list[Reply] = []
     for field in fields:
         deadline_ms = None if hash_ is None else hash_.deadline(field)
@@ -233,6 +307,68 @@ def hpexpiretime(db: Database, args: Args, now_ms: int) -> Reply:
 # -- values and deadlines together
 
 
+class _Options(NamedTuple):
+    """The arguments that HSETEX and HGETEX share."""
+
+    expiry: Expiry | None
+    flags: set[bytes]
+    """Options without a value, in upper case."""
+    words: Args
+    """The words after `FIELDS numfields`."""
+    level: int
+    """Feature level that this order of the arguments needs."""
+
+
+_CONDITIONS_OF_HSETEX: Final = {
+    **dict.fromkeys((b"FNX", b"FXX"), "ERR Only one of FXX or FNX arguments can be specified"),
+    **dict.fromkeys((b"NX", b"XX"), "ERR syntax error"),
+}
+"""Option -> the error if it, or another one with this error, came before."""
+
+
+def _parse_options(
+    args: Args, name: str, no_time: bytes, width: int, conditions: dict[bytes, str]
+) -> _Options:
+    """Parse options and the fields, in any order. Raises CommandError.
+
+    `no_time` is the option that excludes an expiry time, and `width` the number of words for each field.
+    """
+    expiry, at, level = None, 2, 0
+    flags: set[bytes] = set()
+    words: Args = []
+    while at < len(args):
+        option, is_last = args[at].upper(), at + 1 == len(args)
+        level = AS_REDIS_8 if words else 0
+        if option == b"FIELDS":
+            if words:
+                raise CommandError(FIELDS_TWICE)
+            if is_last:
+                raise CommandError(f"ERR wrong number of arguments for '{name}' command")
+            words = _counted(args, at, width, "ERR invalid number of fields")
+            at += 1 + len(words)
+        elif option in conditions:
+            if conditions[option] in map(conditions.get, flags):
+                raise CommandError(conditions[option])
+            flags.add(option)
+        elif option != no_time and option not in EXPIRY_UNITS:
+            raise _unknown(args[at])
+        elif expiry is not None or no_time in flags:
+            raise CommandError(
+                f"ERR Only one of EX, PX, EXAT, PXAT or {no_time.decode()} arguments can be specified"
+            )
+        elif option == no_time:
+            flags.add(option)
+        elif is_last:
+            raise CommandError("ERR missing expire time")
+        else:
+            at += 1
+            expiry = _parse_time(args[at], *EXPIRY_UNITS[option], name)
+        at += 1
+    if not words:
+        raise CommandError(NO_FIELDS)
+    return _Options(expiry, flags, words, level)
+
+
 class SetRequest(NamedTuple):
     """The arguments of HSETEX."""
 
@@ -243,55 +379,26 @@ class SetRequest(NamedTuple):
     expiry: Expiry | None
     keeps_deadlines: bool
     pairs: Args
+    level: int
 
 
 def parse_hsetex(args: Args) -> SetRequest:
     """Parse the arguments of HSETEX: `hsetex` shows them. Raises CommandError."""
-    condition, key_condition, expiry, keeps_deadlines = b"", b"", None, False
-    at = 2
-    while at < len(args):
-        option = args[at].upper()
-        at += 1
-        if option == b"FIELDS":
-            return SetRequest(condition, key_condition, expiry, keeps_deadlines, _parse_pairs(args, at))
-        if option in (b"FNX", b"FXX"):
-            if condition:
-                raise CommandError("ERR Only one of FXX or FNX arguments can be specified")
-            condition = option
-        elif option in (b"NX", b"XX"):
-            if key_condition:
-                raise CommandError("ERR syntax error")
-            key_condition = option
-        elif option in EXPIRY_UNITS or option == b"KEEPTTL":
-            if expiry is not None or keeps_deadlines:
-                raise CommandError("ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified")
-            if option == b"KEEPTTL":
-                keeps_deadlines = True
-                continue
-            if at == len(args):
-                raise CommandError("ERR missing expire time")
-            expiry = _parse_time(args[at], *EXPIRY_UNITS[option], "hsetex")
-            at += 1
-        else:
-            shown = c_text(args[at - 1])
-            raise CommandError(f"ERR unknown argument: {shown}")
-    raise _wrong_arity()
+    expiry, flags, pairs, level = _parse_options(args, "hsetex", b"KEEPTTL", 2, _CONDITIONS_OF_HSETEX)
+    condition, key_condition = b"".join(flags & {b"FNX", b"FXX"}), b"".join(flags & {b"NX", b"XX"})
+    return SetRequest(condition, key_condition, expiry, b"KEEPTTL" in flags, pairs, level)
 
 
-def _parse_pairs(args: Args, at: int) -> Args:
-    pairs = args[at + 1 :]
-    if len(pairs) < 2:
-        raise _wrong_arity()
-    if number_between(args[at], 1, INT32_MAX, "ERR invalid number of fields") * 2 != len(pairs):
-        raise _wrong_arity()
-    return pairs
-
-
-def _wrong_arity() -> CommandError:
-    return CommandError("ERR wrong number of arguments for 'hsetex' command")
-
-
-@command("HSETEX", -6, Route.WRITE, "write denyoom fast @hash", keys=ONE_KEY, check=parse_hsetex, heavy=True)
+@command(
+    "HSETEX",
+    -6,
+    Route.WRITE,
+    "write denyoom fast @hash",
+    keys=ONE_KEY,
+    check=parse_hsetex,
+    heavy=True,
+    level=lambda args: parse_hsetex(args).level,
+)
 def hsetex(db: Database, args: Args, now_ms: int) -> Reply:
     """Set fields and their deadline, and reply whether the condition was met.
 
@@ -327,19 +434,25 @@ class GetRequest(NamedTuple):
     expiry: Expiry | None
     persists: bool
     fields: Args
+    level: int
 
 
 def parse_hgetex(args: Args) -> GetRequest:
     """Parse HGETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST] FIELDS numfields field [field ...]."""
-    option = args[2].upper()
-    if option in EXPIRY_UNITS:
-        expiry = _parse_time(args[3], *EXPIRY_UNITS[option], "hgetex")
-        return GetRequest(expiry, False, _parse_fields(args, 4))
-    persists = option == b"PERSIST"
-    return GetRequest(None, persists, _parse_fields(args, 3 if persists else 2))
+    expiry, flags, fields, level = _parse_options(args, "hgetex", b"PERSIST", 1, {})
+    return GetRequest(expiry, b"PERSIST" in flags, fields, level)
 
 
-@command("HGETEX", -5, Route.WRITE, "write fast @hash", keys=ONE_KEY, check=parse_hgetex, heavy=True)
+@command(
+    "HGETEX",
+    -5,
+    Route.WRITE,
+    "write fast @hash",
+    keys=ONE_KEY,
+    check=parse_hgetex,
+    heavy=True,
+    level=lambda args: parse_hgetex(args).level,
+)
 def hgetex(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the values of fields, and set or remove their deadlines.
 
@@ -374,7 +487,7 @@ def _take(db: Database, key: bytes, hash_: Hash, fields: Sequence[bytes]) -> Rep
 
 def parse_hgetdel(args: Args) -> Args:
     """Parse HGETDEL key FIELDS numfields field [field ...] -> the fields."""
-    return _parse_fields(args, 2)
+    return _parse_fields(args)
 
 
 @command("HGETDEL", -5, Route.WRITE, "write fast @hash", keys=ONE_KEY, check=parse_hgetdel, heavy=True)

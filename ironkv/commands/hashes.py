@@ -10,7 +10,7 @@ from ironkv.commands.arguments import (
     check_random_count,
     cursor,
     integer,
-    random_count,
+    signed_count,
 )
 from ironkv.commands.deletion import remove_empty
 from ironkv.commands.keys.scan import parse_scan, split_flag
@@ -219,7 +219,7 @@ def hrandfield(db: Database, args: Args, now_ms: int) -> Reply:
     if len(args) == 2:
         hash_ = find_hash(db, args[1])
         return None if hash_ is None else next(hash_.random_pairs(1, db.keyspace.read_rng))[0]
-    count = random_count(args[2])
+    count = signed_count(args[2])
     if len(args) > 4 or (len(args) == 4 and args[3].upper() != b"WITHVALUES"):
         raise SyntaxFault
     if len(args) == 4 and abs(count) > INT64_MAX // 2:

@@ -402,4 +402,5 @@ def _unknown(name: bytes, rest: Iterable[bytes]) -> str:
         if len(shown) >= 128:
             break
         shown += b"'%b' " % arg.partition(b"\0")[0][: 128 - len(shown)]
-    return f"ERR unknown command '{c_text(name[:128])}', with args beginning with: {c_text(shown)}"
+    text = f"ERR unknown command '{c_text(name[:128])}'"
+    return f"{text}, with args beginning with: {c_text(shown)}" if shown else text

@@ -68,12 +68,14 @@ EvictionPolicy = Literal[
     "volatile-lfu",
     "volatile-random",
     "volatile-ttl",
+    "volatile-lrm",
     "allkeys-lru",
     "allkeys-lfu",
     "allkeys-random",
+    "allkeys-lrm",
     "noeviction",
 ]
-_DATABASE_POLICY: Final = r"([0-9]|1[0-5]) +((allkeys|volatile)-(lru|lfu|random)|volatile-ttl|noeviction)"
+_DATABASE_POLICY: Final = r"([0-9]|1[0-5]) +((allkeys|volatile)-(lru|lrm|lfu|random)|volatile-ttl|noeviction)"
 
 
 # -- sections
@@ -96,7 +98,10 @@ class ServerSection(Struct):
     tcp_keepalive: Natural = 300
     notify_keyspace_events: Annotated[
         str,
-        Meta(pattern=r"^[AKEg$lshzxetdmn]*$", description="empty or consist of the letters AKEg$lshzxetdmn"),
+        Meta(
+            pattern=r"^[AKEg$lshzxetdamnoc]*$",
+            description="empty or consist of the letters AKEg$lshzxetdamnoc",
+        ),
     ] = ""
     enable_debug_command: Literal["no", "local", "yes"] = "no"
 

@@ -10,7 +10,7 @@ The choice of keys to evict gives such keys a record.
 from __future__ import annotations
 
 import random
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from itertools import repeat
 from typing import Final
 
@@ -160,6 +160,25 @@ class AccessTimes(_Records):
     def set_idle(self, slot: int, key: bytes, idle_s: int) -> None:
         """Record that a key was last used `idle_s` seconds ago."""
         self._of(slot)[key] = self.now_ms - 1000 * idle_s
+
+
+class ModificationTimes(AccessTimes):
+    """The time of each key's last write, for the LRM policies. A write renews all keys that it finds."""
+
+    __slots__ = ("_is_writing",)
+
+    def __init__(self, now_ms: int, is_writing: Callable[[], bool]) -> None:
+        super().__init__(now_ms)
+        self._is_writing = is_writing
+
+    def note(self, slot: int, key: bytes, *, always: bool = False) -> None:
+        """Record the use of an existing key, unless it is by a read."""
+        if self._is_writing():
+            self._of(slot)[key] = self.now_ms
+
+    def direct(self) -> list[dict[bytes, int] | None] | None:
+        """Return None: `note` must be called for each use."""
+        return None
 
 
 class AccessFrequencies(_Records):

@@ -20,12 +20,18 @@ _CLASSES: Final = {
     "x": "expired",
     "e": "evicted",
     "n": "new",
+    "o": "overwritten",
+    "c": "type_changed",
 }
 
 CLASS_OF: Final[dict[bytes, str]] = {
     event.encode(): letter for letter, events in _CLASSES.items() for event in events.split()
 }
 """Event -> class. Contains every event that the keyspace reports."""
+ALL: Final = "g$lshzxetda"
+"""Classes that `A` stands for. `d` and `a`, those of modules and arrays, have no events here."""
+LETTERS: Final = f"A{ALL}nocKEm"
+"""All letters of notify-keyspace-events, in the order in which Redis shows them."""
 
 UNTOUCHED: Final = frozenset((b"xgroup-createconsumer", b"xgroup-delconsumer"))
 """Events that WATCH ignores: Redis reports them, but does not count the key as modified."""

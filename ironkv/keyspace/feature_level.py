@@ -12,7 +12,9 @@ from ironkv.errors import Fault
 
 LOWEST: Final = 1
 """Level of a state that does not contain one."""
-LEVEL = 1
+AS_REDIS_8: Final = 2
+"""Level from which writes accept the arguments of Redis 8, and have its effects. Level 1 followed Redis 7."""
+LEVEL = 2
 """The highest level that this version supports. CONTRIBUTING.md says when to raise it."""
 
 

@@ -51,7 +51,7 @@ from ironkv.keyspace.migration import NO_EXPIRY_MS, Migration
 from ironkv.keyspace.random_access import random_index
 from ironkv.keyspace.slots import BRACE, SLOTS, slot_of
 from ironkv.keyspace.users import User
-from ironkv.keyspace.values import Value
+from ironkv.keyspace.values import Value, type_name
 
 DATABASES: Final = 16
 
@@ -235,8 +235,19 @@ class Database:
         if self.keyspace.listener is not None:
             self.keyspace.listener(self, event, key)
 
-    def set(self, key: bytes, value: Value) -> None:
-        """Set a key to a value. The old value and its deadline are removed."""
+    def publish_overwrite(self, key: bytes, old: Value | None, new: Value) -> None:
+        """Report that the live value `old`, if there was one, is replaced as a whole."""
+        if old is not None and self.keyspace.listener is not None:
+            self.publish_event(b"overwritten", key)
+            if type_name(old) != type_name(new):
+                self.publish_event(b"type_changed", key)
+
+    def set(self, key: bytes, value: Value, as_new: bool = False) -> None:
+        """Set a key to a value. The old value and its deadline are removed.
+
+        With `as_new`, the event is `new` also for an existing key, for commands with which Redis deletes the
+        key first. Here it must keep its place for SCAN (K4).
+        """
         slot = slot_of(key) if BRACE in key else crc_hqx(key, 0) & 0x3FFF
         if not self.write_seen[slot]:
             self.touch(slot)
@@ -244,8 +255,11 @@ class Database:
         was_dead = False
         if deadlines and key in deadlines:
             was_dead = self._end_deadline(key, deadlines)
-        if self.keyspace.listener is not None and (was_dead or key not in values):
-            self.publish_event(b"new", key)
+        if self.keyspace.listener is not None:
+            if as_new or was_dead or key not in values or self._has_expired(values[key]):
+                self.publish_event(b"new", key)
+            else:
+                self.publish_overwrite(key, values[key], value)
         if type(value) is not bytes:
             value = self.list_fields(key, value)
         values[key] = value

@@ -24,6 +24,7 @@ from typing import Any, Final, NamedTuple, Self, TypeAlias
 from msgpack import Packer, packb, unpackb
 
 from ironkv.keyspace import encoding_limits
+from ironkv.keyspace.feature_level import AS_REDIS_8
 from ironkv.keyspace.lists import entry_size, number_size
 from ironkv.keyspace.overlay import first_of, layered_blocks, layered_list
 
@@ -369,17 +370,20 @@ class Entries:
             del self._blocks[number], self._keys[number]
         return True
 
-    def to_trim(self, cut: Cut, may_remove: Callable[[Id], bool]) -> list[Id]:
-        """Return the ids that a trim removes if it must skip some entries, in the same steps as Redis."""
+    def to_trim(self, cut: Cut, may_remove: Callable[[Id], bool], level: int) -> list[Id]:
+        """Return the ids that a trim removes if it must skip some entries, in the same steps as Redis.
+
+        It ends within the first block that it could not remove as a whole, also if it is rough. Below the
+        feature level `AS_REDIS_8`, a rough trim ends before that block, and an exact one goes on.
+        """
         self._pack()
         found: list[Id] = []
         for block in self._blocks:
             length, held = self._length - len(found), len(block)
             if cut.is_done(length, block.key) or (cut.limit and len(found) + held > cut.limit):
                 break
-            if cut.roughly and (
-                block.top >= cut.minimum if cut.maximum is None else held > length - cut.maximum
-            ):
+            is_last = block.top >= cut.minimum if cut.maximum is None else held > length - cut.maximum
+            if is_last and cut.roughly and level < AS_REDIS_8:
                 break
             for place in range(held):
                 id_ = block.id_at(place)
@@ -387,6 +391,8 @@ class Entries:
                     break
                 if may_remove(id_):
                     found.append(id_)
+            if is_last and level >= AS_REDIS_8:
+                break
         return found
 
     def trim(self, cut: Cut) -> int:

@@ -12,6 +12,7 @@ from typing import Any, Final, TypeAlias
 
 from sortedcontainers import SortedDict, SortedList
 
+from ironkv.keyspace.feature_level import AS_REDIS_8
 from ironkv.keyspace.overlay import OverlaySortedDict, layered_by_key
 from ironkv.keyspace.stream_blocks import Id, signed
 
@@ -56,10 +57,12 @@ class Pending:
         self.delivered_ms = delivered_ms
         self.deliveries = deliveries
 
-    def deliver_again(self, now_ms: int) -> None:
-        """Record another delivery of the entry to its consumer."""
+    def deliver_again(self, now_ms: int, level: int = AS_REDIS_8) -> None:
+        """Record another delivery of the entry to its consumer. `level` is the feature level."""
         self.delivered_ms = now_ms
-        self.deliveries = signed(self.deliveries + 1)
+        deliveries = signed(self.deliveries + 1)
+        if deliveries > self.deliveries or level < AS_REDIS_8:  # otherwise the number stays at its maximum
+            self.deliveries = deliveries
 
 
 class Group:

@@ -16,6 +16,7 @@ from typing import ClassVar, Self
 
 from msgpack import packb, unpackb
 
+from ironkv.keyspace.feature_level import AS_REDIS_8
 from ironkv.keyspace.overlay import layered_by_key
 from ironkv.keyspace.stream_blocks import (
     ACKNOWLEDGED,
@@ -89,21 +90,21 @@ class Stream:
             self.max_deleted = id_
         return was_there
 
-    def trim(self, cut: Cut) -> int:
-        """Remove entries from the front and return how many were removed."""
-        if cut.references == KEEP_REFERENCES or not self.groups:
+    def trim(self, cut: Cut, level: int = AS_REDIS_8) -> int:
+        """Remove entries from the front and return how many were removed. `level` is the feature level."""
+        if cut.references == KEEP_REFERENCES or (level < AS_REDIS_8 and not self.groups):
             return self.entries.trim(cut)
-        ids = self.entries.to_trim(cut, lambda id_: self._may_delete(id_, cut.references))
+        ids = self.entries.to_trim(cut, lambda id_: self._may_delete(id_, cut.references), level)
         for id_ in ids:
             self.entries.remove(id_)
             self._release(id_, cut.references)
-        if ids and self.entries and self.entries.first() < ids[-1]:  # there is a gap now
+        if level < AS_REDIS_8 and ids and self.entries and self.entries.first() < ids[-1]:
             self.max_deleted = max(self.max_deleted, ids[-1])
         return len(ids)
 
     def delete(self, id_: Id, references: bytes) -> bool | None:
         """Remove an entry and return whether it existed. Return None if it must stay, because of ACKED."""
-        if id_ in self.entries and not self._may_delete(id_, references):
+        if not self._may_delete(id_, references):
             return None
         self._release(id_, references)
         return self.remove(id_)
@@ -120,9 +121,13 @@ class Stream:
 
     # -- progress of a group (streamEstimateDistanceFromFirstEverEntry and related functions)
 
-    def pass_on(self, group: Group, id_: Id) -> None:
-        """Record that a group received the entry after its last one."""
-        if group.entries_read != UNKNOWN and not self._has_gaps_from(id_):
+    def pass_on(self, group: Group, id_: Id, level: int = AS_REDIS_8) -> None:
+        """Record that a group received the entry after its last one. `level` is the feature level."""
+        if level < AS_REDIS_8:
+            is_next = not (self.max_deleted >= self.entries.first() and self._has_gaps_from(id_))
+        else:
+            is_next = group.last_id >= self.entries.first() and not self._has_gaps_from(group.last_id)
+        if group.entries_read != UNKNOWN and is_next:
             group.entries_read = signed(group.entries_read + 1)
         elif self.added:
             group.entries_read = self.count_up_to(id_)
@@ -130,8 +135,10 @@ class Stream:
 
     def lag(self, group: Group) -> int | None:
         """Return the number of entries that a group has not read yet, or None if it is unknown."""
-        if not self.added:
+        if not self.added or not self.entries:
             return 0
+        if max(group.last_id, self.max_deleted) < self.entries.first():
+            return len(self.entries)
         read = group.entries_read
         if read == UNKNOWN or self._has_gaps_from(group.last_id):
             read = self.count_up_to(group.last_id)
@@ -141,9 +148,7 @@ class Stream:
 
     def _has_gaps_from(self, id_: Id) -> bool:
         """Return whether an entry with this id or a higher one may have been removed individually."""
-        if not self.entries or not self.max_deleted or self.entries.first() > self.max_deleted:
-            return False
-        return id_ <= self.max_deleted
+        return bool(self.max_deleted) and id_ <= self.max_deleted
 
     def count_up_to(self, id_: Id) -> int:
         """Return how many entries were ever added up to this id, or UNKNOWN."""

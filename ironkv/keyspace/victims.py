@@ -32,7 +32,7 @@ class Policy(NamedTuple):
     volatile: bool
     """True if only keys with a deadline may be evicted."""
     order: str
-    """`lru`, `lfu`, `random` or `ttl`."""
+    """`lru`, `lrm`, `lfu`, `random` or `ttl`."""
 
 
 POLICIES: Final[dict[str, Policy | None]] = {
@@ -40,9 +40,11 @@ POLICIES: Final[dict[str, Policy | None]] = {
     "volatile-lfu": Policy(True, "lfu"),
     "volatile-random": Policy(True, "random"),
     "volatile-ttl": Policy(True, "ttl"),
+    "volatile-lrm": Policy(True, "lrm"),
     "allkeys-lru": Policy(False, "lru"),
     "allkeys-lfu": Policy(False, "lfu"),
     "allkeys-random": Policy(False, "random"),
+    "allkeys-lrm": Policy(False, "lrm"),
     "noeviction": None,
 }
 """Policies by name, in the order in which Redis lists them."""

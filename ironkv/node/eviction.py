@@ -23,7 +23,7 @@ from ironkv import clock
 from ironkv.commands.admin.memory import DEADLINE_BYTES, KEY_BYTES, SAMPLES, footprint
 from ironkv.commands.scripting.effects import EFFECTS, EVICT, EVICT_VOLATILE
 from ironkv.errors import ReplyError
-from ironkv.keyspace.accesses import AccessFrequencies, AccessTimes
+from ironkv.keyspace.accesses import AccessFrequencies, AccessTimes, ModificationTimes
 from ironkv.keyspace.keyspace import DATABASES, Database
 from ironkv.keyspace.slots import slot_of
 from ironkv.keyspace.victims import POLICIES, VictimChooser, Victims
@@ -121,8 +121,10 @@ class Eviction:
     def _make_accesses(self, index: int) -> AccessTimes | AccessFrequencies | None:
         """Return new records of uses for a database if its policy needs them, else None."""
         policy, now_ms = self._chooser.policies[index], int(clock.boot_ms())
-        if policy is None or policy.order not in ("lru", "lfu"):
+        if policy is None or policy.order not in ("lru", "lrm", "lfu"):
             return None
+        if policy.order == "lrm":
+            return ModificationTimes(now_ms, lambda: self._keyspace.applying)
         if policy.order == "lru":
             return AccessTimes(now_ms)
         frequencies = AccessFrequencies(now_ms)

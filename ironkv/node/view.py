@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any
 
 from ironkv import __version__, clock
 from ironkv.commands.acl.users import Accounts
-from ironkv.commands.admin.process_memory import process_memory
 from ironkv.commands.reply_future import ReplyFuture
 from ironkv.commands.table import every
 from ironkv.errors import OUT_OF_MEMORY, CommandError

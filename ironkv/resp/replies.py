@@ -13,7 +13,6 @@
     Pairs            flat array             array of arrays
     Keyed            array of arrays        map `%`
     float            bulk string            double `,`
-    Decimal          bulk string            double `,`
     Digits           bulk string            double `,`
     bool             integer 1 / 0          boolean `#`
     Verbatim         bulk string            verbatim string `=`
@@ -72,31 +71,16 @@ class Pushes(list[Push]):
     """Several pushes in place of one reply, such as those of SUBSCRIBE. CLIENT REPLY cannot silence them."""
 
 
-class Decimal(float):
-    """A double formatted as `%.17f` without trailing zeros, for the coordinates of GEOPOS."""
-
-    __slots__ = ()
-
-    @property
-    def text(self) -> bytes:
-        text = (b"%.17f" % self).rstrip(b"0").rstrip(b".")
-        return b"0" if text == b"-0" else text
-
-
-class Digits(Decimal):
+class Digits(float):
     """A number as text, which may have more digits than a double."""
 
-    __slots__ = ("_digits",)
-    _digits: bytes
+    __slots__ = ("text",)
+    text: bytes
 
     def __new__(cls, digits: bytes) -> Digits:
         new = super().__new__(cls, digits)
-        new._digits = digits
+        new.text = digits
         return new
-
-    @property
-    def text(self) -> bytes:
-        return self._digits
 
 
 class Verbatim:
@@ -312,7 +296,7 @@ def _float(out: list[bytes], value: float, proto: int) -> None:
         out.append(b",%b\r\n" % text)
 
 
-def _decimal(out: list[bytes], value: Decimal, proto: int) -> None:
+def _digits(out: list[bytes], value: Digits, proto: int) -> None:
     if proto == 2:
         _bulk(out, value.text, proto)
     else:
@@ -361,8 +345,7 @@ ENCODERS: Final[dict[type, Callable[[list[bytes], Any, int], None]]] = {
     Push: _push,
     Pushes: _items,
     float: _float,
-    Decimal: _decimal,
-    Digits: _decimal,
+    Digits: _digits,
     bool: _bool,
     Verbatim: _verbatim,
     BigNumber: _big_number,

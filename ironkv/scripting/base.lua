@@ -318,6 +318,8 @@ for _, name in ipairs({ "assert", "error", "gcinfo", "ipairs", "rawequal", "sele
 end
 globals._G, globals._VERSION = G, _VERSION
 globals.string, globals.table, globals.coroutine = strings_meta.__index, protected(tables), protected(threads)
+-- Only the leader runs a script, and it logs the effects. So a clock cannot make replicas differ.
+globals.os = protected({ clock = os.clock })
 
 S.G, S.globals, S.strings, S.behind, S.protected, S.null = G, globals, strings, behind, protected, null
 

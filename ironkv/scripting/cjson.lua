@@ -7,7 +7,7 @@ local byte, char, find, format, gsub, match, sub =
   string.byte, string.char, string.find, string.format, string.gsub, string.match, string.sub
 local error, floor, lower, min, next, rawequal, rawget, select, tonumber, type =
   error, math.floor, string.lower, math.min, next, rawequal, rawget, select, tonumber, type
-local concat = table.concat
+local concat, getmetatable, setmetatable = table.concat, getmetatable, setmetatable
 local HUGE, INT_MAX = math.huge, 2147483647
 local SLICE, MAX_BYTES = 2 ^ 16, 2 ^ 25 -- bytes that C may escape and read at once, because no hook can end it
 
@@ -52,6 +52,9 @@ local function quoted(text)
   return '"' .. concat(parts) .. '"'
 end
 
+-- Metatable of decoded arrays, with which an empty one is encoded as an array again.
+local ARRAY = S.protected({ __is_cjson_array = true })
+
 local out, size
 
 local function put(text)
@@ -69,7 +72,10 @@ local function write(value, config, depth)
   depth = depth + 1
   if depth > config.encode_depth then error("Cannot serialise, excessive nesting (" .. depth .. ")", 0) end
   value = behind[value] or value
-  local length, before = array_length(value, config), "{"
+  local meta = getmetatable(value)
+  local is_array = type(meta) == "table" and meta.__is_cjson_array
+  local length, before = is_array and #value or array_length(value, config), "{"
+  if is_array and length == 0 then return put("[]") end
   if length > 0 then
     for i = 1, length do
       put(i == 1 and "[" or ",")
@@ -240,6 +246,7 @@ local function decoder(config)
       if kind == close then unexpected(is_object and "object key string" or "value", kind) end
     end
     depth = depth - 1
+    if config.marks_arrays and not is_object then setmetatable(made, ARRAY) end
     return made
   end
 
@@ -263,7 +270,7 @@ end
 
 local DEFAULTS = {
   sparse_convert = false, sparse_ratio = 2, sparse_safe = 10, encode_depth = 1000, decode_depth = 1000,
-  encode_invalid = false, decode_invalid = true, precision = 14, keep_buffer = true,
+  encode_invalid = false, decode_invalid = true, precision = 14, keep_buffer = true, marks_arrays = false,
 }
 local SETTINGS = { -- function -> its settings: a switch, or an integer with its limits
   encode_sparse_array = { { "sparse_convert" }, { "sparse_ratio", 0, INT_MAX }, { "sparse_safe", 0, INT_MAX } },
@@ -273,6 +280,7 @@ local SETTINGS = { -- function -> its settings: a switch, or an integer with its
   encode_keep_buffer = { { "keep_buffer" } },
   encode_invalid_numbers = { { "encode_invalid" } },
   decode_invalid_numbers = { { "decode_invalid" } },
+  decode_array_with_array_mt = { { "marks_arrays" } },
 }
 local SWITCHES = { on = true, off = false, [true] = true, [false] = false }
 

@@ -16,7 +16,7 @@ from msgpack import unpackb
 from ironkv.errors import CommandError, ReplyError
 from ironkv.resp.replies import (
     BigNumber,
-    Decimal,
+    Digits,
     Keyed,
     Members,
     Pairs,
@@ -71,7 +71,7 @@ class ToLua:
     def _as_resp2(self, reply: Reply) -> Any:
         if isinstance(reply, bool):
             return int(reply)
-        if isinstance(reply, Decimal | Verbatim | BigNumber):
+        if isinstance(reply, Digits | Verbatim | BigNumber):
             return reply.text
         if isinstance(reply, float):
             return format_float(reply)

@@ -350,6 +350,8 @@ class Interpreter:
         try:
             args = table and [x if type(x) is bytes else format_float(x) for x in table.values()]
             return self._caller.may(args) if args else _BAD_ARGUMENT
+        except CommandError as error:
+            return str(error).encode()
         except BaseException as problem:
             self._problem = problem
             return _ABORTED

@@ -90,6 +90,7 @@ function redis.acl_check_cmd(...)
   if allowed == ABORTED then stop() end
   if allowed == BAD_ARGUMENT then raise(NOT_TEXT) end
   if allowed == nil then raise("Invalid command passed to redis.acl_check_cmd()") end
+  if type(allowed) == "string" then raise(allowed) end
   return allowed
 end
 
@@ -116,7 +117,7 @@ function redis.log(...)
   local level = tonumber((...))
   if not level then raise("First argument must be a number (log level).") end
   level = modf(level)
-  if not (level >= 0 and level <= 3) then raise("Invalid debug level.") end
+  if not (level >= 0 and level <= 3) then raise("Invalid log level.") end
   local words = {}
   for i = 2, given do
     local word = select(i, ...)

@@ -18,7 +18,7 @@ from collections import deque
 from collections.abc import Collection, Iterable
 from typing import TYPE_CHECKING, Any, Final
 
-from ironkv.commands.blocking import narrowed, same_request, wait_ms
+from ironkv.commands.blocking import same_request, wait_ms
 from ironkv.commands.reply_future import ReplyFuture
 from ironkv.commands.sorted_sets.sorted_sets import ADD_OPTIONS
 from ironkv.commands.streams.stream_reads import ReadRequest, new_entries, parse_read
@@ -165,19 +165,19 @@ class Blocking:
             waiter.until_ms = self._dispatch.server.steady_ms() + max_ms
         self._dispatch.suspensions.until_resolved(waiter.connection, waiter.future)
         if try_it:
-            self._attempt(waiter, waiter.keys)
+            self._attempt(waiter)
         else:
             self._enqueue(waiter)
 
-    def _attempt(self, waiter: Waiter, keys: list[bytes]) -> None:
-        """Add an attempt of the command to the batch, for keys that may have something."""
+    def _attempt(self, waiter: Waiter) -> None:
+        """Add an attempt of the command to the batch. As in Redis, it tries all its keys again."""
         if waiter.reading is not None:
             waiter.future.idle = False
             self._dispatch.proposals.defer_behind_all(
                 DeferredReply(waiter, _READING, waiter, waiter.database)
             )
             return
-        item = narrowed(waiter.row, waiter.args, keys) if keys != waiter.keys else list(waiter.args)
+        item = list(waiter.args)
         dispatch = self._dispatch
         if not dispatch.proposals.waiting:
             dispatch.server.wake()
@@ -193,7 +193,7 @@ class Blocking:
         if isinstance(reply, NotAvailable) and waiter.queued:
             reply = CommandError(STEPPED_DOWN)  # the attempt certainly had no effect
         elif isinstance(reply, WrongType) and waiter.queued and waiter.type_name != b"stream":
-            nothing = not self._has_source(waiter)
+            nothing = not self._wakes_to_wrong_type(waiter)
         elif isinstance(reply, WrongType) and waiter.reading is not None:
             nothing = True  # XREAD ignores a key of another type, XREADGROUP returns the error
         if not nothing and (first := self._overtaken(waiter, reply)) is not None:
@@ -232,10 +232,17 @@ class Blocking:
                 return other
         return None
 
-    def _has_source(self, waiter: Waiter) -> bool:
-        """Return whether there was an element to move, so that the destination has the wrong type."""
-        moves = waiter.row.name in ("BLMOVE", "BRPOPLPUSH")
-        return moves and self._available(waiter, waiter.keys[0]) > 0
+    def _wakes_to_wrong_type(self, waiter: Waiter) -> bool:
+        """Return whether a key has an element, but an earlier key or the destination has the wrong type."""
+        filled = self._first_filled(waiter)
+        if filled is None:
+            return False
+        values = self._dispatch.node.keyspace.database(waiter.database).values
+        earlier = waiter.keys[: waiter.keys.index(filled)]
+        return waiter.row.name in FILLS_ONWARD or any(key in values[slot_of(key)] for key in earlier)
+
+    def _first_filled(self, waiter: Waiter) -> bytes | None:
+        return next((key for key in waiter.keys if self._available(waiter, key)), None)
 
     def resolve(self, waiter: Waiter, reply: Reply) -> None:
         self.leave(waiter)
@@ -312,7 +319,7 @@ class Blocking:
         if self._idle_in_ms(waiter, claim_ms) > 0:
             self._watch_pending(waiter, claim_ms)
         elif not self._denied(waiter):
-            self._attempt(waiter, waiter.keys)
+            self._attempt(waiter)
 
     def _idle_in_ms(self, waiter: Waiter, claim_ms: int) -> int:
         """Return the milliseconds until the waiter can claim an entry. 0 or less means now."""
@@ -370,12 +377,12 @@ class Blocking:
                     self._read(waiter)
                 elif waiter.type_name == b"stream":
                     if self._has_news(waiter, key) and not self._denied(waiter):
-                        self._attempt(waiter, waiter.keys)
+                        self._attempt(waiter)
                 elif available:
                     left = available if left is None else left
                     if left > 0 and not self._denied(waiter):
-                        left -= 1
-                        self._attempt(waiter, [key])
+                        left -= self._first_filled(waiter) == key
+                        self._attempt(waiter)
 
     def _available(self, waiter: Waiter, key: bytes) -> int:
         """Return the number of elements at a key, 0 if its type is wrong."""
@@ -422,10 +429,7 @@ class Blocking:
                     break  # if that attempt finds nothing, `serve` tries this waiter
                 if waiter.type_name != b"stream":
                     maximum -= 1
-                wanted = [key for base, key in filled if base == waiter.database and key in waiter.keys]
-                if place[1] not in wanted:
-                    wanted.append(place[1])
-                self._attempt(waiter, wanted if waiter.type_name != b"stream" else waiter.keys)
+                self._attempt(waiter)
                 if waiter.row.name in FILLS_ONWARD:
                     onward = waiter.database, waiter.args[2]
                     if onward in self.queues:

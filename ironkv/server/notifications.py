@@ -7,18 +7,15 @@ https://redis.io/docs/latest/develop/use/keyspace-notifications/
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
-from ironkv.keyspace.events import CLASS_OF
+from ironkv.keyspace.events import ALL, CLASS_OF
 from ironkv.keyspace.keyspace import Database
 from ironkv.keyspace.listeners import Listeners
 
 if TYPE_CHECKING:
     from ironkv.server.pubsub import PubSub
     from ironkv.server.replica import Replica
-
-ALL: Final = "g$lshzxetd"
-"""Event classes that `A` stands for."""
 
 
 class Notifications:

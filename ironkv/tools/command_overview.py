@@ -33,8 +33,8 @@ ABSENT: Final = {
         "vector sets are not supported",
     "BF.*, CF.*, CMS.*, FT.*, JSON.*, TDIGEST.*, TOPK.*, TS.*": "commands of modules, which are not supported",
     "BACKUP": "`ironkv-backup` does this",
-    "HOTKEYS": "the console shows the hottest keys",
-    "CLUSTER MIGRATION": "slots do not move between nodes",
+    "HOTKEYS, HOTKEYS GET, HOTKEYS HELP, HOTKEYS RESET, HOTKEYS START, HOTKEYS STOP": "the console shows the hottest keys",
+    "CLUSTER MIGRATION, TRIMSLOTS": "slots do not move between nodes",
     # Valkey 8 and 9
     "CLIENT IMPORT-SOURCE": "use `ironkv-import`",
     "CLUSTERSCAN": "every node has all keys: use SCAN",
@@ -56,8 +56,20 @@ DIFFERING: Final = {
     "data, which may be stale",
     "CLIENT TRACKING": "keys are invalidated by the node that the client is connected to; after NOLOOP, a client still hears "
     "of later changes by others",
+    "CLIENT INFO": "without `watch`, `io-thread`, and the counters of bytes and commands",
+    "CLIENT HELP, MODULE HELP": "lists the subcommands that IronKV has",
+    "COMMAND DOCS": "summaries and names of arguments differ, and there is no `history`",
+    "CONFIG GET": "only the parameters that IronKV has",
+    "HGETALL, HKEYS, HVALS": "Redis lists the fields of a small hash with deadlines in another order",
+    "LSET": "an index beyond 32 bits is out of range; Redis truncates it",
+    "SET": "NX or XX together with IFEQ and its kind is a syntax error; Redis accepts it in one order. "
+    "For ACL rules, IFEQ and its kind also read the key",
+    "DELEX": "for ACL rules, a condition also reads the key",
+    "SUBSCRIBE, PSUBSCRIBE, SSUBSCRIBE": "allowed above `maxmemory`, where Redis 8.8 replies OOM",
+    "XINFO STREAM": "without the fields of Redis 8.6 and 8.8 for IDMP and XNACK",
     "GEOSEARCH, GEOSEARCHSTORE": "without BYPOLYGON of Valkey 9",
-    "ACL SETUSER": "without the permissions for databases of Valkey 9.1 (`db=`)",
+    "ACL SETUSER": "without the permissions for databases of Valkey 9.1 (`db=`); a selector that begins within another one "
+    "replaces it",
     "CLIENT KILL, CLIENT LIST": "without the additional filters of Valkey 9, such as NAME and IP",
     "SELECT": 'only database 0 with `on_follower_write = "redirect"`, as in Redis Cluster',
     "BGREWRITEAOF, BGSAVE, SAVE": "takes a snapshot in the background; acknowledged writes are on disk anyway",
@@ -87,7 +99,7 @@ DIFFERING: Final = {
     "MEMORY STATS": "only fields that apply to IronKV",
     "MEMORY USAGE": "an estimate of Python's memory",
     "MODULE LIST": "always empty",
-    "OBJECT ENCODING": "for a string, the encoding that Redis gives a newly set value: a change alone never makes it `raw`",
+    "OBJECT ENCODING": "for a string, the encoding that Redis gives a newly set value: a change alone never makes it `raw`, nor does a long key",
     "OBJECT IDLETIME": "0 without an LRU policy, because the time is recorded only for these policies",
     "OBJECT FREQ, TOUCH": "each node records the reads of its own clients, and the writes of all",
     "CLIENT NO-TOUCH": "applies to reads: a write always counts as a use of the key",
@@ -114,8 +126,9 @@ HEAD: Final = """\
 All commands of Redis up to 8.10 and of Valkey up to 9.1, and their state in IronKV. `tools/commands` writes this file from
 the command table.
 
-- State *done*: replies and errors equal those of Redis, byte for byte, as far as tests beside a real Redis 7.0 show. Newer
-  commands follow the published documentation.
+- State *done*: replies, errors and events equal those of Redis 8.4, the version that IronKV reports, as far as tests beside a
+  real Redis 8.8 show. One exception holds for all writes: an error in the arguments comes before an error about the key.
+  Commands that Redis 8.8 lacks follow the published documentation of Redis 8.10 or Valkey.
 - Route *log*: the command goes through the log, and every replica applies it.
 - Route *read*: the command reads the replicated state. Reads are linearizable.
 - Route *node*: the queried node runs the command alone.

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -17,13 +16,6 @@ VERY_CALM = {"raft": {"election_timeout_ms": 3_000}}
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ThrowawayCluster]:
     with ThrowawayCluster(parent=tmp_path_factory.mktemp("clients"), settings=VERY_CALM) as running:
         yield running
-
-
-def lacking(what: str) -> None:
-    """Skip the test and give the reason. In CI, fail it, because nothing may be missing there."""
-    if os.environ.get("CI"):
-        pytest.fail(what)
-    pytest.skip(what)
 
 
 def programs(folder: str) -> Path:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import shutil
 import signal
 from collections.abc import Callable, Iterator
 from itertools import product
@@ -16,10 +15,10 @@ from redis.cluster import ClusterNode, RedisCluster
 from redis.sentinel import Sentinel
 
 from ironkv.tools.cluster import ThrowawayCluster, wait_for
-from tests.clients.conftest import lacking
 from tests.clients.crew import run
 from tests.clients.failover import LIBRARIES, NodeWriter, PythonWriter
 from tests.clients.test_libraries import node_complaint
+from tests.redis_programs import ANY_REDIS, lacking
 
 CALM = {"raft": {"election_timeout_ms": 1_000}}
 
@@ -105,10 +104,11 @@ def test_cluster_links_lists_all_connections(redirecting: ThrowawayCluster) -> N
 
 
 def test_redis_cli_follows_redirects(redirecting: ThrowawayCluster, tmp_path: Path) -> None:
-    if shutil.which("redis-cli") is None:
-        lacking("no redis-cli here (Debian: apt install redis-tools)")
     follower = redirecting.followers()[0]
-    said = run(["redis-cli", "-c", "-p", str(follower.port), "SET", "by redis-cli", "1"], tmp_path)
+    said = run(
+        [ANY_REDIS.require().program("cli"), "-c", "-p", str(follower.port), "SET", "by redis-cli", "1"],
+        tmp_path,
+    )
     assert said.strip() == "OK"
 
 

@@ -14,9 +14,9 @@ import redis
 
 from ironkv.tools.cluster import ThrowawayCluster, wait_for
 from ironkv.tools.nodes import Node
-from tests.clients.conftest import lacking
 from tests.clients.test_finding_the_leader import CALM, NodeWriter
 from tests.clients.test_libraries import node_complaint
+from tests.redis_programs import lacking
 
 ENOUGH = 5
 UNKNOWN = "leadership moved while this write was in flight: it may or may not have happened"

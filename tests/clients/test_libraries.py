@@ -14,8 +14,9 @@ import pytest
 
 from ironkv.client.connection import Client, info
 from ironkv.tools.cluster import ThrowawayCluster, wait_for
-from tests.clients.conftest import lacking, programs
+from tests.clients.conftest import programs
 from tests.clients.crew import Crew
+from tests.redis_programs import lacking
 
 # The slowest programs start first, and the others run beside them.
 PYTHON = (

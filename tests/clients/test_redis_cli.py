@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-import shutil
 import subprocess
 from collections.abc import Callable
 from pathlib import Path
@@ -12,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from ironkv.tools.cluster import ThrowawayCluster
-from tests.clients.conftest import lacking
 from tests.clients.crew import run
+from tests.redis_programs import ANY_REDIS
 
 DATABASE = 14
 BENCHMARK_DATABASE = 15
@@ -29,9 +28,7 @@ Ask = Callable[..., str]
 
 @pytest.fixture(scope="module")
 def port(cluster: ThrowawayCluster) -> int:
-    for program in ("redis-cli", "redis-benchmark"):
-        if shutil.which(program) is None:
-            lacking(f"no {program} here (Debian: apt install redis-tools)")
+    ANY_REDIS.require()
     return cluster.wait_for_leader().port
 
 
@@ -40,7 +37,7 @@ def cli(port: int, tmp_path_factory: pytest.TempPathFactory) -> Ask:
     """Return a function that runs redis-cli. `--pipe` has filled its database with all types."""
 
     def ask(*words: str, stdin: str = "") -> str:
-        command = ["redis-cli", "-p", str(port), "-n", str(DATABASE), *words]
+        command = [ANY_REDIS.require().program("cli"), "-p", str(port), "-n", str(DATABASE), *words]
         return run(command, directory, stdin.encode())
 
     directory = tmp_path_factory.mktemp("cli")
@@ -78,7 +75,7 @@ def test_memkeys_finds_the_key_that_uses_most_memory(cli: Ask) -> None:
 def test_hotkeys_reports_the_missing_lfu_policy(port: int, tmp_path: Path) -> None:
     """A Redis with default settings does not count accesses either, and returns the same error."""
     with pytest.raises(AssertionError, match="An LFU maxmemory policy is not selected"):
-        run(["redis-cli", "-p", str(port), "-n", str(DATABASE), "--hotkeys"], tmp_path)
+        run([ANY_REDIS.require().program("cli"), "-p", str(port), "-n", str(DATABASE), "--hotkeys"], tmp_path)
 
 
 def test_latency_prints_measured_times(cli: Ask) -> None:
@@ -89,7 +86,16 @@ def test_latency_prints_measured_times(cli: Ask) -> None:
 
 def test_stat_prints_current_statistics(cli: Ask, port: int) -> None:
     """`--stat` runs until it is killed."""
-    command = ["redis-cli", "-p", str(port), "-n", str(DATABASE), "--stat", "-i", "0.01"]
+    command = [
+        ANY_REDIS.require().program("cli"),
+        "-p",
+        str(port),
+        "-n",
+        str(DATABASE),
+        "--stat",
+        "-i",
+        "0.01",
+    ]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None
         heads, columns, first, second = (process.stdout.readline().split() for _ in range(4))
@@ -102,7 +108,7 @@ def test_stat_prints_current_statistics(cli: Ask, port: int) -> None:
 
 def test_monitor_shows_commands_of_other_clients(cli: Ask, port: int) -> None:
     with subprocess.Popen(
-        ["redis-cli", "-p", str(port), "MONITOR"], stdout=subprocess.PIPE, text=True
+        [ANY_REDIS.require().program("cli"), "-p", str(port), "MONITOR"], stdout=subprocess.PIPE, text=True
     ) as process:
         assert process.stdout is not None
         assert process.stdout.readline() == "OK\n"
@@ -142,7 +148,16 @@ def test_transaction_can_be_typed_line_by_line(cli: Ask) -> None:
 
 def test_redis_benchmark_completes_its_default_tests(port: int, tmp_path: Path) -> None:
     """redis-benchmark stops at the first error."""
-    command = ["redis-benchmark", "-p", str(port), "--dbnum", str(BENCHMARK_DATABASE), "-n", "1000", "--csv"]
+    command = [
+        ANY_REDIS.require().program("benchmark"),
+        "-p",
+        str(port),
+        "--dbnum",
+        str(BENCHMARK_DATABASE),
+        "-n",
+        "1000",
+        "--csv",
+    ]
     for more in ([], ["-P", "16", "-r", "1000"]):
         rows = re.findall(r'^"(\w+)[^"]*","([0-9.]+)"', run(command + more, tmp_path), re.MULTILINE)
         rates = {name: float(rate) for name, rate in rows}

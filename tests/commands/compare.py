@@ -9,6 +9,8 @@ import re
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
+from ironkv.commands.table import Route, find
+from ironkv.errors import CommandError
 from ironkv.keyspace.values import type_name
 from ironkv.rdb.payload import load
 from tests.commands import geo_answers, sorting_answers, stream_answers, zset_answers
@@ -22,8 +24,12 @@ Meaning = Callable[[Ask, list[bytes]], Any]
 # -- intended differences
 
 
+NOT_IN_REDIS = frozenset({"DELIFEQ", "LMOVEM", "SDIFFCARD", "SUNIONCARD"})
+"""Data commands of Valkey and of Redis 8.10."""
+
+
 class Difference(NamedTuple):
-    """Intended difference between the replies of IronKV and Redis 7."""
+    """Intended difference between the replies of IronKV and Redis 8.8."""
 
     why: str
     applies: Callable[[list[bytes], Any, Any], bool]
@@ -38,23 +44,44 @@ def _named(*names: bytes) -> Callable[[list[bytes]], bool]:
     return lambda args: args[0].upper() in names
 
 
+def is_refused_before_the_log(args: list[bytes]) -> bool:
+    """Return whether a write has malformed arguments."""
+    try:
+        row = find(args)
+    except CommandError:
+        return False
+    try:
+        if row.route is Route.WRITE and row.check is not None:
+            row.check(args)
+    except CommandError:
+        return True
+    return False
+
+
+ABOUT_THE_KEY = (
+    "WRONGTYPE", "NOGROUP", "BUSYKEY", "ERR no such key", "ERR The XGROUP subcommand requires",
+    "ERR Key should be of string type",
+)  # fmt: skip
+"""Errors that depend on the state."""
+
+
+def _stops_at_the_key(args: list[bytes], reply: Any) -> bool:
+    """Return whether Redis has found a key of another type, or nothing to work on."""
+    if isinstance(reply, ErrorReply):
+        return reply.startswith(ABOUT_THE_KEY)
+    if _named(b"XDELEX", b"XACKDEL")(args):
+        return set(reply) == {-1}
+    return _named(b"XACK", b"XDEL", b"DELEX", b"GETEX")(args) and reply in (0, None)
+
+
 DIFFERENCES = [
     Difference(
         "Arguments are checked before a write is logged, so a malformed one is reported even where Redis "
-        "looks at the key first and answers nil or WRONGTYPE.",
+        "looks at the key first.",
         lambda args, ours, theirs: (
-            _named(b"GETEX", b"INCRBYFLOAT")(args)
-            and isinstance(ours, ErrorReply)
-            and ("value is not a" in ours or "invalid expire" in ours)
-            and (theirs is None or (isinstance(theirs, ErrorReply) and theirs.startswith("WRONGTYPE")))
-        ),
-    ),
-    Difference(
-        "The texts are those of Redis 7.2; 7.0 writes `Prints this help.`",
-        lambda args, ours, theirs: (
-            args[-1].upper() == b"HELP"
-            and ours[:-1] == theirs[:-1]
-            and theirs[-1] == b"    Prints this help."
+            isinstance(ours, ErrorReply)
+            and is_refused_before_the_log(args)
+            and _stops_at_the_key(args, theirs)
         ),
     ),
     Difference(
@@ -65,31 +92,6 @@ DIFFERENCES = [
             and args[_cursor_place(args)] != b"0"
             and isinstance(ours, set)
             and isinstance(theirs, set)
-        ),
-    ),
-    Difference(
-        "Redis 7.2 holds small sets that are no integers as listpacks, 7.0 as hash tables.",
-        lambda args, ours, theirs: (
-            _named(b"OBJECT")(args) and (ours, theirs) == (("set", b"listpack"), ("set", b"hashtable"))
-        ),
-    ),
-    Difference(
-        "The lowest of all ranks has no positive counterpart: Redis 7.2 refuses it.",
-        lambda args, ours, theirs: (
-            _named(b"LPOS")(args)
-            and b"-9223372036854775808" in args[3:]
-            and isinstance(ours, ErrorReply)
-            and ours.startswith("ERR value is out of range")
-        ),
-    ),
-    Difference(
-        "RESTORE's checksum and time are looked at before it is logged, so also when Redis finds first that "
-        "the key is there.",
-        lambda args, ours, theirs: (
-            _named(b"RESTORE")(args)
-            and isinstance(theirs, ErrorReply)
-            and theirs.startswith("BUSYKEY")
-            and isinstance(ours, ErrorReply)
         ),
     ),
     *(Difference(*each) for each in zset_answers.DIFFERENCES),
@@ -178,12 +180,8 @@ def _in_pairs(items: list[bytes]) -> list[tuple[bytes, bytes]]:
 
 
 def _is_ordered(ask: Ask, key: bytes) -> bool:
-    """Return whether the elements have the same order as in Redis: in intsets, and in listpacks of hashes.
-
-    Sets are listpacks only since Redis 7.2.
-    """
-    encoding = meaning(ask([b"OBJECT", b"ENCODING", key]))
-    return encoding == b"intset" or (encoding == b"listpack" and meaning(ask([b"TYPE", key])) == b"hash")
+    """Return whether the elements have the same order as in Redis, which hash tables do not have."""
+    return meaning(ask([b"OBJECT", b"ENCODING", key])) in (b"intset", b"listpack")
 
 
 def _elements(ask: Ask, args: list[bytes]) -> Any:

@@ -35,10 +35,7 @@ DIFFERENCES: list[tuple[str, Callable[[list[bytes], Any, Any], bool]]] = [
 
 
 def _search(ask: Ask, args: list[bytes]) -> Any:
-    """Return the places found, sorted if the request specifies no order. With ANY, return only their number.
-
-    Without an order, places come cell by cell, and Redis 7.2 chooses other cells than 7.0.
-    """
+    """Return the places found. With ANY, return only their number."""
     words = [word.upper() for word in args]
     if words[0] == b"GEORADIUSBYMEMBER" and len(args) > 1 and not meaning(ask([b"EXISTS", args[1]])):
         ask([b"DEL", *args[1:]])  # Redis would delete the destination even if the radius is malformed
@@ -46,11 +43,7 @@ def _search(ask: Ask, args: list[bytes]) -> Any:
     reply = meaning(raw)
     if not isinstance(reply, list) or not reply:
         return reply
-    if b"ANY" in words:
-        return len(reply)
-    if b"ASC" in words or b"DESC" in words or b"COUNT" in words:
-        return raw
-    return raw[:1], sorted(reply)
+    return len(reply) if b"ANY" in words else raw
 
 
 MEANINGS: dict[bytes, Callable[[Ask, list[bytes]], Any]] = dict.fromkeys(SEARCHES, _search)

@@ -19,6 +19,7 @@ from ironkv.commands.streams import stream_claims, stream_groups, stream_info, s
 from ironkv.commands.strings import bitfields, bitmaps, hyperloglog, increments, lcs, strings  # noqa: F401  (importing fills the table)
 from ironkv.commands.table import TABLE, Command, Route, find
 from ironkv.errors import CommandError
+from ironkv.keyspace import feature_level
 from ironkv.keyspace.keyspace import Database, ExpiryNotLogged, Keyspace
 from ironkv.resp.replies import NULL_ARRAY, OK, Reply, encode
 
@@ -44,6 +45,7 @@ class Local:
 
     def __init__(self, now_ms: int | None = None) -> None:
         self.keyspace = Keyspace()
+        self.keyspace.feature_level = feature_level.LEVEL
         self.index = 0
         self.now_ms = now_ms
         """Clock in milliseconds. None means the real clock."""

@@ -6,8 +6,6 @@ It listens on a unix socket in its own directory, keeps nothing on disk, and end
 from __future__ import annotations
 
 import contextlib
-import os
-import shutil
 import socket
 import subprocess
 import tempfile
@@ -19,6 +17,7 @@ from typing import Any
 import pytest
 
 from tests.commands.wire import read_reply
+from tests.redis_programs import REDIS, Wanted
 
 PROGRAM = "redis-server"
 TIMEOUT_S = 10.0
@@ -92,17 +91,12 @@ def _connect(path: Path) -> Any:
 
 
 @contextlib.contextmanager
-def running_oracle(dump: bytes | None = None) -> Iterator[Oracle]:
-    """Run a redis-server during the block. If none is installed, skip the test, or fail it in CI.
+def running_oracle(dump: bytes | None = None, wanted: Wanted = REDIS) -> Iterator[Oracle]:
+    """Run a server during the block. If it is not installed, skip the test, or fail it in CI.
 
     `dump` is an RDB file that the server loads first.
     """
-    program = shutil.which(PROGRAM)
-    if program is None:
-        message = f"{PROGRAM} is not installed: nothing says what Redis would have answered"
-        if os.environ.get("CI"):
-            pytest.fail(message)
-        pytest.skip(f"*** {message} ***")
+    program = wanted.require().program("server")
     # Not pytest's tmp_path: the path of a unix socket may have no more than 107 bytes.
     with tempfile.TemporaryDirectory(prefix="oracle-") as directory:
         path = Path(directory) / "socket"
@@ -122,6 +116,8 @@ def running_oracle(dump: bytes | None = None) -> Iterator[Oracle]:
 @contextlib.contextmanager
 def _server(program: str, path: Path) -> Iterator[subprocess.Popen[bytes]]:
     settings = {"port": "0", "unixsocket": str(path), "save": "", "appendonly": "no", "dir": str(path.parent)}
+    # Otherwise Redis 8 replies to FLUSHALL only after a thread has freed the memory.
+    settings["lazyfree-lazy-user-flush"] = "yes"
     options = [word for name, value in settings.items() for word in (f"--{name}", value)]
     server = subprocess.Popen([program, *options], stdout=subprocess.DEVNULL, stdin=subprocess.DEVNULL)
     try:

@@ -37,7 +37,7 @@ SCRIPTS: Final = [
 INTEGERS: Final = [b"0", b"1", b"2", b"-1", b"100"]
 WORTH: Final[list[tuple[str, list[bytes]]]] = [
     ("key|destination|source", KEYS),
-    ("numkeys", [b"1", b"2"]),
+    ("numkeys|numfields|numids", [b"1", b"2"]),
     ("timeout", [b"0", b"0.05", b"1"]),
     ("second|ttl|time", [b"0", b"1", b"100", b"1800000001", b"1800000000500"]),
     ("min|max", [b"-inf", b"+inf", b"1", b"(2", b"[a", b"-", b"+", b"(b"]),
@@ -49,6 +49,7 @@ WORTH: Final[list[tuple[str, list[bytes]]]] = [
     ("consumer", [b"alice", b"bob"]),
     ("id", [b"0", b"$", b">", b"*", b"1-1", b"2-1", b"5", b"-", b"+"]),
     ("script", SCRIPTS),
+    ("digest", [b"9555e8555c62dcfd", b"0" * 16]),
     ("sha1", [b"0" * 40]),
     ("username", [b"default", b"somebody"]),
     ("rule", [b"on", b"off", b"+@all", b"-set", b"~*", b"nopass", b"allchannels"]),

@@ -79,7 +79,7 @@ def test_restore_with_replace_sends_a_new_event() -> None:
     local.keyspace.listener = lambda db, event, key: told.append(event)
     for _ in range(2):
         local.ask([b"RESTORE", b"k", b"0", dump(b"v"), b"REPLACE"])
-    assert told == [b"new", b"restore", b"new", b"restore"]  # as in Redis
+    assert told == [b"new", b"restore", b"new", b"restore", b"overwritten"]  # as in Redis
 
 
 def test_restore_counts_the_ttl_from_the_entry_timestamp() -> None:

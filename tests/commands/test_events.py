@@ -36,8 +36,6 @@ GROWING = b"BITFIELD"
 
 Redis does not count that as a change either.
 """
-SETTING_BITS = frozenset((b"SETBIT", b"BITFIELD"))
-"""Commands that send an event in Redis 7.0 even if no bit changes. Redis 7.2 does not."""
 CHOOSING = frozenset((b"SPOP",))
 """Commands that choose random members, so that Redis and IronKV choose different ones."""
 
@@ -45,7 +43,7 @@ CHOOSING = frozenset((b"SPOP",))
 @pytest.fixture(scope="module")
 def listener() -> Iterator[tuple[Oracle, Listener]]:
     with running_oracle() as oracle:
-        oracle.ask([b"CONFIG", b"SET", b"notify-keyspace-events", b"EAn"])
+        oracle.ask([b"CONFIG", b"SET", b"notify-keyspace-events", b"EAnoc"])
         listener = oracle.listener(b"__keyevent@*")
         yield oracle, listener
         listener.close()
@@ -78,12 +76,8 @@ class Recorder(Local):
 
 
 def _meant(told: list[Told]) -> list[Told]:
-    """Remove events that come at random times, and those of new consumers.
-
-    Since Redis 7.2, XCLAIM and XAUTOCLAIM create a consumer even if there is nothing to claim. Redis 7.0 does
-    not. `test_streams` checks the events of 7.2.
-    """
-    return [each for each in told if each[1] not in (b"expired", b"xgroup-createconsumer")]
+    """Remove the events that come at random times."""
+    return [each for each in told if each[1] != b"expired"]
 
 
 def test_redis_sends_events_to_the_listener(listener: tuple[Oracle, Listener]) -> None:
@@ -115,9 +109,6 @@ def test_random_commands_send_the_same_events_as_in_redis(
                 ask([b"DEL", args[1]])
         ours, theirs = _meant(local.told), _meant(events.heard(oracle))
         local.told.clear()
-        if args and args[0].upper() in SETTING_BITS and not ours:
-            assert [event for _, event, _ in theirs] in ([], [b"setbit"])
-            continue
         assert ours == theirs, f"{args}\n  Redis   {theirs}\n  IronKV  {ours}"
 
 

@@ -203,10 +203,8 @@ def test_random_function_commands_reply_as_in_redis(oracle: Oracle, sequence: li
 
 def test_function_kill_and_help_reply_as_in_redis(oracle: Oracle) -> None:
     session = FakeSession()
-    for args in ([b"FUNCTION", b"KILL"], [b"FUNCTION", b"KILL", b"x"]):
+    for args in ([b"FUNCTION", b"KILL"], [b"FUNCTION", b"KILL", b"x"], [b"FUNCTION", b"HELP"]):
         assert session.ask(args) == oracle.ask(args)
-    ours, theirs = session.ask([b"FUNCTION", b"HELP"]), oracle.ask([b"FUNCTION", b"HELP"])
-    assert ours == theirs.replace(b"Prints this help", b"Print this help")
 
 
 # -- specific to IronKV

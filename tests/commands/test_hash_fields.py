@@ -125,12 +125,12 @@ TIME = "ERR invalid expire time in '{}' command"
     ("line", "error"),
     [
         ("HEXPIRE h 1 FIELDS 1", ARITY.format("hexpire")),
-        ("HEXPIRE h 1 FIELD 1 a", FIELDS_MISSING),
-        ("HEXPIRE h 1 NX XX FIELDS 1 a", FIELDS_MISSING),
+        ("HEXPIRE h 1 FIELD 1 a", "ERR unknown argument: FIELD"),
+        ("HEXPIRE h 1 NX XX FIELDS 1 a", "ERR Multiple condition flags specified"),
         ("HEXPIRE h 1 FIELDS 0 a", "ERR Parameter `numFields` should be greater than 0"),
-        ("HEXPIRE h 1 FIELDS 2 a", COUNT_DIFFERS),
-        ("HEXPIRE h 1 FIELDS 1 a b", COUNT_DIFFERS),
-        ("HEXPIRE h 1 NX FIELDS 1", COUNT_DIFFERS),
+        ("HEXPIRE h 1 FIELDS 2 a", "ERR wrong number of arguments"),
+        ("HEXPIRE h 1 FIELDS 1 a b", "ERR unknown argument: b"),
+        ("HEXPIRE h 1 NX FIELDS 1", "ERR FIELDS requires at least numfields and one field argument"),
         ("HEXPIRE h -1 FIELDS 1 a", "ERR invalid expire time, must be >= 0"),
         ("HEXPIRE h x FIELDS 1 a", "ERR value is not an integer or out of range"),
         ("HEXPIRE h 70368744178 FIELDS 1 a", TIME.format("hexpire")),
@@ -143,17 +143,20 @@ TIME = "ERR invalid expire time in '{}' command"
         ("HPERSIST h FIELDS 2 a", COUNT_DIFFERS),
         ("HGETDEL h FIELDS x a", NOT_POSITIVE),
         ("HGETEX h EX FIELDS 1 a", "ERR value is not an integer or out of range"),
-        ("HGETEX h EX 1 PERSIST FIELDS 1 a", FIELDS_MISSING),
-        ("HGETEX h EX 1 FIELDS", COUNT_DIFFERS),
+        (
+            "HGETEX h EX 1 PERSIST FIELDS 1 a",
+            "ERR Only one of EX, PX, EXAT, PXAT or PERSIST arguments can be specified",
+        ),
+        ("HGETEX h EX 1 FIELDS", "ERR wrong number of arguments for 'hgetex' command"),
         ("HSETEX h EX 1 PX 1 FIELDS 1 a 1", ONE_TIME),
         ("HSETEX h KEEPTTL EX 1 FIELDS 1 a 1", ONE_TIME),
         ("HSETEX h FNX FXX FIELDS 1 a 1", "ERR Only one of FXX or FNX arguments can be specified"),
         ("HSETEX h JUNK FIELDS 1 a 1", "ERR unknown argument: JUNK"),
         ("HSETEX h NX XX FIELDS 1 a 1", "ERR syntax error"),
         ("HSETEX h FNX FNX FNX EX", "ERR Only one of FXX or FNX arguments can be specified"),
-        ("HSETEX h FNX KEEPTTL FIELDS 1", ARITY.format("hsetex")),
-        ("HSETEX h FIELDS 2 a 1", ARITY.format("hsetex")),
-        ("HSETEX h FIELDS 1 a 1 b", ARITY.format("hsetex")),
+        ("HSETEX h FNX KEEPTTL FIELDS 1", "ERR wrong number of arguments"),
+        ("HSETEX h FIELDS 2 a 1", "ERR wrong number of arguments"),
+        ("HSETEX h FIELDS 1 a 1 b", "ERR unknown argument: b"),
         ("HSETEX h FIELDS 0 a 1", "ERR invalid number of fields"),
         ("HSETEX h EX -1 FIELDS 1 a 1", "ERR invalid expire time, must be >= 0"),
         ("HSETEX s FIELDS 1 a 1", str(WrongType())),
@@ -309,11 +312,11 @@ def test_emptied_hashes_and_expired_fields_send_events(local: Recorder) -> None:
     wait(local, 2_000)
     local.do("SET s v")
     local.keyspace.purge(10)
-    assert events(local) == ["set", "hexpired"]
+    assert events(local) == ["overwritten", "set", "hexpired"]
     wait(local, 3_000)
     local.do("SET s v")
     local.keyspace.purge(10)
-    assert events(local) == ["set", "hexpired", "del"]
+    assert events(local) == ["overwritten", "set", "hexpired", "del"]
     assert local.keyspace.expired_fields == 3
 
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 
 from ironkv.commands import registry  # noqa: F401  (importing fills the table)
@@ -11,33 +9,17 @@ from ironkv.commands.command_info import documentation
 from ironkv.commands.key_specs import IRREGULAR, KEY_FLAGS, key_specs, keys_and_uses
 from ironkv.commands.table import every
 from ironkv.resp.replies import encode
+from tests.commands.compare import NOT_IN_REDIS
 from tests.commands.oracle import Oracle
 from tests.commands.wire import ErrorReply, meaning
 
 ROWS = {row.name: row for row in every()}
-AFTER_THE_ORACLE = "7.1"
-"""First version of Redis whose new commands the redis-server of the tests lacks."""
-
-
-def redis_info(oracle: Oracle, name: str) -> list[Any] | None:
-    """Return COMMAND INFO of a command or subcommand, or None if Redis 7.0 does not have it."""
-    (info,) = meaning(oracle.ask([b"COMMAND", b"INFO", name.encode()], 3))
-    assert info is None or isinstance(info, list)
-    return info
-
-
-COMPARED = sorted(
-    name for name in {*IRREGULAR, *KEY_FLAGS} if documentation()[name]["since"] < AFTER_THE_ORACLE
-)
+COMPARED = sorted({*IRREGULAR, *KEY_FLAGS} - NOT_IN_REDIS)
 
 
 @pytest.mark.parametrize("name", COMPARED)
 def test_specifications_are_those_of_redis(oracle: Oracle, name: str) -> None:
-    info = redis_info(oracle, name)
-    if info is None and documentation()[name]["since"] > "7.2":
-        return  # `test_conditions` checks those that ACL rules need
-    if info is None:
-        pytest.fail(f"Redis 7.0 has no {name}")
+    (info,) = meaning(oracle.ask([b"COMMAND", b"INFO", name.encode()], 3))
     ours = [meaning(encode(spec.described(), 3)) for spec in key_specs(ROWS[name])]
     theirs = info[8]
     for spec in (*ours, *theirs):

@@ -8,9 +8,6 @@ from tests.commands.fakes import FakeNode, FakeSession
 from tests.commands.oracle import Oracle
 from tests.commands.wire import meaning
 
-ADDED_SINCE = {"lib-name", "lib-ver"}
-"""Fields that Redis 7.2 added."""
-
 
 def fields(line: bytes) -> dict[str, str]:
     text = line.decode().removeprefix("txt:").strip()
@@ -21,7 +18,7 @@ def test_client_info_has_the_fields_and_order_of_redis(oracle: Oracle) -> None:
     oracle.ask([b"SELECT", b"0"])  # other tests share this connection
     theirs = fields(meaning(oracle.ask([b"CLIENT", b"INFO"])))
     ours = fields(FakeSession().do("CLIENT INFO"))
-    assert set(ours) <= set(theirs) | ADDED_SINCE
+    assert set(ours) <= set(theirs)
     common = [name for name in theirs if name in ours]
     assert [name for name in ours if name in theirs] == common, "and in the same order"
     for name in ("name", "db", "sub", "psub", "multi", "user", "redir", "cmd"):

@@ -16,32 +16,17 @@ from tests.commands.oracle import Oracle
 from tests.commands.rows import check_each, rows
 from tests.commands.wire import meaning
 
-NEW_IN_7_2 = {
-    **{name: {"arguments"} for name in ("BITOP", "HSCAN", "SET", "XADD", "XREADGROUP", "XTRIM")},
-    "CLIENT|SETNAME": {"tips"},
-    **{name: {"tips"} for name in ("ACL|SETUSER", "ACL|DELUSER", "ACL|SAVE")},
-    "COMMAND|GETKEYS": {"arity", "arguments"},
-    "COMMAND|GETKEYSANDFLAGS": {"arity", "arguments"},
-    "CONFIG|RESETSTAT": {"tips"},
-    "CONFIG|REWRITE": {"tips"},
-    "LATENCY|RESET": {"tips"},
-    "MSETNX": {"tips"},
-    "PSETEX": {"doc_flags", "deprecated_since", "replaced_by"},
-    "QUIT": {"doc_flags", "deprecated_since", "replaced_by"},
-    "RANDOMKEY": {"tips"},
-    "SCAN": {"tips"},
-    "SETEX": {"doc_flags", "deprecated_since", "replaced_by"},
-    "SETNX": {"doc_flags", "deprecated_since", "replaced_by"},
-    **{name: {"flags"} for name in ("BLMOVE", "BLPOP", "BRPOP", "BRPOPLPUSH", "BZPOPMAX", "BZPOPMIN")},
-    "WAIT": {"flags", "categories"},
-    "ZRANK": {"arity", "arguments"},
-    "ZREVRANK": {"arity", "arguments"},
-}
-"""Row -> fields that differ between Redis 7.2 and the Redis 7.0 of these tests."""
-
+FLAGS_OTHERWISE = dict.fromkeys(
+    ("SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE"), "without `denyoom`: a subscription is not part of the data"
+)
 ARGUMENTS_OTHERWISE = {
     "CLIENT|KILL": "Redis lists the types; here TYPE takes a word",
-    **dict.fromkeys(("ZINTER", "ZINTERSTORE", "ZUNION", "ZUNIONSTORE"), "Redis 8.8 adds AGGREGATE COUNT"),
+    **dict.fromkeys(
+        ("GEORADIUS", "GEORADIUSBYMEMBER"), "Redis accepts STORE with STOREDIST, but shows a choice"
+    ),
+    "HSETEX": "with NX and XX of Valkey 9",
+    "XADD": "without IDMP and IDMPAUTO of Redis 8.6",
+    "XTRIM": "Redis shows KEEPREF, DELREF and ACKED within the block of the threshold",
 }
 
 
@@ -81,12 +66,12 @@ def test_command_info_is_that_of_redis(oracle: Oracle, proto: int) -> None:
     def check(row: Command) -> None:
         ours, theirs = (reply[1][0] for reply in both(oracle, f"COMMAND INFO {row.lower_name}", proto))
         if theirs == ("$", None) or theirs[0] == "_":
-            return  # not in 7.0
+            return  # `test_table` checks which commands Redis lacks
         assert ours[0] == theirs[0] == "*"
         assert len(ours[1]) == len(theirs[1]) == 10
         names = ("name", "arity", "flags", "first", "last", "step", "categories", "tips", "key specs")
         for what, mine, right in zip(names, ours[1], theirs[1], strict=False):
-            if what in NEW_IN_7_2.get(row.name, ()):
+            if what == "flags" and row.name in FLAGS_OTHERWISE:
                 assert mine != right, f"{what}: no difference any more"
                 continue
             if proto == 2 and what in ("flags", "categories", "tips"):
@@ -103,13 +88,12 @@ def test_command_docs_have_the_fields_and_types_of_redis(oracle: Oracle) -> None
         ours, theirs = (reply[1] for reply in both(oracle, f"COMMAND DOCS {row.lower_name}", 3))
         name = ("$", row.lower_name.encode())
         if not theirs:
-            return  # not in 7.0
+            return  # `test_table` checks which commands Redis lacks
         (_, mine), (_, right) = ours[name], theirs[name]
-        new = NEW_IN_7_2.get(row.name, set())
-        for field in {"since", "group", "deprecated_since", "replaced_by", "doc_flags"} - new:
+        for field in ("since", "group", "deprecated_since", "replaced_by", "doc_flags"):
             key = ("$", field.encode())
             assert mine.get(key) == right.get(key), field
-        assert set(mine) <= set(right) | {("$", field.encode()) for field in new}
+        assert set(mine) <= {*right, ("$", b"complexity")}
         assert {field: value[0] for field, value in mine.items() if field in right} == {
             field: value[0] for field, value in right.items() if field in mine
         }, "types"
@@ -128,7 +112,7 @@ def tokens(found: Any) -> Iterator[str]:
 def test_arguments_are_those_of_redis(oracle: Oracle) -> None:
     def check(row: Command) -> None:
         docs = meaning(oracle.ask([b"COMMAND", b"DOCS", row.lower_name.encode()], 3))
-        if not docs or row.name in ARGUMENTS_OTHERWISE or "arguments" in NEW_IN_7_2.get(row.name, ()):
+        if not docs or row.name in ARGUMENTS_OTHERWISE:
             return
         theirs = docs[row.lower_name.encode()].get(b"arguments", [])
         ours = documented(row).get(b"arguments", [])
@@ -210,10 +194,10 @@ def test_command_list_filters_by_pattern_module_and_category(line: str, names: s
 def test_command_list_by_category_is_that_of_redis(oracle: Oracle, category: str) -> None:
     args = [b"COMMAND", b"LIST", b"FILTERBY", b"ACLCAT", category.encode()]
     theirs = set(meaning(oracle.ask(args)))
-    known = {row.lower_name.encode() for row in rows() if row.name not in NEW_IN_7_2}
-    in_7_0 = {name for name in known if meaning(oracle.ask([b"COMMAND", b"INFO", name]))[0] is not None}
+    known = {row.lower_name.encode() for row in rows()}
+    in_redis = {name for name in known if meaning(oracle.ask([b"COMMAND", b"INFO", name]))[0] is not None}
     ours = set(meaning(FakeSession().ask(args)))
-    assert ours & in_7_0 == theirs & known
+    assert ours & in_redis == theirs & known
 
 
 # -- GETKEYS
@@ -226,20 +210,13 @@ def test_command_list_by_category_is_that_of_redis(oracle: Oracle, category: str
         "GET a", "get a", "SET a 1", "SET a 1 EX 5 GET", "set get 1 nx", "MSET a 1 b 2", "MSET a 1 b",
         "DEL a b c", "RENAME a b", "COPY a b DB 2", "OBJECT ENCODING a", "object freq a", "OBJECT FOO a",
         "LCS a b", "GETEX a", "PING x", "GET a b", "FOO a", "CLIENT ID", "EXISTS a a", "KEYS *",
+        "PING", "GET", "FOO", "DELEX a", "MSETEX 2 a 1 b 2 EX 9",
     ],
 )  # fmt: skip
 def test_command_getkeys_finds_the_same_keys_as_redis(oracle: Oracle, sub: str, request_line: str) -> None:
     for proto in (2, 3):
         ours, theirs = both(oracle, f"COMMAND {sub} {request_line}", proto)
         assert ours == theirs
-
-
-def test_command_getkeys_accepts_a_request_of_one_word() -> None:
-    """Redis 7.2 accepts it, but 7.0 does not."""
-    session = FakeSession()
-    assert session.do("COMMAND GETKEYS PING") == "ERR The command has no key arguments"
-    assert session.do("COMMAND GETKEYS GET") == "ERR Invalid number of arguments specified for command"
-    assert session.do("COMMAND GETKEYS FOO") == "ERR Invalid command specified"
 
 
 @pytest.mark.parametrize(

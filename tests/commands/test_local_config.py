@@ -66,9 +66,8 @@ def test_the_defaults_are_those_of_redis(oracle: Oracle) -> None:
     }
     assert "hash-max-listpack-entries" in same
     assert {name: ours[name] for name in same} == {name: theirs[name] for name in same}
-    new_in_7_2 = {"set-max-listpack-entries", "set-max-listpack-value"}
     named = {name for name in ours if "." not in name and not name.startswith("commandlog-")}  # Valkey's
-    assert named - new_in_7_2 <= set(theirs), "no name that Redis does not know"
+    assert named <= set(theirs), "no name that Redis does not know"
 
 
 def test_encoding_limits_are_changed_through_the_log() -> None:
@@ -209,7 +208,10 @@ def test_output_buffer_limits_can_be_set_for_each_class() -> None:
     assert (found, limits.client_output_buffer_limit) == ((2 << 20, 64_000, 7), 0)
 
 
-@pytest.mark.parametrize("flags", ["", "KEA", "AKEmn", "K$", "xE", "g$lshzxetdK", "nmEtlK", "KKgg", "E"])
+@pytest.mark.parametrize(
+    "flags",
+    ["", "KEA", "AKEmn", "K$", "xE", "g$lshzxetdK", "g$lshzxetdaK", "Eocn", "AEoc", "nmEtlK", "KKgg", "E"],
+)
 def test_event_classes_are_shown_as_in_redis(oracle: Oracle, flags: str) -> None:
     session = FakeSession()
     wanted = [b"CONFIG", b"SET", b"notify-keyspace-events", flags.encode()]
@@ -251,12 +253,12 @@ def test_config_set_accepts_the_present_value_of_every_setting() -> None:
          "database (0 to 15) and its policy"),
         ("limits.maxmemory_policy_by_db 3␣oldest",
          "(possibly related to argument 'limits.maxmemory_policy_by_db') - each policy must be one of the "
-         "following: volatile-lru, volatile-lfu, volatile-random, volatile-ttl, allkeys-lru, allkeys-lfu, "
-         "allkeys-random, noeviction"),
+         "following: volatile-lru, volatile-lfu, volatile-random, volatile-ttl, volatile-lrm, allkeys-lru, "
+         "allkeys-lfu, allkeys-random, allkeys-lrm, noeviction"),
         ("save 60␣1", "(possibly related to argument 'save') - can't set immutable config"),
         ("notify-keyspace-events KEQ",
          "(possibly related to argument 'notify-keyspace-events') - Invalid event class character. "
-         "Use 'Ag$lshzxeKEtmdn'."),
+         "Use 'Ag$lshzxeKEtmdnoca'."),
         ("port 7000", "(possibly related to argument 'port') - can't set immutable config"),
         ("raft.heartbeat_ms 60",
          "(possibly related to argument 'raft.heartbeat_ms') - can't set immutable config"),
@@ -280,7 +282,7 @@ def test_some_config_set_errors_differ_from_those_of_redis(line: str, text: str)
         "CONFIG SET timeout -1", "CONFIG SET timeout 1 timeout 2", "CONFIG SET timeout 99999999999",
         "CONFIG SET proto-max-bulk-len x", "CONFIG SET databases 3", "CONFIG SET databases 16",
         "CONFIG SET loglevel loud", "CONFIG RESETSTAT x", "CONFIG RESETSTAT", "CONFIG REWRITE",
-        "CONFIG HELP x",
+        "CONFIG HELP x", "CONFIG SET maxmemory-policy oldest",
         "CONFIG SET databases 3 foo 1", "CONFIG SET maxclients abc", "CONFIG SET tcp-keepalive -5",
     ],
 )  # fmt: skip

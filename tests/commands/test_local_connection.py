@@ -58,7 +58,7 @@ def test_hello_has_the_fields_and_order_of_redis(oracle: Oracle, before: int, wa
     oracle.ask([b"CLIENT", b"SETNAME", b""], before)
     if wanted == 2:
         ours, theirs = (dict(zip(flat[::2], flat[1::2], strict=True)) for flat in (ours, theirs))
-    expected = {**theirs, b"version": REDIS_VERSION.encode(), b"id": session.id}
+    expected = {**theirs, b"version": REDIS_VERSION.encode(), b"id": session.id, b"modules": []}
     assert list(ours) == list(theirs)
     assert ours == expected
     assert (session.proto, session.name) == (wanted, b"me")

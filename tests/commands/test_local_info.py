@@ -21,10 +21,6 @@ FROM_REDIS_ELSEWHERE = {
     "aof_current_size",  # with appendonly
     "master_host", "master_port", "master_link_status", "master_sync_in_progress", "slave_read_repl_offset",
     "slave_repl_offset", "slave_read_only",  # of a replica
-    "total_blocking_keys", "total_blocking_keys_on_nokey",  # since 7.2
-    "pubsub_clients", "expired_subkeys",  # since 7.4
-    "acl_access_denied_auth", "acl_access_denied_cmd", "acl_access_denied_key",  # since 7.2
-    "acl_access_denied_channel",
 }  # fmt: skip
 
 OWN_SECTIONS = ("Raft", "Migration")

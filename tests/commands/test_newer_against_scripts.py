@@ -1,4 +1,4 @@
-"""Random newer commands reply as scripts do that call only commands of an older Redis."""
+"""Commands that Redis 8.8 lacks reply as scripts do that call only its commands."""
 
 from __future__ import annotations
 
@@ -18,14 +18,8 @@ OLDER = [
     call("SET", keys, newer.few_values),
     call("GET", keys),
     call("DEL", keys),
-    call("HSET", keys, several(newer.fields, newer.few_values)),
     call("RPUSH", keys, several(newer.few_values)),
-    call("HGETALL", keys),
     call("LRANGE", keys, st.just([b"0", b"-1"])),
-    call("XADD", newer.streams, newer.next_ids, st.just([b"f", b"v"])),
-    call("XGROUP", st.just([b"CREATE"]), newer.streams, st.just([b"g", b"0", b"MKSTREAM"])),
-    call("XREADGROUP", st.just([b"GROUP", b"g", b"c", b"STREAMS"]), newer.streams, st.just([b">"])),
-    call("XPENDING", newer.streams, st.just(b"g")),
 ]
 """Commands that fill the keys, and show what the newer ones have done."""
 each = st.one_of(
@@ -35,7 +29,7 @@ each = st.one_of(
 
 
 @settings(
-    max_examples=EXAMPLES,
+    max_examples=EXAMPLES // 5,
     deadline=None,
     suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large],
 )

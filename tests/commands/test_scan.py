@@ -86,7 +86,7 @@ def test_scan_accepts_any_cursor() -> None:
     local.do("SET a 1")
     local.do("SET {a}1 1")
     middle = b"%d" % (1 << 14 | slot_of(b"a"))
-    for cursor in (b"1", b"16383", b"16384", b"18446744073709551615", b"-1", middle):
+    for cursor in (b"1", b"16383", b"16384", b"18446744073709551615", b"-01", middle):
         for count in (b"10", b"9223372036854775807"):
             following, names = local.reply([b"SCAN", cursor, b"COUNT", count])
             assert following == b"0"

@@ -58,7 +58,7 @@ def run(local: Local, script: str, *keys_and_args: str | bytes, keys: int = 0) -
     return local.reply([b"EVAL", script.encode(), b"%d" % keys, *words])
 
 
-# -- differences between Redis 7.2 and the oracle's 7.0
+# -- numbers and versions
 
 
 @pytest.mark.parametrize(
@@ -71,7 +71,9 @@ def run(local: Local, script: str, *keys_and_args: str | bytes, keys: int = 0) -
         ("2^53", b"9007199254740992"),
     ],
 )
-def test_numbers_are_passed_to_commands_as_in_redis_7_2(local: Local, number: str, text: bytes) -> None:
+def test_numbers_are_passed_to_commands_with_their_shortest_digits(
+    local: Local, number: str, text: bytes
+) -> None:
     assert run(local, f"redis.call('set', 'x', {number}) return redis.call('get', 'x')") == text
 
 

@@ -47,8 +47,6 @@ def test_random_commands_reply_as_in_redis_with_small_blocks(
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(zsets, "BLOCK", block)
         patch.setattr(encoding_limits, "active", EncodingLimits(zset_entries=listpack_most))
-        # Redis 7.0 counts only really added members. With a limit of 3, encodings would often differ.
-        patch.setattr(SortedSet, "expect", lambda zset, count: None)
         try:
             for place, words in enumerate(sequence):
                 args = written_out(words, place)

@@ -43,7 +43,7 @@ def pending(local: Local, group: str) -> list[int]:
         ("", [1, 1, 1, 1, -1], [5], [3, 4], [1, 3]),
         ("KEEPREF", [1, 1, 1, 1, -1], [5], [3, 4], [1, 3]),
         ("DELREF", [1, 1, 1, 1, -1], [5], [], []),
-        ("ACKED", [2, 1, 2, 2, -1], [1, 3, 4, 5], [3, 4], [1, 3]),
+        ("ACKED", [2, 1, 2, 2, 2], [1, 3, 4, 5], [3, 4], [1, 3]),
     ],
 )
 def test_xdelex_deletes_as_the_groups_allow(
@@ -133,7 +133,7 @@ def test_xadd_keeps_entries_that_no_group_has_read() -> None:
     assert str(local.do("XADD s ACKED DELREF * f v")).startswith("ERR Invalid stream ID")
 
 
-def test_rough_trims_with_references_remove_whole_nodes_only(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rough_trims_with_references_do_not_stop_at_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(encoding_limits, "active", EncodingLimits(stream_entries=3))
     counts = []
     for references in ("KEEPREF", "DELREF", "ACKED"):
@@ -143,15 +143,15 @@ def test_rough_trims_with_references_remove_whole_nodes_only(monkeypatch: pytest
         for line in ("XGROUP CREATE s g 0", "XREADGROUP GROUP g c NOACK STREAMS s >"):
             local.do(line)
         counts.append([local.do(f"XTRIM s MAXLEN ~ {keep} {references}") for keep in (9, 4, 4)])
-    assert counts[0] == counts[1] == counts[2] == [0, 6, 0]
+    assert counts == [[0, 6, 0], [2, 5, 0], [2, 5, 0]]
 
 
-def test_gaps_by_acked_make_the_lag_unknown(local: Local) -> None:
-    """The lag of a group is an estimate from counters. It must not become a wrong number."""
+def test_trims_do_not_count_as_deletions(local: Local) -> None:
+    """As in Redis, also if ACKED leaves a gap."""
     local.do("XTRIM s MAXLEN 1 ACKED")
     stream = local.db.find(b"s")
     assert type(stream) is Stream
-    assert stream.max_deleted >> 64 == 2
+    assert stream.max_deleted == 0
 
 
 # -- XREADGROUP with CLAIM
@@ -197,7 +197,7 @@ def test_claim_has_no_effect_on_a_consumers_history(local: Local) -> None:
 @pytest.mark.parametrize(
     ("line", "error"),
     [
-        ("XREADGROUP GROUP g c CLAIM x STREAMS s >", "min-idle-time is not an integer"),
+        ("XREADGROUP GROUP g c CLAIM x STREAMS s >", "min-idle-time is not an integer or out of range"),
         ("XREADGROUP GROUP g c CLAIM -1 STREAMS s >", "min-idle-time must be a positive integer"),
         ("XREAD CLAIM 1 STREAMS s 0", "The CLAIM option is only supported by XREADGROUP. You called XREAD "
                                       "instead."),

@@ -1,4 +1,4 @@
-"""Streams: random and chosen commands, compared with a real Redis 7.0, and the differences of Redis 7.2.
+"""Streams: random and chosen commands, compared with a real Redis.
 
 `test_stream_blocks` covers the storage of entries.
 """
@@ -23,13 +23,13 @@ from ironkv.keyspace.streams import Stream
 from tests.commands.compare import agree, answer, written_out
 from tests.commands.local import Local
 from tests.commands.oracle import Oracle
-from tests.commands.strategies import companions, streams
+from tests.commands.strategies import companions, newer, streams
 from tests.commands.strategies.common import KEYS, Args, Later, spoiled
 from tests.commands.wire import ErrorReply, meaning
 
 EXAMPLES = int(os.environ.get("IRONKV_EXAMPLES", "150"))
 
-STREAMS = st.one_of(streams.COMMANDS)
+STREAMS = st.one_of(*streams.COMMANDS, *newer.STREAMS * 2)
 COMPANY = st.one_of(companions.COMMANDS)
 SEQUENCES = st.lists(
     st.one_of(st.one_of(streams.ADDITIONS), STREAMS, STREAMS, STREAMS, STREAMS, COMPANY, spoiled(STREAMS)),
@@ -225,7 +225,7 @@ def test_key_args_finds_the_same_keys_as_redis(oracle: Oracle, line: str) -> Non
     assert ours == (None if isinstance(theirs, ErrorReply) else theirs)
 
 
-# -- behaviour of Redis 7.2 that differs from 7.0
+# -- consumers, times and events
 
 
 def _filled() -> Local:
@@ -288,7 +288,7 @@ def test_xsetid_rejects_ids_below_the_highest_deleted_one() -> None:
 def test_unbalanced_lists_of_streams_are_rejected() -> None:
     local = _filled()
     text = "ERR Unbalanced '{}' list of streams: for each stream key an ID or '{}' must be specified."
-    assert str(local.do("XREAD STREAMS a b 0")) == text.format("xread", "$")
+    assert "an ID, '+', or '$' must" in str(local.do("XREAD STREAMS a b 0"))
     assert str(local.do("xreadgroup GROUP g c STREAMS a b 0")) == text.format("xreadgroup", ">")
 
 

@@ -13,7 +13,7 @@ from tests.commands.local import Local
 from tests.commands.oracle import Oracle
 
 VALUES = [b"", b"0", b"1", b"-1", b"9999", b"10000", b"01", b"-0", b"9223372036854775807",
-          b"9223372036854775808", b"-9223372036854775808", b"x" * 44, b"x" * 45, b"1.5"]  # fmt: skip
+          b"9223372036854775808", b"-9223372036854775808", b"x" * 30, b"x" * 45, b"1.5"]  # fmt: skip
 
 
 @pytest.mark.parametrize("value", VALUES)

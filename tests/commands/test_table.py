@@ -1,11 +1,10 @@
-"""Every row of the command table, compared with COMMAND INFO of a real Redis."""
+"""Every row of the command table, compared with the commands of a real Redis."""
 
 from __future__ import annotations
 
 import importlib
 import pkgutil
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -14,6 +13,7 @@ from ironkv.commands.command_info import DOCS_FIELDS, documentation
 from ironkv.commands.table import Command, Route, commands, find
 from ironkv.errors import CommandError
 from ironkv.tools import command_overview
+from tests.commands.compare import NOT_IN_REDIS
 from tests.commands.local import Local
 from tests.commands.oracle import Oracle
 from tests.commands.rows import check_each, rows
@@ -22,67 +22,17 @@ from tests.commands.wire import meaning
 for _module in pkgutil.walk_packages(ironkv.commands.__path__, "ironkv.commands."):
     importlib.import_module(_module.name)
 
-OURS_ALONE = frozenset({"IRONKV", "RAFT", "SENTINEL"})
-"""Commands that Redis does not have, or only as a Sentinel. The same holds for their subcommands."""
-
-AS_IN_7_2: dict[str, dict[str, Any]] = {
-    "COMMAND|GETKEYS": {"arity": -3},
-    "COMMAND|GETKEYSANDFLAGS": {"arity": -3},
-    "ZRANK": {"arity": -3},
-    "ZREVRANK": {"arity": -3},
-    "BLMOVE": {"flags": {"write", "denyoom", "blocking"}},
-    "BLPOP": {"flags": {"write", "blocking"}},
-    "BRPOP": {"flags": {"write", "blocking"}},
-    "BRPOPLPUSH": {"flags": {"write", "denyoom", "blocking"}},
-    "BZPOPMAX": {"flags": {"write", "fast", "blocking"}},
-    "BZPOPMIN": {"flags": {"write", "fast", "blocking"}},
-    "WAIT": {"flags": {"blocking"}, "categories": {"blocking", "connection", "slow"}},
-}
-"""Row -> fields (`arity`, `flags`, `keys`, `categories`) that Redis 7.2 changed, with their new values."""
-
-DIFFERENCES: dict[str, dict[str, str]] = {}
-"""Row -> field that differs from Redis on purpose -> reason."""
+NOT_IN_A_REDIS_SERVER = frozenset(
+    {"IRONKV", "RAFT", "SENTINEL", "COMMANDLOG", "CLIENT|CAPA", "CLIENT|MAINT_NOTIFICATIONS", "SCRIPT|SHOW"}
+)
+"""Commands of IronKV, a Sentinel, Valkey or Redis Enterprise. The same holds for their subcommands."""
 
 
-def _described(row: Command) -> dict[str, Any]:
-    return {
-        "arity": row.arity,
-        "flags": row.flags,
-        "keys": row.keys,
-        "categories": row.acl_categories,
-    }
-
-
-def _redis_on(oracle: Oracle, row: Command) -> dict[str, Any] | None:
-    """Return COMMAND INFO of the command, or None if Redis 7.0 does not have it."""
-    container, _, subcommand = row.lower_name.encode().partition(b"|")
-    (info,) = meaning(oracle.ask([b"COMMAND", b"INFO", container]))
-    if info is not None and subcommand:
-        info = next((sub for sub in info[9] if sub[0] == container + b"|" + subcommand), None)
-    if info is None:
-        return None
-    return {
-        "arity": info[1],
-        "flags": {flag.decode() for flag in info[2]},
-        "keys": tuple(info[3:6]),
-        "categories": {category.decode()[1:] for category in info[6]},
-    }
-
-
-def test_rows_agree_with_command_info_of_redis(oracle: Oracle) -> None:
-    def check(row: Command) -> None:
-        theirs = _redis_on(oracle, row)
-        if theirs is None:
-            assert row.name.partition("|")[0] in OURS_ALONE or documentation()[row.name]["since"] > "7.0"
-            return
-        ours, excused = _described(row), DIFFERENCES.get(row.name, {})
-        for what, expected in (theirs | AS_IN_7_2.get(row.name, {})).items():
-            if what in excused:
-                assert ours[what] != expected, f"{row.name} {what} is no difference any more: {excused[what]}"
-            else:
-                assert ours[what] == expected, f"{row.name}: {what}"
-
-    check_each(check)
+def test_redis_has_all_other_commands(oracle: Oracle) -> None:
+    """So `test_local_command` compares their rows with COMMAND INFO."""
+    theirs = {name.decode().upper() for name in meaning(oracle.ask([b"COMMAND", b"LIST"]))}
+    ours = {row.name for row in rows() if row.name.partition("|")[0] not in NOT_IN_A_REDIS_SERVER}
+    assert ours - theirs - NOT_IN_A_REDIS_SERVER == NOT_IN_REDIS
 
 
 def test_each_command_is_documented() -> None:
@@ -175,8 +125,7 @@ def test_every_command_of_redis_is_in_the_overview(oracle: Oracle) -> None:
     listed = {line.split(" | ")[0].removeprefix("| ").partition(" `")[0] for line in lines}
     containers = {row.name for row in commands() if row.subcommands}
     theirs = {name.decode().upper().replace("|", " ") for name in meaning(oracle.ask([b"COMMAND", b"LIST"]))}
-    new_in_7_2 = {"CLIENT NO-TOUCH", "CLIENT SETINFO", "CLUSTER MYSHARDID", "WAITAOF"}
-    assert (theirs | new_in_7_2) - containers <= listed
+    assert theirs - containers <= listed
 
 
 def test_requests_without_a_check_need_no_other_treatment() -> None:

@@ -6,52 +6,11 @@ import re
 from collections.abc import Callable
 from typing import Any
 
-from ironkv.resp.replies import format_float
 from tests.commands.wire import ErrorReply, meaning
 
 Ask = Callable[[list[bytes]], bytes]
 
-STORES = (b"ZUNIONSTORE", b"ZINTERSTORE", b"ZDIFFSTORE")
-
-
-def _is_wrong_type(reply: Any) -> bool:
-    return isinstance(reply, ErrorReply) and reply.startswith("WRONGTYPE")
-
-
-def _same_but_for_digits(ours: Any, theirs: Any) -> bool:
-    if isinstance(ours, list) and isinstance(theirs, list) and len(ours) == len(theirs):
-        return all(map(_same_but_for_digits, ours, theirs))
-    if ours == theirs:
-        return True
-    if not (isinstance(ours, bytes) and isinstance(theirs, bytes)):
-        return False
-    try:
-        value = float(theirs)
-    except ValueError:
-        return False
-    return theirs == b"%.17g" % value and ours == format_float(value)
-
-
 DIFFERENCES: list[tuple[str, Callable[[list[bytes], Any, Any], bool]]] = [
-    (
-        "Redis 7.2 writes the shortest digits that read back the same, 7.0 writes 17.",
-        lambda args, ours, theirs: args[0].upper().startswith(b"Z") and _same_but_for_digits(ours, theirs),
-    ),
-    (
-        "Options are checked before a write is logged, where Redis looks at the keys first.",
-        lambda args, ours, theirs: (
-            args[0].upper() in STORES and isinstance(ours, ErrorReply) and _is_wrong_type(theirs)
-        ),
-    ),
-    (
-        "ZRANK and ZREVRANK have a third argument from Redis 7.2 on.",
-        lambda args, ours, theirs: (
-            args[0].upper() in (b"ZRANK", b"ZREVRANK")
-            and len(args) > 3
-            and isinstance(theirs, ErrorReply)
-            and theirs.startswith("ERR wrong number of arguments")
-        ),
-    ),
     (
         "Cursors that were never given out lead somewhere.",
         lambda args, ours, theirs: (

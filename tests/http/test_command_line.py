@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import shutil
 import subprocess
 import urllib.error
 import urllib.request
@@ -15,6 +14,7 @@ from ironkv.http import command_line
 from ironkv.tools.cluster import ThrowawayCluster
 from ironkv.tools.nodes import Node
 from tests.http.conftest import TOKEN, get
+from tests.redis_programs import ANY_REDIS
 
 SHOWN = [
     "FLUSHALL", "SET greeting hello", "GET greeting", "GET none",
@@ -41,11 +41,10 @@ def type_in(node: Node, line: str, token: str | None = None, **more: Any) -> Any
         return json.loads(response.read())
 
 
-@pytest.mark.skipif(shutil.which("redis-cli") is None, reason="needs redis-cli (apt install redis-tools)")
 def test_replies_look_as_in_redis_cli(with_token: ThrowawayCluster) -> None:
     node = with_token.wait_for_leader()
     typed = "\n".join(SHOWN)
-    command = ["redis-cli", "-p", str(node.port), "--no-raw"]
+    command = [ANY_REDIS.require().program("cli"), "-p", str(node.port), "--no-raw"]
     redis_cli = subprocess.run(command, input=typed, capture_output=True, text=True, check=True, timeout=60)
     shown = [type_in(node, line, TOKEN)["reply"] for line in SHOWN]
     assert "\n".join(shown) == redis_cli.stdout.replace("\n\n", "\n").rstrip("\n")

@@ -63,6 +63,9 @@ SCENARIOS: dict[str, list[tuple[str, list[str]]]] = {
     "a transaction that takes back what it gave": [
         ("p", ["BLPOP k 0"]), ("q", ["MULTI", "LPUSH k a", "DEL k", "EXEC"]), ("q", ["RPUSH k b"]),
     ],
+    "an earlier key of another type": [
+        ("p", ["BLPOP a b 0"]), ("q", ["SET a x"]), ("q", ["RPUSH b 1"]), ("q", ["LLEN b"]),
+    ],
     "another type does not wake": [
         ("p", ["BLPOP k 0"]), ("q", ["SADD k a"]), ("q", ["DEL k"]), ("q", ["SET k x"]), ("q", ["DEL k"]),
         ("q", ["RPUSH k a"]),

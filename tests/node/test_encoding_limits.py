@@ -42,16 +42,16 @@ CHOICES: dict[str, tuple[int, ...]] = {
     "hash-max-listpack-entries": (0, 2),
     "hash-max-listpack-value": (0, 3),
     "set-max-intset-entries": (1, 3),
+    "set-max-listpack-entries": (0, 2, 4),
+    "set-max-listpack-value": (0, 3),
+    "list-max-listpack-size": (-1, 1, 3),
     "zset-max-listpack-entries": (0, 2),
     "zset-max-listpack-value": (0, 3),
     "hll-sparse-max-bytes": (0, 20, 60),
     "stream-node-max-entries": (0, 1, 3),
     "stream-node-max-bytes": (0, 40),
 }
-"""Limits with their test values.
-
-Redis 7.0 encodes lists and small sets differently, so their limits are absent.
-"""
+"""Limits with their test values."""
 
 
 def commands(chance: random.Random) -> Iterator[bytes]:
@@ -63,6 +63,8 @@ def commands(chance: random.Random) -> Iterator[bytes]:
             [
                 [b"HSET h %b %b" % (one, two), b"HSETNX h %b 1" % one, b"HINCRBY h n 1"],
                 [b"SADD i %b" % chance.choice(words)],
+                [b"SADD t %b %b" % (one, two), b"SUNIONSTORE t2 t i", b"SINTERSTORE t3 t t2"],
+                [b"RPUSH l %b %b" % (one, two), b"LSET l 0 %b" % two, b"LPOP l"],
                 [b"ZADD z %b %b" % (chance.choice(words), two), b"ZINCRBY z 1 %b" % one],
                 [b"ZUNIONSTORE u 2 z v", b"ZADD v 1 %b" % two, b"ZRANGESTORE w z 0 -1"],
                 [b"PFADD p %b %b" % (one, two), b"GET p", b"PFMERGE q p", b"GET q"],
@@ -87,7 +89,7 @@ def test_encodings_match_redis(oracle: Oracle, seed: int) -> None:
             args = line.split(b" ")
             ours, theirs = local.ask(list(args)), oracle.ask(args)
             assert ours == theirs or args[0] == b"XADD", (chosen, line)
-            for key in (b"h", b"i", b"z", b"u", b"w", b"h2", b"i2"):
+            for key in (b"h", b"i", b"z", b"u", b"w", b"h2", b"i2", b"t", b"t2", b"t3", b"l"):
                 how = [b"OBJECT", b"ENCODING", key]
                 assert local.ask(how) == oracle.ask(how), (chosen, line, key)
     finally:

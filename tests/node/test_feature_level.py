@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from ironkv.errors import Fault
+from ironkv.keyspace.feature_level import LOWEST
 from ironkv.keyspace.keyspace import Keyspace
 from ironkv.snapshots import slot_codec
 from tests.node.virtual import Cluster, Maker, VirtualNode
@@ -34,7 +35,7 @@ def test_new_commands_are_rejected_until_all_nodes_are_upgraded(make_cluster: Ma
     assert cluster.elect("node1").client().ask("SET a x") == [b"OK"]
     upgrade(cluster, "node2", "node3")
     leader = cluster.elect("node2")
-    assert "needs feature level 2, the cluster has 1: upgrade node1" in mark(leader)
+    assert f"needs feature level {NEW}, the cluster has {OLD}: upgrade node1" in mark(leader)
     client = leader.client()
     assert "upgrade node1" in client.ask("EVAL return(redis.call('MARK','a','x')) 0")[0]
     assert "upgrade node1" in str(client.ask("MULTI", "MARK a x", "EXEC")[2])
@@ -89,7 +90,9 @@ def test_node_downgraded_below_the_feature_level_stops(make_cluster: Maker) -> N
     cluster.advance(500)
     cluster.crash("node3")
     cluster.levels["node3"] = OLD
-    with pytest.raises(Fault, match="uses feature level 2, this version of IronKV supports 1: upgrade this"):
+    with pytest.raises(
+        Fault, match=f"uses feature level {NEW}, this version of IronKV supports {OLD}: upgrade"
+    ):
         cluster.boot("node3").advance(1_000)
 
 
@@ -103,6 +106,6 @@ def test_snapshots_keep_the_feature_level() -> None:
         slot_codec.decode_globals(other, image)
         assert other.feature_level == NEW
         slot_codec.decode_globals(other, usual)
-        assert other.feature_level == OLD
+        assert other.feature_level == LOWEST
     with pytest.raises(Fault, match="upgrade this node"):
         slot_codec.decode_globals(Keyspace(), image)

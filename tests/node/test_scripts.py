@@ -559,9 +559,7 @@ def test_key_that_a_long_script_found_expired_stays_expired(
     assert reader.take() == [None]
 
 
-def test_long_script_on_a_follower_finds_no_expired_key(
-    cluster: Cluster, leader: VirtualNode
-) -> None:
+def test_long_script_on_a_follower_finds_no_expired_key(cluster: Cluster, leader: VirtualNode) -> None:
     leader.driver.expires_actively = False
     leader.client().ask("SET long 1 EX 100", "SET short 1 EX 5")
     cluster.advance(10_000)

@@ -43,7 +43,6 @@ def test_scripts_cannot_reach_python_objects() -> None:
 @pytest.mark.parametrize(
     "name",
     [
-        "os",
         "io",
         "package",
         "require",

@@ -100,12 +100,9 @@ def _replies(data: bytes) -> list[bytes]:
 def _comparable(words: list[bytes], data: bytes) -> Any:
     """Return all replies, without their order where Redis has that of a hash table.
 
-    This concerns the patterns that match one message, and UNSUBSCRIBE without names. In RESP3, a client's
-    message to itself comes before the reply in Redis 7.0, and after it in 7.2.
+    This concerns the patterns that match one message, and UNSUBSCRIBE without names.
     """
     name = words[0].upper()
-    if name == b"EXEC":  # both apply, and in 7.0 a client's message to itself is between the replies
-        return sorted(data.split(b"\r\n"))
     replies = _replies(data)
     if (
         name == b"PUBSUB"
@@ -118,7 +115,7 @@ def _comparable(words: list[bytes], data: bytes) -> Any:
         found = [meaning(reply) for reply in replies]
         if all(isinstance(each, list) for each in found):
             return sorted(str(each[1]) for each in found), [(each[0], each[2]) for each in found]
-    return sorted(replies)
+    return [b"pmessage" in each or each for each in replies], sorted(replies)
 
 
 NAMES = [b"a", b"b", b"ab", b"", b"a*", b"\xff\r\n", b"news.1", b"news.2"]

@@ -53,7 +53,7 @@ class Both:
         if not line.startswith("HELLO"):
             for at, (mine, theirs) in enumerate(zip(*found, strict=True)):
                 context = f"client {at}, after {self.done[-25:]}\n Redis  {theirs!r}\n IronKV {mine!r}"
-                assert sorted(_parts(mine)) == sorted(_parts(theirs)), context
+                assert sorted(_replies(mine)) == sorted(_replies(theirs)), context
         return found[0]
 
     def close(self) -> None:
@@ -66,11 +66,6 @@ def _without_ids(data: bytes, ids: list[int], is_id: bool) -> bytes:
     for place, number in enumerate(ids):
         data = re.sub(before + b":%d\r\n" % number, rb"\1:90%d\r\n" % place, data)
     return data
-
-
-def _parts(data: bytes) -> list[bytes]:
-    """Return replies and messages. In Redis 7.0 a client's messages to itself may come before the reply."""
-    return _replies(data)
 
 
 @pytest.fixture

@@ -20,6 +20,7 @@ from ironkv.commands.acl.rules import hashed
 from ironkv.commands.admin.encoding_limits import SIZES, Size
 from ironkv.commands.arguments import integer
 from ironkv.errors import NotInteger
+from ironkv.keyspace import events
 from ironkv.keyspace.keyspace import DATABASES, Keyspace
 from ironkv.keyspace.victims import POLICIES
 
@@ -150,10 +151,16 @@ def _bytes(text: str) -> int:
 
 
 class LogLevel(Changeable):
-    """The log level. Redis has one more level between `debug` and `notice`, and none for errors only."""
+    """The log level. Redis has one more level between `debug` and `notice`. `nothing` still logs errors."""
 
-    WORDS: Final = {"debug": "debug", "verbose": "info", "notice": "info", "warning": "warning"}
-    SHOWN: Final = {"debug": "debug", "info": "notice", "warning": "warning", "error": "warning"}
+    WORDS: Final = {
+        "debug": "debug",
+        "verbose": "info",
+        "notice": "info",
+        "warning": "warning",
+        "nothing": "error",
+    }
+    SHOWN: Final = {"debug": "debug", "info": "notice", "warning": "warning", "error": "nothing"}
 
     def shown(self, value: Any) -> str:
         return self.SHOWN[value]
@@ -275,13 +282,15 @@ class EventClasses(Changeable):
     """The setting notify-keyspace-events, shown in Redis's order (keyspaceEventsFlagsToString)."""
 
     def shown(self, value: Any) -> str:
-        if "A" in value or set("g$lshzxetd") <= set(value):
+        if "A" in value or set(events.ALL) <= set(
+            value
+        ):  # as in Redis, which does not show `n`, `o` and `c` then
             return "A" + "".join(letter for letter in "KEm" if letter in value)
-        return "".join(letter for letter in "g$lshzxetdnKEm" if letter in value)
+        return "".join(letter for letter in events.LETTERS if letter in value)
 
     def parse(self, text: str, settings: Settings) -> object:
-        if not set(text) <= set("Ag$lshzxeKEtmdn"):
-            raise Refused("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")
+        if not set(text) <= set(events.LETTERS):
+            raise Refused("Invalid event class character. Use 'Ag$lshzxeKEtmdnoca'.")
         return text
 
 
@@ -299,7 +308,6 @@ HOLDING: Final = {
     "enable-module-command": "no",
     "enable-protected-configs": "no",
     "io-threads": "1",
-    "io-threads-do-reads": "no",
     "latency-tracking": "yes",
     "latency-tracking-info-percentiles": "50 99 99.9",
     "lazyfree-lazy-expire": "no",

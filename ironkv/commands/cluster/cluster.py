@@ -126,7 +126,7 @@ def cluster(session: Session, args: Args) -> Reply:
     raise AssertionError("a subcommand answers")
 
 
-@command("CLUSTER|SLOTS", 2, Route.LOCAL, "stale")
+@command("CLUSTER|SLOTS", 2, Route.LOCAL, "loading stale")
 def slots(session: Session, args: Args) -> Reply:
     """Reply with one range, its owner and the reachable replicas; before the first leader, with nothing."""
     master, found = _known(session)
@@ -139,7 +139,7 @@ def slots(session: Session, args: Args) -> Reply:
     return [shown]
 
 
-@command("CLUSTER|SHARDS", 2, Route.LOCAL, "stale")
+@command("CLUSTER|SHARDS", 2, Route.LOCAL, "loading stale")
 def shards(session: Session, args: Args) -> Reply:
     """Reply with one shard. Replication offsets are indexes of log entries."""
     master, found = _known(session)
@@ -164,14 +164,14 @@ def shards(session: Session, args: Args) -> Reply:
     return [shard]
 
 
-@command("CLUSTER|NODES", 2, Route.LOCAL, "stale")
+@command("CLUSTER|NODES", 2, Route.LOCAL, "loading stale")
 def nodes(session: Session, args: Args) -> Reply:
     """Reply with a line for each node. Ping times are always 0, and the epoch is the Raft term."""
     master, found = _known(session)
     return b"".join(_line(session, peer, master) + b"\n" for peer in found)
 
 
-@command("CLUSTER|INFO", 2, Route.LOCAL, "stale")
+@command("CLUSTER|INFO", 2, Route.LOCAL, "loading stale")
 def info(session: Session, args: Args) -> Reply:
     """Reply with the cluster's state. `cluster_state` is `fail` while no leader is known."""
     master, found = _known(session)
@@ -192,7 +192,7 @@ def info(session: Session, args: Args) -> Reply:
     return "".join(f"{name}:{value}\r\n" for name, value in fields.items()).encode()
 
 
-@command("CLUSTER|LINKS", 2, Route.LOCAL, "stale")
+@command("CLUSTER|LINKS", 2, Route.LOCAL, "loading stale")
 def links(session: Session, args: Args) -> Reply:
     """Reply with a map for each connection. Each node opens two to every other node (`peers.probes`)."""
     check_enabled(session)
@@ -209,19 +209,19 @@ def links(session: Session, args: Args) -> Reply:
     ]
 
 
-@command("CLUSTER|MYID", 2, Route.LOCAL, "stale")
+@command("CLUSTER|MYID", 2, Route.LOCAL, "loading stale")
 def my_id(session: Session, args: Args) -> Reply:
     check_enabled(session)
     return id_of(session.node.settings, session.node.settings.node.id)
 
 
-@command("CLUSTER|MYSHARDID", 2, Route.LOCAL, "stale")
+@command("CLUSTER|MYSHARDID", 2, Route.LOCAL, "loading stale")
 def my_shard_id(session: Session, args: Args) -> Reply:
     check_enabled(session)
     return shard_id(session.node.settings)
 
 
-@command("CLUSTER|KEYSLOT", 3, Route.LOCAL, "stale")
+@command("CLUSTER|KEYSLOT", 3, Route.LOCAL, "loading stale")
 def key_slot(session: Session, args: Args) -> Reply:
     """CLUSTER KEYSLOT key."""
     check_enabled(session)
@@ -299,19 +299,19 @@ def _replicas(session: Session, args: Args) -> Reply:
     return [_line(session, each, peer) for each in found if not each.is_master]
 
 
-@command("CLUSTER|REPLICAS", 3, Route.LOCAL, "admin stale")
+@command("CLUSTER|REPLICAS", 3, Route.LOCAL, "admin loading stale")
 def replicas(session: Session, args: Args) -> Reply:
     """CLUSTER REPLICAS node-id: list the replicas as CLUSTER NODES does."""
     return _replicas(session, args)
 
 
-@command("CLUSTER|SLAVES", 3, Route.LOCAL, "admin stale")
+@command("CLUSTER|SLAVES", 3, Route.LOCAL, "admin loading stale")
 def slaves(session: Session, args: Args) -> Reply:
     """CLUSTER SLAVES node-id: old name of CLUSTER REPLICAS."""
     return _replicas(session, args)
 
 
-@command("CLUSTER|COUNT-FAILURE-REPORTS", 3, Route.LOCAL, "admin stale")
+@command("CLUSTER|COUNT-FAILURE-REPORTS", 3, Route.LOCAL, "admin loading stale")
 def count_failure_reports(session: Session, args: Args) -> Reply:
     """CLUSTER COUNT-FAILURE-REPORTS node-id: reply 1 if this node cannot reach that node, else 0."""
     peer = _named(session, args[2])[0]

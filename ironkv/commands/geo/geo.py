@@ -19,7 +19,7 @@ from ironkv.keyspace.geohash import (
     text_of,
 )
 from ironkv.keyspace.keyspace import Database
-from ironkv.resp.replies import NULL_ARRAY, Decimal, Reply
+from ironkv.resp.replies import NULL_ARRAY, Reply
 
 UNITS_M: Final = {b"M": 1.0, b"KM": 1000.0, b"FT": 0.3048, b"MI": 1609.34}
 
@@ -46,9 +46,9 @@ def shown(metres: float, unit_m: float) -> bytes:
     return digits[:-4] + b"." + digits[-4:]
 
 
-def coordinates(place: Point) -> list[Decimal]:
+def coordinates(place: Point) -> list[float]:
     """Return a place in the form of a reply."""
-    return [Decimal(place.longitude), Decimal(place.latitude)]
+    return [place.longitude, place.latitude]
 
 
 ADD_OPTIONS: Final = (b"NX", b"XX", b"CH")

@@ -97,8 +97,8 @@ def restore(db: Database, args: Args, now_ms: int) -> Reply:
     IDLETIME has an effect under an LRU policy, and FREQ under an LFU policy.
     """
     options, key = parse_restore(args), args[1]
-    is_there = db.find(key) is not None
-    if is_there and not options.replace:
+    old = db.find(key)
+    if old is not None and not options.replace:
         raise CommandError("BUSYKEY Target key name already exists.")
     if not payload.is_whole(args[3]):
         raise CommandError("ERR DUMP payload version or checksum are wrong")
@@ -112,13 +112,11 @@ def restore(db: Database, args: Args, now_ms: int) -> Reply:
     if deadline_ms is not None and deadline_ms <= now_ms:
         delete(db, key)
         return OK
-    db.set(key, value)
-    if is_there:
-        # Redis removes the key first, hence this event. Here the key keeps its place for SCAN (K4).
-        db.notify(b"new", key)
+    db.set(key, value, as_new=True)
     if deadline_ms is not None:
         db.set_deadline(key, deadline_ms)
     db.notify(b"restore", key)
+    db.publish_overwrite(key, old, value)
     if isinstance(db.accesses, AccessTimes) and options.idle_s is not None:
         db.accesses.set_idle(slot_of(key), key, options.idle_s)
     elif isinstance(db.accesses, AccessFrequencies) and options.frequency is not None:

@@ -13,7 +13,7 @@ from ironkv.commands.table import ALL_KEYS, ONE_KEY, TWO_KEYS, Args, Route, comm
 from ironkv.errors import CommandError, SyntaxFault
 from ironkv.keyspace.keyspace import DATABASES, Database
 from ironkv.keyspace.slots import slot_of
-from ironkv.keyspace.values import copied, type_name
+from ironkv.keyspace.values import Value, copied, type_name
 from ironkv.resp.replies import OK, Reply, Status
 
 _TYPE_REPLIES: Final = {
@@ -79,13 +79,15 @@ def randomkey(db: Database, args: Args, now_ms: int) -> Reply:
 @command("RENAME", 3, Route.WRITE, "write @keyspace", keys=TWO_KEYS)
 def rename(db: Database, args: Args, now_ms: int) -> Reply:
     """Rename a key: RENAME key newkey."""
-    if db.find(args[1]) is None:
+    value = db.find(args[1])
+    if value is None:
         raise CommandError("ERR no such key")
     if args[1] != args[2]:
-        _carry(db, args[1], db, args[2])
+        old = _carry(db, args[1], db, args[2])
         db.remove(args[1])
         db.publish_event(b"rename_from", args[1])
         db.notify(b"rename_to", args[2])
+        db.publish_overwrite(args[2], old, value)
     return OK
 
 
@@ -131,10 +133,12 @@ def copy(db: Database, args: Args, now_ms: int) -> Reply:
     source, destination = args[1], args[2]
     if target is db and source == destination:
         raise _same_object()
-    if db.find(source) is None or (not options.replace and target.find(destination) is not None):
+    value = db.find(source)
+    if value is None or (not options.replace and target.find(destination) is not None):
         return 0
-    _carry(db, source, target, destination, twice=True)
+    old = _carry(db, source, target, destination, twice=True)
     target.notify(b"copy_to", destination)
+    target.publish_overwrite(destination, old, value)
     return 1
 
 
@@ -159,19 +163,19 @@ def move(db: Database, args: Args, now_ms: int) -> Reply:
     return 1
 
 
-def _carry(source: Database, key: bytes, target: Database, new_key: bytes, *, twice: bool = False) -> None:
-    """Store the live value at `key` and its deadline under a new key.
+def _carry(
+    source: Database, key: bytes, target: Database, new_key: bytes, *, twice: bool = False
+) -> Value | None:
+    """Store the live value at `key` and its deadline under a new key, and return the value that it replaces.
 
     With `twice`, the value is copied, because the source keeps it.
     """
     value, deadline_ms = source.find(key), source.deadline(key)
-    # An existing key is overwritten, not removed first, because it must keep its place for SCAN (K4). Redis
-    # removes it, hence the event `new`.
-    if target.find(new_key) is not None:
-        target.publish_event(b"new", new_key)
-    target.set(new_key, copied(value) if twice else value)
+    old = target.find(new_key)
+    target.set(new_key, copied(value) if twice else value, as_new=True)
     if deadline_ms is not None:
         target.set_deadline(new_key, deadline_ms)
+    return old
 
 
 def _same_object() -> CommandError:

@@ -4,19 +4,14 @@ from __future__ import annotations
 
 from typing import Final
 
-from ironkv.commands.arguments import integer
 from ironkv.commands.containers import container
 from ironkv.commands.table import SECOND, Args, Route, command
-from ironkv.errors import CommandError, NotInteger
+from ironkv.errors import CommandError
 from ironkv.keyspace.accesses import AccessFrequencies, AccessTimes
 from ironkv.keyspace.keyspace import Database
 from ironkv.keyspace.slots import slot_of
-from ironkv.keyspace.values import Value, encoding
+from ironkv.keyspace.values import encoding
 from ironkv.resp.replies import Reply
-
-SHARED_INTEGERS: Final = 10_000
-SHARED: Final = 2**31 - 1
-"""Reference count that Redis reports for a small integer, because it shares one object and never frees it."""
 
 ADJUSTS: Final = (
     "Please note that when switching between policies at runtime LRU and LFU data will take some time to "
@@ -57,20 +52,8 @@ def object_encoding(db: Database, args: Args, now_ms: int) -> Reply:
 
 @command("OBJECT|REFCOUNT", 3, Route.READ, "readonly @keyspace", keys=SECOND)
 def object_refcount(db: Database, args: Args, now_ms: int) -> Reply:
-    """Return the reference count that Redis would report: OBJECT REFCOUNT key."""
-    value = db.peek(args[2])
-    if value is None:
-        return None
-    return SHARED if _is_shared(value) else 1
-
-
-def _is_shared(value: Value) -> bool:
-    if type(value) is not bytes:
-        return False
-    try:
-        return 0 <= integer(value) < SHARED_INTEGERS
-    except NotInteger:
-        return False
+    """Return the reference count, which is 1, because keys share no values: OBJECT REFCOUNT key."""
+    return None if db.peek(args[2]) is None else 1
 
 
 @command("OBJECT|IDLETIME", 3, Route.READ, "readonly @keyspace", keys=SECOND)

@@ -5,12 +5,13 @@ from __future__ import annotations
 from itertools import islice
 from typing import Final, NamedTuple
 
-from ironkv.commands.arguments import INT64_MAX, integer
+from ironkv.commands.arguments import INT64_MAX, integer, signed_count
 from ironkv.commands.deletion import remove_empty
 from ironkv.commands.lists.lists import list_at
 from ironkv.commands.numkeys import amount, number_between
 from ironkv.commands.table import ONE_KEY, Args, Route, checks_first, command
 from ironkv.errors import CommandError, SyntaxFault
+from ironkv.keyspace.feature_level import AS_REDIS_8
 from ironkv.keyspace.keyspace import Database
 from ironkv.resp.replies import OK, Reply
 
@@ -170,6 +171,8 @@ def parse_lrem(args: Args) -> int:
 def lrem(db: Database, args: Args, now_ms: int) -> Reply:
     """Remove equal elements and return their number: LREM key count element."""
     count = parse_lrem(args)
+    if count < 0 and db.keyspace.feature_level >= AS_REDIS_8:
+        signed_count(args[2])
     items = list_at(db, args[1])
     if items is None:
         return 0

@@ -17,6 +17,7 @@ from msgspec import Struct, field, msgpack
 
 from ironkv.commands.acl.permissions import Permissions
 from ironkv.commands.arguments import database_index, integer
+from ironkv.commands.reply_future import WouldBlock
 from ironkv.commands.scripting.call_stats import CallStats
 from ironkv.commands.scripting.effects import EFFECTS
 from ironkv.commands.scripting.logged_forms import COUNT_CHANGES, LEAVE_NO_TRACE, REWRITTEN
@@ -24,8 +25,7 @@ from ironkv.commands.table import READ, TABLE, WRITE, Args, Command, row_named
 from ironkv.errors import CommandError, NotAvailable
 from ironkv.keyspace.keyspace import Database
 from ironkv.keyspace.migration import READ_ONLY
-from ironkv.resp.quoting import decode_text
-from ironkv.resp.replies import OK, PONG, Reply
+from ironkv.resp.replies import NULL_ARRAY, OK, PONG, Reply
 
 EFFECTS_BYTES: Final = 128 << 20
 """Maximum bytes of the effects of one script, as the log holds them."""
@@ -40,11 +40,9 @@ POLL_S: Final = 0.001
 
 _MAY_REPLICATE: Final = frozenset({"PFCOUNT", "PUBLISH", "SPUBLISH"})
 """Commands without the flag `write` that a read-only script must not call, either."""
-_READS_STREAMS: Final = frozenset({"XREAD", "XREADGROUP"})
 _DESCRIBING: Final = frozenset({"COMMAND", "INFO", "LASTSAVE", "PUBSUB"})
 """LOCAL commands that describe the node, and change nothing."""
-_OPTIONS: Final = {b"COUNT": 2, b"GROUP": 3, b"CLAIM": 2, b"NOACK": 1}
-"""Options that may precede BLOCK, with their number of words."""
+
 
 _encode: Final = msgpack.Encoder().encode
 
@@ -264,7 +262,6 @@ class ScriptCalls:
                 row = self._admit(args, began)
                 if row.route is not WRITE:
                     return self._read(row, args) if row.route is READ else self._answer_local(row, args)
-                _reject_block(row, args)
             if row.route is READ:
                 handler = row.handler  # Python 3.11 would look for a method of this name at every call
                 return handler(self.db, args, self.now_ms)
@@ -286,10 +283,15 @@ class ScriptCalls:
             self._memory[STATE] = IN_LUA
 
     def may(self, args: Args) -> bool | None:
-        """Return whether the script's user may call a command, None if the command does not exist."""
+        """Return whether the script's user may call a command, None if the command does not exist.
+
+        Raises CommandError for a wrong number of arguments.
+        """
         row = TABLE.get(args[0].upper())
         if row is not None and row.subcommands and len(args) > 1:
             row = row.subcommands.get(args[1].upper())
+        if row is not None and not row.minimum <= len(args) <= row.maximum:
+            raise CommandError("Wrong number of args for redis.acl_check_cmd()")
         permissions = self._context.permissions
         if row is None or permissions is None:
             return None if row is None else True
@@ -341,10 +343,12 @@ class ScriptCalls:
 
     def _read(self, row: Command, args: Args) -> Reply:
         """Run a read, and record its keys if the client tracks them."""
-        _reject_block(row, args)
         if self._context.reads is not None:  # an error such as WRONGTYPE also tells about the key
             self._context.reads.update(dict.fromkeys(row.key_args(args), self.db.index))
-        return row.handler(self.db, args, self.now_ms)
+        try:
+            return row.handler(self.db, args, self.now_ms)
+        except WouldBlock:  # a script never waits
+            return NULL_ARRAY
 
 
 def carry_out_write(run: Context, row: Command, db: Database, args: Args, now_ms: int) -> Reply:
@@ -376,27 +380,6 @@ def _row_of(args: Args) -> Command:
     if not row.minimum <= len(args) <= row.maximum:
         raise CommandError("ERR Wrong number of args calling Redis command from script")
     return row
-
-
-def _reject_block(row: Command, args: Args) -> None:
-    """Raise CommandError if an XREAD or XREADGROUP would wait."""
-    if row.name in _READS_STREAMS and _wants_to_wait(args):
-        raise CommandError(
-            f"ERR {decode_text(args[0])} command is not allowed with BLOCK option from scripts"
-        )
-
-
-def _wants_to_wait(args: Args) -> bool:
-    """Return whether an XREAD or XREADGROUP has the option BLOCK before any unknown option."""
-    place = 1
-    while place < len(args) - 1:
-        option = args[place].upper()
-        if option == b"BLOCK":
-            return True
-        if option not in _OPTIONS:
-            return False
-        place += _OPTIONS[option]
-    return False
 
 
 def _not_allowed() -> CommandError:

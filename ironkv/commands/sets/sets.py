@@ -9,7 +9,7 @@ from ironkv.commands.arguments import (
     check_random_count,
     cursor,
     integer_between,
-    random_count,
+    signed_count,
 )
 from ironkv.commands.deletion import remove_empty
 from ironkv.commands.keys.scan import parse_scan
@@ -171,7 +171,7 @@ def srandmember(db: Database, args: Args, now_ms: int) -> Reply:
     if len(args) == 2:
         set_ = find_set(db, args[1])
         return None if set_ is None else next(set_.random_members(1, db.keyspace.read_rng))
-    count = random_count(args[2])
+    count = signed_count(args[2])
     set_ = find_set(db, args[1])
     if set_ is None:
         return []

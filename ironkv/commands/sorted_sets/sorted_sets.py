@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from ironkv.commands.arguments import INT64_MAX, check_random_count, cursor, random_count, real
+from ironkv.commands.arguments import INT64_MAX, check_random_count, cursor, real, signed_count
 from ironkv.commands.deletion import remove_empty
 from ironkv.commands.keys.scan import parse_scan
 from ironkv.commands.numkeys import amount, numbered_keys, parse_mpop
@@ -318,7 +318,7 @@ def _rank(db: Database, args: Args, *, backwards: bool) -> Reply:
 
 def parse_zrandmember(args: Args) -> tuple[int, bool]:
     """Parse ZRANDMEMBER key count [WITHSCORES] -> (count, with scores)."""
-    count = random_count(args[2])
+    count = signed_count(args[2])
     if len(args) > 4 or (len(args) == 4 and args[3].upper() != b"WITHSCORES"):
         raise SyntaxFault
     if len(args) == 4 and abs(count) > INT64_MAX // 2:

@@ -20,6 +20,7 @@ from ironkv.commands.streams.stream_ids import (
 from ironkv.commands.streams.streams import DELETED, KEPT, MISSING, Deletion, parse_deletion
 from ironkv.commands.table import ONE_KEY, SECOND, Args, Route, command
 from ironkv.errors import CommandError, SyntaxFault
+from ironkv.keyspace.feature_level import AS_REDIS_8
 from ironkv.keyspace.keyspace import Database
 from ironkv.keyspace.stream_blocks import Id
 from ironkv.keyspace.stream_groups import UNKNOWN, Group
@@ -108,6 +109,11 @@ def parse_position(args: Args) -> Position:
     return Position(parse_id(args[4]) if creating else parse_end(args[4]), make, entries_read)
 
 
+def _at_most_all(db: Database, stream: Stream, entries_read: int) -> int:
+    """Limit ENTRIESREAD to the entries that were ever added, so that the lag is not negative."""
+    return entries_read if db.keyspace.feature_level < AS_REDIS_8 else min(entries_read, stream.added)
+
+
 @command("XGROUP|CREATE", -5, Route.WRITE, "write denyoom @stream", keys=SECOND, check=parse_position)
 def xgroup_create(db: Database, args: Args, now_ms: int) -> Reply:
     """Create a group: XGROUP CREATE key group (id | $) [MKSTREAM] [ENTRIESREAD entries-read]."""
@@ -118,7 +124,9 @@ def xgroup_create(db: Database, args: Args, now_ms: int) -> Reply:
     stream = _stream_of(db, key)
     if name in stream.groups:
         raise CommandError("BUSYGROUP Consumer Group name already exists")
-    stream.groups[name] = Group(stream.last_id if last_id is None else last_id, entries_read)
+    stream.groups[name] = Group(
+        stream.last_id if last_id is None else last_id, _at_most_all(db, stream, entries_read)
+    )
     db.notify(b"xgroup-create", key)
     return OK
 
@@ -129,7 +137,7 @@ def xgroup_setid(db: Database, args: Args, now_ms: int) -> Reply:
     last_id, _, entries_read = parse_position(args)
     stream, group = _group_of(db, args[2], args[3])
     group.last_id = stream.last_id if last_id is None else last_id
-    group.entries_read = entries_read
+    group.entries_read = _at_most_all(db, stream, entries_read)
     db.notify(b"xgroup-setid", args[2])
     return OK
 
@@ -185,7 +193,15 @@ def parse_xackdel(args: Args) -> Deletion:
     return parse_deletion(args[3:])
 
 
-@command("XACKDEL", -6, Route.WRITE, "write fast @stream", keys=ONE_KEY, check=parse_xackdel)
+@command(
+    "XACKDEL",
+    -6,
+    Route.WRITE,
+    "write fast @stream",
+    keys=ONE_KEY,
+    check=parse_xackdel,
+    level=lambda args: parse_xackdel(args).level,
+)
 def xackdel(db: Database, args: Args, now_ms: int) -> Reply:
     """Acknowledge and remove entries, and return for each id whether it was `DELETED`, `MISSING` or `KEPT`.
 
@@ -193,7 +209,7 @@ def xackdel(db: Database, args: Args, now_ms: int) -> Reply:
 
     An entry is missing if it is not pending in the group.
     """
-    references, ids = parse_xackdel(args)
+    references, ids, _ = parse_xackdel(args)
     stream = stream_at(db, args[1])
     group = None if stream is None else stream.groups.get(args[2])
     if stream is None or group is None:

@@ -145,7 +145,7 @@ def _parse_claim(text: bytes) -> int:
     try:
         idle_ms = integer(text)
     except NotInteger:
-        raise CommandError("ERR min-idle-time is not an integer") from None
+        raise CommandError("ERR min-idle-time is not an integer or out of range") from None
     if idle_ms < 0:
         raise CommandError("ERR min-idle-time must be a positive integer")
     return idle_ms
@@ -165,10 +165,10 @@ def _parse_streams(args: Args, place: int) -> tuple[list[bytes], list[bytes]]:
     """Parse key [key ...] id [id ...] -> (keys, ids)."""
     count, odd = divmod(len(args) - place, 2)
     if odd:
-        name, sign = args[0].decode().lower(), ">" if args[0].upper() == b"XREADGROUP" else "$"
+        name = args[0].decode().lower()
+        allowed = "an ID or '>'" if name == "xreadgroup" else "an ID, '+', or '$'"
         raise CommandError(
-            f"ERR Unbalanced '{name}' list of streams: for each stream key an ID or '{sign}' must be "
-            "specified."
+            f"ERR Unbalanced '{name}' list of streams: for each stream key {allowed} must be specified."
         )
     return args[place : place + count], args[place + count :]
 
@@ -293,16 +293,18 @@ def deliver(db: Database, request: ReadRequest, starts: list[Id], now_ms: int) -
     assert name is not None, "XREADGROUP names a group"
     where = " in XREADGROUP with GROUP option"
     served = [group_at(db, key, name, where) for key in request.keys]
-    found = Keyed()
+    found, level = Keyed(), db.keyspace.feature_level
     for key, start, (stream, group) in zip(request.keys, starts, served, strict=True):
         consumer = consumer_of(db, key, group, request.consumer, now_ms)
         if start != NEW:
-            found.append([key, _history(stream, group, consumer, start, request.maximum, now_ms)])
+            found.append([key, _history(stream, group, consumer, start, request.maximum, now_ms, level)])
         elif request.claim_ms is not None:
-            if entries := _claim_and_deliver(stream, group, consumer, request, request.claim_ms, now_ms):
+            if entries := _claim_and_deliver(
+                stream, group, consumer, request, request.claim_ms, now_ms, level
+            ):
                 found.append([key, entries])
         elif stream.entries.last() > group.last_id:
-            found.append([key, _deliver_new(stream, group, consumer, request, now_ms)])
+            found.append([key, _deliver_new(stream, group, consumer, request, now_ms, level)])
     return found or None
 
 
@@ -317,7 +319,13 @@ def consumer_of(db: Database, key: bytes, group: Group, name: bytes, now_ms: int
 
 
 def _claim_and_deliver(
-    stream: Stream, group: Group, consumer: Consumer, request: ReadRequest, idle_ms: int, now_ms: int
+    stream: Stream,
+    group: Group,
+    consumer: Consumer,
+    request: ReadRequest,
+    idle_ms: int,
+    now_ms: int,
+    level: int,
 ) -> list[Reply]:
     """Return idle pending entries, the longest idle first, and then new ones.
 
@@ -329,11 +337,13 @@ def _claim_and_deliver(
         items = stream.entries.get(id_)
         claimed.append([id_text(id_), items, now_ms - pending.delivered_ms, pending.deliveries])
         group.hand_over(id_, pending, consumer)
-        pending.deliver_again(now_ms)
+        pending.deliver_again(now_ms, level)
         consumer.active_ms = now_ms
     if request.maximum is not None:
         request = request._replace(maximum=request.maximum - len(claimed))
-    return claimed + [[*entry, 0, 0] for entry in _deliver_new(stream, group, consumer, request, now_ms)]
+    return claimed + [
+        [*entry, 0, 0] for entry in _deliver_new(stream, group, consumer, request, now_ms, level)
+    ]
 
 
 def idle_entries(stream: Stream, group: Group, delivered_ms: int) -> Iterator[Id]:
@@ -347,11 +357,11 @@ def idle_entries(stream: Stream, group: Group, delivered_ms: int) -> Iterator[Id
 
 
 def _deliver_new(
-    stream: Stream, group: Group, consumer: Consumer, request: ReadRequest, now_ms: int
+    stream: Stream, group: Group, consumer: Consumer, request: ReadRequest, now_ms: int, level: int
 ) -> list[Reply]:
     entries = list(islice(stream.entries.between(group.last_id + 1, ID_MAX), request.maximum))
     for id_, _ in entries:
-        stream.pass_on(group, id_)
+        stream.pass_on(group, id_, level)
         if request.noack:
             continue
         pending = group.pending.get(id_)
@@ -365,7 +375,7 @@ def _deliver_new(
 
 
 def _history(
-    stream: Stream, group: Group, consumer: Consumer, start: Id, maximum: int | None, now_ms: int
+    stream: Stream, group: Group, consumer: Consumer, start: Id, maximum: int | None, now_ms: int, level: int
 ) -> Reply:
     """Return the consumer's pending entries. An entry that was deleted from the stream has no fields."""
     found = []
@@ -373,5 +383,5 @@ def _history(
         items = stream.entries.get(id_)
         found.append([id_text(id_), NULL_ARRAY if items is None else items])
         if items is not None:
-            group.pending[id_].deliver_again(now_ms)
+            group.pending[id_].deliver_again(now_ms, level)
     return found

@@ -17,6 +17,7 @@ from ironkv.commands.streams.stream_ids import (
 from ironkv.commands.table import ONE_KEY, Args, Route, checks_first, command
 from ironkv.errors import CommandError, SyntaxFault
 from ironkv.keyspace import encoding_limits
+from ironkv.keyspace.feature_level import AS_REDIS_8
 from ironkv.keyspace.keyspace import Database
 from ironkv.keyspace.stream_blocks import HALF_MAX, ID_MAX, KEEP_REFERENCES, REFERENCES, Cut, Id, id_of
 from ironkv.keyspace.streams import Stream
@@ -182,7 +183,7 @@ def xadd(db: Database, args: Args, now_ms: int) -> Reply:
         id_ = last + 1
     stream.add(id_, args[place:])
     db.notify(b"xadd", key)
-    if cut is not None and stream.trim(cut):
+    if cut is not None and stream.trim(cut, db.keyspace.feature_level):
         db.publish_event(b"xtrim", key)
     return b"%d-%d" % (id_ >> 64, id_ & HALF_MAX)
 
@@ -222,30 +223,32 @@ class Deletion(NamedTuple):
 
     references: bytes
     ids: list[Id]
+    level: int
+    """Feature level that these arguments need."""
 
 
 def parse_deletion(words: Args) -> Deletion:
-    """Parse [KEEPREF | DELREF | ACKED] IDS numids id [id ...]. Raises CommandError."""
+    """Parse [KEEPREF | DELREF | ACKED] IDS numids id [id ...]. The last IDS counts. Raises CommandError."""
     references: bytes | None = None
-    ids: list[Id] | None = None
+    lists: list[Args] = []
     place = 0
     while place < len(words):
         option = words[place].upper()
         if option in REFERENCES and references is None:
             references = option
             place += 1
-        elif option == b"IDS" and ids is None and place + 1 < len(words):
+        elif option == b"IDS" and place + 1 < len(words):
             complaint = "ERR Number of IDs must be a positive integer"
             count, place = number_between(words[place + 1], 1, INT64_MAX, complaint), place + 2
             if count > len(words) - place:
                 raise CommandError("ERR The `numids` parameter must match the number of arguments")
-            ids = parse_ids(words[place : place + count])
+            lists.append(words[place : place + count])
             place += count
         else:
             raise SyntaxFault
-    if ids is None:
+    if not lists:
         raise CommandError("ERR IDS option is required")
-    return Deletion(references or KEEP_REFERENCES, ids)
+    return Deletion(references or KEEP_REFERENCES, parse_ids(lists[-1]), AS_REDIS_8 if len(lists) > 1 else 0)
 
 
 _STATUS: Final = {True: DELETED, False: MISSING, None: KEPT}
@@ -256,13 +259,21 @@ def parse_xdelex(args: Args) -> Deletion:
     return parse_deletion(args[2:])
 
 
-@command("XDELEX", -5, Route.WRITE, "write fast @stream", keys=ONE_KEY, check=parse_xdelex)
+@command(
+    "XDELEX",
+    -5,
+    Route.WRITE,
+    "write fast @stream",
+    keys=ONE_KEY,
+    check=parse_xdelex,
+    level=lambda args: parse_xdelex(args).level,
+)
 def xdelex(db: Database, args: Args, now_ms: int) -> Reply:
     """Remove entries, and return for each id whether it was `DELETED`, `MISSING` or `KEPT`.
 
     XDELEX key [KEEPREF | DELREF | ACKED] (IDS numids id [id ...])
     """
-    references, ids = parse_xdelex(args)
+    references, ids, _ = parse_xdelex(args)
     stream = stream_at(db, args[1])
     if stream is None:
         return [MISSING] * len(ids)
@@ -292,7 +303,7 @@ def xtrim(db: Database, args: Args, now_ms: int) -> Reply:
     """
     cut = parse_xtrim(args)
     stream = stream_at(db, args[1])
-    removed = 0 if stream is None else stream.trim(cut)
+    removed = 0 if stream is None else stream.trim(cut, db.keyspace.feature_level)
     if removed:
         db.notify(b"xtrim", args[1])
     return removed

@@ -89,18 +89,14 @@ def _bits_within(size: int, start: int, end: int, in_bits: bool) -> tuple[int, i
 @command("BITCOUNT", -2, Route.READ, "readonly @bitmap", keys=ONE_KEY, heavy=True)
 def bitcount(db: Database, args: Args, now_ms: int) -> Reply:
     """Count the bits that are 1: BITCOUNT key [start end [BYTE | BIT]]."""
-    value = db.string(args[1])
-    if value is None:  # Redis does not check the other arguments
-        return 0
     if len(args) not in (2, 4, 5):
         raise SyntaxFault
-    start, end, in_bits = 0, -1, False
-    if len(args) > 2:
-        start, end = integer(args[2]), integer(args[3])
-        # If both ends are negative and reversed, the range is empty, although both may become 0 below.
-        if start < 0 and end < 0 and start > end:
-            return 0
-        in_bits = _in_bits(args[4:])
+    start, end = (integer(args[2]), integer(args[3])) if len(args) > 2 else (0, -1)
+    in_bits = _in_bits(args[4:])
+    value = db.string(args[1])
+    # If both ends are negative and reversed, the range is empty, although both may become 0 below.
+    if value is None or end < start < 0:
+        return 0
     first, last = _bits_within(len(value), start, end, in_bits)
     return bits.count(value, first, last) if first <= last else 0
 
@@ -114,14 +110,14 @@ def bitpos(db: Database, args: Args, now_ms: int) -> Reply:
     bit = integer(args[2])
     if bit not in (0, 1):
         raise CommandError("ERR The bit argument must be 1 or 0.")
-    value = db.string(args[1])
-    if value is None:
-        return -1 if bit else 0
     if len(args) > 6:
         raise SyntaxFault
     start = integer(args[3]) if len(args) > 3 else 0
     in_bits = _in_bits(args[5:])
     end = integer(args[4]) if len(args) > 4 else -1
+    value = db.string(args[1])
+    if value is None:
+        return -1 if bit else 0
     first, last = _bits_within(len(value), start, end, in_bits)
     if first > last:
         return -1

@@ -26,7 +26,8 @@ from ironkv.resp.replies import Digits, Reply
 
 _WITH_VALUE: Final = frozenset({b"BYINT", b"BYFLOAT", b"LBOUND", b"UBOUND", *EXPIRY_UNITS})
 _WORDS: Final = frozenset({b"SATURATE", b"ENX", b"PERSIST"})
-_NAMES: Final = {b"BYINT": "Increment", b"BYFLOAT": "Increment", b"LBOUND": "LBOUND", b"UBOUND": "UBOUND"}
+_EXCLUSIVE: Final = ({b"BYINT", b"BYFLOAT"}, {b"PERSIST", *EXPIRY_UNITS}, {b"PERSIST", b"ENX"})
+"""Groups of options, of which a request may have one each."""
 
 
 # -- integers
@@ -137,31 +138,28 @@ class Increment(NamedTuple):
 def parse_increx(args: Args) -> Increment:
     """Parse the arguments of INCREX: `increx` shows them. No option may occur twice."""
     found: dict[bytes, bytes] = {}
+    numbers, amount = INTEGERS, 1
     words = iter(args[2:])
     for word in words:
         option = word.upper()
         if option in found or option not in _WITH_VALUE | _WORDS:
             raise SyntaxFault
-        found[option] = next_word(words) if option in _WITH_VALUE else b""
-    units = found.keys() & EXPIRY_UNITS.keys()
-    if len(units) + (b"PERSIST" in found) > 1 or {b"BYINT", b"BYFLOAT"} <= found.keys():
-        raise SyntaxFault
-    if b"ENX" in found and not units:
-        if b"PERSIST" in found:
+        if any(option in group and found.keys() & group for group in _EXCLUSIVE):
             raise SyntaxFault
-        raise CommandError("ERR ENX flag requires an expiration")
-    expiry = next((positive_expiry(unit, found[unit], "increx") for unit in units), None)
-    numbers = FLOATS if b"BYFLOAT" in found else INTEGERS
-    amount, minimum, maximum = (
-        numbers.parse(found[option], _NAMES[option]) if option in found else default
-        for option, default in (
-            (b"BYFLOAT" if numbers is FLOATS else b"BYINT", 1),
-            (b"LBOUND", numbers.minimum),
-            (b"UBOUND", numbers.maximum),
-        )
+        found[option] = next_word(words) if option in _WITH_VALUE else b""
+        if option in (b"BYINT", b"BYFLOAT"):  # Redis reports a bad increment before later mistakes
+            numbers = FLOATS if option == b"BYFLOAT" else INTEGERS
+            amount = numbers.parse(found[option], "Increment")
+    minimum, maximum = (
+        numbers.parse(found[option], option.decode()) if option in found else default
+        for option, default in ((b"LBOUND", numbers.minimum), (b"UBOUND", numbers.maximum))
     )
     if numbers.is_less(maximum, minimum):
         raise CommandError("ERR LBOUND can't be greater than UBOUND")
+    units = found.keys() & EXPIRY_UNITS.keys()
+    if b"ENX" in found and not units:
+        raise CommandError("ERR ENX flag requires an expiration")
+    expiry = next((positive_expiry(unit, found[unit], "increx") for unit in units), None)
     return Increment(
         numbers, amount, minimum, maximum, b"SATURATE" in found, expiry, b"ENX" in found, b"PERSIST" in found
     )

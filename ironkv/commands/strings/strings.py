@@ -21,6 +21,7 @@ from ironkv.commands.arguments import (
     next_word,
     positive_expiry,
 )
+from ironkv.commands.deletion import delete
 from ironkv.commands.numkeys import number_between
 from ironkv.commands.strings.conditions import COMPARING, EQUAL, holds
 from ironkv.commands.table import ALL_KEYS, ONE_KEY, Args, Route, checks_first, command, noop_when, run_of
@@ -218,12 +219,18 @@ def _set_with_options(db: Database, args: Args, now_ms: int) -> Reply:
     if deadline_ms is not None:
         _set_until(db, key, args[2], deadline_ms)
         return old if get else OK
-    if keep_ttl:
-        db.update(key, args[2])
-    else:
-        db.set(key, args[2])
+    _put(db, key, args[2], keep_ttl)
     db.notify(b"set", key)
     return old if get else OK
+
+
+def _put(db: Database, key: bytes, value: bytes, keep_ttl: bool) -> None:
+    if not keep_ttl:
+        db.set(key, value)
+        return
+    if db.keyspace.listener is not None:
+        db.publish_overwrite(key, db.peek(key), value)
+    db.update(key, value)
 
 
 def _set_until(db: Database, key: bytes, value: bytes, deadline_ms: int) -> None:
@@ -232,6 +239,9 @@ def _set_until(db: Database, key: bytes, value: bytes, deadline_ms: int) -> None
     if keyspace.listener is None and deadline_ms > keyspace.stamp_ms:
         db.set_until(key, value, deadline_ms)
         keyspace.changes += 1
+        return
+    if deadline_ms <= keyspace.stamp_ms:
+        delete(db, key)
         return
     db.set(key, value)
     db.notify(b"set", key)
@@ -364,13 +374,10 @@ def msetex(db: Database, args: Args, now_ms: int) -> Reply:
     end, options = parse_msetex(args)
     deadline_ms = options.expiry.at(now_ms) if options.expiry else None
     for key, value in zip(args[2:end:2], args[3:end:2], strict=True):
-        if options.keep_ttl:
-            db.update(key, value)
-        else:
-            db.set(key, value)
-        db.notify(b"set", key)
+        _put(db, key, value, options.keep_ttl)
         if deadline_ms is not None:
             _let_die(db, key, deadline_ms)
+        db.notify(b"set", key)
     return 1
 
 

@@ -1,4 +1,4 @@
-"""Random commands for deadlines of hash fields. Redis 7.0 does not have them, so they are not in `GROUPS`."""
+"""Random commands for deadlines of hash fields. Their short times do not suit `GROUPS`."""
 
 from __future__ import annotations
 

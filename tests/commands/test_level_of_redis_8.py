@@ -1,0 +1,67 @@
+"""Writes follow Redis 8 only from a feature level on, so that an older log or member has the same state."""
+
+from __future__ import annotations
+
+import pytest
+
+from ironkv.commands import registry  # noqa: F401  (importing fills the table)
+from ironkv.commands.table import find
+from ironkv.errors import CommandError
+from ironkv.keyspace.feature_level import AS_REDIS_8, LOWEST
+from ironkv.keyspace.keyspace import Keyspace
+from tests.commands.local import Local
+from tests.commands.oracle import Oracle
+from tests.commands.wire import meaning
+
+FILL = ["XADD s 1-1 f v", "XADD s 2-1 f v", "XADD s 3-1 f v", "XGROUP CREATE s g 0"]
+READ = "XREADGROUP GROUP g c COUNT 1 STREAMS s >"
+CHANGED = [
+    ([READ, "XTRIM s MAXLEN 1", READ], "XINFO GROUPS s", b"entries-read\r\n:2"),
+    (["XGROUP SETID s g 1-1 ENTRIESREAD 7"], "XINFO GROUPS s", b"entries-read\r\n:7"),
+    (["XTRIM s MAXLEN ~ 1 DELREF"], "XLEN s", b":3"),
+    (
+        [READ, "XCLAIM s g c 0 1-1 RETRYCOUNT 9223372036854775807", "XCLAIM s g c 0 1-1"],
+        "XINFO STREAM s FULL",
+        b":-9223372036854775808",
+    ),
+]
+"""Writes, a read, and a part of its reply at the lowest level."""
+
+
+def outcome(lines: list[str], level: int) -> bytes:
+    local = Local(now_ms=1_000)
+    local.keyspace.feature_level = level
+    return [local.ask(line.encode().split()) for line in FILL + lines][-1]
+
+
+@pytest.mark.parametrize(("writes", "read", "before"), CHANGED)
+def test_effects_change_with_the_level(writes: list[str], read: str, before: bytes) -> None:
+    assert before in outcome([*writes, read], LOWEST)
+    assert before not in outcome([*writes, read], AS_REDIS_8)
+
+
+@pytest.mark.parametrize("writes", [writes for writes, _, _ in CHANGED])
+def test_progress_of_groups_is_that_of_redis(oracle: Oracle, writes: list[str]) -> None:
+    lines = [*writes, "XINFO GROUPS s"]
+    theirs = oracle.ask_all([line.encode().split() for line in FILL + lines])[-1]
+    assert meaning(outcome(lines, AS_REDIS_8)) == meaning(theirs)
+
+
+@pytest.mark.parametrize(
+    ("older", "newer"),
+    [
+        ("HSETEX h EX 100 FIELDS 1 a 1", "HSETEX h FIELDS 1 a 1 EX 100"),
+        ("HGETEX h PERSIST FIELDS 1 a", "HGETEX h FIELDS 1 a PERSIST"),
+        ("HEXPIRE h 9 NX FIELDS 1 a", "HEXPIRE h 9 FIELDS 1 a NX"),
+        ("HPEXPIREAT h 9 NX FIELDS 1 a", "HPEXPIREAT h 9 NX NX FIELDS 1 a"),
+        ("XDELEX s IDS 1 1 ACKED", "XDELEX s IDS 1 1 IDS 1 2"),
+    ],
+)
+def test_new_orders_of_arguments_need_the_level(older: str, newer: str) -> None:
+    keyspace = Keyspace()
+    old, new = older.encode().split(), newer.encode().split()
+    find(old).verify(old, keyspace)
+    with pytest.raises(CommandError, match="needs feature level"):
+        find(new).verify(new, keyspace)
+    keyspace.feature_level = AS_REDIS_8
+    find(new).verify(new, keyspace)
