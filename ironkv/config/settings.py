@@ -199,6 +199,7 @@ class SnapshotSection(Struct):
     trailing_log_bytes: Annotated[Size, Meta(ge=0, le=1 << 40)] = 64 << 20
     trailing_log_entries: Annotated[int, Meta(ge=0, le=1 << 40)] = 100_000
     load_index: Annotated[int, Meta(ge=0, le=1 << 62)] = 0
+    rdb_format: Literal["redis", "valkey"] = "redis"
 
 
 class DiskSection(Struct):
@@ -280,6 +281,7 @@ LIVE: Final = frozenset(
         "snapshot.interval_s",
         "snapshot.trailing_log_bytes",
         "snapshot.trailing_log_entries",
+        "snapshot.rdb_format",
     }
 )
 """Settings that CONFIG SET may change. `NodeView.on_setting` registers the functions that apply a change."""

@@ -325,6 +325,11 @@ def cardinality(value: bytes) -> int:
     return estimate(registers(value))
 
 
+def with_cardinality(value: bytes, count: int) -> bytes:
+    """Return the string with this count in its header, as PFCOUNT leaves it in Redis."""
+    return value[:8] + count.to_bytes(8, "little") + value[HEADER:]
+
+
 def estimate(values: bytes) -> int:
     """Estimate the number of elements from the registers. Raises Corrupt."""
     size = float(REGISTERS)

@@ -60,8 +60,8 @@ class Received(NamedTuple):
     end: int = 0
     """Offset to acknowledge once it is applied; 0 during the transfer."""
     messages: list[Args] = []  # noqa: RUF012  (never changed)
-    code: list[Args] | None = None
-    """Commands that load function libraries. The leader runs them, and appends their effects to `values`."""
+    has_code: bool = False
+    """Whether the items, the fourth of the values, load function libraries. The leader logs their effects."""
 
 
 class Refused(OSError):
@@ -142,6 +142,18 @@ def _number(text: bytes) -> int:
     if not text.isdigit() or len(text) > 18:
         raise Unusable(f"the source sent {text[:40]!r} where a length belongs")
     return int(text)
+
+
+def _replid(text: bytes) -> bytes:
+    if len(text) != 40 or not text.isalnum():
+        raise Unusable(f"the source sent {text[:60]!r} where a replication id belongs")
+    return text
+
+
+def _known_database(index: int) -> int:
+    if index >= DATABASES:
+        raise Unusable(f"the source uses database {index}, IronKV has {DATABASES} databases")
+    return index
 
 
 class Session:
@@ -255,25 +267,29 @@ class Session:
         )
         words = wire.reply().split()
         if words[:1] == [b"CONTINUE"] and resumes:
-            if len(words) > 1 and words[1].decode() != state.replid:
+            if len(words) > 1 and _replid(words[1]).decode() != state.replid:
                 self._give(Received(Kind.RENAME, [words[1]]))
             self._follow(wire, Stream(state.offset, state.database))
-        elif words[:1] == [b"FULLRESYNC"] and len(words) == 3 and len(words[1]) == 40:
+        elif words[:1] == [b"FULLRESYNC"] and len(words) == 3:
             offset = _number(words[2])
             self._acked = self.settled = 0
-            self._transfer(wire, words[1], offset)
-            self._follow(wire, Stream(offset))
+            database = self._transfer(wire, _replid(words[1]), offset)
+            self._follow(wire, Stream(offset, database))
         else:
             raise Unusable(f"the source replied {b' '.join(words)[:80]!r} to PSYNC")
 
     def _give(self, received: Received) -> None:
         """Pass a part to the event loop once there is room for it."""
+        if received.has_code:  # the code runs on the state that all earlier parts have left
+            self._wait_until_applied()
         while not self._free.acquire(timeout=ACK_S):
             pass
         if self.closed:
             raise Closed
         self._posted += 1
         self._post(self, received)
+        if received.has_code:  # the leader may delay such a part, and no other must overtake it
+            self._wait_until_applied()
 
     def _wait_until_applied(self) -> None:
         while self._posted != self._applied:
@@ -283,8 +299,8 @@ class Session:
 
     # -- transfer
 
-    def _transfer(self, wire: Wire, replid: bytes, offset: int) -> None:
-        """Receive all keys."""
+    def _transfer(self, wire: Wire, replid: bytes, offset: int) -> int:
+        """Receive all keys, and return the database in which the stream begins."""
         head = wire.line()
         if not head.startswith(b"$"):
             raise Unusable(f"the source sent {head[:40]!r} where the length of the transfer belongs")
@@ -320,13 +336,17 @@ class Session:
             raise Unusable(
                 f"the source has data of the module {reading.modules[0]}, which IronKV does not know"
             )
+        for each in sorted(reading.dropped):
+            log.warning("the migration has dropped %s", each)
         if next(pieces, b"") or reading.offset != self.received:
             raise Unusable(f"the transfer has more data behind its end, at byte {reading.offset}")
+        # A source that is a replica itself passes its stream on as it is, so no SELECT comes first.
+        database = _known_database(_number(reading.aux.get(b"repl-stream-db", b"0")))
         code = [[b"FUNCTION", b"LOAD", text] for text in reading.libraries]
-        if code:
-            self._wait_until_applied()
-        self._give(Received(Kind.FOLLOW, [count, replid, offset], end=offset, code=code))
+        values = [count, replid, offset, code, database]
+        self._give(Received(Kind.FOLLOW, values, end=offset, has_code=bool(code)))
         self._wait_until_applied()  # the first ACK says that the cluster has all keys
+        return database
 
     def _give_keys(self, reading: file.Reading) -> int:
         """Pass on all keys and return their number. Raises Corrupt, Unusable."""
@@ -337,9 +357,7 @@ class Session:
         for index, key, value, deadline_ms in reading:
             self._key_begins = self.received
             if index != database:
-                if index >= DATABASES:
-                    raise Unusable(f"the source uses database {index}, IronKV has {DATABASES} databases")
-                database, records = index, []
+                database, records = _known_database(index), []
                 parts += index, records
             data = value if type(value) is bytes else payload.dump(value, VERSION_MAX)
             if len(data) > VALUE_BYTES:
@@ -377,19 +395,8 @@ class Session:
             self.heard_s = now
             self.received += len(data)
             for part in stream.feed(data):
-                if part.has_code:
-                    self._wait_until_applied()
-                values: list[Any] = [part.begin, part.end, part.database]
-                code = part.items if part.has_code else None
-                if code is None:
-                    values.append(part.items)
-                self._give(
-                    Received(
-                        Kind.COMMANDS, values, part.size, end=part.end, messages=part.messages, code=code
-                    )
-                )
-                if part.has_code:
-                    self._wait_until_applied()
+                values = [part.begin, part.end, part.database, part.items]
+                self._give(Received(Kind.COMMANDS, values, part.size, part.end, part.messages, part.has_code))
 
 
 class _Stream:

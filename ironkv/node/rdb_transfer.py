@@ -18,7 +18,7 @@ from ironkv.commands.reply_future import ReplyFuture
 from ironkv.errors import CommandError, IronKVError
 from ironkv.keyspace.keyspace import Keyspace
 from ironkv.rdb import file
-from ironkv.rdb.values import VERSION, VERSION_FIELDS
+from ironkv.rdb.values import FORMATS, VERSION_FIELDS
 from ironkv.resp.replies import Reply
 from ironkv.snapshots import slot_codec
 from ironkv.snapshots.store import EXTRAS, Manifest, SnapshotStore, open_record
@@ -149,8 +149,21 @@ class RdbTransfer:
             self._send(f"+FULLRESYNC {self._replica.view.run_id} {index}\r\n".encode())
         self._send(b"$EOF:%b\r\n" % self._mark)
         aux = {"redis-ver": "7.2.0", "redis-bits": "64", "ctime": str(int(self._replica.wall_ms() / 1000))}
-        version = VERSION_FIELDS if self._replica.keyspace.has_field_deadlines() else VERSION
-        self._writer = file.Writer(self._encoded.append, aux | {"ironkv-index": str(index)}, version)
+        self._writer = file.Writer(self._encoded.append, aux | {"ironkv-index": str(index)}, self._version())
+
+    def _version(self) -> int:
+        """Return the RDB version of the file. The protocol has no way to warn the client, so the log does."""
+        version = FORMATS[self._replica.settings.snapshot.rdb_format]
+        if version >= VERSION_FIELDS or not self._options.has_keys:
+            return version
+        if not self._replica.keyspace.has_field_deadlines():
+            return version
+        log.warning(
+            "hash fields have deadlines, so only Redis 7.4 and later can load the file for %s. For Valkey "
+            "9.0 and later, set snapshot.rdb_format to valkey",
+            self._client.address,
+        )
+        return VERSION_FIELDS
 
     def _send(self, *parts: bytes) -> None:
         self._client.out += parts

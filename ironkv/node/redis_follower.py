@@ -13,12 +13,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
-from ironkv.commands.admin import sealed_password
+from ironkv.commands.admin import sealed_password, source_commands
 from ironkv.commands.admin.follow import SOURCE, Kind
 from ironkv.commands.scripting import redis_call
 from ironkv.commands.scripting.effects import EFFECTS
 from ironkv.commands.table import Args, find
 from ironkv.errors import CommandError, ReplyError
+from ironkv.keyspace import feature_level
 from ironkv.keyspace.draft import Draft
 from ironkv.keyspace.migration import Phase
 from ironkv.migration.source import Received, Session
@@ -66,6 +67,11 @@ class Follower:
         # A new leader knows the position once it has applied an entry of its own term.
         ready = wanted and not self.pending and replica.driver.applied_term == replica.driver.core.term
         if not ready or state is None or time.monotonic() < self._retry_at:
+            return
+        if self._keyspace.feature_level < feature_level.LEVEL:
+            # An older member may not know a form of the stream, or give it another result.
+            older = ", ".join(self._keyspace.outdated_members)
+            self._trouble = f"all members must have this version first: upgrade {older}" if older else ""
             return
         context = None
         if state.tls:
@@ -137,12 +143,12 @@ class Follower:
             self._end(session, str(replica.no_room))
             return
         values = received.values
-        if received.code is not None:
-            if received.code and not replica.dispatch.scripts.is_free:
+        if received.has_code:
+            if not replica.dispatch.scripts.is_free:
                 replica.call_later(0.02, lambda: self._receive(session, token, received))
                 return
             try:
-                values = [*values, self._effects_of(received.code)]
+                values = [*values[:3], self._with_effects(values[3]), *values[4:]]
             except CommandError as error:
                 self._after(session, f"a function library cannot be loaded: {error}", True)
                 return
@@ -159,18 +165,27 @@ class Follower:
         proposals.close_batch()  # large entries would make the nodes wait for each other
         self._replica.wake()
 
-    def _effects_of(self, requests: Sequence[Args]) -> list[Any]:
-        """Run the code of function libraries on a draft, and return the effects. Raises CommandError."""
+    def _with_effects(self, items: Sequence[Args | int]) -> list[Args | int]:
+        """Return the items, with its effects in place of each that loads libraries. Raises CommandError."""
         keyspace = self._keyspace
         draft = Draft(keyspace, keyspace.now_ms, keyspace.applied_index + 1)
         draft.migration = None  # the libraries are the source's
-        context = redis_call.context = redis_call.Context(watch=self._replica.script_activity)
-        try:
-            for args in requests:
-                find(args).handler(draft.database(0), args, keyspace.now_ms)
-        finally:
-            redis_call.context = None
-        return [effect for effect in context.effects if type(effect) is list]
+        logged: list[Args | int] = []
+        for item in items:
+            if isinstance(item, int) or item[0] != b"FUNCTION":
+                logged.append(item)
+                continue
+            row = find(item)
+            context = redis_call.context = redis_call.Context(watch=self._replica.script_activity)
+            try:
+                row.handler(draft.database(0), item, keyspace.now_ms)  # also a DELETE, which frees a name
+            finally:
+                redis_call.context = None
+            if source_commands.loads_library(row):
+                logged += [effect for effect in context.effects if type(effect) is list]
+            else:
+                logged.append(item)
+        return logged
 
     def deliver(self, replies: list[Reply]) -> None:
         """Acknowledge the parts that are committed, or end the session of a part that is not."""
@@ -199,7 +214,7 @@ class Follower:
         if state is None or not self._replica.leading:
             return {}
         now, rate, left_s = time.monotonic(), 0.0, None
-        if session is None:
+        if session is None or session.state.number != state.number:  # `check` ends that of a former migration
             return {
                 "link": "down", "trouble": self._trouble, "offset": state.offset, "bytes": 0,
                 "total_bytes": 0, "total_keys": 0, "keys_per_second": 0.0,

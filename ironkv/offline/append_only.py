@@ -7,15 +7,18 @@ contains a DEL for every key that had expired before a later command.
 from __future__ import annotations
 
 import contextlib
+import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import BinaryIO, Final
 
+from ironkv.commands.admin import source_commands
 from ironkv.commands.arguments import database_index
 from ironkv.commands.scripting import redis_call
 from ironkv.commands.scripting.redis_call import Context
-from ironkv.commands.table import Args, Route, find
+from ironkv.commands.table import Args, find
 from ironkv.errors import CommandError
+from ironkv.keyspace import feature_level
 from ironkv.offline.create import load_libraries
 from ironkv.offline.data_dir import Progress
 from ironkv.offline.export_rdb import items
@@ -28,8 +31,6 @@ _HEAD_BYTES: Final = 4096
 _PREAMBLES: Final = (b"aof-base\xc0\x01", b"aof-preamble\xc0\x01")
 """Fields at the beginning of RDB files that are part of an append-only file."""
 _REPORT_BYTES: Final = 1 << 20
-_NOW_MS: Final = 1
-"""Time of all commands, in ms: before every deadline."""
 
 
 def is_append_only(path: Path) -> bool:
@@ -55,11 +56,15 @@ class AppendOnlyReading:
         """Number of bytes read."""
         self.aux: dict[bytes, bytes] = {}
         self.modules: list[str] = []
+        self.dropped: set[str] = set()
         self.empty_keys = 0
         self.incomplete_bytes = 0
         """Bytes of an incomplete command or transaction at the end, which is ignored, as in Redis."""
         self._on_unsupported = on_unsupported
         self._machine = StateMachine()
+        self._machine.keyspace.feature_level = feature_level.LEVEL
+        self._now_ms = time.time_ns() // 1_000_000
+        """Time of all commands. That of the state stays 0, which is before every deadline."""
         self._database = self._machine.keyspace.database(0)
         paths = _parts(path)
         size = sum(each.stat().st_size for each in paths) or 1
@@ -110,6 +115,7 @@ class AppendOnlyReading:
             self._advance(self.offset + reading.offset)
         load_libraries(self._machine, reading.libraries)
         self.aux, self.modules, self.empty_keys = reading.aux, reading.modules, reading.empty_keys
+        self.dropped |= reading.dropped
         return reading.source
 
     def _apply(self, command: Args) -> None:
@@ -124,13 +130,18 @@ class AppendOnlyReading:
                 f"{row.name}: scripts in append-only files are not supported. Send BGREWRITEAOF to the old "
                 "server and import again"
             )
-        if row.route is Route.LOCAL:
-            raise CommandError(f"{row.name} cannot be imported")
-        if row.route is Route.WRITE:
-            keyspace.applying = True
-            with _scripting() if row.runs_on_leader else contextlib.nullcontext():
-                row.handler(self._database, command, _NOW_MS)
-            keyspace.applying = False
+        keyspace.applying = True
+        try:
+            if source_commands.is_write(row):
+                source_commands.apply(self._database, source_commands.normalized(row, command), self._now_ms)
+            elif source_commands.loads_library(row):
+                with _scripting():
+                    row.handler(self._database, command, self._now_ms)
+            else:
+                raise CommandError("it does not change keys")
+        except CommandError as error:
+            raise CommandError(f"{row.name} cannot be imported: {error}") from None
+        keyspace.applying = False
 
 
 def _parts(path: Path) -> list[Path]:

@@ -173,6 +173,12 @@ def _state(node: OfflineNode, options: argparse.Namespace) -> None:
             raise FileNotFoundError(f"no key {shown(name)} at entry {machine.applied}")
         _values(found, options)
     elif options.format == "resp":
+        if options.at is None and machine.applied < node.last:
+            print(
+                f"warning: the entries after {machine.applied} are not known to be committed, so the last "
+                f"writes may be missing. --at {node.last} includes them",
+                file=sys.stderr,
+            )
         if options.keys is None and options.db is None:
             for library in machine.keyspace.libraries:
                 sys.stdout.buffer.write(encode([b"FUNCTION", b"LOAD", b"REPLACE", library.text]))

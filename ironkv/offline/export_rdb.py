@@ -1,4 +1,4 @@
-"""`ironkv-export DIR dump.rdb`: write the state in a stopped node's data directory as an RDB file for Redis.
+"""`ironkv-export DIR dump.rdb`: write the state in a stopped node's data directory as an RDB file.
 
 A node records its commit index only now and then. So by default the tool exports all entries of the
 directory. These include every write that the node has acknowledged. The last ones may be writes with unknown
@@ -20,7 +20,7 @@ from ironkv.offline import key_listing, output
 from ironkv.offline.data_dir import OfflineNode
 from ironkv.rdb import file
 from ironkv.rdb.file import Item
-from ironkv.rdb.values import VERSION, VERSION_FIELDS, VERSION_MAX
+from ironkv.rdb.values import FORMATS, VERSION, VERSION_FIELDS, VERSION_MAX, VERSION_VALKEY
 from ironkv.storage.directory import replacing
 
 
@@ -33,7 +33,7 @@ def items(keyspace: Keyspace) -> Iterator[Item]:
 def _options(arguments: list[str] | None) -> argparse.Namespace:
     parser = ArgumentParser(
         prog="ironkv-export",
-        description="Write the state in a stopped node's data directory as an RDB file, which Redis loads. "
+        description="Write the state in a stopped node's data directory as an RDB file, for Redis or Valkey. "
         "The directory is not changed.",
         epilog="Export from the last leader: a follower may lack the last writes.",
     )
@@ -47,14 +47,21 @@ def _options(arguments: list[str] | None) -> argparse.Namespace:
         help="export only entries known to be committed: the last writes may be missing",
     )
     parser.add_argument("--force", action="store_true", help="replace the file if it exists")
-    parser.add_argument(
+    target = parser.add_mutually_exclusive_group()
+    target.add_argument(
+        "--format",
+        choices=FORMATS,
+        default="redis",
+        help="redis: RDB version 10, which Redis 7.0 and later and Valkey load, or 12 for Redis 7.4 and "
+        "later if hash fields have deadlines; valkey: version 80, with these deadlines, for Valkey 9.0 "
+        "and later (default: %(default)s)",
+    )
+    target.add_argument(
         "--rdb-version",
         type=int,
-        choices=range(VERSION, VERSION_MAX + 1),
-        default=VERSION,
-        help="10: Redis 7.0 and later, and Valkey; 11: Redis 7.2 and later, and Valkey, with the last active "
-        "time of stream consumers; 12: Redis 7.4 and later, chosen by itself if hash fields have deadlines "
-        "(default: %(default)s)",
+        choices=(*range(VERSION, VERSION_MAX + 1), VERSION_VALKEY),
+        help="exactly this version. 11 is for Redis 7.2 and later, and Valkey, and adds the last active "
+        "time of stream consumers",
     )
     parser.add_argument("--json", action="store_true", help="print the result as JSON")
     parser.add_argument("--quiet", action="store_true", help="show no progress")
@@ -67,8 +74,26 @@ def _index(node: OfflineNode, options: argparse.Namespace) -> int:
     return node.last if options.at is None else int(options.at)
 
 
+def _version(keyspace: Keyspace, options: argparse.Namespace) -> int:
+    """Return the RDB version of the file, and warn if fewer servers can load it. Raises Refused."""
+    version: int = options.rdb_version or FORMATS[options.format]
+    if version >= VERSION_FIELDS or not keyspace.has_field_deadlines():
+        return version
+    if options.rdb_version:
+        raise output.Refused(
+            f"hash fields have deadlines, which RDB version {version} cannot hold: use --format redis for "
+            "Redis 7.4 and later, or --format valkey for Valkey 9.0 and later"
+        )
+    print(
+        "warning: hash fields have deadlines, so only Redis 7.4 and later can load the file. For Valkey 9.0 "
+        "and later, use --format valkey",
+        file=sys.stderr,
+    )
+    return VERSION_FIELDS
+
+
 def run(options: argparse.Namespace) -> int:
-    """Export the state, and return the exit status. Raises Fault, OSError."""
+    """Export the state, and return the exit status. Raises Fault, Refused, OSError."""
     began = time.monotonic()
     if options.file.exists() and not options.force:
         raise FileExistsError(f"{options.file} exists already (--force replaces it)")
@@ -78,21 +103,25 @@ def run(options: argparse.Namespace) -> int:
         aux = {"redis-ver": "7.2.0", "redis-bits": "64", "ctime": str(int(time.time()))}
         aux |= {"ironkv-node": str(node.identity["node"]), "ironkv-index": str(machine.applied)}
         libraries = [library.text for library in machine.keyspace.libraries]
-        version = options.rdb_version
-        if machine.keyspace.has_field_deadlines():
-            version = max(version, VERSION_FIELDS)
+        version = _version(machine.keyspace, options)
         with replacing(options.file) as stream:
             count = file.write(stream, items(machine.keyspace), aux=aux, libraries=libraries, version=version)
     seconds = time.monotonic() - began
     if options.json:
         size = options.file.stat().st_size
         print(
-            json.dumps({"keys": count, "index": machine.applied, "bytes": size, "seconds": round(seconds, 3)})
+            json.dumps(
+                {
+                    "keys": count,
+                    "index": machine.applied,
+                    "bytes": size,
+                    "rdb_version": version,
+                    "seconds": round(seconds, 3),
+                }
+            )
         )
     else:
         print(f"{count:,} keys as of entry {machine.applied:,} written to {options.file} in {seconds:.1f} s")
-        if version > options.rdb_version:
-            print("hash fields have deadlines, so only Redis 7.4 and later can load the file")
     return 0
 
 

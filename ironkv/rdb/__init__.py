@@ -1,8 +1,8 @@
 """RDB: Redis's serialization format, used by its files and by DUMP.
 
 The package reads what Redis up to 8.10 and Valkey up to 9.1 write, except arrays and values of modules. It
-writes version 10 by default, which Redis 7.0 and later can read, and versions 11 and 12 on request. It writes
-nothing compressed.
+writes version 10 by default, which Redis 7.0 and later can read, and versions 11, 12 and Valkey's 80 on
+request. It writes nothing compressed.
 
 Read `reader` first, then `values`, `versions` and `file`.
 """

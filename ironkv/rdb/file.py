@@ -23,7 +23,7 @@ from ironkv.rdb.checksum import crc64
 from ironkv.rdb.corrupt import Corrupt, Empty, Unsupported
 from ironkv.rdb.payload import KEY_METADATA, LIBRARY, LIBRARY_BEFORE_7
 from ironkv.rdb.reader import CHUNK, Source
-from ironkv.rdb.values import VERSION, encode, module_name
+from ironkv.rdb.values import VERSION, VERSION_VALKEY, encode, module_name
 from ironkv.rdb.versions import (
     READABLE,
     ValueReader,
@@ -94,6 +94,11 @@ class Reading:
         """Number of bytes read."""
         return self._source.offset
 
+    @property
+    def dropped(self) -> set[str]:
+        """Descriptions of the details of keys that IronKV cannot hold, so far."""
+        return self._source.dropped
+
     def __iter__(self) -> Iterator[Item]:
         source = self._source
         try:
@@ -134,7 +139,7 @@ class Reading:
             raise Corrupt("not an RDB file: it does not begin with REDIS or VALKEY and a version")
         if not self.version or not is_readable(self.version):
             raise Corrupt(f"RDB version {self.version} is not supported: it must be {READABLE}")
-        self._values = ValueReader(self.version)
+        self._values = ValueReader(self.version, clamps=True)
 
     @property
     def source(self) -> Source:
@@ -258,7 +263,8 @@ def write(
     """Write a file and return its number of keys.
 
     `items` are (database, key, value, deadline in ms or None), and `libraries` the texts of function
-    libraries. `version` is 10 to 12. Redis 7.0 and Valkey can read 10, and only Redis 7.4 and later 12.
+    libraries. `version` is 10 to 12, or 80. Redis 7.0 and Valkey can read 10, only Redis 7.4 and later 12,
+    and only Valkey 9 and later 80.
     """
     writer = Writer(stream.write, aux or {}, version)
     for library in libraries:
@@ -283,7 +289,9 @@ class Writer:
         self._parts: list[bytes] = []
         self._size = 0
         self._db: int | None = None
-        self._add(MAGIC + b"%04d" % version)
+        self._add(
+            VALKEY_MAGIC + b"%03d" % version if version == VERSION_VALKEY else MAGIC + b"%04d" % version
+        )
         for name, text in aux.items():
             self._add(bytes((_AUX,)) + string(name.encode()) + string(text.encode()))
 

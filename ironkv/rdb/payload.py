@@ -8,6 +8,7 @@ FUNCTION DUMP contain 0xF5 and the text of each library instead of type and valu
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Iterable, Iterator
 from typing import Final
 
@@ -15,7 +16,7 @@ from ironkv.keyspace.values import Value
 from ironkv.rdb.checksum import crc64
 from ironkv.rdb.corrupt import Corrupt
 from ironkv.rdb.reader import Source
-from ironkv.rdb.values import VERSION, encode, version_for
+from ironkv.rdb.values import HASH_VALKEY, VERSION, encode, version_for
 from ironkv.rdb.versions import ValueReader, is_readable, skip_key_metadata
 from ironkv.rdb.writer import string
 
@@ -54,9 +55,20 @@ def _version_of(payload: bytes) -> int:
     return int.from_bytes(payload[-10:-8], "little")
 
 
-def load(payload: bytes) -> Value:
-    """Return the value of a payload, which `is_whole` must have checked. Raises Corrupt."""
-    source, values = Source(payload[:-_FOOTER]), ValueReader(_version_of(payload))
+def with_deadlines_in_range(payload: bytes) -> bytes:
+    """Return a payload of Valkey with field deadlines that RESTORE accepts, and any other as it is."""
+    if payload[:1] == bytes((HASH_VALKEY,)) and is_whole(payload):
+        with contextlib.suppress(Corrupt):  # RESTORE reports it
+            return dump(load(payload, clamps=True))
+    return payload
+
+
+def load(payload: bytes, *, clamps: bool = False) -> Value:
+    """Return the value of a payload, which `is_whole` must have checked. Raises Corrupt.
+
+    For `clamps`, see `values.hash_of_valkey`.
+    """
+    source, values = Source(payload[:-_FOOTER]), ValueReader(_version_of(payload), clamps=clamps)
     kind = source.byte()
     if kind == KEY_METADATA and not values.is_valkey:
         skip_key_metadata(source)

@@ -42,7 +42,7 @@ _LZF_RATIO: Final = 132
 class Source:
     """Data that is read sequentially. All methods raise Corrupt if the data is truncated or invalid."""
 
-    __slots__ = ("_at", "_data", "_more", "_passed", "_passed_crc", "unpacked")
+    __slots__ = ("_at", "_data", "_more", "_passed", "_passed_crc", "dropped", "unpacked")
 
     def __init__(self, data: bytes = b"", more: Callable[[int], bytes] | None = None) -> None:
         self._data = data
@@ -53,6 +53,8 @@ class Source:
         self._passed_crc = 0
         self.unpacked = 0
         """Bytes that compressed strings have produced. The reader of a file resets it for each key."""
+        self.dropped: set[str] = set()
+        """Descriptions of what was read, but has no counterpart in IronKV."""
 
     @property
     def offset(self) -> int:

@@ -132,6 +132,7 @@ def _skip_producers(source: Source) -> None:
     """
     source.length(), source.length()
     for _ in range(source.length()):
+        source.dropped.add("the message ids by which XADD IDMP finds duplicates")
         source.string()
         for _ in range(source.length()):
             source.string()
@@ -236,6 +237,7 @@ def _read_group(source: Source, kind: int, group: Group) -> None:
         id_ = int.from_bytes(source.take(16), "big")
         if id_ not in pending:
             raise Corrupt("a released id is missing in its group or has a consumer")
+        source.dropped.add(f"the marks of XNACK: such entries belong to the consumer `{RELEASED.decode()}`")
         if RELEASED not in group.consumers:
             group.add_consumer(RELEASED, 0)
         held.append((id_, RELEASED, 0, pending.pop(id_)[1]))

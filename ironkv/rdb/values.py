@@ -30,7 +30,11 @@ VERSION_72: Final = 11
 VERSION_FIELDS: Final = 12
 """First version with deadlines of hash fields, that of Redis 7.4."""
 VERSION_MAX: Final = 12
-"""Highest RDB version that can be written, that of Redis 7.4. `versions` has those that can be read."""
+"""Highest RDB version of Redis that can be written, that of 7.4. `versions` has those that can be read."""
+VERSION_VALKEY: Final = 80
+"""RDB version of Valkey 9, which has another type for deadlines of hash fields and refuses version 12."""
+FORMATS: Final = {"redis": VERSION, "valkey": VERSION_VALKEY}
+"""Lowest RDB version of an exported file, by the name of its format."""
 
 STRING, LIST, SET, ZSET, HASH, ZSET_2, MODULE_1, MODULE_2 = range(8)
 HASH_ZIPMAP, LIST_ZIPLIST, SET_INTSET, ZSET_ZIPLIST, HASH_ZIPLIST, LIST_QUICKLIST = range(9, 15)
@@ -52,7 +56,7 @@ _WHOLE_MAX: Final = float(2**62)
 
 
 def encode(value: Value, version: int = VERSION) -> bytes:
-    """Encode the type number and the value, in types that exist in `version` (10 to 12)."""
+    """Encode the type number and the value, in types that exist in `version` (10 to 12, or 80)."""
     if type(value) is bytes:
         return b"\0" + string(value)
     return _ENCODERS[type(value)](value, version)
@@ -124,11 +128,17 @@ def _encode_expiring_hash(value: ExpiringHash, version: int) -> bytes:
 
     In a listpack, each field has its deadline behind its value, or 0 for none. The fields with the earliest
     deadlines come first, because Redis relies on it. In the other type, each field begins with the time from
-    the earliest deadline to its own, plus 1, or with 0 for none.
+    the earliest deadline to its own, plus 1, or with 0 for none. For Valkey, see `hash_of_valkey`.
     """
     pairs, deadlines = value.pairs(), value.deadlines_by_field()
     if not deadlines:
         return _encode_hash(value, version)
+    if version == VERSION_VALKEY:
+        parts = (
+            string(field) + string(text) + INT64.pack(deadlines.get(field, -1))
+            for field, text in pairs.items()
+        )
+        return _typed(HASH_VALKEY, length(len(pairs)), *parts)
     first = min(deadlines.values())
     if value.encoding() == b"listpackex":
         fields = [
@@ -313,15 +323,19 @@ def _hash_of_fields_listpack(source: Source) -> Hash:
     )
 
 
-def _hash_of_valkey(source: Source) -> Hash:
-    """Read a hash of Valkey 9: each field with its value and its deadline, or -1 for none."""
+def hash_of_valkey(source: Source, *, clamps: bool = False) -> Hash:
+    """Read a hash of Valkey 9: each field with its value and its deadline, or -1 for none.
+
+    Valkey allows later deadlines than Redis and IronKV. If `clamps`, they become `DEADLINE_MAX`, in the year
+    4199. Otherwise they raise Corrupt.
+    """
     words: list[bytes] = []
     deadlines: dict[bytes, int] = {}
     for _ in range(source.count()):
         field, value, deadline_ms = source.string(), source.string(), source.milliseconds()
         words += field, value
         if deadline_ms != -1:
-            deadlines[field] = deadline_ms
+            deadlines[field] = min(deadline_ms, DEADLINE_MAX) if clamps else deadline_ms
     return _with_deadlines(_hash(words, max(map(len, words))), deadlines)
 
 
@@ -429,7 +443,7 @@ DECODERS: Final[dict[int, Callable[[Source], Value]]] = {
     ZSET_LISTPACK: _zset_of_listpack,
     LIST_QUICKLIST_2: _quicklist_2,
     SET_LISTPACK: _set_of_listpack,
-    HASH_VALKEY: _hash_of_valkey,
+    HASH_VALKEY: hash_of_valkey,
     HASH_FIELDS: _hash_of_fields,
     HASH_FIELDS_LISTPACK: _hash_of_fields_listpack,
     **{kind: _streams_of(kind) for kind in streams.KINDS},

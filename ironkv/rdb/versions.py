@@ -18,15 +18,22 @@ from ironkv.keyspace.values import Value
 from ironkv.rdb import listpack
 from ironkv.rdb.corrupt import Corrupt, Unsupported
 from ironkv.rdb.reader import Source
-from ironkv.rdb.values import DECODERS, MODULE_2, decode, hash_from, module_name
+from ironkv.rdb.values import (
+    DECODERS,
+    HASH_VALKEY,
+    MODULE_2,
+    VERSION_VALKEY,
+    decode,
+    hash_from,
+    hash_of_valkey,
+    module_name,
+)
 
 REDIS_MAX: Final = 15
-VALKEY: Final = 80
 READABLE: Final = "1 to 15 (Redis up to 8.10) or 80 (Valkey 9.0 and 9.1)"
 
 _COMMON_MAX: Final = 21
 """Highest type that Redis and Valkey have in common."""
-_VALKEY_MAX: Final = 22
 _TYPE_MAX: Final = 127
 """Highest code that later versions can be expected to use for types. Opcodes count down from 255."""
 _PRE_RELEASE: Final = (22, 23)
@@ -37,7 +44,7 @@ _TEMPLATE_LISTPACK, _TEMPLATE_LISTPACK_REF, _TEMPLATE_ARRAY, _TEMPLATE_ARRAY_REF
 
 def is_readable(version: int) -> bool:
     """Return whether data of this version can be read. Payloads may have version 0."""
-    return 0 <= version <= REDIS_MAX or version == VALKEY
+    return 0 <= version <= REDIS_MAX or version == VERSION_VALKEY
 
 
 def is_type(code: int) -> bool:
@@ -48,14 +55,18 @@ def is_type(code: int) -> bool:
 class ValueReader:
     """Reads the values of one file or payload."""
 
-    def __init__(self, version: int) -> None:
-        self.is_valkey = version >= VALKEY
+    def __init__(self, version: int, *, clamps: bool = False) -> None:
+        """Prepare for data of this RDB version. For `clamps`, see `values.hash_of_valkey`."""
+        self.is_valkey = version >= VERSION_VALKEY
+        self._clamps = clamps
         self._templates: dict[int, list[bytes]] = {}
         """Field names by number of the template."""
 
     def read(self, kind: int, source: Source) -> Value:
         """Read a value of type `kind`. Raises Empty, Unsupported, Corrupt."""
-        if kind <= _COMMON_MAX or (self.is_valkey and kind <= _VALKEY_MAX):
+        if self.is_valkey and kind == HASH_VALKEY:
+            return hash_of_valkey(source, clamps=self._clamps)
+        if kind <= _COMMON_MAX:
             if kind == MODULE_2:
                 name = module_name(source.length())
                 try:
@@ -127,6 +138,7 @@ def skip_module_data(source: Source) -> None:
 def skip_key_metadata(source: Source) -> None:
     """Skip what modules have attached to the next key: for each of them 4 bytes, then its data."""
     for _ in range(source.length()):
+        source.dropped.add("data that modules have attached to keys")
         source.take(4)
         skip_module_data(source)
 

@@ -207,20 +207,25 @@ def _into_directories(options: argparse.Namespace) -> int:
     manifest = build(machine, 1, nodes, options.cluster, lambda doing, done: None, founders(nodes))
     seconds = round(time.monotonic() - began, 3)
     if options.json:
-        print(
-            json.dumps(
-                {"written": manifest.keys, "expired": expired, "skipped": skipped.count, "seconds": seconds}
-            )
-        )
+        counts = {"written": manifest.keys, "expired": expired, "skipped": skipped.count}
+        print(json.dumps(counts | {"passed_over": _passed_over(contents), "seconds": seconds}))
     else:
         print(f"{manifest.keys:,} keys in {', '.join(map(str, nodes.values()))}, in {seconds:.1f} s")
+        for each in _passed_over(contents):
+            print(f"skipped: {each}")
     return 0
 
 
-def _report(done: Import, contents: Contents, skipped: Skipped, seconds: float, *, as_json: bool) -> None:
-    passed_over = [f"data of the module {name}" for name in contents.modules]
+def _passed_over(contents: Contents) -> list[str]:
+    """Describe what the file has and the cluster lacks, other than whole keys."""
+    found = [*(f"data of the module {name}" for name in contents.modules), *sorted(contents.dropped)]
     if isinstance(contents, AppendOnlyReading) and contents.incomplete_bytes:
-        passed_over.append(f"an incomplete command of {contents.incomplete_bytes} bytes at the end")
+        found.append(f"an incomplete command of {contents.incomplete_bytes} bytes at the end")
+    return found
+
+
+def _report(done: Import, contents: Contents, skipped: Skipped, seconds: float, *, as_json: bool) -> None:
+    passed_over = _passed_over(contents)
     if as_json:
         document = {
             "written": done.written,

@@ -299,7 +299,8 @@ def _is_same(item: file.Item, held: object, deadline: object) -> bool:
     except Corrupt:
         return False
     if isinstance(value, Hash) and isinstance(item.value, Hash):
-        return value.pairs() == item.value.pairs()
+        same_deadlines = value.deadlines_by_field() == item.value.deadlines_by_field()
+        return same_deadlines and value.pairs() == item.value.pairs()
     if isinstance(value, Set) and isinstance(item.value, Set):
         return set(value) == set(item.value)
     return payload.dump(value) == ours

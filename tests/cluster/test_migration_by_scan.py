@@ -14,8 +14,10 @@ from ironkv.client.connection import Client, ErrorReply
 from ironkv.tools.cluster import ThrowawayCluster, free_ports, wait_for
 from ironkv.tools.ctl import source_fence
 from tests.cluster.test_migration import SOON_S, check_equality, ctl
-from tests.migration.source_server import PASSWORD, SourceServer, running_source
+from tests.migration.source_server import PASSWORD, SERVERS, SourceServer, running_source
+from tests.migration.states import differences
 from tests.migration.workload import Load, fill
+from tests.redis_programs import Wanted
 
 NO_PSYNC = ("--rename-command", "PSYNC", "", "--rename-command", "SYNC", "")
 KEYS = 20_000
@@ -94,6 +96,27 @@ def test_nothing_is_lost_after_an_interruption_and_a_dead_leader(
 def has_keys(cluster: ThrowawayCluster, count: int) -> bool:
     keys = cluster.write("DBSIZE")
     return isinstance(keys, int) and keys >= count
+
+
+@pytest.mark.parametrize("wanted", SERVERS, ids=str)
+def test_changes_of_consumer_groups_arrive_without_events(tmp_path: Path, wanted: Wanted) -> None:
+    with (
+        running_source(tmp_path / "redis", *NO_PSYNC, wanted=wanted) as source,
+        ThrowawayCluster(1, parent=tmp_path) as cluster,
+        source.connect() as theirs,
+    ):
+        before = (
+            "XADD s 1 f v", "XADD s 2 f v", "XGROUP CREATE s g 0", "XREADGROUP GROUP g c COUNT 1 STREAMS s >",
+            "HSETEX h EX 9999 FIELDS 1 f v", "HSETEX late PXAT 9000000000000000 FIELDS 1 f v",
+        )  # fmt: skip
+        theirs.pipeline([line.split() for line in before])
+        with Tool(cluster, source) as tool:
+            tool.read_until("press Enter")
+            theirs.pipeline([line.split() for line in ("XACK s g 1", "XREADGROUP GROUP g c STREAMS s >")])
+            tool.press_enter()
+            tool.read_until("this cluster accepts writes")
+        with cluster.connect_to_leader() as ours:
+            assert not differences(ours, theirs)
 
 
 def test_a_flushall_at_the_source_is_noticed(cluster: ThrowawayCluster, managed: SourceServer) -> None:

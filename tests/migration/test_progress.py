@@ -16,7 +16,7 @@ def progress(**session: Any) -> Any:
     state = Migration(1, "redis", 6379, phase=Phase.TRANSFER, token=b"old", keys=30_000)
     follower = Follower(SimpleNamespace(keyspace=SimpleNamespace(migration=state), leading=True))  # type: ignore[arg-type]
     follower._session = SimpleNamespace(
-        online=False, settled=0, expected_bytes=0, expected_keys=60_000, **session
+        state=state, online=False, settled=0, expected_bytes=0, expected_keys=60_000, **session
     )  # type: ignore[assignment]
     return follower.progress()
 

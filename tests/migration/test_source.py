@@ -107,7 +107,7 @@ def test_both_forms_of_the_transfer(marked: bool) -> None:
     assert play.kinds()[0] is Kind.BEGIN
     assert len(play.keys()) == len({*play.keys()}) == 5_000
     follow = next(received for received in play.received if received.kind is Kind.FOLLOW)
-    assert follow.values == [5_000, REPLID.encode(), 500]
+    assert follow.values == [5_000, REPLID.encode(), 500, [], 0]
     assert play.end == ("", False)
     assert [words[:2] for words in play.heard[:7]] == [
         [b"AUTH", b"me"], [b"PING"], [b"INFO", b"keyspace"], [b"REPLCONF", b"listening-port"],
@@ -128,6 +128,7 @@ def test_session_continues_at_the_offset_of_the_state() -> None:
     ("data", "why"),
     [
         (b"+WHAT\r\n", "replied b'WHAT' to PSYNC"),
+        (b"+FULLRESYNC %b 5\r\n" % (b"\xff" * 40), "where a replication id belongs"),
         (b"x" * 9_000, "not that of a Redis server"),
         (full(b"", marked=False)[:-4] + b"$x\r\n", "b'x' where a length belongs"),
         (full(b"REDIS0099", marked=False), "RDB version 99"),

@@ -65,11 +65,11 @@ def test_heartbeats_move_the_offset_without_a_part() -> None:
 
 
 def test_messages_and_scripts() -> None:
-    part, code = parts(Stream(0), wire("PUBLISH news x", "SCRIPT LOAD x", "FUNCTION LOAD text"))
+    (part,) = parts(Stream(0), wire("PUBLISH news x", "SCRIPT LOAD x", "FUNCTION LOAD text"))
     assert part.messages == [[b"PUBLISH", b"news", b"x"]]
     assert part.items[0][0] == SCRIPT
-    assert code.has_code
-    assert code.items == [[b"FUNCTION", b"LOAD", b"text"]]
+    assert part.has_code
+    assert part.items[1:] == [[b"FUNCTION", b"LOAD", b"text"]]
 
 
 @pytest.mark.parametrize(

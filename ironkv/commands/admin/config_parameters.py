@@ -23,6 +23,7 @@ from ironkv.errors import NotInteger
 from ironkv.keyspace import events
 from ironkv.keyspace.keyspace import DATABASES, Keyspace
 from ironkv.keyspace.victims import POLICIES
+from ironkv.rdb.values import FORMATS
 
 if TYPE_CHECKING:
     from ironkv.commands.acl.users import Accounts
@@ -417,6 +418,7 @@ PARAMETERS: Final[dict[str, Parameter]] = {
     "snapshot.after_journal_bytes": Memory("snapshot.after_journal_bytes"),
     "snapshot.trailing_log_bytes": Memory("snapshot.trailing_log_bytes"),
     "snapshot.trailing_log_entries": Changeable("snapshot.trailing_log_entries"),
+    "snapshot.rdb_format": Choice("snapshot.rdb_format", *FORMATS),
     **{name: Parameter(_setting(name)) for name in READ_AT_START},
 }
 

@@ -19,14 +19,19 @@ from dataclasses import replace
 from enum import IntEnum
 from typing import Any, Final, NamedTuple
 
-from ironkv.commands.admin import backup, sealed_password  # noqa: F401  (IRONKV's own row comes first)
+from ironkv.commands.admin import (
+    backup,  # noqa: F401  (IRONKV's own row comes first)
+    sealed_password,
+    source_commands,
+)
 from ironkv.commands.arguments import integer
 from ironkv.commands.scripting import effects
-from ironkv.commands.table import TABLE, Args, Handler, Route, command
+from ironkv.commands.table import Args, Handler, Route, command
 from ironkv.errors import CommandError, Fault, SyntaxFault
 from ironkv.keyspace.keyspace import Database, Keyspace
 from ironkv.keyspace.migration import NO_EXPIRY_MS, READ_ONLY, Migration, Phase
 from ironkv.rdb import payload
+from ironkv.rdb.corrupt import Corrupt
 from ironkv.resp.quoting import decode_text
 from ironkv.resp.replies import OK, Reply
 
@@ -46,7 +51,7 @@ class Kind(IntEnum):
     KEYS = 1
     """[token, keys so far, [database, [key, deadline or 0, string or [payload], …], …]]: keys."""
     FOLLOW = 2
-    """[token, keys so far, replid, offset, [library effect, …]]: the transfer is complete."""
+    """[token, keys so far, replid, offset, [library effect, …], database]: the transfer is complete."""
     COMMANDS = 3
     """[token, offset before, offset after, database after, [item, …]]: a part of the stream."""
     RENAME = 4
@@ -188,7 +193,10 @@ def apply_source(db: Database, item: list[Any], now_ms: int) -> Reply:
     if current is None or current.phase is Phase.STOPPED:
         return OK
     if fence == (current.number if kind in (Kind.BEGIN, Kind.STOP) else current.token):
-        _APPLY[kind](keyspace, current, now_ms, *values)
+        try:
+            _APPLY[kind](keyspace, current, now_ms, *values)
+        except Corrupt as error:
+            _stop(keyspace, current, now_ms, f"a key of the transfer cannot be read: {error}".encode())
     return OK
 
 
@@ -228,12 +236,15 @@ def _complete(
     replid: bytes,
     offset: int,
     libraries: list[Any],
+    database: int = 0,
 ) -> None:
     if current.phase is not Phase.TRANSFER or count != current.keys:
         return
     for each in libraries:
         effects.handler_of(each)(keyspace.database(0), each, now_ms)
-    keyspace.migration = replace(current, phase=Phase.FOLLOWING, replid=replid.decode(), offset=offset)
+    keyspace.migration = replace(
+        current, phase=Phase.FOLLOWING, replid=replid.decode(), offset=offset, database=database
+    )
 
 
 def _run(
@@ -247,11 +258,7 @@ def _run(
             db = keyspace.database(each)
             continue
         try:
-            row = TABLE.get(each[0])
-            if row is None or row.subcommands:
-                effects.handler_of(each)(db, each, now_ms)
-            else:
-                row.handler(db, each, NO_EXPIRY_MS if _is_restored_until(each) else now_ms)
+            source_commands.apply(db, each, now_ms)
         except (Fault, MemoryError, RecursionError):
             raise
         except Exception as error:  # the same on every replica, because code and state are
@@ -262,11 +269,6 @@ def _run(
             _stop(keyspace, current, now_ms, text.encode("utf-8", "replace"))
             return
     keyspace.migration = replace(current, offset=end, database=database)
-
-
-def _is_restored_until(item: Args) -> bool:
-    """Return whether an item is a RESTORE with a deadline, which may have passed already at this node."""
-    return item[0] == b"RESTORE" and any(word.upper() == b"ABSTTL" for word in item[4:])
 
 
 def _rename(keyspace: Keyspace, current: Migration, now_ms: int, replid: bytes) -> None:

@@ -72,7 +72,8 @@ def _rough_limit() -> int:
 _SIGNS: Final = (b"~", b"=")
 
 
-def _parse_trimming(args: Args, *, adding: bool) -> Trimming:
+def parse_trimming(args: Args, *, adding: bool) -> Trimming:
+    """Parse the options of XADD (`adding`) or of XTRIM. Raises CommandError."""
     cut: Cut | None = None
     limit: int | None = None
     references: bytes | None = None
@@ -104,7 +105,7 @@ def _parse_trimming(args: Args, *, adding: bool) -> Trimming:
 @lru_cache(64)
 def _parse_limit(sign: bytes, maximum: bytes, _node_entries: int) -> Cut | None:
     """Parse MAXLEN sign maximum, which most requests repeat. The result depends on the size of a node."""
-    return _parse_trimming([b"", b"", b"MAXLEN", sign, maximum, b"*"], adding=True).limited()
+    return parse_trimming([b"", b"", b"MAXLEN", sign, maximum, b"*"], adding=True).limited()
 
 
 def _parse_cut(args: Args, place: int) -> tuple[Cut, int]:
@@ -137,7 +138,7 @@ def parse_xadd(args: Args) -> tuple[Cut | None, bool, IdPattern | None, int]:
             return None, True, None, 3
     elif args[2] == b"MAXLEN" and args[3] in _SIGNS and args[5] == b"*" and len(args) > 6:
         return _parse_limit(args[3], args[4], encoding_limits.active.stream_entries), True, None, 6
-    options = _parse_trimming(args, adding=True)
+    options = parse_trimming(args, adding=True)
     place = options.place
     pattern = parse_pattern(args[place]) if place < len(args) and args[place] != b"*" else None
     cut = options.limited()
@@ -288,7 +289,7 @@ def parse_xtrim(args: Args) -> Cut:
     if len(args) == 5 and args[2] == b"MAXLEN" and args[3] in _SIGNS:
         cut = _parse_limit(args[3], args[4], encoding_limits.active.stream_entries)
     else:
-        cut = _parse_trimming(args, adding=False).limited()
+        cut = parse_trimming(args, adding=False).limited()
     if cut is None:
         raise CommandError("ERR syntax error, XTRIM must be called with a trimming strategy")
     return cut

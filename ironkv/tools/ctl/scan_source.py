@@ -6,7 +6,8 @@ interruption costs only time. After each scan, it deletes the keys that the sour
 
 This is weaker than replication: until the switch, the keys in the cluster come from different moments, and
 nothing keeps other clients from writing to it. FLUSHALL, FLUSHDB and SWAPDB cause no event. The tool sees
-from INFO how often the source has run them, and begins again after each.
+from INFO how often the source has run them, and begins again after each. Reading and acknowledging in a
+consumer group cause none either, so the switch copies all streams with groups once more.
 """
 
 from __future__ import annotations
@@ -15,13 +16,16 @@ import contextlib
 import select
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 
 from ironkv.client.connection import Client, ErrorReply, ProtocolFault, info, mapped
 from ironkv.client.options import Access, Unreachable
 from ironkv.keyspace.keyspace import DATABASES
+from ironkv.keyspace.streams import Stream
 from ironkv.offline import output
+from ironkv.rdb import payload, streams
+from ironkv.rdb.corrupt import Corrupt
 from ironkv.tools.ctl.source_fence import Fence
 from ironkv.tools.import_target import Cluster
 
@@ -69,6 +73,10 @@ class Changes:
             place, _, key = message[2].partition(b"__:")
             self._keys[int(place.rpartition(b"@")[2]), key] = None
 
+    def add(self, keys: Iterable[tuple[int, bytes]]) -> None:
+        """Count these keys as changed. Each has its database first."""
+        self._keys |= dict.fromkeys(keys)
+
     def take(self) -> dict[int, list[bytes]]:
         """Return and forget the changed keys by database."""
         found: dict[int, list[bytes]] = {}
@@ -87,6 +95,8 @@ class Copy:
         self._cluster = cluster
         self._at_once = 10
         """Number of keys to copy at once. It depends on their size."""
+        self._with_groups: set[tuple[int, bytes]] = set()
+        """Database and key of each stream that had consumer groups when it was copied."""
         version = info(source.call("INFO", "server")).get("redis_version", "0")
         self._has_deadlines = int(version.partition(".")[0]) >= 7
 
@@ -126,6 +136,8 @@ class Copy:
         """Copy changed keys until few are left, or none. Raises OSError if the source changes too fast."""
         give_up = time.monotonic() + CATCH_UP_S
         self._changes.receive()
+        if to_the_end:
+            self._changes.add(self._with_groups)
         while len(self._changes):
             for database, keys in self._changes.take().items():
                 self._source.call("SELECT", database)
@@ -160,12 +172,25 @@ class Copy:
                     commands.append([b"DEL", key])
                     continue
                 deadline_ms = now_ms + time_ms if time_ms >= 0 else 0
+                if _has_groups(value):
+                    self._with_groups.add((database, key))
+                value = payload.with_deadlines_in_range(value)
                 commands.append([b"RESTORE", key, b"%d" % deadline_ms, value, b"REPLACE", b"ABSTTL"])
                 size += len(value)
             _write(self._cluster, database, commands)
             self._at_once = (
                 min(2 * self._at_once, BATCH_KEYS) if size < BATCH_BYTES else self._at_once // 2 or 1
             )
+
+
+def _has_groups(dumped: bytes) -> bool:
+    """Return whether a payload is a stream with consumer groups."""
+    if dumped[0] not in streams.KINDS:
+        return False
+    with contextlib.suppress(Corrupt):  # RESTORE reports it
+        value = payload.load(dumped)
+        return isinstance(value, Stream) and bool(value.groups)
+    return False
 
 
 def take_over(source: Access, cluster: Cluster, *, at_once: bool, force: bool) -> Fence:

@@ -11,7 +11,7 @@ import time
 from collections.abc import Iterator
 from typing import Final
 
-from ironkv.client.connection import Client, ErrorReply, mapped
+from ironkv.client.connection import Client, ErrorReply, info, mapped
 from ironkv.offline import output
 
 FENCE: Final = 1_000_000_000
@@ -39,6 +39,11 @@ class Fence:
 
     def check(self, *, force: bool) -> None:
         """Print what the source cannot do. Raises OSError if it can do nothing, unless forced."""
+        if not force and info(self._source.pipeline([["INFO", "replication"]])[0]).get("role") == "slave":
+            raise OSError(
+                "the source is a replica, so its primary would accept writes after the switch. Use --force, "
+                "and stop all clients of the primary before the switch"
+            )
         if not (self.may_pause or self.may_refuse or force):
             raise OSError(
                 "the source supports neither CLIENT PAUSE … WRITE nor CONFIG SET min-replicas-to-write, so "
