@@ -58,7 +58,8 @@ MAY_IMPORT: dict[str, set[str]] = {
     },
     "tools": {
         "__version__", "errors", "client", "commands", "diagnosis", "exit_status", "keyspace", "offline",
-        "process_info", "rdb", "replication.state_machine", "storage.disk_space", "tls", "units",
+        "process_info", "rdb", "replication.state_machine", "storage.disk_space", "storage.flush", "tls",
+        "units",
     },
 }  # fmt: skip
 

@@ -40,7 +40,8 @@ from ironkv.peers import wire
 from ironkv.peers.events import LinkEvents
 from ironkv.peers.links import Links
 from ironkv.peers.probes import BUSY_LIMIT_S
-from ironkv.storage.flush import sync_directory
+from ironkv.process_info import processor_time_s
+from ironkv.storage.flush import flush, sync_directory
 
 log = logging.getLogger(__name__)
 
@@ -74,7 +75,8 @@ def start_reporter(data_dir: Path, node_id: str) -> ScriptActivity:
     node = os.getpid()
     reading, writing = os.pipe()
     if sys.platform == "linux":
-        with contextlib.suppress(OSError):  # without it the reporter only has to be faster than an election
+        # Without it the reporter only has to be faster than an election.
+        with contextlib.suppress(OSError, AttributeError):
             fcntl.fcntl(writing, fcntl.F_SETFL, os.O_DIRECT)  # each write takes a page of its own
             fcntl.fcntl(writing, fcntl.F_SETPIPE_SZ, PIPE_BYTES)
     before = signal.pthread_sigmask(signal.SIG_BLOCK, MEANT_FOR_NODE)
@@ -216,17 +218,17 @@ class _Reporter:
         try:
             file = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
             os.write(file, json.dumps([sha.decode(), report]).encode() + b"\n")
-            os.fsync(file)
+            flush(file)
             sync_directory(self._data_dir)
         except OSError as error:
             log.error("%s: %s", path, error.strerror)
 
 
 def _processor_time_s(process: int, thread: int) -> float:
-    """Return the processor time in seconds that a thread has used, or 0 if it is not known."""
+    """Return the processor time in seconds that a thread has used; without /proc, its whole process."""
     try:
         stat = Path(f"/proc/{process}/task/{thread}/stat").read_text()
     except OSError:
-        return 0.0
+        return processor_time_s(process)
     user, system = stat.rpartition(")")[2].split()[11:13]
     return (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")

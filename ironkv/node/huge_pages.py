@@ -76,10 +76,14 @@ def is_allowed() -> bool:
 
 def move_to_huge_pages() -> None:
     """Move the process's own memory to huge pages: about 4 ms for each. The other threads continue."""
+    try:
+        smaps = Path("/proc/self/smaps").read_text()
+    except OSError:
+        return
     madvise = ctypes.CDLL(None).madvise
     madvise.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int)
     returns = process_memory.returns
-    for begin, end in own_regions(Path("/proc/self/smaps").read_text()):
+    for begin, end in own_regions(smaps):
         if process_memory.returns != returns:
             return  # the other ranges may have lost pages, which would be taken again
         madvise(begin, end - begin, MADV_COLLAPSE)

@@ -1,8 +1,8 @@
 """Asynchronous write: makes pages of a file durable while the event loop continues.
 
-It is Linux's asynchronous I/O (io_submit(2)) on a file opened with O_DIRECT. When the pages are on the disk,
-the kernel makes an eventfd readable. So a write needs no thread, which would cost five context switches and
-compete with the event loop for the interpreter (docs/decisions/0005-journal-in-lmdb.md).
+It is Linux's asynchronous I/O (io_submit(2)) on a file opened with O_DIRECT and O_DSYNC. When the pages are
+on the disk, the kernel makes an eventfd readable. So a write needs no thread, which would cost five context
+switches and compete with the event loop for the interpreter (docs/decisions/0005-journal-in-lmdb.md).
 
 The system calls are made through ctypes, because libc has no functions for them. The library caio has some,
 but they cannot write from aligned memory, which O_DIRECT needs.
@@ -15,13 +15,17 @@ import errno
 import mmap
 import os
 import platform
-from contextlib import suppress
+import sys
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from struct import Struct
 from typing import Final
 
-_CALLS: Final = {"x86_64": (206, 207, 208, 209), "aarch64": (0, 1, 4, 2)}
-"""Numbers of io_setup, io_destroy, io_getevents and io_submit, by processor."""
+_CALLS: Final = {("linux", "x86_64", 8): (206, 207, 208, 209), ("linux", "aarch64", 8): (0, 1, 4, 2)}
+"""Numbers of io_setup, io_destroy, io_getevents and io_submit, by system, processor and size of a pointer.
+
+Anywhere else the same numbers are other calls.
+"""
 _REQUEST: Final = Struct("<QIIHhIQQqQII")
 """struct iocb: data, key, rw_flags, opcode, reqprio, fildes, buf, nbytes, offset, reserved2, flags, resfd."""
 _EVENT: Final = Struct("<QQqq")
@@ -40,22 +44,23 @@ class AsyncWriter:
 
     def __init__(self, path: Path, largest: int) -> None:
         """Open the file for writes of up to `largest` bytes. Raises OSError if the system cannot do them."""
+        system = sys.platform, platform.machine(), ctypes.sizeof(ctypes.c_void_p)
         try:
-            setup, self._destroy, self._events, self._submit = _CALLS[platform.machine()]
-            self._call = ctypes.CDLL(None, use_errno=True).syscall
-        except (KeyError, AttributeError) as error:
+            with ExitStack() as opened:
+                setup, destroy, self._events, self._submit = _CALLS[system]
+                self._call = ctypes.CDLL(None, use_errno=True).syscall
+                self._call.restype = ctypes.c_long
+                self.eventfd = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
+                """File descriptor that becomes readable when the write has ended."""
+                opened.callback(os.close, self.eventfd)
+                self._fd = os.open(path, os.O_WRONLY | os.O_DIRECT | os.O_DSYNC)
+                opened.callback(os.close, self._fd)
+                self._context = ctypes.c_ulong()
+                self._check(self._call(ctypes.c_long(setup), ctypes.c_long(1), ctypes.byref(self._context)))
+                opened.callback(self._call, ctypes.c_long(destroy), self._context)
+                self._opened = opened.pop_all()
+        except (KeyError, AttributeError) as error:  # `os` has only what its build of Python has found
             raise OSError(f"no asynchronous writes on this system: {error!r}") from error
-        self._call.restype = ctypes.c_long
-        self._context = ctypes.c_ulong()
-        self._check(self._call(ctypes.c_long(setup), ctypes.c_long(1), ctypes.byref(self._context)))
-        self.eventfd = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
-        """File descriptor that becomes readable when the write has ended."""
-        self._fd = -1
-        try:
-            self._fd = os.open(path, os.O_WRONLY | os.O_DIRECT | os.O_CLOEXEC)
-        except OSError:
-            self.close()
-            raise
         self.buffer = mmap.mmap(-1, largest)
         """Aligned memory, from which the kernel takes the pages. The caller fills it before `start`."""
         self._address = ctypes.addressof(ctypes.c_char.from_buffer(self.buffer))
@@ -80,7 +85,7 @@ class AsyncWriter:
         """Start to write the first `size` bytes of `buffer`, whole pages, at offset `at`. Raises OSError."""
         _REQUEST.pack_into(
             self._request, 0,
-            0, 0, os.RWF_DSYNC, _PWRITE, 0, self._fd, self._address, size, at, 0, _SIGNAL, self.eventfd,
+            0, 0, 0, _PWRITE, 0, self._fd, self._address, size, at, 0, _SIGNAL, self.eventfd,
         )  # fmt: skip
         self._check(self._call(*self._submitting))
 
@@ -107,7 +112,4 @@ class AsyncWriter:
 
     def close(self) -> None:
         """Release the file. No write may be in progress."""
-        self._call(ctypes.c_long(self._destroy), self._context)
-        os.close(self.eventfd)
-        if self._fd >= 0:
-            os.close(self._fd)
+        self._opened.close()

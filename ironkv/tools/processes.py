@@ -40,7 +40,7 @@ class Process:
         with contextlib.suppress(ProcessLookupError), _held(self.pid) as descriptor:
             if not self.is_alive():
                 return False
-            if descriptor is None:
+            if descriptor is None or not hasattr(signal, "pidfd_send_signal"):
                 os.kill(self.pid, number)
             else:
                 signal.pidfd_send_signal(descriptor, number)

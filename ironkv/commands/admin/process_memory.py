@@ -20,6 +20,9 @@ import math
 import os
 import re
 import resource
+import sys
+from contextlib import suppress
+from functools import cache
 from time import perf_counter, thread_time
 from typing import Any, Final
 
@@ -141,11 +144,29 @@ class _ProcessMemory:
 process_memory: Final = _ProcessMemory()
 
 
+def _resident_without_proc() -> int:
+    """Return the bytes that the process has now if the system reports them, else the most that it has had."""
+    is_macos = sys.platform.startswith("darwin")
+    if is_macos:
+        # struct rusage_info_v0 (sys/resource.h) in words of 8 bytes. Word 9 is ri_phys_footprint, which
+        # excludes mapped files.
+        usage = (ctypes.c_uint64 * 12)()
+        with suppress(AttributeError):
+            if _libc().proc_pid_rusage(os.getpid(), 0, usage) == 0:
+                return int(usage[9])
+    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if is_macos else 1024)
+
+
+@cache
+def _libc() -> ctypes.CDLL:
+    return ctypes.CDLL(None)
+
+
 def _resident() -> tuple[int, int]:
     try:
         with open(_STATM, "rb") as statm:
             _, resident, of_files, *_ = map(int, statm.read().split())
-    except OSError:  # not Linux: only the peak is known
-        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024, 0
+    except OSError:
+        return _resident_without_proc(), 0
     page = os.sysconf("SC_PAGE_SIZE")
     return resident * page, of_files * page

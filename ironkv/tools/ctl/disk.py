@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 from ironkv.diagnosis.findings import Finding, fine, trouble, warning
 from ironkv.diagnosis.host_checks import IN_MEMORY, filesystem, quick
 from ironkv.storage.disk_space import mount
+from ironkv.storage.flush import flush
 
 FLUSHES: Final = 200
 LONGEST_S: Final = 10.0
@@ -22,7 +23,7 @@ VERY_SLOW_US: Final = 100_000
 
 
 class Flushes(NamedTuple):
-    """Latency in microseconds of writing 4 KiB with fdatasync."""
+    """Latency in microseconds of writing 4 KiB with a flush."""
 
     median: float
     p99: float
@@ -64,7 +65,7 @@ def measure(directory: Path) -> Flushes:
         for _ in range(FLUSHES):
             file.write(b"\xa5" * 4096)
             began = time.perf_counter()
-            os.fdatasync(file.fileno())
+            flush(file.fileno())
             took.append((time.perf_counter() - began) * 1e6)
             if time.monotonic() > give_up:
                 break

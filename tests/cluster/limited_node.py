@@ -1,0 +1,96 @@
+"""Node on a system that lacks features: `python -m tests.cluster.limited_node FEATURE,FEATURE ARGUMENT…`.
+
+The features are taken away before IronKV is imported. A name with a dot is an attribute of a module.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import errno
+import fcntl
+import importlib
+import os
+import resource
+import sys
+from types import SimpleNamespace
+from typing import Any
+
+F_FULLFSYNC = 51
+FULL_FLUSHES = "full-flushes"
+"""File that gets the inode of each file whose flush would have emptied the drive's cache on macOS."""
+
+
+def hide(*prefixes: str) -> None:
+    """Let files with these prefixes be missing."""
+
+    def audit(event: str, arguments: tuple[object, ...]) -> None:
+        if event in ("open", "os.listdir", "os.scandir") and str(arguments[0]).startswith(prefixes):
+            raise FileNotFoundError(errno.ENOENT, "No such file or directory", arguments[0])
+
+    sys.addaudithook(audit)
+
+
+def refuse_direct_io() -> None:
+    """Refuse O_DIRECT, as some file systems do."""
+
+    def audit(event: str, arguments: tuple[object, ...]) -> None:
+        if event == "open" and isinstance(arguments[2], int) and arguments[2] & os.O_DIRECT:
+            raise OSError(errno.EINVAL, "Invalid argument")
+
+    sys.addaudithook(audit)
+
+
+def refuse_system_calls() -> None:
+    """Let syscall(2) fail, as io_setup does in a kernel without asynchronous I/O, or under seccomp."""
+
+    def syscall(*arguments: object) -> int:
+        ctypes.set_errno(errno.ENOSYS)
+        return -1
+
+    ctypes.CDLL.syscall = staticmethod(syscall)  # type: ignore[attr-defined]
+
+
+def imitate_macos() -> None:
+    """Add what macOS has instead of Linux's features, and count memory in its unit."""
+    import uvloop  # noqa: F401  (it and the standard library must see the true system)
+
+    real_fcntl, real_usage = fcntl.fcntl, resource.getrusage
+
+    def control(fd: int, command: int, *more: Any) -> object:
+        if command != F_FULLFSYNC:
+            return real_fcntl(fd, command, *more)
+        os.fsync(fd)
+        with open(FULL_FLUSHES, "a") as file:
+            return file.write(f"{os.fstat(fd).st_ino}\n")
+
+    def usage(who: int) -> SimpleNamespace:
+        real = real_usage(who)
+        fields = {name: getattr(real, name) for name in dir(real) if name.startswith("ru_")}
+        return SimpleNamespace(**fields | {"ru_maxrss": 1024 * real.ru_maxrss})
+
+    vars(fcntl).update(F_FULLFSYNC=F_FULLFSYNC, fcntl=control)
+    vars(resource).update(getrusage=usage)
+    vars(sys).update(platform="darwin")
+
+
+def take_away(feature: str) -> None:
+    match feature:
+        case "direct-io":
+            refuse_direct_io()
+        case "asynchronous-io":
+            refuse_system_calls()
+        case "linux":
+            imitate_macos()
+        case _ if feature.startswith("/"):
+            hide(feature)
+        case _:
+            module, name = feature.split(".")
+            vars(importlib.import_module(module)).pop(name, None)
+
+
+if __name__ == "__main__":
+    for each in sys.argv.pop(1).split(","):
+        take_away(each)
+    from ironkv.__main__ import main
+
+    main()

@@ -1,0 +1,118 @@
+"""Optional features of the system: a node and the tools work without each of them."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from ironkv import process_info
+from ironkv.commands.admin import process_memory
+from ironkv.node import crash_reporter, huge_pages
+from ironkv.tools import processes
+from ironkv.tools.cluster import ThrowawayCluster
+from ironkv.tools.ctl import disk
+from ironkv.tools.processes import Process
+from tests.cluster.limited_node import FULL_FLUSHES
+
+CONDA_FORGE = "os.RWF_DSYNC,os.pidfd_open,signal.pidfd_send_signal"
+MACOS = (
+    f"{CONDA_FORGE},/proc,/sys,os.eventfd,os.O_DIRECT,os.fdatasync,os.sched_getaffinity,os.pwritev,"
+    "fcntl.F_SETPIPE_SZ,resource.prlimit,time.CLOCK_BOOTTIME,socket.TCP_KEEPIDLE,socket.TCP_USER_TIMEOUT,linux"
+)
+# Each case has one reason to write without the kernel's help, because the first would hide the others.
+LACKING = {
+    "conda-forge": CONDA_FORGE,
+    "eventfd, huge pages": "os.eventfd,/sys/kernel/mm,fcntl.F_SETPIPE_SZ",
+    "O_DIRECT, /proc": "direct-io,/proc",
+    "asynchronous I/O": "asynchronous-io",
+    "macOS": MACOS,
+}
+
+
+@pytest.mark.parametrize("name", LACKING)
+def test_node_writes_restarts_and_reads_back(tmp_path: Path, name: str) -> None:
+    # The variable keeps the fork server out, which has imported IronKV with all features.
+    cluster = ThrowawayCluster(1, parent=tmp_path, environment={"PYTHONUTF8": "1"})
+    (node,) = cluster.nodes
+    node.command = (sys.executable, "-m", "tests.cluster.limited_node", LACKING[name])
+    with cluster:
+        with cluster.connect_to_leader() as client:
+            assert client.call("SET", "large", "x" * 200_000) == "OK"
+            assert client.call("SAVE") == "OK"
+            assert client.call("EVAL", "return redis.call('INCR', KEYS[1])", 1, "counter") == 1
+            for count in range(2, 21):
+                assert client.call("INCR", "counter") == count
+            info = str(client.call("INFO", "everything"))
+        assert 1 << 20 < int(info.partition("used_memory:")[2].partition("\\r")[0]) < 2 << 30
+        cluster.kill_all()
+        cluster.start()
+        with cluster.connect_to_leader() as client:
+            assert client.pipeline([("GET", "counter"), ("STRLEN", "large")]) == [b"20", 200_000]
+        log = node.log_tail(1_000)
+        assert "Traceback" not in log
+        if name != "conda-forge":
+            assert "the journal's thread does all writes" in log
+        if name == "macOS":
+            flushed = (cluster.directory / FULL_FLUSHES).read_text().split()
+            for file, count in (("wal", 20), ("data.mdb", 2)):
+                assert flushed.count(str((node.data_dir / "journal" / file).stat().st_ino)) >= count
+
+
+@pytest.mark.parametrize(
+    "take_away",
+    [
+        lambda patch: patch.delattr(os, "pidfd_open", raising=False),
+        lambda patch: patch.delattr(signal, "pidfd_send_signal", raising=False),
+        lambda patch: patch.setattr(processes, "IS_LINUX", False),
+    ],
+    ids=["pidfd_open", "pidfd_send_signal", "proc"],
+)
+def test_tools_end_a_process(
+    monkeypatch: pytest.MonkeyPatch, take_away: Callable[[pytest.MonkeyPatch], None]
+) -> None:
+    take_away(monkeypatch)
+    with subprocess.Popen(["sleep", "20"]) as child:
+        process = Process.seen(child.pid)
+        assert process is not None
+        assert process.send(signal.SIGKILL)
+        assert process.wait_gone(10)
+
+
+def test_doctor_measures_a_disk_without_fdatasync(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr(os, "fdatasync", raising=False)
+    monkeypatch.setattr(disk, "FLUSHES", 3)
+    assert disk.measure(tmp_path).median > 0
+
+
+@pytest.mark.parametrize(
+    ("shown", "seconds"), [("0:01.25", 1.25), ("00:02:03", 123), ("1-01:00:00", 90_000), ("", 0)]
+)
+def test_hanging_script_is_timed_without_proc(
+    monkeypatch: pytest.MonkeyPatch, shown: str, seconds: float
+) -> None:
+    monkeypatch.setattr(process_info, "output_of", lambda *command: shown)
+    assert crash_reporter._processor_time_s(os.getpid(), -1) == seconds
+
+
+def test_memory_stays_in_small_pages_without_proc(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(huge_pages, "Path", lambda name: tmp_path / "missing")
+    huge_pages.move_to_huge_pages()
+
+
+def test_memory_on_macos_is_the_current_footprint(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The peak never falls, so a node that had once reached `maxmemory` would evict all its keys."""
+
+    def report(pid: int, flavor: int, usage: list[int]) -> int:
+        usage[9] = 12_345
+        return 0
+
+    monkeypatch.setattr(process_memory, "sys", SimpleNamespace(platform="darwin"))
+    monkeypatch.setattr(process_memory, "_libc", lambda: SimpleNamespace(proc_pid_rusage=report))
+    assert process_memory._resident_without_proc() == 12_345
