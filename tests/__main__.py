@@ -39,6 +39,7 @@ LONG = (
 NIGHT = {
     "whole nodes in virtual time, fresh seeds": ("tools/sim", "--minutes", "120"),
     "the Raft core in virtual time": (sys.executable, "-m", "tests.sim", "1", "20000"),
+    "real nodes under kills, beside one Redis": (sys.executable, "-m", "tests.serial", "--minutes", "30"),
     "real nodes under faults": ("tools/chaos", "--minutes", "30"),
     "a large migration from Redis": (sys.executable, "-m", "tests.migration"),
     "planted bugs": ("tools/mutate",),

@@ -14,10 +14,14 @@ simulated:
     troubles    the faults in one run, and their rates
     callers     connections to the nodes, with requests and replies
     clients     clients, their commands, and the checks of the replies
+    serial_clients  other clients, whose replies a real Redis judges (`tests.serial`)
+    bystanders  clients that monitor, subscribe, pause, kill and break the protocol beside these
+    source      the source of a migration
     caches      what clients have cached, and the check that it is not stale
     membership  operators that change the members, and nodes that ask to join
     history     the check that the replies are linearizable
     checks      invariants that hold at every moment, whatever fails
+    branches    the branches of the code that the runs reach
 
 `tools/sim --replay SEED` replays one run with its trace, and `tools/sim --seeds N` does many runs.
 """

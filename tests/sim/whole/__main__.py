@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import argparse
+import contextlib
 import logging
 import os
 import random
 import re
+import signal
 import sys
 import time
 import traceback
@@ -16,7 +18,9 @@ from multiprocessing.queues import Queue
 from pathlib import Path
 
 from tests import hot_path_check, merge_check
-from tests.sim.whole import cluster
+from tests.redis_programs import REDIS
+from tests.serial import server
+from tests.sim.whole import branches, cluster
 
 hot_path_check.install()
 merge_check.install()
@@ -41,15 +45,16 @@ class Tally:
     undecided: int = 0
     evicted: int = 0
     cache_hits: int = 0
+    compared: int = 0
 
     def __add__(self, other: Tally) -> Tally:
         return Tally(*(a + b for a, b in zip(astuple(self), astuple(other), strict=True)))
 
 
-def one(seed: int) -> tuple[int, str | None, Tally]:
+def one(seed: int, redis: Path | None) -> tuple[int, str | None, Tally]:
     """Run one seed. Return the seed, the violation (or None), and the counts."""
     try:
-        run = cluster.run(seed)
+        run = cluster.run(seed, redis=redis)
     except Exception as error:
         return seed, f"{type(error).__name__}: {error}", Tally(runs=1)
     checks = run.checks
@@ -65,6 +70,7 @@ def one(seed: int) -> tuple[int, str | None, Tally]:
         checks.history.undecided,
         run.evicted,
         run.cache_hits,
+        run.serial.compared if run.serial else 0,
     )
     return seed, None, tally
 
@@ -82,7 +88,8 @@ def replay(seed: int) -> int:
     handler.setFormatter(Pathless("           log: %(message)s"))
     logging.basicConfig(handlers=[handler])
     try:
-        run = cluster.run(seed, trace=True)
+        with server.running(REDIS.find()) as redis:
+            run = cluster.run(seed, trace=True, redis=redis)
     except Exception:
         traceback.print_exc(file=sys.stdout)
         return 1
@@ -90,16 +97,22 @@ def replay(seed: int) -> int:
     return 0
 
 
-def work(seeds: range, until: float, results: Queue[tuple[int, str | None, Tally] | None]) -> None:
+def work(
+    seeds: range, until: float, results: Queue[tuple[int, str | None, Tally] | None], measure: bool
+) -> None:
     """Run seeds in a separate process."""
-    for seed in seeds:
-        if time.monotonic() > until:
-            break
-        results.put(one(seed))
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # so that its redis-server ends, too
+    with server.running(REDIS.find()) as redis, branches.measured() if measure else contextlib.nullcontext():
+        for seed in seeds:
+            if time.monotonic() > until:
+                break
+            results.put(one(seed, redis))
     results.put(None)
 
 
-def many(first: int, runs: int, minutes: float, jobs: int, failures: Path, *, only_one: bool) -> int:
+def many(
+    first: int, runs: int, minutes: float, jobs: int, failures: Path, *, only_one: bool, measure: bool
+) -> int:
     """Run seeds from `first` on, until the number of runs or the time is reached.
 
     Each seed that fails is appended to `failures`, as a line for `failed_seeds.txt`.
@@ -111,7 +124,8 @@ def many(first: int, runs: int, minutes: float, jobs: int, failures: Path, *, on
     results: Queue[tuple[int, str | None, Tally] | None] = context.Queue()
     processes = [
         context.Process(
-            target=work, args=(range(first + job, first + runs, jobs), started + minutes * 60, results)
+            target=work,
+            args=(range(first + job, first + runs, jobs), started + minutes * 60, results, measure),
         )
         for job in range(jobs)
     ]
@@ -155,7 +169,8 @@ def report(total: Tally, failed: int, seconds: float, end: str = "\n") -> None:
         f"{total.leaders:,} leaders, {total.snapshots:,} snapshots, "
         f"{total.disks_lost:,} disks lost, {total.changes:,} changes of members "
         f"({total.orders:,} orders done), {total.evicted:,} keys evicted, "
-        f"{total.cache_hits:,} cached values compared; {seconds:.0f} s, {speed:.0f} times real time",
+        f"{total.cache_hits:,} cached values compared, {total.compared:,} replies equal to Redis's; "
+        f"{seconds:.0f} s, {speed:.0f} times real time",
         end=end,
         flush=True,
     )
@@ -173,14 +188,24 @@ def main() -> int:
     parser.add_argument(
         "--failures", type=Path, default=FAILURES, metavar="FILE", help=f"list of failing seeds ({FAILURES})"
     )
+    parser.add_argument("--coverage", action="store_true", help="list the branches that no run has reached")
     parser.add_argument("-x", action="store_true", help="stop at the first violation")
     asked = parser.parse_args()
+    if REDIS.find() is None:
+        print(f"no {REDIS} here, so the serial oracle judges nothing ({REDIS.how_to_install})")
     if asked.replay is not None:
         return replay(asked.replay)
     first = asked.first if asked.first is not None else random.SystemRandom().randrange(1 << 40)
     minutes = asked.minutes or (float("inf") if asked.seeds < 1_000_000_000 else 1)
     print(f"from seed {first} on, {asked.jobs} processes")
-    return many(first, asked.seeds, minutes, asked.jobs, asked.failures, only_one=asked.x)
+    if asked.coverage:
+        branches.forget()
+    status = many(
+        first, asked.seeds, minutes, asked.jobs, asked.failures, only_one=asked.x, measure=asked.coverage
+    )
+    if asked.coverage:
+        branches.report()
+    return status
 
 
 if __name__ == "__main__":

@@ -9,6 +9,7 @@ import hiredis
 
 from ironkv.server.connection import Connection
 from tests.node.virtual import Error, Transport
+from tests.serial.operations import shown
 from tests.sim.checks import must
 from tests.sim.whole.history import Op
 
@@ -21,15 +22,63 @@ FIRST_PORT = 7000
 
 
 class Wire(Transport):
-    """Transport that passes written data to the caller at once."""
+    """Connection between a caller and a node. Data arrives at once, unless one side does not read."""
 
-    def __init__(self, caller: Caller) -> None:
+    def __init__(self, caller: Caller, computer: Computer) -> None:
         super().__init__()
-        self._caller = caller
+        self._caller, self._computer = caller, computer
+        self._requests: deque[bytes] = deque()
+        """Chunks that the node has not read yet. An empty one is the end of the stream."""
+        self._is_lost = False
+
+    def send(self, data: bytes) -> None:
+        self._requests.append(data)
+        self._computer.do(self._read)
+
+    def _read(self) -> None:
+        while self._requests and not (self.reading_paused or self.closed or self._is_lost):
+            if data := self._requests.popleft():
+                self.protocol.data_received(data)
+            elif not self.protocol.eof_received():
+                self.close()
+
+    def resume_reading(self) -> None:
+        super().resume_reading()
+        if self._requests:
+            self._computer.later(0, self._read)
 
     def write(self, data: bytes) -> None:
         assert not self.closed
+        if self.stuck:
+            super().write(data)
+        else:
+            self._caller.told(self, data)
+
+    def take_replies(self) -> None:
+        """Let the caller read again."""
+        self.stuck = False
+        data, self.sent = bytes(self.sent), bytearray()
         self._caller.told(self, data)
+        if not self._is_lost:
+            self.drain()
+
+    def close(self) -> None:
+        if not self.closed:
+            self.closed = True
+            self._computer.later(0, self._end)
+
+    abort = close
+
+    def _end(self) -> None:
+        self.lose()
+        self.take_replies()
+        self._caller.closed(self)
+
+    def lose(self) -> None:
+        """Tell the node that the connection has ended."""
+        if not self._is_lost:
+            self._is_lost = True
+            self.protocol.connection_lost(None)
 
 
 class Request:
@@ -48,17 +97,18 @@ class Request:
 
 class Caller:
     timeout_ms = 1500.0
+    host = "127.0.0.1"
 
     def __init__(self, cluster: Cluster, name: str) -> None:
         self.cluster, self.name = cluster, name
         self.computer: Computer | None = None
         self._life = 0
         self._transport: Wire | None = None
-        self._connection: Connection | None = None
         self._reader: Any = None
         self.waiting: deque[Request] = deque()
         self._timeout = 0
         self.stopped = False
+        cluster.callers.append(self)
 
     def stop(self) -> None:
         self.stopped = True
@@ -67,28 +117,28 @@ class Caller:
         if computer.process is None:
             return
         self.computer, self._life = computer, computer.life
-        self._transport = Wire(self)
+        self._transport = Wire(self, computer)
         self._reader = hiredis.Reader(replyError=Error)
-        connection = self._connection = Connection(computer.process.dispatch)
+        connection = Connection(computer.process.dispatch)
         transport = self._transport
-        transport.protocol = connection
+        transport.protocol, transport.peer = connection, (self.host, 5555)
         computer.do(lambda: connection.connection_made(transport))  # type: ignore[arg-type]
 
     def send(self, requests: list[Request]) -> None:
-        computer, connection, world = self.computer, self._connection, self.cluster.world
+        computer, transport, world = self.computer, self._transport, self.cluster.world
         assert computer is not None
-        assert connection is not None
+        assert transport is not None
         self.waiting.extend(requests)
         data = b"".join(map(encode, (command for request in requests for command in request.commands)))
         if self.cluster.trace:
-            asked = "; ".join(" ".join(map(bytes.decode, c)) for each in requests for c in each.commands)
+            asked = "; ".join(shown(args)[:400] for each in requests for args in each.commands)
             self.cluster.tell(f"{self.name} → {computer.name} {asked}")
         self._timeout += 1
         timeout, chance = self._timeout, self.cluster.chance
         cut = chance.randrange(len(data)) if chance.random() < 0.1 else len(data)
         for part in (data[:cut], data[cut:]):
             if part:
-                computer.do(lambda part=part: connection.data_received(part))
+                transport.send(part)
 
         asked_at = world.now
 
@@ -114,6 +164,22 @@ class Caller:
                 self.waiting.popleft()
                 self.take(request)
 
+    def stop_reading(self, ms: float) -> None:
+        """Leave the replies in the node's buffer for a time."""
+        if self.computer is not None and self._transport is not None and not self._transport.stuck:
+            self._transport.stuck = True
+            self.computer.later(ms, self._transport.take_replies)
+
+    def half_close(self) -> None:
+        """End the requests. The node still owes the replies, and then closes the connection."""
+        if self._transport is not None:
+            self._transport.send(b"")
+
+    def closed(self, transport: Wire) -> None:
+        """Note that the node has closed a connection."""
+        if transport is self._transport:
+            self.forget()
+
     def take(self, request: Request) -> None:
         """Process a request that has all its replies."""
 
@@ -129,13 +195,13 @@ class Caller:
             self.forget()
 
     def hang_up(self) -> None:
-        computer, connection = self.computer, self._connection
-        if computer is not None and connection is not None and computer.life == self._life:
-            computer.do(lambda: connection.connection_lost(None))
+        computer, transport = self.computer, self._transport
+        if computer is not None and transport is not None and computer.life == self._life:
+            computer.do(transport.lose)
         self.forget()
 
     def forget(self) -> None:
-        self.computer = self._transport = self._connection = None
+        self.computer = self._transport = None
         self.waiting.clear()  # their commands may have been applied
 
 

@@ -38,6 +38,8 @@ class Checks:
         self.cluster = cluster
         self.log: list[Fact] = []
         """The committed log, as the first node applied it."""
+        self.entries: list[Entry] = []
+        """The same entries with their data."""
         self.committed_in: list[int] = []
         """For each entry the term of the first node that applied it: that of its commit, or a later one."""
         self.replies: dict[int, int] = {}
@@ -215,6 +217,7 @@ class Checks:
             return
         must(index == len(self.log) + 1, f"{computer.name} applies {index}, nobody has {len(self.log) + 1}")
         self.log.append(now)
+        self.entries.append(entry)
         self.committed_in.append(computer.process.driver.core.term)
         if entry.kind is EntryKind.CONFIG:
             self._reconfigured(index, Configuration.decode(entry.data))

@@ -236,7 +236,8 @@ class Client(Caller):
             kind = READS.get(key.split()[0], "get")
             op = history.began(Op(kind, key, b"", self.cluster.world.now))
             requests.append(Request(COMMANDS[kind](key, b""), op))
-        self.send(requests)
+        if requests:
+            self.send(requests)
 
 
 def _select(request: Request) -> Request:

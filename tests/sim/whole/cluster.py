@@ -22,7 +22,7 @@ from ironkv.config.settings import Settings, validate
 from ironkv.raft.configuration import Configuration
 from tests import versions
 from tests.sim.checks import Violation, must
-from tests.sim.whole import seeds, threads, troubles
+from tests.sim.whole import seeds, serial_clients, source, threads, troubles
 from tests.sim.whole.callers import FIRST_PORT, Caller, Request
 from tests.sim.whole.checks import Checks
 from tests.sim.whole.clients import CACHE, CACHED_KEYS, Client
@@ -57,7 +57,9 @@ Without a leader, it could not join at all.
 class Cluster:
     """One run, which `run()` executes."""
 
-    def __init__(self, seed: int, path: Path, trace: bool = False) -> None:
+    def __init__(self, seed: int, path: Path, trace: bool = False, redis: Path | None = None) -> None:
+        """`redis` is the unix socket of the server for the serial oracle. Without one, it judges nothing."""
+        self._redis = redis
         self.seed, self.path, self.trace = seed, path, trace
         self._depth = len(path.parts)
         self.world = World(seed)
@@ -65,6 +67,10 @@ class Cluster:
         self.knobs = Knobs(seed, drawn=seed not in seeds.PLAIN)
         self.script_time = ScriptTime(self.knobs.chance("scripts"))
         self.weather = self.storm = troubles.draw(chance)
+        self.is_serial = seed not in seeds.PLAIN and self.knobs.chance("workload").random() < 0.5
+        """Whether the clients are those of the serial oracle."""
+        if self.is_serial:
+            self.weather = self.storm = serial_clients.fitting(self.weather)
         self.stormy = True
         self.calm_from = STORM_MS
         self.cuts: set[tuple[str, str]] = set()
@@ -87,7 +93,7 @@ class Cluster:
         """Whether clients send many commands in scripts."""
         self.watching = seed % 11 in (3, 8, 10)
         """Whether clients send WATCH and blocking commands. No seed that ever failed is one of these."""
-        self.upgrading = seed % 9 == 4
+        self.upgrading = seed % 9 == 4 and not self.is_serial
         """Whether the nodes are upgraded one by one. No seed that ever failed is one of these."""
         self.changing = not seed >> 4 & 1
         """Whether members change in this run. A random number for this would change the runs of old seeds."""
@@ -100,10 +106,12 @@ class Cluster:
         self.cache_hits = self.evicted = self.moved = 0
         self.comparing = seed % 13 in (1, 3, 4, 7)
         """Whether replicas compare digests every second. No seed that ever failed is one of these."""
-        self.planting = seed % 13 in (1, 3) and not self.changing
+        self.planting = seed % 13 in (1, 3) and not (self.changing or self.is_serial)
         """Whether this run changes a key on one node without a log entry."""
         self.planted = False
         self.digests = self.refetched = 0
+        self.callers: list[Caller] = []
+        """All callers, each of which adds itself."""
         self.order_every, self.orders_done, self.operators = 0.0, 0, list[Operator]()
         if self.changing:
             self.names += [f"n{len(self.names) + 1 + number}" for number in range(chance.choice((1, 2, 3)))]
@@ -115,7 +123,9 @@ class Cluster:
         bits = seed >> 5 & 15
         """Bits that select the mode. Seeds that failed before there were other modes keep theirs."""
         self.mode = "forward" if bits in (3, 5, 11) else "redirect" if bits in (4, 14) else "reject"
-        self.evicting = seed % 17 in (0, 2, 6, 12) and self.mode != "redirect"
+        if self.is_serial:
+            self.mode = self.knobs.chance("mode").choice(("forward", "reject"))
+        self.evicting = seed % 17 in (0, 2, 6, 12) and self.mode != "redirect" and not self.is_serial
         """Whether clients use a second database, from which keys are evicted. Redis Cluster has only one.
 
         No seed that ever failed is one of these.
@@ -123,7 +133,8 @@ class Cluster:
         self.streams = Streams(self)
         self.checks = Checks(self)
         self.computers = {name: Computer(self, name) for name in self.names}
-        self.clients = [Client(self, number) for number in range(CLIENTS)]
+        self.clients = [Client(self, number) for number in range(0 if self.is_serial else CLIENTS)]
+        self.serial = serial_clients.SerialClients(self) if self.is_serial else None
         self.tell(f"{self.weather} reads={self.reads} on_follower_write={self.mode}")
         self.tell(str(self.knobs))
 
@@ -279,7 +290,7 @@ class Cluster:
         self.world.after(self.chance.expovariate(1 / mean_ms), computer.start)
 
     def clients_lose(self, computer: Computer) -> None:
-        for caller in (*self.clients, *self.operators, *(each.joiner for each in self.computers.values())):
+        for caller in self.callers:
             caller.lose(computer)
 
     def _trouble(self) -> None:
@@ -331,15 +342,20 @@ class Cluster:
             computer.do(lambda: computer.process and computer.process.persistence.begin())
         self.world.after(self.chance.expovariate(1 / self.snapshot_every), self._keep_house)
 
+    def order(self, computer: Computer, commands: list[list[bytes]]) -> None:
+        """Send commands on a new connection, and ignore the replies."""
+        operator = Caller(self, "an operator")
+        operator.connect(computer)
+        if operator.computer is not None:
+            operator.send([Request(commands, None)])
+
     def _limit_encodings(self) -> None:
         """Send the drawn limits of encodings to the leaders, until one has applied them."""
         words = [str(word).encode() for pair in self.knobs.encodings.items() for word in pair]
         for leader in self.leaders():
             if leader.process is not None and leader.process.keyspace.encoding_limits.chosen():
                 return
-            operator = Caller(self, "an operator")
-            operator.connect(leader)
-            operator.send([Request([[b"CONFIG", b"SET", *words]], None)])
+            self.order(leader, [[b"CONFIG", b"SET", *words]])
         self.world.after(700, self._limit_encodings)
 
     def _look_around(self) -> None:
@@ -361,6 +377,8 @@ class Cluster:
                     self.world.after(at, lambda each=each: self._upgrade(each))  # type: ignore[misc]
             self.world.after(250, self._look_around)
             self.world.after(600, self._keep_house)
+            if self.serial is not None:
+                self.world.after(300, self.serial.go_on)
             if self.knobs.encodings:
                 self.world.after(1200, self._limit_encodings)
             if self.planting:
@@ -412,6 +430,7 @@ class Cluster:
             self.world.applied(Lmdb(self.disk_of), writer, worker, self.statvfs, Memory(self.memory)),
             self.knobs.applied(),
             self.script_time.applied(),
+            source.applied(self),
         ):
             try:
                 yield
@@ -475,6 +494,11 @@ class Cluster:
             if client.computer is not None and client.cache.values:
                 client.read([*client.cache.values])
         leader = self._leads()
+        if self.serial is not None:
+            assert leader.core is not None
+            everybody = sorted(leader.core.configuration.everybody)
+            self.serial.finish([self.computers[name] for name in everybody], self._redis)
+            leader = self._leads()
         last = [Client(self, 100 + place) for place in range(len(self.names))]
         written = last[0].ask_at_last(leader, [[b"SET", b"last", b"word"]])
         self.world.run_until(self.world.now + 500)
@@ -568,10 +592,10 @@ def log_level(level: int) -> Iterator[None]:
         log.setLevel(before)
 
 
-def run(seed: int, *, trace: bool = False) -> Cluster:
+def run(seed: int, *, trace: bool = False, redis: Path | None = None) -> Cluster:
     """Run one seed. Raises Violation, or any other error of the run."""
     with place() as path, log_level(logging.DEBUG if trace else logging.CRITICAL + 1):
-        cluster = Cluster(seed, path, trace)
+        cluster = Cluster(seed, path, trace, redis)
         collects = gc.isenabled()
         gc.disable()
         try:

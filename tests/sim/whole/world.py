@@ -112,6 +112,7 @@ class World:
             "ironkv.node.cron.time": times,
             "ironkv.node.node.time": times,
             "ironkv.node.recovery.time": times,
+            "ironkv.node.redis_follower.time": times,
             "ironkv.node.replica.time": times,
             "ironkv.node.view.time": times,
             "ironkv.storage.journal.time": times,

@@ -1,0 +1,19 @@
+"""The serial oracle: whatever many clients see of a cluster, one Redis must show for the order of the log.
+
+Clients send random pipelines, transactions and scripts to all nodes. Afterwards a real redis-server runs
+their writes in the order of the committed log. Each reply to a write must be the one that Redis gives there.
+Each read must get a reply that Redis gives at some place between the request and the reply. The log decides
+about a write without a certain reply. At the end each node is read completely, so the states are compared,
+too.
+
+The oracle needs only what the clients saw and the entries of the log. So it judges simulated nodes
+(`tests.sim.whole.serial_clients`) and real ones (`python -m tests.serial`) in the same way.
+
+    grammar     random commands, sound and odd
+    operations  what a client has sent, and what it was told
+    workload    pipelines, transactions, WATCH and scripts, made so that the log can be matched with them
+    matching    the place of each write in the log
+    replay      the run on Redis, and the verdict
+    replies     the comparison of two replies, apart from time and random choices
+    real_nodes  the same clients against three processes, which are killed meanwhile
+"""

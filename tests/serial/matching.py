@@ -1,0 +1,110 @@
+"""The writes of the committed log, each with the operation that it comes from."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from typing import Any, Final
+
+from ironkv.commands.admin.follow import SOURCE
+from ironkv.commands.scripting.effects import EFFECTS
+from ironkv.raft.messages import Entry, EntryKind
+from ironkv.replication import entry_codec
+from tests.serial.operations import MARK_KEY, Kind, Operation, Outcome, shown
+from tests.serial.workload import Words, row_of, words_of
+from tests.sim.checks import must
+
+WITHOUT_KEYS: Final = frozenset(
+    {b"ACL", b"FUNCTION", b"SCRIPT", b"SCRIPT-TEXT", b"LIBRARIES", b"FEATURE-LEVEL", SOURCE}
+)
+"""Commands and effects that change no key, so that they may come from others than the recorded clients."""
+
+
+@dataclass(eq=False)
+class Logged:
+    """An item of the log. An entry without any has one with no words, which only stands for its time."""
+
+    index: int
+    now_ms: int
+    item: list[Any]
+    operation: Operation | None = None
+
+    @property
+    def is_attempt(self) -> bool:
+        """Whether it is an attempt of a blocking command."""
+        row = row_of(self.item) if self.item else None
+        return row is not None and row.blocks and (row.name != "XREADGROUP" or b"BLOCK" in self.item)
+
+
+def match(entries: Iterable[Entry], operations: list[Operation]) -> list[tuple[int, Logged]]:
+    """Return the items of the log with their databases. Raises Violation for a write that nobody has sent."""
+    log = list(_items(entries))
+    by_mark = {each.mark: each for each in operations if each.kind is Kind.MARKED}
+    sent: defaultdict[Words, list[Operation]] = defaultdict(list)
+    for operation in operations:
+        if operation.kind is Kind.WRITE and operation.outcome is not Outcome.NOT_DONE:
+            sent[words_of(operation.args)].append(operation)
+    logged: defaultdict[Words, list[Logged]] = defaultdict(list)
+    for _, each in log:
+        if not each.item or each.is_attempt:
+            continue
+        if each.item[0] in (b"EXEC", EFFECTS):
+            _match_mark(each, by_mark)
+        elif not _is_foreign(each.item):
+            logged[tuple(each.item)].append(each)
+    for words, items in logged.items():
+        _match_words(items, sent[words])
+    return log
+
+
+def _items(entries: Iterable[Entry]) -> Iterator[tuple[int, Logged]]:
+    now_ms = 0
+    for entry in entries:
+        if entry.kind is EntryKind.BATCH:
+            stamp_ms, items = entry_codec.decode(entry.data)
+            now_ms, database = max(now_ms, stamp_ms), 0
+            yield 0, Logged(entry.index, now_ms, [])
+            for item in items:
+                if isinstance(item, int):
+                    database = item
+                elif not _is_own(item):
+                    yield database, Logged(entry.index, now_ms, item)
+
+
+def _is_own(item: list[Any]) -> bool:
+    """Return whether a command names a key that begins with `own:`, which no recorded client sees."""
+    return any(isinstance(word, bytes) and word.startswith(b"own:") for word in item)
+
+
+def _is_foreign(item: list[Any]) -> bool:
+    """Return whether an item changes no key of the recorded clients, and is not part of a migration."""
+    return _is_own(item) or item[0] in WITHOUT_KEYS or (item[0] == b"IRONKV" and item[1].upper() != b"FOLLOW")
+
+
+def _match_mark(logged: Logged, by_mark: dict[bytes, Operation]) -> None:
+    commands = [each for each in logged.item[-1] if isinstance(each, list)]
+    marks = [each[2] for each in commands if each[:2] == [b"SET", MARK_KEY]]
+    if not marks:
+        must(all(map(_is_foreign, commands)), f"entry {logged.index} has writes of nobody: {logged.item}")
+        return
+    must(len(marks) == 1 and marks[0] in by_mark, f"entry {logged.index} repeats a write: {logged.item}")
+    logged.operation = operation = by_mark.pop(marks[0])
+    must(operation.outcome is not Outcome.NOT_DONE, f"entry {logged.index} has a refused write: {operation}")
+
+
+def _match_words(items: list[Logged], operations: list[Operation]) -> None:
+    """Match the items that have the same words with their operations, which are in the same order."""
+    words = shown(items[-1].item)
+    must(
+        len(items) <= len(operations), f"entry {items[-1].index} has a write that nobody may expect: {words}"
+    )
+    spare = len(items) - sum(each.outcome is Outcome.ANSWERED for each in operations)
+    rest = iter(items)
+    for operation in operations:
+        if operation.outcome is not Outcome.ANSWERED:
+            spare -= 1
+            if spare < 0:
+                continue
+        if (logged := next(rest, None)) is not None:
+            logged.operation = operation

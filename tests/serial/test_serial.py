@@ -1,0 +1,79 @@
+"""The serial oracle: it accepts only what one Redis could do, and finds nothing on real nodes."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterator
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from ironkv.raft.messages import Entry, EntryKind
+from ironkv.replication import entry_codec
+from tests.commands.wire import ErrorReply
+from tests.redis_programs import REDIS
+from tests.serial import real_nodes, replay, server
+from tests.serial.operations import Kind, Operation, Session
+from tests.serial.workload import writes
+from tests.sim.checks import Violation
+
+UNKNOWN = ErrorReply("UNKNOWN the leader has changed")
+REFUSED = ErrorReply("NOTLEADER not leader")
+
+
+@pytest.fixture(scope="module")
+def redis() -> Iterator[Path]:
+    with server.running(REDIS.require()) as path:
+        assert path is not None
+        yield path
+
+
+def judge(redis: Path, log: list[str], *history: tuple[str, Any]) -> None:
+    """Judge commands with their replies. Each is sent by a new client, after the reply to the one before."""
+    ticks, operations = count(1), []
+    for command, reply in history:
+        args = command.encode().split()
+        operation = Operation(Session("client", 0, 2), Kind.WRITE if writes(args) else Kind.READ, [args])
+        operation.began = next(ticks)
+        operation.answer([reply], next(ticks))
+        operations.append(operation)
+    data = entry_codec.encode(1_800_000_000_000, [each.encode().split() for each in log])
+    replay.judge(redis, [Entry(index=1, term=1, kind=EntryKind.BATCH, data=data)], operations)
+
+
+def test_the_log_decides_about_an_unknown_write(redis: Path) -> None:
+    judge(redis, ["SET s1 a"], ("SET s1 a", UNKNOWN), ("GET s1", None), ("GET s1", b"a"))
+    judge(redis, [], ("SET s1 a", UNKNOWN), ("GET s1", None))
+
+
+@pytest.mark.parametrize(
+    ("complaint", "log", "history"),
+    [
+        ("not in the log", [], [("SET s1 a", b"OK")]),
+        ("nobody may expect", ["SET s1 a"], [("SET s1 a", REFUSED)]),
+        ("nobody may expect", ["INCR n1", "INCR n1"], [("INCR n1", 1)]),
+        ("would not have answered", ["INCR n1"], [("INCR n1", 2)]),
+        ("would not have answered", ["SET s1 a"], [("SET s1 a", b"OK"), ("GET s1", None)]),
+        ("would not have answered", ["SET s1 a"], [("GET s1", b"a"), ("SET s1 a", b"OK")]),
+        (
+            "would not have answered",
+            ["SET s1 a"],
+            [("SET s1 a", UNKNOWN), ("GET s1", b"a"), ("GET s1", None)],
+        ),
+        ("would not have answered", [], [("SET s1 a NX GET", None)]),
+        ("before what was seen", ["SET s1 b", "SET s1 a"], [("SET s1 a", b"OK"), ("SET s1 b", b"OK")]),
+    ],
+)
+def test_what_one_redis_could_not_do_is_rejected(
+    redis: Path, complaint: str, log: list[str], history: list[tuple[str, Any]]
+) -> None:
+    with pytest.raises(Violation, match=complaint):
+        judge(redis, log, *history)
+
+
+def test_real_nodes_under_kills_answer_as_one_redis(redis: Path) -> None:
+    seed = random.SystemRandom().randrange(1 << 40)
+    print(f"seed {seed}")
+    assert real_nodes.run(seed, 3, redis).compared > 0
