@@ -122,7 +122,6 @@ CASES: Final = (
          _numbers(1_000_000)),
     Case("KEYS * of 1,000,000 keys", lambda: ("KEYS", "*"), _keys(1_000_000)),
     Case("DEBUG SLEEP 2", lambda: ("DEBUG", "SLEEP", 2)),
-    Case("DEBUG SLEEP 4", lambda: ("DEBUG", "SLEEP", 4)),
 )  # fmt: skip
 
 

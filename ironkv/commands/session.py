@@ -75,6 +75,9 @@ class Session(Protocol):
     def tracking(self) -> ClientTracking | None:
         """State of CLIENT TRACKING, None while it is off."""
 
+    def refuse_scripts(self, refused: bool) -> None:
+        """Refuse the connection's scripts because it has asked to debug them, or run them again."""
+
     def track(self, mode: TrackingMode | None) -> None:
         """Turn CLIENT TRACKING on with these options, or off."""
 

@@ -39,17 +39,17 @@ from ironkv.node.script_activity import Run, ScriptActivity
 from ironkv.peers import wire
 from ironkv.peers.events import LinkEvents
 from ironkv.peers.links import Links
-from ironkv.peers.probes import BUSY_LIMIT_S
+from ironkv.peers.probes import LEADER_LIMIT_S
 from ironkv.process_info import processor_time_s
 from ironkv.storage.flush import flush, sync_directory
 
 log = logging.getLogger(__name__)
 
-HANG_S: Final = 0.9 * BUSY_LIMIT_S
+HANG_S: Final = LEADER_LIMIT_S - 0.3
 """Maximum seconds in a C function. The other members must get the report before they elect a new leader."""
-HANG_CPU_S: Final = 1.0
+HANG_CPU_S: Final = 0.5
 """Minimum processor time in seconds that a hanging script has used. It excludes processes that only wait."""
-CHECK_EVERY_S: Final = 0.25
+CHECK_EVERY_S: Final = 0.1
 CONNECT_S: Final = 0.5
 """Maximum seconds for each step of the connection to another member."""
 REPORT_S: Final = 1.0
@@ -116,7 +116,7 @@ class _Reporter:
         poll.register(self._pipe, select.POLLIN)
         while not poll.poll(1000 * CHECK_EVERY_S):
             if self._hangs():
-                self._report(self._watch.run(), f"no reaction for {HANG_S:.0f} s")
+                self._report(self._watch.run(), f"no reaction for {HANG_S:.1f} s")
                 self._kill()
                 return
         self._read_crash()

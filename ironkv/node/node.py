@@ -17,6 +17,8 @@ from typing import TYPE_CHECKING, Final
 from ironkv import clock
 from ironkv.commands.admin import sealed_password
 from ironkv.commands.admin.process_memory import process_memory
+from ironkv.commands.scripting import redis_call
+from ironkv.commands.table import WRITE
 from ironkv.keyspace import feature_level
 from ironkv.node import apply_settings, buffers
 from ironkv.node.address_book import AddressBook
@@ -198,6 +200,7 @@ class Node:
             replica.timeout_ms,
             journal.term(self.state_machine.applied),
         )
+        self.dispatch.command_stats.before_heavy_write = self._before_heavy_write
         self.membership = replica.membership = Membership(replica, self.links, self.driver)
         self.state_machine.check_every_ms = 1000 * settings.cluster.compare_every_s
         self.state_machine.on_check = self.persistence.check
@@ -253,8 +256,23 @@ class Node:
 
     def _send_busy_heartbeat(self) -> None:
         """Send a busy heartbeat to the peers. The timer's signal interrupts a long callback."""
-        if 1000 * (time.monotonic() - self.view.now_s) > 2 * self.settings.raft.heartbeat_ms:
+        is_blocked = 1000 * (time.monotonic() - self.view.now_s) > 2 * self.settings.raft.heartbeat_ms
+        if is_blocked and (not self.replica.leading or self._is_writing()):
             self.links.send_busy_heartbeat()
+
+    def _before_heavy_write(self) -> None:
+        if self.keyspace.applying:  # not on a script's draft
+            self.driver.announce_commit()
+
+    def _is_writing(self) -> bool:
+        """Return whether the node applies an entry or runs a script that writes.
+
+        Reads behind a client's writes run while their entry is applied, but they do not count.
+        """
+        heavy, script = self.dispatch.command_stats.heavy_command, redis_call.context
+        if heavy is not None and heavy.route is not WRITE and script is None:
+            return False
+        return self.keyspace.applying or (script is not None and script.has_written)
 
     def _publish_locally(self, channel: bytes, message: bytes) -> None:
         """Publish to this node's own subscribers. Every node does so for its own."""

@@ -14,6 +14,9 @@ Kernel          A single call in C can block Python's signal handlers too. But t
     the connection ended           the process has ended
 
 A suspended process (SIGSTOP) looks busy. A suspended machine does not, because its kernel is suspended too.
+
+A sign of life is no sign of progress. So a leader sends busy heartbeats only during a write, which every
+other leader would have to do, too. The kernel's sign keeps it in office for `LEADER_LIMIT_S` only.
 """
 
 from __future__ import annotations
@@ -29,6 +32,11 @@ from typing import Final
 
 BUSY_LIMIT_S: Final = 5.0
 """Maximum seconds for which a peer that does not answer probes still counts as busy."""
+LEADER_LIMIT_S: Final = 2.6
+"""Seconds after which followers give up a leader that only its kernel speaks for.
+
+A read of 2 s costs no election, and with the default election timeout another node leads within 4 s.
+"""
 ANSWER_S: Final = 0.025
 """Seconds that an idle peer may need to answer."""
 _IS_DARWIN: Final = sys.platform.startswith("darwin")

@@ -203,6 +203,15 @@ class RaftCore:
         if self._lead is not None:
             self._lead.awaited = self._log.last_index + 1
 
+    def commit_notices(self) -> list[Message]:
+        """Return the messages that tell all followers `commit` now; none unless this node leads."""
+        if self._lead is None:
+            return []
+        self._lead.notice_commit()
+        messages = [*self._outbox]
+        self._outbox.clear()
+        return messages
+
     def read(self, read_id: int, now: float) -> None:
         """Request a linearizable read. A later Ready grants it, or says that it cannot be granted."""
         if self._lead is not None:

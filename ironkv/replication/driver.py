@@ -14,6 +14,7 @@ from typing import Final, Protocol
 
 from ironkv.clock import ClusterClock
 from ironkv.errors import Fault, NotAvailable
+from ironkv.peers.probes import LEADER_LIMIT_S
 from ironkv.raft.config import NotLeader
 from ironkv.raft.configuration import Configuration
 from ironkv.raft.core import RaftCore
@@ -135,6 +136,8 @@ class Driver:
         self._seen: tuple[Role, int, str | None] = (FOLLOWER, 0, None)
         self._members_seen = (core.configuration, machine.membership)
         self._tick_at = 0.0
+        self._progress_at = -inf
+        """Steady time in ms up to which this follower knows, or assumes, that its leader makes progress."""
         self._handing_to: str | None = None
         self._to_hand_to: str | None = None
         """Target of a requested transfer. It starts once the log has all earlier writes of clients."""
@@ -159,6 +162,8 @@ class Driver:
         """Handle messages from a peer. `now` is the time of the steady clock in ms."""
         for message in messages:
             self.core.step(message, now)
+            if message.sender == self.core.leader and now > self._progress_at:
+                self._progress_at = now
         self._process_ready(now)
         if self.proposals.closed:  # the log was overloaded, and may accept batches now
             self._propose(now)
@@ -203,7 +208,18 @@ class Driver:
 
     def on_busy_heartbeat(self, peer: str, term: int) -> None:
         """Handle a busy heartbeat: `peer` runs, and leads `term` (0 if it does not lead)."""
-        self.core.on_busy_heartbeat(peer, term, self._env.steady_ms())
+        now = self._env.steady_ms()
+        self.core.on_busy_heartbeat(peer, term, now)
+        if peer == self.core.leader and term == self.core.term:
+            self._progress_at = max(self._progress_at, now)
+
+    def announce_commit(self) -> None:
+        """Send the commit index now, before a write that may take long, so that all nodes apply it at once.
+
+        A single call in C sends no busy heartbeats. Idle followers would elect another leader meanwhile.
+        """
+        if messages := self.core.commit_notices():
+            self._transport.send(messages, self.clock.now_ms(self._env.steady_ms()))
 
     def install(
         self, index: int, term: int, configuration: Configuration | None, adopt: Callable[[], None]
@@ -279,7 +295,9 @@ class Driver:
         if paused_ms:
             self.core.resumed(paused_ms, now)
         for peer in self.core.silent(now):
-            if self._transport.is_busy(peer):
+            if self._transport.is_busy(peer) and (
+                self.leading or now < self._progress_at + 1000 * LEADER_LIMIT_S
+            ):
                 self.core.alive(peer, now)
         self.core.tick(now)
         self.proposals.expire(now)
@@ -475,6 +493,8 @@ class Driver:
         self._env.applied(entries[-1].index, size)
         ended = self._env.steady_ms()
         meter.applies.add(int(1000 * (ended - began)))
+        # The leader applies the same entries, and its machine may need twice as long.
+        self._progress_at = max(self._progress_at, ended + (ended - began))
         if self.leading:
             # The clients of this entry get their replies now, and most send the next request at once.
             self._expected = self._proposed + len(self.proposals.open_batch.items)

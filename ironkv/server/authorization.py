@@ -33,7 +33,11 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 NOAUTH: Final = "NOAUTH Authentication required."
-CHANGES_USER: Final = frozenset({"AUTH", "HELLO", "RESET"})
+CHANGES_GUARD: Final = frozenset({"AUTH", "HELLO", "RESET", "SCRIPT|DEBUG"})
+NO_DEBUGGER: Final = (
+    "ERR the script was not run, because SCRIPT DEBUG is not supported. Send SCRIPT DEBUG NO to run scripts "
+    "without a debugger"
+)
 _CHANGED_MEANWHILE: Final = (
     "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. This "
     "command is no longer allowed for the following reason: "
@@ -68,6 +72,22 @@ class _Unauthenticated:
 UNAUTHENTICATED: Final = _Unauthenticated()
 
 
+class _WithoutScripts:
+    """Policy for a connection that has asked to debug its scripts, and expects a dry run."""
+
+    def __init__(self, of_user: AccessPolicy | None) -> None:
+        self._of_user = of_user
+
+    def allows_all(self, requests: Sequence[Args]) -> bool:
+        return False
+
+    def refusal(self, row: Command, args: Args) -> tuple[CommandError, Denial | None] | None:
+        refusal = None if self._of_user is None else self._of_user.refusal(row, args)
+        if refusal is None and row.runs_lua:
+            return CommandError(NO_DEBUGGER), None
+        return refusal
+
+
 class Authorizer:
     """Authorizer: sets the user of each connection and rejects requests that the user may not send."""
 
@@ -98,7 +118,12 @@ class Authorizer:
         connection.user, connection.authenticated = name, authenticated
         connection.advanced_commands = connection.advanced_bytes = 0
         connection.parser.trusted = authenticated
-        connection.guard = self.guard_of(name) if authenticated else UNAUTHENTICATED
+        self.renew_guard(connection)
+
+    def renew_guard(self, connection: ClientState) -> None:
+        """Give a connection the policy that follows from its state."""
+        guard = self.guard_of(connection.user) if connection.authenticated else UNAUTHENTICATED
+        connection.guard = _WithoutScripts(guard) if connection.wants_debugger else guard
         connection.is_plain = False
 
     def guard_of(self, name: bytes) -> AccessPolicy | None:
@@ -174,7 +199,7 @@ class Authorizer:
                 return
 
     def _checked(self, connection: ClientState, guard: AccessPolicy, rest: deque[Request]) -> list[Request]:
-        """Remove and return the first requests, up to one that may change the connection's user."""
+        """Remove and return the first requests, up to one that may change the connection's guard."""
         taken: list[Request] = []
         while rest:
             args = rest.popleft()
@@ -189,7 +214,7 @@ class Authorizer:
                 taken.append(Refused.because(refusal[0]))
                 continue
             taken.append(args)
-            if row.name in CHANGES_USER:
+            if row.name in CHANGES_GUARD:
                 break
         return taken
 

@@ -99,6 +99,7 @@ class ClientState(ABC):
         "tracking",
         "transaction",
         "user",
+        "wants_debugger",
         "watching",
         "written_name",
     )
@@ -139,6 +140,8 @@ class ClientState(ABC):
         self.user = DEFAULT_NAME
         self.authenticated = True
         self.password_given = False
+        self.wants_debugger = False
+        """True after SCRIPT DEBUG YES or SYNC. Its `guard` refuses scripts then."""
         self.guard: AccessPolicy | None = None
         """Permissions of the client's user; None if it may do everything (`server.authorization`)."""
         self.name = b""
@@ -397,6 +400,7 @@ class ClientState(ABC):
         self.dispatch.pubsub.leave(self)
         self.track(None)
         self.select(0)
+        self.wants_debugger = False
         self.dispatch.authorizer.reset_user(self)
 
     def unblock(self, reply: Reply) -> bool:
@@ -414,6 +418,11 @@ class ClientState(ABC):
             dispatch.server.wake()
         dispatch.proposals.write(owner, [item], self.db_index)
         return dispatch.barriers.everywhere(owner.future)
+
+    def refuse_scripts(self, refused: bool) -> None:
+        if refused != self.wants_debugger:
+            self.wants_debugger = refused
+            self.dispatch.authorizer.renew_guard(self)
 
     def track(self, mode: TrackingMode | None) -> None:
         if mode is None:

@@ -15,7 +15,7 @@ import contextlib
 import functools
 import time
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from operator import itemgetter
 from time import perf_counter_ns
@@ -72,6 +72,9 @@ class CommandStats:
         """Minimum bytes of a request and of a reply that is recorded."""
         self._light: dict[bytes, Usage] = {}
         """Usage of commands that share a chunk's time, by upper-case and lower-case name."""
+        self.heavy_command: Command | None = None
+        """Heavy command that runs now, or None."""
+        self.before_heavy_write: Callable[[], None] = lambda: None
         self._timed_ns = 0
         """Time of heavy commands in the current chunk or batch, in nanoseconds."""
         self._slow: list[tuple[Command, Args, int]] = []
@@ -112,10 +115,14 @@ class CommandStats:
         def timed(subject: Any, args: Args, *rest: Any) -> Reply:
             if not usages.ours:
                 return handler(subject, args, *rest)
+            if row.route is WRITE:
+                self.before_heavy_write()
+            outer, self.heavy_command = self.heavy_command, row
             began = perf_counter_ns()
             try:
                 return handler(subject, args, *rest)
             finally:
+                self.heavy_command = outer
                 ns = perf_counter_ns() - began
                 self._timed_ns += ns
                 usage.took(ns)

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 from ironkv.commands import registry  # noqa: F401  (fills the table)
 from ironkv.commands.cluster.cluster_view import slot_of_request
 from ironkv.commands.reply_future import ReplyFuture, WouldBlock
+from ironkv.commands.scripting.eval import asks_to_debug
 from ironkv.commands.scripting.fcall import needs_no_log
 from ironkv.commands.scripting.redis_call import NoContext, PassedOn
 from ironkv.commands.table import READ, WRITE, Args, Command, WrongArity, find, row_named
@@ -280,6 +281,8 @@ class Dispatch:
         connection.last_active = node.now_s
         if size >= self.command_stats.large_request:
             self.command_stats.note_large_requests(connection, requests)
+        if len(requests) == 1 and asks_to_debug(requests[0]):  # also if it gets NOPERM, BUSY or LOADING
+            connection.refuse_scripts(True)
         if self.hot_keys.due:
             self.hot_keys.sample(connection.db_index, requests)
         if self.monitors.clients:

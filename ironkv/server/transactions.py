@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 from ironkv.commands.arguments import database_index
 from ironkv.commands.cluster.cluster_view import slot_of_request
 from ironkv.commands.reply_future import ReplyFuture
+from ironkv.commands.scripting.eval import asks_to_debug
 from ironkv.commands.table import LOCAL, READ, TABLE, WRITE, Args, Command, Route, find
 from ironkv.commands.transactions import ABORTED, attempt, exec_, is_queued
 from ironkv.errors import OUT_OF_MEMORY, CommandError, NotAvailable, ReplyError
@@ -189,7 +190,7 @@ class Transactions:
 
     def _refusal(self, queue: TransactionQueue, row: Command, args: Args) -> ReplyError | None:
         """Return why a request cannot be queued, or None."""
-        if "no_multi" in row.flags:
+        if "no_multi" in row.flags or asks_to_debug(args):  # at EXEC it would be too late for its scripts
             return CommandError(NOT_INSIDE)
         server = self._dispatch.server
         # If this node forwards the transaction, the leader checks the request.

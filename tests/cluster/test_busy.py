@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from bench import busy
-from ironkv.tools.cluster import ThrowawayCluster
+from ironkv.tools.cluster import Cluster, ThrowawayCluster
 
 
 @pytest.fixture(scope="module")
@@ -29,11 +29,16 @@ def test_heavy_commands_cause_no_election(default_cluster: ThrowawayCluster, nam
 
 
 @pytest.mark.alone
-def test_leader_with_a_blocked_event_loop_is_replaced(tmp_path: Path) -> None:
+@pytest.mark.parametrize("stopped", [False, True], ids=["DEBUG SLEEP", "SIGSTOP"])
+def test_leader_with_a_blocked_event_loop_is_replaced(tmp_path: Path, stopped: bool) -> None:
     with ThrowawayCluster(parent=tmp_path, settings=busy.SETTINGS) as cluster:
         leader = cluster.wait_for_leader()
+        others = Cluster(cluster.followers(leader))  # a query of the leader would wait for its timeout
         with leader.connect() as client:
-            client.send(("DEBUG", "SLEEP", 30))
+            if stopped:
+                leader.pause()
+            else:
+                client.send(("DEBUG", "SLEEP", 30))
             began = time.monotonic()
-            cluster.wait_for_leader(other_than=leader)
-            assert 4.0 < time.monotonic() - began < 10.0
+            others.wait_for_leader()
+            assert 2.0 < time.monotonic() - began < 4.0

@@ -237,6 +237,9 @@ class FakeSession:
     def push(self, wire: bytes, *, after_reply: bool = False) -> None:
         self.pushed.append(wire)
 
+    def refuse_scripts(self, refused: bool) -> None:
+        pass
+
     def track(self, mode: TrackingMode | None) -> None:
         self.tracking = mode and SimpleNamespace(mode=mode, caching=False, is_broken=False)
 

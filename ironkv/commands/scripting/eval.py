@@ -316,12 +316,28 @@ def script_kill(session: Session, args: Args) -> Reply:
     return OK
 
 
+def asks_to_debug(args: Args) -> bool:
+    """Return whether a request is SCRIPT DEBUG YES or SCRIPT DEBUG SYNC."""
+    return (
+        len(args) == 3
+        and args[0].upper() == b"SCRIPT"
+        and args[1].upper() == b"DEBUG"
+        and args[2].upper() in (b"YES", b"SYNC")
+    )
+
+
 @command("SCRIPT|DEBUG", 3, Route.LOCAL, "noscript @scripting")
 def script_debug(session: Session, args: Args) -> Reply:
-    """SCRIPT DEBUG (YES | SYNC | NO): only NO is supported, because a debugger would stop the whole node."""
+    """SCRIPT DEBUG (YES | SYNC | NO): only NO is supported, because a debugger would stop the whole node.
+
+    redis-cli ignores the refusal and sends the script, for what its user takes for a dry run. So the
+    connection runs no scripts from then on, until SCRIPT DEBUG NO or RESET.
+    """
     mode = args[2].upper()
     if mode == b"NO":
+        session.refuse_scripts(False)
         return OK
-    if mode in (b"YES", b"SYNC"):
+    if asks_to_debug(args):
+        session.refuse_scripts(True)
         raise CommandError("ERR SCRIPT DEBUG is not supported")
     raise CommandError("ERR Use SCRIPT DEBUG YES/SYNC/NO")

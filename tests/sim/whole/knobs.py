@@ -40,6 +40,7 @@ CONSTANTS: Final[Table] = {
     "replication.driver.SLOW_COMMIT_MS": (0.0, 1.0, 200.0),
     "replication.driver.WRITTEN_LATER_MAX": (1, 3),
     "replication.driver.WRITTEN_LATER_BYTES": (1, 300),
+    "peers.probes.LEADER_LIMIT_S": (0.2, 0.7),
     "node.raft_core.APPLY_BYTES": (1, 200),
     "commands.bulk.RUN_MIN": (2, 3),
     "commands.bulk.WORDS_MAX": (3, 5),
