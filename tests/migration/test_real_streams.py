@@ -49,6 +49,7 @@ FORMS = {
         f"MULTI; SET a 1; FUNCTION LOAD {LIBRARY}; FUNCTION DELETE lib; FUNCTION LOAD {LIBRARY}; EXEC"
     ),
     "repeated times": "MSETEX 1 a 1 EX 1 EX 999; HSETEX h EX 1 EX 999 FIELDS 1 f v",
+    "a forgotten key": "HSETEX FIELDS 2 f v g w",
     "several conditions": (
         "HSET h f 1 g 2 i 3; HEXPIRE h 999 FIELDS 2 f g; HEXPIRE h 888 XX LT FIELDS 2 f i; "
         "HEXPIRE h 9999 XX GT FIELDS 2 g i; HEXPIRE h 777 LT LT FIELDS 1 f"

@@ -156,6 +156,8 @@ def _in_range(deadline_ms: bytes) -> bytes:
 
 def _hsetex(args: Args) -> Args:
     """Accept the repeated options and the late deadlines of Valkey."""
+    if args[1].upper() == b"FIELDS" and args[2].isdigit():  # Valkey takes this word for key and keyword
+        return _checked([*args[:2], *args[1:]])
     options, fields = _split_at_fields(args)
     options = _each_once(options)
     if options[-2:-1] == [b"PXAT"]:
