@@ -198,8 +198,9 @@ class Transactions:
         if row.route is WRITE and not (server.leading or forwards):
             return server.not_leader(slot_of_request(row, args))
         no_room = server.no_room and server.recheck_room()
-        if no_room is OUT_OF_MEMORY or (no_room is not None and row.adds_data and not forwards):
-            return no_room  # the queue needs memory, too
+        # Scripts check the memory themselves.
+        if no_room and row.adds_data and not (row.runs_lua if no_room is OUT_OF_MEMORY else forwards):
+            return no_room
         queue.bytes += COMMAND_BYTES + ARGUMENT_BYTES * len(args) + sum(map(len, args))
         if queue.bytes > self._dispatch.request_max:
             queue.commands.clear()

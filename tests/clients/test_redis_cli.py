@@ -60,7 +60,7 @@ def test_scan_lists_all_matching_keys(cli: Ask) -> None:
 def test_bigkeys_finds_the_largest_keys(cli: Ask) -> None:
     said = cli("--bigkeys")
     assert f"Sampled {STRINGS + 5} keys in the keyspace!" in said
-    assert re.search(r"Biggest string found '\"string:\d*[49]9\"' has 5[0-9] bytes", said), said
+    assert re.search(r"Biggest string found '?\"string:\d*[49]9\"'? has 5[0-9] bytes", said), said
     assert "1 lists with 3 items" in said
     assert "1 streams with 1 entries" in said
 
@@ -68,7 +68,7 @@ def test_bigkeys_finds_the_largest_keys(cli: Ask) -> None:
 def test_memkeys_finds_the_key_that_uses_most_memory(cli: Ask) -> None:
     said = cli("--memkeys")
     assert f"Sampled {STRINGS + 5} keys in the keyspace!" in said
-    assert int(re.findall(r"Biggest string found '\"[^\"]+\"' has (\d+) bytes", said)[-1]) > 50
+    assert int(re.findall(r"Biggest string found '?\"[^\"]+\"'? has (\d+) bytes", said)[-1]) > 50
     assert "failed" not in said
 
 
