@@ -101,7 +101,7 @@ def disordered(rng: Random, known: list[syntax.Syntax], keys: list[bytes]) -> Ar
 
 
 def _is_compared(args: Args) -> bool:
-    """Return False for a request that would abort the transaction, or that meets a fault of Redis 8.8."""
+    """Return False for a request that would abort the transaction, or on which Redis 8.8 differs."""
     name, words = args[0].upper(), set(map(bytes.upper, args))
     if name == b"SET" and b"GET" in words and words & {b"IFDEQ", b"IFDNE"}:
         return False  # Redis replies twice if the digest is malformed
@@ -109,6 +109,8 @@ def _is_compared(args: Args) -> bool:
         return False  # Redis rejects two conditions only if NX or XX comes first
     if name == b"HSETEX" and words & {b"NX", b"XX"}:
         return False  # additions of Valkey 9
+    if name in (b"SORT", b"SORT_RO") and {b"BY", b"ALPHA"} <= words:
+        return False  # elements of equal weight have no order
     if name == b"LSET" and any(len(word) > 10 for word in words):
         return False  # Redis truncates the index to 32 bits
     if name == b"GEORADIUSBYMEMBER" and is_refused_before_the_log(args):
@@ -156,7 +158,9 @@ def differences(redis: tuple[Oracle, Listener], drawn: list[Args], proto: int) -
     looks = [line.encode().replace(b"?", key).split() for key in keys for line in LOOK]
     sequence = [*(line.encode().split() for line in FILL), *filter(_is_compared, drawn), *looks]
     now_ms, replies = in_one_moment(oracle, sequence, proto)
-    events = [each for each in listener.heard(oracle) if each[2] != b"clock" and each[1] != b"expired"]
+    events = [
+        each for each in listener.heard(oracle) if each[2] != b"clock" and not each[1].endswith(b"expired")
+    ]
     local = Recorder(now_ms)
     for args, theirs in zip(sequence, replies, strict=True):
         before = len(local.told)
