@@ -30,6 +30,13 @@ def test_expired_field_stays_expired_under_the_next_leader(cluster: Cluster, lea
     assert successor.client().ask("HGET h f", "HLEN h") == [None, 1]
 
 
+def test_get_finds_no_key_after_the_last_field_has_expired(cluster: Cluster, leader: VirtualNode) -> None:
+    client = leader.client()
+    client.ask("HSETEX h PX 1 FIELDS 1 f v")
+    cluster.advance(1)
+    assert client.ask("GET h", "TYPE h") == [None, b"none"]
+
+
 def test_fields_and_keys_expire_together_on_every_node(cluster: Cluster, leader: VirtualNode) -> None:
     client = leader.client()
     client.ask(

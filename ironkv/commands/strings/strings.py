@@ -25,7 +25,7 @@ from ironkv.commands.deletion import delete
 from ironkv.commands.numkeys import number_between
 from ironkv.commands.strings.conditions import COMPARING, EQUAL, holds
 from ironkv.commands.table import ALL_KEYS, ONE_KEY, Args, Route, checks_first, command, noop_when, run_of
-from ironkv.errors import CommandError, SyntaxFault, WrongType
+from ironkv.errors import CommandError, SyntaxFault
 from ironkv.keyspace.keyspace import Database
 from ironkv.keyspace.slots import BRACE, slot_of
 from ironkv.resp.replies import BULK_HEADS, CRLF, LARGE, OK, SHORT, Reply, append_repeated
@@ -145,6 +145,8 @@ def get(db: Database, args: Args, now_ms: int) -> Reply:
     if db.expiry_index.pages and (deadlines := db.deadlines[slot]) and key in deadlines:
         return db.string(key)
     value, keyspace = db.values[slot].get(key), db.keyspace
+    if value is not None and type(value) is not bytes:
+        return db.string(key)  # WRONGTYPE, unless it is a hash whose fields have all expired
     if db.accesses is not None and value is not None:
         db.accesses.note(slot, key)
     if not keyspace.applying:
@@ -152,9 +154,7 @@ def get(db: Database, args: Args, now_ms: int) -> Reply:
             keyspace.misses += 1
         else:
             keyspace.hits += 1
-    if value is None or type(value) is bytes:
-        return value
-    raise WrongType
+    return value
 
 
 @checks_first
