@@ -14,6 +14,7 @@ The oracle needs only what the clients saw and the entries of the log. So it jud
     workload    pipelines, transactions, WATCH and scripts, made so that the log can be matched with them
     matching    the place of each write in the log
     replay      the run on Redis, and the verdict
+    migration   the model of IRONKV FOLLOW, which Redis cannot replay
     replies     the comparison of two replies, apart from time and random choices
     real_nodes  the same clients against three processes, which are killed meanwhile
 """

@@ -63,7 +63,7 @@ SLOTS: Final = {
     "pattern": _words("* s* [hl]1"),
 }
 """Slots with a fixed choice. `Grammar` fills the others: typed keys, `v`, `s`, `ms`, `soon`, `id`, `old`."""
-ODD: Final = [b"", *_words("x 0 -1 1.5 9223372036854775807 NX GET EX COUNT")]
+ODD: Final = [b"", *_words("x 0 -1 1.5 9223372036854775807 GET EX COUNT")]
 """Wrong words. None is a short time, because only a `Soon` can be replayed."""
 
 _EXPIRY: Final = "EX s | PX ms | EXAT at | PXAT atms"
@@ -75,7 +75,7 @@ _TWO: Final = "2 zset (zset | set) [WEIGHTS n n] [AGGREGATE (SUM | MIN | MAX)]"
 
 GROUPS: Final = {
     "strings": f"""
-        SET string v; SET number n; SET string v [NX | XX | IFEQ m | IFNE m] [GET] [{_EXPIRY} | KEEPTTL];
+        SET string v; SET number n; SET string v ([NX | XX] | [IFEQ m | IFNE m]) [GET] [{_EXPIRY} | KEEPTTL];
         SET string m [NX] [{_EXPIRY}]; GET string; GET number; GETSET string v; GETDEL string;
         SETNX string v; GETEX string [{_EXPIRY} | PERSIST]; MGET {{key}}; MSET {{string v}};
         MSETNX {{string v}}; MSETEX (1 string v | 2 string v string v) [NX | XX] [{_EXPIRY} | KEEPTTL];

@@ -22,11 +22,11 @@ from typing import Any, Final
 import hiredis
 
 from ironkv.client.connection import encode
-from ironkv.commands.admin import follow
 from ironkv.raft.messages import Entry
 from tests.commands.wire import ErrorReply
 from tests.serial.grammar import DATABASES, KEYS, Args, Soon
 from tests.serial.matching import Logged, match
+from tests.serial.migration import Migration
 from tests.serial.operations import LIBRARY, SCRIPT, Kind, Operation, Outcome, Session, shown
 from tests.serial.replies import Clocks
 from tests.serial.workload import may_be_noop
@@ -103,34 +103,6 @@ class Redis:
         self._socket.close()
 
 
-class Migration:
-    """Model of IRONKV FOLLOW, which Redis does not have, for a source without keys."""
-
-    def __init__(self) -> None:
-        self.number = 0
-        """Index of the entry that began the migration; 0 if there is none."""
-        self._token = b""
-        self._is_complete = False
-
-    def command(self, logged: Logged, *, is_empty: bool) -> bool:
-        """Apply an IRONKV FOLLOW, and return whether it succeeds."""
-        words = [word.upper() for word in logged.item[2:]]
-        if words[0] != b"NO":
-            if not self.number and is_empty:
-                self.number, self._token, self._is_complete = logged.index, b"", False
-            return bool(self.number)
-        if self._is_complete or b"DISCARD" in words:
-            self.number = 0
-        return not self.number
-
-    def effects(self, effects: list[Any]) -> None:
-        for each in effects:
-            if isinstance(each, list) and each[:3] == [follow.SOURCE, follow.Kind.BEGIN, self.number]:
-                self._token, self._is_complete = each[3], False
-            elif isinstance(each, list) and each[:3] == [follow.SOURCE, follow.Kind.FOLLOW, self._token]:
-                self._is_complete = True
-
-
 def judge(path: Path, entries: Iterable[Entry], operations: list[Operation]) -> int:
     """Check all replies with the Redis on the unix socket `path`, and return how many were compared.
 
@@ -164,7 +136,7 @@ class Replay:
         """Redis's replies to each operation, by place."""
         self._attempts: dict[int, tuple[bytes, list[Any]]] = {}
         """Name of each attempt of a blocking command and Redis's replies, by place."""
-        self._migration = Migration()
+        self._migration = Migration(self._is_empty, lambda: self._redis.send([[b"FLUSHALL"]]))
         self._is_read_only = [False]
         """Whether a migration is under way, by place."""
         self._watchers: dict[Operation, Redis] = {}
@@ -184,7 +156,7 @@ class Replay:
         for place in range(len(self._steps) + 1):
             if place:
                 self._step(place, *self._steps[place - 1])
-                self._is_read_only.append(bool(self._migration.number))
+                self._is_read_only.append(self._migration.is_on)
             for operation in asking[place]:
                 self._ask(operation, place)
         self._redis.flush()
@@ -195,21 +167,22 @@ class Replay:
 
     def _step(self, place: int, database: int, step: Logged) -> None:
         operation, redis = step.operation, self._redis
+        self._migration.reach(step)
         if not step.item:
-            redis.send([[b"EVAL", EXPIRE, b"0", b"%d" % self._for_redis(step.now_ms)]])
+            if not self._migration.is_on:
+                redis.send([[b"EVAL", EXPIRE, b"0", b"%d" % self._for_redis(step.now_ms)]])
         elif step.is_attempt:
-            if not self._migration.number:
+            if not self._migration.refuses_commands:
                 self._attempts[place] = step.item[0], redis.send(_at_once(step.item), database)
         elif operation is None:
             self._migration.effects(step.item[-1])
         elif step.item[0] == b"IRONKV":
-            is_empty = not any(redis.ask([b"DBSIZE"], database=each)[0] for each in DATABASES)
-            succeeds = self._migration.command(step, is_empty=is_empty)
+            succeeds = self._migration.command(step)
             must(
                 operation.outcome is Outcome.UNKNOWN or succeeds == (operation.replies == [b"OK"]),
                 f"entry {step.index} should {'succeed' if succeeds else 'fail'}: {operation}",
             )
-        elif self._migration.number:
+        elif self._migration.is_on if step.item[0] == b"EFFECTS" else self._migration.refuses_commands:
             is_refused = operation.outcome is not Outcome.ANSWERED and step.item[0] != b"EFFECTS"
             must(is_refused, f"entry {step.index} writes during a migration: {operation}")
         elif step.item[0] == b"EXEC" and 0 < step.item[1] <= step.now_ms:  # a watched key has expired
@@ -223,6 +196,9 @@ class Replay:
             self._told[operation][place] = redis.send(
                 commands, operation.session.database, operation.session.proto
             )
+
+    def _is_empty(self) -> bool:
+        return not any(self._redis.ask([b"DBSIZE"], database=each)[0] for each in DATABASES)
 
     def _for_redis(self, at_ms: int) -> int:
         return at_ms - self._clocks.ours + self._clocks.theirs + AHEAD_MS

@@ -44,6 +44,8 @@ ODD_OPTIONS: Final = [
     each for group in GROUPS.values() for each in group if any(part[0] == "[" for part in each)
 ]
 """Templates with options."""
+ODD_TIMES: Final = [each for each in ODD_OPTIONS if "'EX'" in str(each)]
+"""Templates with a time among their options. The log gets these commands of a script in another form."""
 WHOLE_VALUE: Final = templates(
     "TYPE =?; PEXPIRETIME =?; GET =?; LRANGE =? 0 -1; SMEMBERS =?; HGETALL =?; ZRANGE =? 0 -1 WITHSCORES; "
     f"HPEXPIRETIME =? FIELDS {len(FIELDS)} {' '.join('=' + each.decode() for each in FIELDS)}; "
@@ -128,7 +130,13 @@ class Workload:
             [*self._makers], [*self._makers.values()], k=chance.choice((1, 1, 2, 3, 6))
         ):
             operations += make(session)
-        return self._begun(operations or self._plain(session, [b"EXISTS", MARK_KEY]))
+        if not operations or chance.random() < 0.3:  # a read that depends on the writes in front of it
+            operations += self._plain(session, [b"GET", MARK_KEY])
+        return self._begun(operations)
+
+    def lone_script(self, session: Session) -> list[Operation]:
+        """Return a pipeline of one script."""
+        return self._begun(self._script(session))
 
     def answered(self, operation: Operation, replies: list[Any]) -> None:
         operation.answer(replies, next(self._ticks))
@@ -163,7 +171,9 @@ class Workload:
             if chance.random() < self._exact_share:
                 args = self._grammar.sound(chance.choice(EXACT))
             elif may_be_odd and chance.random() < self._odd_share:
-                args = self._grammar.odd(chance.choice(chance.choice((self._templates, ODD_OPTIONS))))
+                args = self._grammar.odd(
+                    chance.choice(chance.choice((self._templates, ODD_OPTIONS, ODD_TIMES)))
+                )
             else:
                 args = self._grammar.sound(chance.choice(self._templates))
             if not (reading and writes(args)):
@@ -202,7 +212,8 @@ class Workload:
     # -- scripts and transactions
 
     def _mark(self) -> Args:
-        return [b"SET", MARK_KEY, b"%d" % next(self._marks)]
+        """Return the assignment of a new mark. Its reply shows whether it has seen the one before."""
+        return [b"SET", MARK_KEY, b"%d" % next(self._marks), b"GET"]
 
     def _calls(self, *, reading: bool) -> Script:
         chance = self._chance

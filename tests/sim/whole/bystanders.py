@@ -8,6 +8,7 @@ A restricted user also tries to write another key, and the oracle would find tha
 from __future__ import annotations
 
 import shlex
+from functools import cache
 from typing import TYPE_CHECKING, Final
 
 from tests.sim.checks import must
@@ -108,13 +109,18 @@ WITH_KEYS: Final = (
 """Episodes that leave keys in database 5, with which no migration could begin."""
 
 
+@cache
+def _requests(step: str) -> list[list[str]]:
+    return [each.split() if "!raw" in each else shlex.split(each) for each in step.split(";") if each.strip()]
+
+
 class Bystander(Caller):
     def __init__(self, clients: SerialClients, number: int) -> None:
         super().__init__(clients.cluster, f"bystander {number}")
         self.host = f"10.0.1.{number}"
         self._chance = chance = clients.cluster.knobs.chance(self.name)
         self._episodes = WITHOUT_KEYS + (() if clients.workload.migrates else WITH_KEYS)
-        self._pause_ms = chance.choice((10, 40, 100))
+        self._pause_ms = chance.choice((25, 60, 150))
         self._steps: list[str] = []
         self._heard = b""
         """Replies since the last step."""
@@ -136,8 +142,7 @@ class Bystander(Caller):
         self._must_hear = b"+OK\r\n" if step.strip() in ("AUTH guest secret", "SELECT 5") else None
         if self.computer is not None:
             cluster.tell(f"{self.name} → {self.computer.name} {step}")
-            requests = [shlex.split(each) if "!raw" not in each else each.split() for each in step.split(";")]
-            if (data := b"".join(map(self._do, filter(None, requests)))) and self._transport is not None:
+            if (data := b"".join(map(self._do, _requests(step)))) and self._transport is not None:
                 self._transport.send(data)
         cluster.world.after(chance.expovariate(1 / self._pause_ms), self.go_on)
 

@@ -33,7 +33,11 @@ class Wire(Transport):
 
     def send(self, data: bytes) -> None:
         self._requests.append(data)
-        self._computer.do(self._read)
+        process = self._computer.process
+        if process is not None and process.late_reads is not None:
+            process.late_reads.append(self._read)
+        else:
+            self._computer.do(self._read)
 
     def _read(self) -> None:
         while self._requests and not (self.reading_paused or self.closed or self._is_lost):

@@ -356,6 +356,8 @@ class Process(OpenNode):
     def __init__(self, computer: Computer, settings: Settings) -> None:
         self.computer = computer
         self._released = False
+        self.late_reads: list[Callable[[], None]] | None = None
+        """Reads of sockets that the event loop does directly after the end of a script's thread, if any."""
         self.guests: dict[str, int] = {}
         """Peers that have connected although this node does not dial them, with the number of their start.
 
@@ -407,8 +409,17 @@ class Process(OpenNode):
 
         def run() -> None:
             result = work()
-            self.loop.call_later(after_ms / 1000, self.scheduler.guard, done, result)
+            self.loop.call_later(after_ms / 1000, end, result)
 
+        def end(result: T) -> None:
+            reads, self.late_reads = self.late_reads or [], None
+            self.scheduler.guard(done, result)
+            for read in reads:
+                read()
+
+        self.late_reads = [] if cluster.script_time.delays_reads() else None
+        if self.late_reads is not None and cluster.serial is not None:
+            cluster.world.after(0, lambda: cluster.serial and cluster.serial.meet_script(self.computer))
         self.loop.call_later(before_ms / 1000, self.scheduler.guard, run)
 
     def fail(self, fault: Fault) -> None:

@@ -43,6 +43,10 @@ class ScriptTime:
         before_ms = whole_ms * self._chance.random()
         return before_ms, whole_ms - before_ms
 
+    def delays_reads(self) -> bool:
+        """Draw whether the requests that are sent during a run reach the node only together with its end."""
+        return self._chance.random() < 0.4
+
     @contextlib.contextmanager
     def applied(self) -> Iterator[None]:
         """Replace the clocks that scripts read during the block."""

@@ -91,6 +91,13 @@ class SerialClient(Caller):
             if self._chance.random() < 0.02:
                 self.cluster.world.after(self._chance.expovariate(1 / 2), self.half_close)
 
+    def send_script(self, computer: Computer) -> bool:
+        """Send a script if the client is idle and connected to this computer. Return whether it has."""
+        if self.computer is not computer or self._session is None or self.waiting or self.stopped:
+            return False
+        self.run(self._workload.lone_script(self._session))
+        return True
+
     def run(self, operations: list[Operation]) -> None:
         if operations:
             self.send([*map(SerialRequest, operations)])
@@ -124,6 +131,10 @@ class SerialClients:
             if keyspace.feature_level == LEVEL and (not self._is_prepared or self.chance.random() < 0.1):
                 self._is_prepared = True
                 cluster.order(leader, self.workload.preparations())
+
+    def meet_script(self, computer: Computer) -> None:
+        """Let one client send a script while another one runs in the thread, which bursts rarely do."""
+        any(client.send_script(computer) for client in self.clients)
 
     def finish(self, members: list[Computer], redis: Path | None) -> None:
         """End a migration, read the whole state of a member, and let Redis judge all replies."""

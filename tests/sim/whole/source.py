@@ -26,7 +26,7 @@ def applied(cluster: Cluster) -> Iterator[None]:
         assert computer is not None
         if session.state.phase is not Phase.FOLLOWING:
             session.token = session._new_token
-            complete = Received(Kind.FOLLOW, [0, b"0" * 40, 0], code=[])
+            complete = Received(Kind.FOLLOW, [0, b"0" * 40, 0, []])
             session._post(session, Received(Kind.BEGIN, [session.token]))
             computer.later(chance.expovariate(1 / 20), lambda: session._post(session, complete))
 
