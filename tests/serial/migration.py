@@ -14,7 +14,7 @@ class Migration:
     """State of the migration at a place of the log."""
 
     def __init__(self, is_empty: Callable[[], bool], clear: Callable[[], object]) -> None:
-        """The two functions examine and delete the keys of the replay."""
+        """Begin without a migration. The two functions examine and delete the keys of the replay."""
         self._is_empty, self._clear = is_empty, clear
         self._phase: Phase | None = None
         self._number, self._token = 0, b""
