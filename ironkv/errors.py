@@ -59,7 +59,7 @@ class NotAvailable(ReplyError):
 
 
 class NoRoom(NotAvailable):
-    """The request is too large for the disk. Nothing was done, and another node must not be asked."""
+    """Disk or memory lack room for the request. Nothing was done, and another node must not be asked."""
 
 
 class OutcomeUnknown(ReplyError):
@@ -70,5 +70,7 @@ class Fault(IronKVError):
     """Durability or state is in doubt, so the node must stop. The message says what to do."""
 
 
-OUT_OF_MEMORY: Final = NotAvailable("OOM command not allowed when used memory > 'maxmemory'.")
+OUT_OF_MEMORY: Final = NoRoom("OOM command not allowed when used memory > 'maxmemory'.")
 """Reply to commands that add data while the leader's memory is full."""
+MACHINE_IS_FULL: Final = NoRoom("OOM command not allowed: the leader's machine has too little free memory")
+"""Reply to a write that the leader could not hold, whatever `maxmemory` is."""

@@ -47,6 +47,8 @@ def integer(text: bytes) -> int:
     """
     if len(text) <= 2 and text in SMALL_INTEGERS:
         return SMALL_INTEGERS[text]
+    if len(text) > PLAIN_INTEGER_MAX + 2:  # INCR must not examine a long string
+        raise NotInteger
     digits = text if text.isdigit() else text[1:] if text[:1] == b"-" else b""
     if digits.isdigit() and (digits[0] != 0x30 or text == b"0"):
         if len(digits) <= PLAIN_INTEGER_MAX:

@@ -38,6 +38,9 @@ from ironkv.commands.streams import stream_claims, stream_groups, stream_info, s
 from ironkv.commands.strings import bitfields, bitmaps, hyperloglog, increments, increx, lcs, pfdebug, strings  # noqa: F401
 from ironkv.commands.table import TABLE, Handler, Route
 
+# isort: split
+from ironkv.commands.costs import estimates  # noqa: F401  (it adds to the rows above)
+
 WRITE_HANDLERS: Final[dict[bytes, Handler]] = {
     name: row.handler
     for name, row in TABLE.items()

@@ -22,6 +22,7 @@ from ironkv.resp.quoting import c_text
 from ironkv.resp.replies import Reply
 
 if TYPE_CHECKING:
+    from ironkv.commands.costs.model import Estimate, Grows
     from ironkv.keyspace.keyspace import Keyspace
 
 Args: TypeAlias = list[bytes]
@@ -104,12 +105,18 @@ class Command:
         "changes_users",
         "check",
         "checks_first",
+        "cost",
+        "costs_when",
+        "deletes",
         "find_keys",
         "flags",
+        "grown_keys",
+        "grows",
         "handler",
         "heavy",
         "is_checked",
         "is_simple",
+        "key_bytes",
         "keys",
         "level",
         "lower_name",
@@ -187,6 +194,18 @@ class Command:
         """Whether a full disk rejects the command. Scripts count: their writes are not known in advance."""
         self.changes_users = name in ("ACL|SETUSER", "ACL|DELUSER")
         """WRITE: whether the reply waits until all reachable nodes have applied it (`server.barriers`)."""
+        self.cost: Estimate | None = None
+        """Estimates the cost that the size of a request does not bound (`commands.costs`)."""
+        self.costs_when: Callable[[Args], bool] | None = None
+        """Returns whether a request needs `cost`. None if all do."""
+        self.deletes = False
+        """WRITE: whether `cost` is that of a search for data to delete, which alone is never refused."""
+        self.grows: Grows | None = None
+        """WRITE: returns what it may add to its keys. None if that is at most its arguments."""
+        self.grown_keys = slice(None)
+        """WRITE: those of its keys that may grow."""
+        self.key_bytes = 200 if "string" in self.acl_categories else 2_500 if "@stream" in words else 900
+        """WRITE: memory in bytes of a key that it creates, without the arguments."""
         self.run: RunHandler | None = None
         """READ: answers a run of such requests at once (`run_of`)."""
         self.noop_check: NoopCheck | None = None
@@ -325,6 +344,35 @@ def noop_when(name: str, reply: Reply, *, minimum: int) -> Callable[[F], F]:
         return sees
 
     return enter
+
+
+def cost_of(
+    *names: str, when: Callable[[Args], bool] | None = None, deletes: bool = False
+) -> Callable[[Estimate], Estimate]:
+    """Add the estimate for these commands. `when` and `deletes` are `Command.costs_when` and `deletes`."""
+
+    def enter(estimate: Estimate) -> Estimate:
+        for row in map(_row, names):
+            row.cost, row.costs_when, row.deletes = estimate, when, deletes
+        return estimate
+
+    return enter
+
+
+def growth_of(*names: str, keys: slice = slice(None)) -> Callable[[Grows], Grows]:
+    """Add a function that returns what one of these writes may add to each of these `keys`."""
+
+    def enter(grows: Grows) -> Grows:
+        for row in map(_row, names):
+            row.grows, row.grown_keys = grows, keys
+        return grows
+
+    return enter
+
+
+def _row(name: str) -> Command:
+    container, _, sub = name.encode().partition(b"|")
+    return TABLE[container].subcommands[sub] if sub else TABLE[container]
 
 
 def checks_first(handler: F) -> F:

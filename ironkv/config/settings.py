@@ -184,6 +184,8 @@ class LimitsSection(Struct):
     lfu_log_factor: Natural = 10
     lfu_decay_time: Natural = 1
     busy_reply_threshold: Natural = 5_000
+    max_write_work_ms: Natural = 10_000
+    max_read_work_ms: Natural = 3_000
     max_proposal_bytes: Annotated[Size, Meta(ge=1 << 20, le=1 << 30)] = 64 << 20
 
 
@@ -260,6 +262,8 @@ LIVE: Final = frozenset(
         "limits.pubsub_output_soft",
         "limits.pubsub_output_soft_s",
         "limits.max_proposal_bytes",
+        "limits.max_write_work_ms",
+        "limits.max_read_work_ms",
         "limits.maxmemory",
         "limits.maxmemory_policy",
         "limits.maxmemory_policy_by_db",

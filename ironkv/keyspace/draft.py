@@ -296,6 +296,9 @@ class Draft(Keyspace):
 
         A draft and its databases refer to each other, so they would stay until the next garbage collection.
         """
+        for database in self.databases:
+            if database is not None:  # the traceback of an aborted run may still hold it
+                database.values, database.deadlines = [], []
         self.databases.clear()
         self.forked.clear()
 

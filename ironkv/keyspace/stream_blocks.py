@@ -212,7 +212,7 @@ class Entries:
     together, which costs much less for each of them.
     """
 
-    __slots__ = ("_blocks", "_bounds", "_fresh", "_fresh_max", "_keys", "_length")
+    __slots__ = ("_blocks", "_bounds", "_fresh", "_fresh_max", "_keys", "_length", "bytes_max", "words_max")
 
     def __init__(self) -> None:
         self._blocks: list[Block] = []
@@ -224,6 +224,8 @@ class Entries:
         """Maximum (bytes, entries) of a block when the fresh entries were added."""
         self._length = 0
         """Number of entries, with the fresh ones."""
+        self.words_max = self.bytes_max = 0
+        """Upper bounds of the words and of the bytes of one entry, for estimates of costs (not state)."""
 
     @classmethod
     def of_blocks(cls, blocks: list[Block]) -> Self:
@@ -231,6 +233,10 @@ class Entries:
         new._blocks = blocks
         new._keys = [block.key for block in blocks]
         new._length = sum(map(len, blocks))
+        for block in filter(None, blocks):
+            # The header of an array in MessagePack grows with its length.
+            new.words_max = max(new.words_max, 2 * len(unpackb(max(block.packed))))
+            new.bytes_max = max(new.bytes_max, max(map(len, block.packed)) + sum(map(len, block.fields)))
         return new
 
     def copy(self) -> Self:
@@ -242,6 +248,7 @@ class Entries:
         new._blocks = layered_blocks(self._blocks, Block.copy)
         new._keys, new._length = layered_list(self._keys), self._length
         new._fresh, new._fresh_max, new._bounds = self._fresh[:], self._fresh_max, self._bounds
+        new.words_max, new.bytes_max = self.words_max, self.bytes_max
         return new
 
     def _packed(self) -> Self:
@@ -276,6 +283,16 @@ class Entries:
         if found is None:
             return next((items for _, items in self._fresh_between(id_, id_)), None)
         return self._blocks[found[0]].entry(found[1])[1]
+
+    def weight(self) -> int:
+        """Return an upper bound of the bytes of all entries, with their field names."""
+        fresh = sum(sum(map(len, words)) + len(words) for _, words in self._fresh)
+        return fresh + sum(block.size + len(block) * sum(map(len, block.fields)) for block in self._blocks)
+
+    def count_near(self, first: Id, last: Id) -> int:
+        """Return an upper bound of the number of entries from id `first` to `last`."""
+        blocks = self._blocks[self._block_of(first) : self._block_of(last) + 1]
+        return sum(map(len, blocks)) + len(self._fresh)
 
     def first(self) -> Id:
         """Return the lowest id, or 0 without entries."""
@@ -340,6 +357,10 @@ class Entries:
             self._pack()
             self._bounds = bounds
         self._fresh.append((id_, words))
+        if len(words) > self.words_max:
+            self.words_max = len(words)
+        if (size := sum(map(len, words))) > self.bytes_max:
+            self.bytes_max = size
         self._length += 1
         if len(self._fresh) > self._fresh_max or self._length == 1:  # B4
             self._pack()

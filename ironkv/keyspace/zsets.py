@@ -232,6 +232,11 @@ class SortedSet:
             return len(self)
         return self._before(block) + bisect_right(self._block_scores[block], score)
 
+    @property
+    def has_one_score(self) -> bool:
+        """Whether `lex_range` finds a range by bisection."""
+        return self._is_skiplist and (not self._blocks or self._block_scores[0][0] == self._tops[-1][0])
+
     def lex_range(self, lower: LexBound, upper: LexBound, *, backwards: bool = False) -> tuple[int, int]:
         """Return the range of members between two ends. All scores must be equal.
 
@@ -239,7 +244,7 @@ class SortedSet:
         one member after the other from the end where it starts. This function then does so for both, because
         a binary search would depend on the blocks, which may differ between replicas.
         """
-        if not self._is_skiplist or (self._blocks and self._block_scores[0][0] != self._tops[-1][0]):
+        if not self.has_one_score:
             return self._lex_range_by_looking(lower, upper, backwards)
         start = self._lex_rank(lower, behind_equal=lower.exclusive)
         stop = self._lex_rank(upper, behind_equal=not upper.exclusive)

@@ -6,6 +6,7 @@ import logging
 from typing import TYPE_CHECKING, Final
 
 from ironkv.cgroups import default_maxmemory_clients
+from ironkv.commands.costs.model import UNKNOWN
 from ironkv.config.settings import LIVE
 from ironkv.server.output_limit import OutputLimit
 from ironkv.server.rate_limits import Rates
@@ -88,7 +89,14 @@ def apply_and_watch(view: View, dispatch: Dispatch) -> None:
         dispatch.busy.threshold_ms = limits.busy_reply_threshold
         dispatch.tracking.limit(limits.tracking_table_max_keys)
 
+    def set_work_limits() -> None:
+        admission = dispatch.admission
+        admission.limits.write_ns = 1_000_000 * limits.max_write_work_ms or UNKNOWN
+        admission.limits.read_ns = 1_000_000 * limits.max_read_work_ms or UNKNOWN
+        admission.forget()
+
     for names, apply in (
+        (("limits.max_write_work_ms", "limits.max_read_work_ms"), set_work_limits),
         (LIMITS, set_limits),
         (PROTECTION, set_protection),
         (RATES, set_rates),

@@ -15,6 +15,8 @@ The caches of the log and the buffers of clients do not count (`node.buffers`).
 
 from __future__ import annotations
 
+from collections.abc import Collection
+from itertools import filterfalse
 from math import ceil
 from sys import getsizeof
 from typing import TYPE_CHECKING, Any, Final
@@ -43,6 +45,8 @@ SETTINGS: Final = (
 )
 KEYS_MAX: Final = 1_000
 """Maximum keys of one deletion, which take about 3 ms to choose."""
+AHEAD_KEYS_MAX: Final = 20_000
+"""Maximum keys of one deletion for which a write waits."""
 DELAY_S: Final = 0.002
 """Seconds between a batch and the deletion after it. So the deletion shares an entry with the next writes."""
 SIZED: Final = 16
@@ -76,7 +80,7 @@ class Eviction:
         self._chooser = VictimChooser(replica.keyspace)
         self.batch: Batch | None = None
         self.pending = 0
-        """1 while a deletion is not applied yet. The next one waits for it."""
+        """Number of deletions that are not applied yet. The next one waits for them, unless a write does."""
         self._used = 0.0
         """Estimate of the memory in use, in bytes."""
         self._is_counted = False
@@ -141,7 +145,8 @@ class Eviction:
     # -- memory in use
 
     @property
-    def _is_active(self) -> bool:
+    def is_active(self) -> bool:
+        """Whether this node evicts keys when its memory is full."""
         return (
             self._replica.leading
             and self._limits.maxmemory > 0
@@ -152,11 +157,11 @@ class Eviction:
     @property
     def makes_room(self) -> bool:
         """Whether evictions make room, so that commands that add data need not be rejected."""
-        return self._is_active and self._memory.measurements > 0 and not self._exhausted
+        return self.is_active and self._memory.measurements > 0 and not self._exhausted
 
     def check(self) -> None:
         """Measure the memory in use if that is cheap enough now, and evict keys if there is too much."""
-        if not self._is_active:
+        if not (self.is_active and self._replica.may_apply()):  # the draft of a script would count as data
             return
         self._measure()
         self._evict()
@@ -182,7 +187,7 @@ class Eviction:
 
     @property
     def _may_be_far_off(self) -> bool:
-        """Whether so much was evicted by the estimate alone that its error may be a large part of the keys."""
+        """Whether so much was evicted by the estimate alone that its error may matter."""
         return self._freed > (self._limits.maxmemory - self._memory.empty) * UNMEASURED_MAX
 
     def _correct(self, used: int) -> None:
@@ -197,7 +202,7 @@ class Eviction:
 
     def applied(self, size: int) -> None:
         """Count applied entries of `size` bytes, and evict keys if they have exceeded the limit."""
-        if self._is_active:
+        if self.is_active:
             self._logged += size
             self._used += self._growth * size
             most = (self._measured or 0) + GROWTH_MAX * self._logged if self._is_counted else self._used
@@ -207,7 +212,7 @@ class Eviction:
 
     def _evict_now(self) -> None:
         self._scheduled = False
-        if self._is_active:
+        if self.is_active and self._replica.may_apply():
             if self._is_counted or self._may_be_far_off:
                 self._measure()
             self._evict()
@@ -231,6 +236,24 @@ class Eviction:
             self._replica.check_memory()
         # A key that a client is writing now must not disappear right after the reply.
         busy = self._replica.proposals.keys_in_flight(set().union(*victims.values()))
+        effects, _ = self._deletion(victims, busy)
+        if effects:
+            self._replica.proposals.write_effects(self, [EFFECTS, effects])
+            self._replica.wake()
+
+    def make_room(self, size: int, spared: set[bytes]) -> int:
+        """Log the deletion of about `size` bytes ahead of the waiting batches, and return its bytes."""
+        if not self.is_active:
+            return 0
+        victims = self._choose(size, AHEAD_KEYS_MAX, spared)
+        effects, freed = self._deletion(victims, spared)
+        if effects:
+            self._replica.proposals.write_ahead(self, [EFFECTS, effects])
+            self._replica.wake()
+        return freed
+
+    def _deletion(self, victims: Victims, busy: set[bytes]) -> tuple[list[Any], int]:
+        """Return the effects that delete the victims except the `busy` ones, and count their bytes."""
         effects: list[Any] = []
         count = logged = 0
         for database, chosen in victims.items():
@@ -241,19 +264,24 @@ class Eviction:
                 effects += database.index, [EVICT_VOLATILE if is_volatile else EVICT, *keys]
                 count += len(keys)
                 logged += sum(map(len, keys)) + 2 * len(keys)
-        if effects:
-            self._in_flight = int(count * self._key_bytes)
-            self._logged -= logged  # `applied` counts this entry, too, but it adds nothing
-            self._used -= self._in_flight + self._growth * logged
-            self._replica.proposals.write_effects(self, [EFFECTS, effects])
-            self._replica.wake()
+        freed = int(count * self._key_bytes)
+        self._in_flight += freed
+        self._logged -= logged  # `applied` counts this entry, too, but it adds nothing
+        self._used -= freed + self._growth * logged
+        return effects, freed
 
-    def _choose(self, wanted: float) -> Victims:
-        """Return keys to evict: about `wanted` bytes, at most `KEYS_MAX` keys."""
+    def _choose(self, wanted: float, maximum: int = 0, spared: Collection[bytes] = ()) -> Victims:
+        """Return keys to evict: about `wanted` bytes, at most `maximum` or `KEYS_MAX`, none of `spared`."""
         victims: dict[Database, dict[bytes, None]] = {}
-        count = 0
-        while (left := ceil(wanted / self._key_bytes) - count) > 0 and count < KEYS_MAX:
-            found = self._chooser.coldest(min(left, KEYS_MAX - count))
+        count, maximum = 0, maximum or KEYS_MAX
+        while (left := ceil(wanted / self._key_bytes) - count) > 0 and count < maximum:
+            found = self._chooser.coldest(min(left, maximum - count) + len(spared))
+            if spared:
+                found = {
+                    db: rest
+                    for db, keys in found.items()
+                    if (rest := [*filterfalse(spared.__contains__, keys)])
+                }
             sizes = [
                 _size_of(database, key)
                 for database, keys in found.items()

@@ -14,8 +14,10 @@ from ironkv.errors import Fault, NotAvailable
 from ironkv.keyspace import feature_level
 from ironkv.raft.configuration import Address
 from ironkv.raft.messages import Entry, Persist, Role
+from ironkv.replication.proposals import named_keys
 from ironkv.replication.read_index import mode_of
 from ironkv.replication.replica_acks import ReplicaAckWaiters
+from ironkv.server.replica import Room
 
 if TYPE_CHECKING:
     from ironkv.config.settings import Settings
@@ -33,6 +35,7 @@ if TYPE_CHECKING:
     from ironkv.node.view import View
     from ironkv.node.write_admission import WriteAdmission
     from ironkv.peers.links import Links
+    from ironkv.replication.deferred_reply import ScriptRequest
     from ironkv.replication.driver import Driver
     from ironkv.replication.membership import Membership
     from ironkv.replication.proposals import Proposals
@@ -151,6 +154,8 @@ class LocalReplica:
 
     def check_memory(self, *, urgent: bool = False) -> None:
         """Compare the memory in use with `limits.maxmemory` if this node would reject writes for it."""
+        if not urgent:
+            self.dispatch.admission.forget()
         if self.leading and not self.eviction.makes_room:
             self.write_admission.check_memory(urgent=urgent)
         self.update_admission()
@@ -158,6 +163,14 @@ class LocalReplica:
     def recheck_room(self) -> NotAvailable | None:
         self.check_memory(urgent=True)
         return self.no_room
+
+    def memory_room(self, admitted: int) -> Room:
+        room = self.write_admission.room(admitted, evicts=self.eviction.is_active)
+        self.update_admission()
+        return room
+
+    def make_room(self, size: int, request: ScriptRequest) -> int:
+        return self.eviction.make_room(size, {*named_keys(request), *request.watched})
 
     def check_room(self, size: int) -> None:
         self.persistence.check_room(size)

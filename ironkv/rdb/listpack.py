@@ -32,7 +32,8 @@ def read(blob: bytes) -> list[bytes]:
         raise Corrupt("the size of a listpack does not match its header")
     items: list[bytes] = []
     at = _HEAD.size
-    while at < last:
+    count = _HEAD.unpack_from(blob)[1]
+    while at < last and (len(items) < count or count == _MANY):  # `rdb.extent` relies on the header
         item, end = _element(blob, at)
         items.append(item)
         size = end - at
@@ -40,7 +41,6 @@ def read(blob: bytes) -> list[bytes]:
         at = end + len(backwards)
         if blob[end:at] != backwards:
             raise Corrupt("the length of a listpack element does not match its trailer")
-    count = _HEAD.unpack_from(blob)[1]
     if at != last or count not in (len(items), _MANY):
         raise Corrupt("the number of elements of a listpack does not match its header")
     return items

@@ -28,6 +28,18 @@ def decompress(data: bytes, size: int) -> bytes:
     return bytes(out)
 
 
+def beginning(data: bytes, size: int) -> bytes:
+    """Return the first `size` bytes of a compressed string. Raises Corrupt."""
+    out, at = bytearray(), 0
+    while at < len(data) and len(out) < size:
+        if data[at] < 32:
+            out += data[at + 1 : at + 2 + data[at]]
+            at += 2 + data[at]
+        else:
+            at = _repeat(data, at, out)
+    return bytes(out[:size])
+
+
 def _repeat(data: bytes, at: int, out: bytearray) -> int:
     """Execute the repeat instruction at `at`, and return the index of the next instruction."""
     length = (data[at] >> 5) + 2

@@ -19,7 +19,7 @@ from typing import Final
 
 from ironkv.rdb.checksum import crc64
 from ironkv.rdb.corrupt import Corrupt, Empty, Truncated
-from ironkv.rdb.lzf import decompress
+from ironkv.rdb.lzf import beginning, decompress
 
 CHUNK: Final = 1 << 18
 """Bytes that are read at once."""
@@ -172,6 +172,15 @@ class Source:
         if self.unpacked > STRING_MAX:
             raise Corrupt(f"the compressed strings of a key have more than {STRING_MAX} bytes")
         return decompress(self.take(compressed), size)
+
+    def skip_string(self, wanted: int) -> tuple[bytes, int]:
+        """Read a string without decompressing all of it. Return its first `wanted` bytes, and its size."""
+        if self.byte() != 0xC0 | _COMPRESSED:
+            self._at -= 1
+            whole = self.string()
+            return whole[:wanted], len(whole)
+        compressed, size = self.length(), self.length()
+        return beginning(self.take(compressed), wanted), size
 
     def count(self) -> int:
         """Read the number of elements of a value. Raises Empty if there are none, so that nothing follows."""

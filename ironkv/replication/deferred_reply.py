@@ -9,6 +9,9 @@ from ironkv.replication import entry_codec
 from ironkv.resp.replies import Reply
 
 if TYPE_CHECKING:
+    from collections.abc import Collection
+
+    from ironkv.commands.costs.model import Cost
     from ironkv.commands.scripting.redis_call import Context
     from ironkv.replication.proposals import Batch
 
@@ -41,7 +44,7 @@ class DeferredReply:
 class ScriptRequest:
     """Script, or transaction with one. The leader runs it once its state holds all earlier writes."""
 
-    __slots__ = ("args", "connection", "row", "takes_long")
+    __slots__ = ("args", "connection", "is_script", "needs", "room", "row", "takes_long", "watched")
 
     def __init__(self, connection: Any, row: Command, args: Any) -> None:
         self.connection = connection
@@ -50,12 +53,20 @@ class ScriptRequest:
         self.args = args
         self.takes_long = False
         """Whether it has taken too long on the event loop before, and so must run in a thread."""
+        self.is_script = row.runs_lua or row.runs_on_leader or row.name == "EXEC"
+        """Whether it has a script. Other writes run on a draft only for their cost (`server.admission`)."""
+        self.needs: Cost | None = None
+        """Memory for which its last run has lacked room."""
+        self.room = 0
+        """Bytes for which the leader has made room since."""
+        self.watched: Collection[bytes] = ()
+        """Keys that a transaction has watched. No eviction that goes ahead of it may take them."""
 
 
 class Outcome:
     """Result of a ScriptRequest. It replaces the request in the batch."""
 
-    __slots__ = ("_effects", "context", "is_void", "logged", "ns", "reply", "request")
+    __slots__ = ("_effects", "context", "is_void", "logged", "ns", "reply", "request", "waits")
 
     def __init__(
         self, request: ScriptRequest, reply: Reply, context: Context, logged: bytes | None, ns: int = 0
@@ -70,9 +81,16 @@ class Outcome:
         """Duration of the run in nanoseconds."""
         self.is_void = logged is None
         """Whether the run was aborted. If so, its effects are dropped and the draft is unusable."""
+        self.waits = False
+        """Whether the run was aborted to begin again in a later batch, once there is room for its writes."""
         self.logged = logged or b""
         """Encoded item for the log (`commands.scripting.effects`); empty without effects."""
         self._effects: list[Any] | None = None
+
+    @property
+    def was_trial(self) -> bool:
+        """Whether the run has only shown that a write is within the limits. It is logged as any other."""
+        return not (self.is_void or self.request.is_script)
 
     @property
     def effects(self) -> list[Any]:

@@ -35,6 +35,7 @@ from time import perf_counter_ns
 from typing import Any, Final, Protocol
 
 from ironkv.commands import command_usage
+from ironkv.commands.costs.model import Growths, cost_of_request
 from ironkv.commands.scripting.effects import EFFECTS, EVICTIONS, apply_effects
 from ironkv.commands.table import ONE_KEY, TABLE, Args, find
 from ironkv.errors import UNKNOWN, NotAvailable, OutcomeUnknown, ReplyError
@@ -82,9 +83,12 @@ class Batch:
         "deferred_replies",
         "draft",
         "effects",
+        "examined",
         "fate",
+        "growths",
         "index",
         "items",
+        "memory",
         "name",
         "owners",
         "replies",
@@ -92,6 +96,7 @@ class Batch:
         "stamp_ms",
         "term",
         "ticks",
+        "work",
     )
 
     def __init__(self) -> None:
@@ -109,6 +114,11 @@ class Batch:
         self.database = 0
         self.deferred_replies = 0
         self.bytes = 0
+        self.work = self.memory = 0
+        """Estimated nanoseconds and bytes that applying it takes (`server.admission`)."""
+        self.growths: Growths | None = None
+        """What the first `examined` items may add to keys; None until an estimate needs it."""
+        self.examined = 0
         self.ticks = False
         """Whether to log the batch even if it has no write."""
         self.index = self.term = self.stamp_ms = 0
@@ -180,6 +190,7 @@ class Batch:
         rest.items = [database, *self.items[place:]]
         rest.database, rest.scripts, self.scripts = self.database, self.scripts, 0
         del self.items[place:]
+        rest.memory = _memory_of(rest.items)  # the other writes behind a script run on the draft
         self.deferred_replies, rest.deferred_replies = _unlogged(self.items), _unlogged(rest.items)
         for owner, count in zip(self.owners, self.counts, strict=True):
             if count > replies:
@@ -201,6 +212,15 @@ class Batch:
 def _unlogged(program: list[Any]) -> int:
     """Return the number of items that are not logged unchanged."""
     return sum(type(item) is not int and (type(item) is not list or item[0] == b"EXEC") for item in program)
+
+
+def _memory_of(items: list[Any]) -> int:
+    """Return the bytes that the writes among some items may add, by the sizes of their requests."""
+    return sum(
+        _memory_of(item[2]) if item[0] == b"EXEC" else cost_of_request(find(item), item).memory
+        for item in items
+        if type(item) is list and item[0] in TABLE
+    )
 
 
 def _logged(item: Any) -> codec.Item | codec.Encoded | None:
@@ -295,6 +315,8 @@ class Proposals:
         """Closed batches before `open_batch`, oldest first. They are not proposed yet."""
         self._queue: deque[Batch] = deque()
         """Batches that were proposed or rejected, and whose replies are not delivered. Oldest first."""
+        self._ahead: Batch | None = None
+        """Batch of `write_ahead`, until the rest of the batch in preparation is postponed."""
         self._orphaned = False
         """Whether the queue may have batches of a term that is over."""
         self._running: Batch | None = None
@@ -339,6 +361,19 @@ class Proposals:
         batch.effects = 1
         owner.batch = batch
         owner.pending += 1
+
+    def write_ahead(self, owner: ReplyReceiver, effects: list[Any]) -> None:
+        """Add effects of this node in a batch of their own, ahead of a script that is being postponed.
+
+        No WATCH check of the overtaken batches is made yet, because they arrived behind a script.
+        """
+        self._ahead = Batch()
+        self._ahead.items.append(effects)
+        self._ahead.expect_replies(owner, 1)
+
+    def unresolved(self) -> list[Batch]:
+        """Return the batches without an outcome, oldest first."""
+        return [batch for batch in (*self._queue, *self.closed, self.open_batch) if batch.replies is None]
 
     def close_batch(self) -> None:
         """Close the open batch, so that the next command begins another entry."""
@@ -386,7 +421,7 @@ class Proposals:
 
     def may_touch(self, keys: set[bytes]) -> bool:
         """Return whether an unresolved batch may change one of these keys, in any database."""
-        batches = [batch for batch in (*self._queue, *self.closed, self.open_batch) if batch.replies is None]
+        batches = self.unresolved()
         if sum(len(batch.items) for batch in batches) > CHECKED_COMMANDS_MAX:
             return True
         return any(_may_touch(item, keys) for batch in batches for item in batch.items)
@@ -407,7 +442,7 @@ class Proposals:
                     if item[1] in keys:
                         found.add(item[1])
                 elif type(item) is not int:
-                    found |= keys.intersection(_named_keys(item))
+                    found |= keys.intersection(named_keys(item))
         return found
 
     def count_bytes(self, owner: ReplyReceiver, size: int) -> None:
@@ -583,8 +618,8 @@ class Proposals:
                 database = item
             elif type(item) is ScriptRequest:
                 outcome = runner.run(item, draft, database)
-                if outcome is None:
-                    if is_unused:
+                if outcome is None or outcome.waits:
+                    if outcome is None and is_unused:
                         again = runner.draft(draft.now_ms, draft.applied_index)
                         self._begin_run(batch, place, database, again)
                         return False
@@ -595,7 +630,9 @@ class Proposals:
                 draft.is_exact = draft.is_exact and outcome.is_exact
                 size += len(outcome.logged)
                 self._has_run(runner, batch, place, database, outcome)
-                if batch.scripts and (outcome.is_void or size > ENTRY_BYTES or not runner.is_free):
+                # A transaction may choose other random elements when it is applied than in its trial.
+                is_unsure = outcome.is_void or (outcome.was_trial and item.args[0] == b"EXEC")
+                if batch.scripts and (is_unsure or size > ENTRY_BYTES or not runner.is_free):
                     self._split(batch, place + 1, database)
                     break
             elif type(item) is list:
@@ -613,8 +650,11 @@ class Proposals:
             if batch.replies is not None:
                 return  # this node has lost leadership: the client already knows that nothing was done
             batch.ticks |= draft.met_unlogged_expiry
-            self._has_run(self._runner(), batch, place, database, outcome)
-            if len(batch.items) > place + 1:
+            if not outcome.waits:
+                self._has_run(self._runner(), batch, place, database, outcome)
+            if outcome.waits:
+                self._split(batch, place, database)
+            elif len(batch.items) > place + 1:
                 self._split(batch, place + 1, database)
             elif batch is self.open_batch:  # a later script would not see the effects of this one
                 self.close_batch()
@@ -627,6 +667,9 @@ class Proposals:
         """Replace a script by its outcome, and insert the attempts of blocked clients after it."""
         batch.items[place] = outcome
         batch.scripts -= 1
+        if outcome.was_trial:
+            batch.items[place] = args = outcome.request.args
+            batch.deferred_replies -= args[0] != b"EXEC"
         if not outcome.logged or not runner.has_blocked_clients:
             return
         outer, self.open_batch = self.open_batch, Batch()
@@ -643,6 +686,9 @@ class Proposals:
             self.open_batch = rest
         else:
             self.closed.insert(1, rest)
+        if self._ahead is not None:
+            self.closed.insert(1, self._ahead)
+            self._ahead = None
 
     def _answer_reads(self, batch: Batch) -> None:
         """Deliver the replies of a batch that needs no entry, because its scripts changed nothing."""
@@ -772,6 +818,7 @@ class Proposals:
             # Connections keep their last batch because they need its index. Its commands must not stay in
             # memory.
             batch.items, batch.owners, batch.counts, batch.replies = [], [], [], []
+            batch.growths = None
             batch.drop_draft()
         if not queue:
             self._orphaned = False
@@ -815,7 +862,7 @@ def _decide(batch: Batch) -> None:
         batch.items[place] = DeferredReply(batch.owners[0], None, refusal)
 
 
-def _named_keys(item: Any) -> Iterator[bytes]:
+def named_keys(item: Any) -> Iterator[bytes]:
     """Yield the keys that an item names. Scripts name theirs as arguments."""
     if type(item) is ScriptRequest:
         item = item.args
@@ -825,7 +872,7 @@ def _named_keys(item: Any) -> Iterator[bytes]:
         return
     if item[0] in (b"EXEC", EFFECTS):
         for each in item[-1]:
-            yield from _named_keys(each)
+            yield from named_keys(each)
     elif item[0] in EVICTIONS:
         yield from item[1:]
     elif item[0].upper() in TABLE:

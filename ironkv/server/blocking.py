@@ -19,15 +19,18 @@ from collections.abc import Collection, Iterable
 from typing import TYPE_CHECKING, Any, Final
 
 from ironkv.commands.blocking import same_request, wait_ms
+from ironkv.commands.costs.meter import TooCostly, check_read
+from ironkv.commands.costs.model import FREE, Cost
 from ironkv.commands.reply_future import ReplyFuture
 from ironkv.commands.sorted_sets.sorted_sets import ADD_OPTIONS
+from ironkv.commands.streams.stream_ids import id_text
 from ironkv.commands.streams.stream_reads import ReadRequest, new_entries, parse_read
 from ironkv.commands.table import TABLE, Args, Command, Route
-from ironkv.errors import CommandError, NotAvailable, ReplyError, WrongType
+from ironkv.errors import CommandError, NoRoom, NotAvailable, ReplyError, WrongType
 from ironkv.keyspace.keyspace import Database
 from ironkv.keyspace.slots import slot_of
 from ironkv.keyspace.streams import Stream
-from ironkv.replication.deferred_reply import DeferredReply
+from ironkv.replication.deferred_reply import DeferredReply, ScriptRequest
 from ironkv.resp.replies import NULL_ARRAY, Reply
 
 if TYPE_CHECKING:
@@ -98,6 +101,14 @@ class Waiter:
             self.connection.batch = self.batch  # WAIT needs the entry's index
             self._blocking.tried(self, replies[0])
 
+    def read(self, db: Database) -> Reply:
+        """Return the new entries for XREAD, or None. Raises WrongType and TooCostly."""
+        assert self.reading is not None
+        request, starts = self.reading
+        resolved = [*self.args[: -len(starts)], *map(id_text, starts)]
+        check_read(self.connection.dispatch.admission.limits, self.row, db, resolved)
+        return new_entries(db, request, starts)
+
     def wants_as(self, other: Waiter) -> bool:
         """Return whether both waiters want the same from a key, so that either can be served."""
         return same_request(self.row, self.args, other.row, other.args)
@@ -117,12 +128,12 @@ class _Reading:
 
     lower_name = "xread"
     route = Route.READ
+    cost = None
     usage = TABLE[b"XREAD"].usage
 
     @staticmethod
     def handler(db: Database, waiter: Waiter, now_ms: int) -> Reply:
-        assert waiter.reading is not None
-        return new_entries(db, *waiter.reading)
+        return waiter.read(db)
 
     timed = handler
 
@@ -169,8 +180,11 @@ class Blocking:
         else:
             self._enqueue(waiter)
 
-    def _attempt(self, waiter: Waiter) -> None:
-        """Add an attempt of the command to the batch. As in Redis, it tries all its keys again."""
+    def _attempt(self, waiter: Waiter, *, follows: bool = False) -> None:
+        """Add an attempt of the command to the batch. As in Redis, it tries all its keys again.
+
+        One that `follows` a write is left out if it would have to run on a draft: `serve` makes it later.
+        """
         if waiter.reading is not None:
             waiter.future.idle = False
             self._dispatch.proposals.defer_behind_all(
@@ -179,18 +193,28 @@ class Blocking:
             return
         item = list(waiter.args)
         dispatch = self._dispatch
+        cost = dispatch.admission.estimate([(waiter.row, item, waiter.database)]) if waiter.row.cost else FREE
+        if follows and not isinstance(cost, Cost):
+            return
         if not dispatch.proposals.waiting:
             dispatch.server.wake()
         waiter.future.idle = False
         waiter.item = item
+        if not isinstance(cost, Cost):
+            dispatch.proposals.run(
+                waiter, ScriptRequest(waiter.connection, waiter.row, item), waiter.database
+            )
+            return
         dispatch.proposals.write(waiter, [item], waiter.database)
+        if cost is not FREE:
+            dispatch.admission.charge(waiter, cost, may_close=not follows)
 
     # -- replies of attempts
 
     def tried(self, waiter: Waiter, reply: Reply) -> None:
         """Handle the reply of an attempt."""
         nothing = reply is None or reply is NULL_ARRAY
-        if isinstance(reply, NotAvailable) and waiter.queued:
+        if isinstance(reply, NotAvailable) and not isinstance(reply, NoRoom) and waiter.queued:
             reply = CommandError(STEPPED_DOWN)  # the attempt certainly had no effect
         elif isinstance(reply, WrongType) and waiter.queued and waiter.type_name != b"stream":
             nothing = not self._wakes_to_wrong_type(waiter)
@@ -405,9 +429,11 @@ class Blocking:
         keyspace = self._dispatch.node.keyspace
         keyspace.now_ms = keyspace.stamp_ms  # at the applied time no key can be due
         try:
-            found = new_entries(keyspace.database(waiter.database), *waiter.reading)
+            found = waiter.read(keyspace.database(waiter.database))
         except WrongType:
             return
+        except TooCostly as error:
+            found = error
         if found is not None and not self._denied(waiter):
             self.resolve(waiter, found)
 
@@ -429,7 +455,7 @@ class Blocking:
                     break  # if that attempt finds nothing, `serve` tries this waiter
                 if waiter.type_name != b"stream":
                     maximum -= 1
-                self._attempt(waiter)
+                self._attempt(waiter, follows=True)
                 if waiter.row.name in FILLS_ONWARD:
                     onward = waiter.database, waiter.args[2]
                     if onward in self.queues:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Any
 
+from ironkv.commands.costs.meter import Limits, check_read
 from ironkv.commands.reply_future import ReplyFuture, WouldBlock
 from ironkv.commands.table import LOCAL, Command
 from ironkv.errors import CommandError
@@ -51,7 +52,8 @@ def internal_error(row: Command, error: BaseException) -> CommandError:
 class DeferredReplies:
     """Deferred replies: answers reads and local commands that follow a client's own writes in a batch."""
 
-    def __init__(self, server: Replica, proposals: Proposals, keyspace: Keyspace) -> None:
+    def __init__(self, server: Replica, proposals: Proposals, keyspace: Keyspace, limits: Limits) -> None:
+        self._limits = limits
         self._server = server
         self._proposals = proposals
         self._keyspace = keyspace
@@ -67,7 +69,9 @@ class DeferredReplies:
         try:
             if row.route is LOCAL:
                 return row.handler(deferred.owner, deferred.args)
-            return row.timed(keyspace.database(deferred.database), deferred.args, keyspace.now_ms)
+            database = keyspace.database(deferred.database)
+            check_read(self._limits, row, database, deferred.args)
+            return row.timed(database, deferred.args, keyspace.now_ms)
         except CommandError as error:
             row.usage.failed += 1
             return error

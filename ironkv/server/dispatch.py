@@ -15,6 +15,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ironkv.commands import registry  # noqa: F401  (fills the table)
 from ironkv.commands.cluster.cluster_view import slot_of_request
+from ironkv.commands.costs.meter import check_read
+from ironkv.commands.costs.model import FREE, Cost
 from ironkv.commands.reply_future import ReplyFuture, WouldBlock
 from ironkv.commands.scripting.eval import asks_to_debug
 from ironkv.commands.scripting.fcall import needs_no_log
@@ -27,6 +29,7 @@ from ironkv.replication.deferred_reply import DeferredReply, ScriptRequest
 from ironkv.resp.parser import Request
 from ironkv.resp.replies import Reply
 from ironkv.server import restricted_modes
+from ironkv.server.admission import Admission
 from ironkv.server.authorization import Authorizer
 from ironkv.server.backpressure import CHUNK_MAX, SHARED_WRITER_BYTES, WriteBackpressure
 from ironkv.server.barriers import Barriers
@@ -87,6 +90,7 @@ class Dispatch:
         "_last_id",
         "_term",
         "_watches",
+        "admission",
         "authorizer",
         "backpressure",
         "barriers",
@@ -154,7 +158,8 @@ class Dispatch:
         self.client_memory = ClientMemory(self)
         self.suspensions = Suspensions(self)
         self.ticks = Ticks(self, node.keyspace)
-        self.deferred_replies = DeferredReplies(server, proposals, node.keyspace)
+        self.admission = Admission(server, proposals, node.keyspace)
+        self.deferred_replies = DeferredReplies(server, proposals, node.keyspace, self.admission.limits)
         self.dirty: list[ClientState] = []
         self.connections: dict[int, ClientState] = {}
         self.errors: Counter[str] = Counter()
@@ -432,7 +437,13 @@ class Dispatch:
             _put_back(connection, args, *rest)
             self.suspensions.for_read(connection)
             return False, False
+        if row.cost is not None and self.scripts.postpones_read(connection):
+            _put_back(connection, args, *rest)
+            return True, False
         try:
+            if row.cost is not None:
+                work = check_read(self.admission.limits, row, keyspace.database(connection.db_index), args)
+                self.scripts.read_budget.spend(work)
             before = connection.heavy
             connection.answer(row.timed(keyspace.database(connection.db_index), args, keyspace.now_ms))
             if connection.heavy - before >= self.command_stats.large_reply:
@@ -480,7 +491,13 @@ class Dispatch:
         self, connection: ClientState, row: Command, args: Args, rest: Iterator[Request], readable: bool
     ) -> tuple[bool, bool]:
         """Defer a read until the client's earlier writes are applied. The result is that of `_read`."""
-        if connection.pending >= DEFER_BEHIND_MAX or row.blocks or row.runs_lua:
+        waits = connection.pending >= DEFER_BEHIND_MAX or row.blocks or row.runs_lua
+        work = (
+            0
+            if waits or row.cost is None
+            else self.admission.work_of_deferred(row, args, connection.db_index)
+        )
+        if waits or (work and self.admission.must_wait(connection, work)):
             _put_back(connection, args, *rest)
             return readable, False
         if not (readable or self.proposals.still_gathers(connection)):
@@ -489,6 +506,8 @@ class Dispatch:
                 _put_back(connection, args, *rest)
                 return False, False
         self.proposals.defer_reply(DeferredReply(connection, row, args, connection.db_index))
+        if work:
+            self.admission.charge(connection, Cost(work))
         return readable, True
 
     def _run_local(
@@ -588,6 +607,16 @@ class Dispatch:
         if row.runs_on_leader:
             self.propose_script(connection, ScriptRequest(connection, row, args))
             return False
+        if row.cost is not None and self.admission.must_wait(connection):
+            _put_back(connection, args, *rest)
+            return True
+        cost = (
+            self.admission.estimate([(row, args, connection.db_index)]) if row.adds_data or row.cost else FREE
+        )
+        if isinstance(cost, CommandError):
+            row.usage.rejected += 1
+            self.reply_in_order(connection, cost)
+            return False
         connection.written_name = args[0]
         args[0] = row.wire_name
         if row.changes_users:
@@ -603,7 +632,12 @@ class Dispatch:
             return True
         if len(args) >= row.noop_args_min and answer_noop_writes(self, connection, row, [args]):
             return False
-        self.propose(connection, [args])
+        if cost is None:
+            self.propose_script(connection, ScriptRequest(connection, row, args))
+            return False
+        self.propose(connection, [args], cost.memory)
+        if cost.work:
+            self.admission.charge(connection, Cost(cost.work))
         return False
 
     def _not_leader(self, connection: ClientState, row: Command, args: Args) -> NotAvailable:
@@ -618,12 +652,17 @@ class Dispatch:
             and self.server.is_current()
         )
 
-    def propose(self, connection: ClientState, requests: list[Request]) -> None:
-        """Add writes of a client to the open batch. Each request must begin with its `wire_name`."""
+    def propose(self, connection: ClientState, requests: list[Request], memory: int = 0) -> None:
+        """Add writes of a client to the open batch. Each request must begin with its `wire_name`.
+
+        `memory` is what they take of `Admission.credit`, in bytes.
+        """
         proposals = self.proposals
         if not proposals.open_batch.items:
             self.server.wake()
         proposals.write(connection, requests, connection.db_index)
+        proposals.open_batch.memory += memory
+        self.admission.credit -= memory
         if self.blocking.queues:
             self.blocking.follow(requests, connection.db_index)
 

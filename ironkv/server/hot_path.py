@@ -20,6 +20,7 @@ from __future__ import annotations
 from time import perf_counter_ns
 from typing import TYPE_CHECKING, TypeAlias
 
+from ironkv.commands.costs.model import WORD_BYTES
 from ironkv.commands.table import READ, TABLE, WRITE, Command
 from ironkv.histogram import SMALL
 from ironkv.resp.parser import Request
@@ -43,7 +44,13 @@ def common_commands() -> dict[bytes, Command]:
         if not row.subcommands
         and (
             row.route is WRITE
-            or (row.route is READ and not row.blocks and not row.runs_lua and row.timed is row.handler)
+            or (
+                row.route is READ
+                and not row.blocks
+                and not row.runs_lua
+                and not row.cost
+                and row.timed is row.handler
+            )
         )
     }
 
@@ -146,10 +153,17 @@ def _write(
     """Propose one write, or reject it."""
     server, args = dispatch.server, requests[0]
     pending = connection.pending
-    if len(args) == row.plain_size < row.noop_args_min and server.leading and server.no_room is None:
+    memory = size + WORD_BYTES * len(args) + row.key_bytes if row.adds_data else 0
+    if (
+        len(args) == row.plain_size < row.noop_args_min
+        and server.leading
+        and server.no_room is None
+        and memory <= dispatch.admission.credit
+        and (row.cost is None or row.costs_when is not None)  # such a form has options
+    ):
         connection.written_name = args[0]
         args[0] = row.wire_name
-        dispatch.propose(connection, requests)
+        dispatch.propose(connection, requests, memory)
     else:
         if dispatch.write(connection, row, args, iter(())):
             connection.is_plain = False  # it waits

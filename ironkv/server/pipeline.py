@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from itertools import chain
 from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
+from ironkv.commands.costs.model import WORD_BYTES
 from ironkv.commands.table import READ, TABLE, WRITE, Command
 from ironkv.keyspace.keyspace import Database
 from ironkv.resp.parser import Request
@@ -86,6 +88,16 @@ def _write_pipeline(
         row.blocks or row.subcommands or row.runs_on_leader or not _all_valid(dispatch, row, requests)
     ):
         return False
+    if row.cost is not None and (
+        row.costs_when is None or (needs_check and any(map(row.costs_when, requests)))
+    ):
+        return False
+    memory = 0
+    if row.adds_data:
+        words = [*chain.from_iterable(requests)]
+        memory = sum(map(len, words)) + WORD_BYTES * len(words) + row.key_bytes * len(requests)
+        if not dispatch.admission.has_credit(memory):
+            return False
     may_be_noop = len(requests[0]) >= row.noop_args_min
     if may_be_noop and (answered := answer_noop_writes(dispatch, connection, row, requests)):
         requests = requests[answered:]
@@ -95,7 +107,7 @@ def _write_pipeline(
     if name != row.wire_name:
         for args in requests:
             args[0] = row.wire_name
-    dispatch.propose(connection, requests)
+    dispatch.propose(connection, requests, memory)
     return True
 
 

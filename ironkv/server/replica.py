@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar
 
 from ironkv.errors import NotAvailable
 
@@ -11,11 +11,25 @@ if TYPE_CHECKING:
     import asyncio
 
     from ironkv.commands.scripting.redis_call import Watch
+    from ironkv.replication.deferred_reply import ScriptRequest
     from ironkv.server.client_state import ClientState
     from ironkv.server.pubsub import Message
 
 
 T = TypeVar("T")
+
+
+class Room(NamedTuple):
+    """Bytes that writes may add to the memory of the leader."""
+
+    data: int
+    """Up to `maxmemory` and the margin above it."""
+    machine: int
+    """Up to what the machine or the container can hold."""
+    unnoticed: int
+    """Up to the point at which `Replica.no_room` must be checked again."""
+    evictable: int
+    """Further bytes of `data` if all keys were evicted; 0 without an eviction policy."""
 
 
 class Replica(Protocol):
@@ -40,6 +54,12 @@ class Replica(Protocol):
 
         Some memory may have been freed since the last check.
         """
+
+    def memory_room(self, admitted: int) -> Room:
+        """Measure the memory, and renew `no_room`. Writes of `admitted` bytes came since the last call."""
+
+    def make_room(self, size: int, request: ScriptRequest) -> int:
+        """Evict about `size` bytes ahead of a request that waits for them. Return the bytes, 0 if none."""
 
     def leader_to_ask(self) -> str | None:
         """Return the node that gets forwarded requests.

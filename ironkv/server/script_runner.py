@@ -20,14 +20,15 @@ from time import perf_counter, perf_counter_ns
 from typing import TYPE_CHECKING, Any, Final
 
 from ironkv.commands.admin.follow import read_only
+from ironkv.commands.costs.meter import LacksMemory, TooCostly, WriteMeter
 from ironkv.commands.registry import WRITE_HANDLERS
 from ironkv.commands.reply_future import ReplyFuture
 from ironkv.commands.scripting import redis_call
 from ironkv.commands.scripting.call_stats import CallStats
 from ironkv.commands.scripting.redis_call import Abandoned, Context, EndOfRun, PassedOn, carry_out_write
 from ironkv.commands.table import Args, Command, find
-from ironkv.commands.transactions import attempt
-from ironkv.errors import CommandError, NotAvailable, ReplyError
+from ironkv.commands.transactions import ABORTED, attempt
+from ironkv.errors import CommandError, NoRoom, NotAvailable, ReplyError
 from ironkv.keyspace import encoding_limits
 from ironkv.keyspace.draft import Draft
 from ironkv.keyspace.keyspace import Database, ExpiryNotLogged, Keyspace
@@ -191,13 +192,21 @@ class ScriptRunner:
 
     def run(self, request: ScriptRequest, draft: Draft, database: int) -> Outcome | None:
         """Run a script on the event loop. Return None if it takes too long; the draft is invalid then."""
+        verdict = self._dispatch.admission.before_run(request)
+        if verdict is not True:
+            outcome = Outcome(request, _refusal(request, verdict) if verdict else None, Context(), None)
+            outcome.waits = not verdict
+            return outcome
         if request.takes_long:
             return None
         try:
-            return self._run_on_loop(request, draft.database(database), draft.now_ms, self.batch_budget)
+            outcome = self._run_on_loop(request, draft.database(database), draft.now_ms, self.batch_budget)
         except TakesLong:
             request.takes_long = True
             return None
+        if outcome.logged and outcome.context.meter is not None:
+            self._dispatch.admission.after_run(outcome.context.meter.memory)
+        return outcome
 
     def begin(
         self, request: ScriptRequest, draft: Draft, database: int, done: Callable[[Outcome], None]
@@ -217,6 +226,8 @@ class ScriptRunner:
         def finished(outcome: Outcome) -> None:
             self.running = None
             run.calls.publish()
+            if outcome.logged and context.meter is not None:
+                self._dispatch.admission.after_run(context.meter.memory)
             self._dispatch.busy.end()
             done(outcome)
 
@@ -349,6 +360,7 @@ class ScriptRunner:
         """Run a script on the event loop. Raises TakesLong and ExpiryNotLogged."""
         calls, failures = len(self._calls.rows), len(self._calls.failed)
         context = self._context(request, self._poll_slice, self._calls)
+        context.before_long_write = _leave_loop
         began_ns = self.clock_ns()
         self._slice_ends_ns = began_ns + SLICE_NS
         try:
@@ -368,6 +380,8 @@ class ScriptRunner:
         dispatch, connection = self._dispatch, request.connection
         context = Context(dispatch.server.script_activity, calls, poll, perf_counter() + redis_call.POLL_S)
         context.no_room, context.env, context.client = dispatch.server.no_room, self, connection
+        context.meter = WriteMeter(dispatch.admission.limits, dispatch.admission.fits, request.room)
+        context.is_script = request.is_script
         if connection.guard is not None:
             context.permissions = dispatch.authorizer.rights_of(connection)
         if dispatch.monitors.clients:
@@ -384,14 +398,23 @@ class ScriptRunner:
         logged = None
         redis_call.context, encoding_limits.active = context, db.keyspace.encoding_limits
         try:
-            handler = partial(_carry_out_transaction, context) if row.name == "EXEC" else row.handler
+            handler = row.handler
+            if row.name == "EXEC":
+                handler = partial(_carry_out_transaction, context)
+            elif not request.is_script:
+                handler = partial(carry_out_write, context, row)
             try:
                 reply = handler(db, args, now_ms)
             except CommandError as error:  # the writes before it stay, as in Redis
                 reply = error.with_traceback(None)
             logged = context.take_effects()
         except Abandoned as end:
-            reply = end.reply
+            reply = _refusal(request, end.reply) if type(end.reply) is TooCostly else end.reply
+        except LacksMemory as lack:
+            request.needs = lack.cost
+            outcome = Outcome(request, None, context, None)
+            outcome.waits = True
+            return outcome
         except ExpiryNotLogged:
             raise
         except Exception as error:
@@ -401,6 +424,17 @@ class ScriptRunner:
         return Outcome(request, reply, context, logged, perf_counter_ns() - began)
 
 
+def _leave_loop() -> None:
+    raise TakesLong
+
+
+def _refusal(request: ScriptRequest, error: CommandError | NoRoom) -> ReplyError:
+    """Return the reply to a request that is refused as a whole."""
+    if request.row.name != "EXEC":
+        return error
+    return (NoRoom if isinstance(error, NoRoom) else CommandError)(f"{ABORTED}: {error}")
+
+
 def _carry_out_transaction(context: Context, db: Database, request: list[Any], now_ms: int) -> Reply:
     """Run a transaction [EXEC, expires_at_ms, [item, ...]] on a draft (see `commands.transactions.exec_`)."""
     _, expires_at_ms, items = request
@@ -408,10 +442,14 @@ def _carry_out_transaction(context: Context, db: Database, request: list[Any], n
         return NULL_ARRAY
     replies: list[Reply] = []
     for each in items:
+        if (now_s := perf_counter()) > context.polls_at_s:
+            context.polls_at_s = now_s + redis_call.POLL_S
+            context.poll()
+            context.check_size()
         if type(each) is int:
             db = db.keyspace.database(each)
         elif type(each) is not list:
-            replies.append(each if each.is_local else each.answer(db, now_ms))
+            replies.append(each if each.is_local or not context.is_script else each.answer(db, now_ms))
         elif (row := find(each)).runs_on_leader:
             replies.append(attempt(row.handler, db, each, now_ms))
         else:

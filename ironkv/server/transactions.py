@@ -15,6 +15,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ironkv.commands.arguments import database_index
 from ironkv.commands.cluster.cluster_view import slot_of_request
+from ironkv.commands.costs.meter import ReadMeter, TooCostly
+from ironkv.commands.costs.model import Cost
 from ironkv.commands.reply_future import ReplyFuture
 from ironkv.commands.scripting.eval import asks_to_debug
 from ironkv.commands.table import LOCAL, READ, TABLE, WRITE, Args, Command, Route, find
@@ -25,6 +27,7 @@ from ironkv.keyspace.slots import slot_of
 from ironkv.replication.deferred_reply import DeferredReply, ScriptRequest
 from ironkv.resp.parser import Request
 from ironkv.resp.replies import NULL_ARRAY, Reply, Status
+from ironkv.server.admission import Commands
 from ironkv.server.deferred_replies import FutureReceiver
 from ironkv.server.watched_keys import Watch, WatchedKeys
 
@@ -75,9 +78,12 @@ class UnloggedCommand:
     It is answered when the item is applied, and not logged.
     """
 
-    __slots__ = ("_args", "_connection", "_reply", "_row")
+    __slots__ = ("_args", "_connection", "_meter", "_reply", "_row")
 
-    def __init__(self, connection: ClientState, row: Command | None, args: Any) -> None:
+    def __init__(
+        self, connection: ClientState, row: Command | None, args: Any, meter: ReadMeter | None = None
+    ) -> None:
+        self._meter = meter
         self._connection = connection
         self._row = row
         self._args = args
@@ -89,10 +95,20 @@ class UnloggedCommand:
         """Return whether the node answers the command without the state."""
         return self._row is not None and self._row.route is LOCAL
 
+    @property
+    def read(self) -> tuple[Command, Args] | None:
+        """Return the command and its arguments if it is a read."""
+        return (self._row, self._args) if self._row is not None and self._row.route is READ else None
+
     def answer(self, db: Database, now_ms: int) -> Reply:
         """Return the reply at this place of the transaction. A read may raise ExpiryNotLogged."""
         row = self._row
         if self._reply is None and row is not None and row.route is not LOCAL:
+            if row.cost is not None and self._meter is not None:
+                try:
+                    self._meter.add(self, row, db, self._args)
+                except TooCostly as error:
+                    return error.with_traceback(None)
             return attempt(row.timed, db, self._args, now_ms)
         return self.answer_here()
 
@@ -116,12 +132,14 @@ class UnloggedCommand:
         return CommandError(NOT_INSIDE) if isinstance(reply, ReplyFuture) else reply
 
 
-def unlogged_command(connection: ClientState, row: Command, args: Args) -> UnloggedCommand:
+def unlogged_command(
+    connection: ClientState, row: Command, args: Args, meter: ReadMeter | None = None
+) -> UnloggedCommand:
     """Return the stand-in for a command that does not change the state."""
     if row.name == "SSUBSCRIBE":  # Redis allows SUBSCRIBE here, but not SSUBSCRIBE
         refusal = CommandError("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client")
         return UnloggedCommand(connection, None, refusal)
-    return UnloggedCommand(connection, row, args)
+    return UnloggedCommand(connection, row, args, meter)
 
 
 class WatchCheck:
@@ -237,6 +255,8 @@ class Transactions:
             LOCAL in queue.routes or any(row.changes_users for row, _ in queue.commands)
         ):
             return False
+        if dispatch.admission.must_wait(connection):
+            return False
         if dispatch.client_pause.writes and any(
             dispatch.client_pause.delays(row, args) for row, args in queue.commands
         ):
@@ -266,12 +286,18 @@ class Transactions:
         """Add the transaction to the open batch, unless a watched key has changed."""
         dispatch, index = self._dispatch, connection.db_index
         proposals = dispatch.proposals
-        item = [b"EXEC", 0, _items(connection, queue)]
-        decision = None
+        item: list[Any] = [b"EXEC", 0, _items(connection, queue)]
+        cost = None if queue.has_script else dispatch.admission.estimate(_commands(item[2], index))
+        if isinstance(cost, TooCostly):
+            self.unwatch(connection)
+            dispatch.reply_in_order(connection, CommandError(f"{ABORTED}: {cost}"))
+            return
+        decision, watched = None, set()
         if connection.watching is not None:
+            watched = {name for _, name in connection.watching.keys}
             decision = WatchCheck(self._watches, connection.watching, item)
             connection.watching = None
-            if not proposals.may_touch({name for _, name in decision.watch.keys}):
+            if not proposals.may_touch(watched):
                 refusal = decision.refusal()
                 if refusal is not None:
                     dispatch.reply_in_order(connection, refusal)
@@ -285,13 +311,17 @@ class Transactions:
             dispatch.suspensions.until_resolved(connection, future)
         if not proposals.waiting:
             dispatch.server.wake()
-        if queue.has_script:
-            proposals.run(owner, ScriptRequest(connection, _row_of(connection, queue), item), index, decision)
+        if cost is None:
+            request = ScriptRequest(connection, _row_of(connection, queue), item)
+            request.watched, request.is_script = watched, queue.has_script
+            proposals.run(owner, request, index, decision)
         else:
             proposals.transact(owner, item, index, decision)
         proposals.count_bytes(owner, queue.bytes)
         if dispatch.blocking.queues:
             dispatch.blocking.follow([item], index)
+        if cost is not None:
+            dispatch.admission.charge(owner, cost)
 
     def _read(self, connection: ClientState, queue: TransactionQueue, readable: bool) -> bool:
         """Run a transaction without writes as a single read. Return False if it must wait."""
@@ -305,6 +335,17 @@ class Transactions:
             return False
         if queue.has_script and (connection.pending or dispatch.scripts.postpones_read(connection)):
             return False
+        costly = [(row, args) for row, args in queue.commands if row.cost is not None]
+        work = sum(dispatch.admission.work_of_deferred(*each, connection.db_index) for each in costly)
+        if work and (
+            dispatch.admission.must_wait(connection, work)
+            or (not connection.pending and dispatch.scripts.postpones_read(connection))
+        ):
+            return False
+        if connection.pending:
+            dispatch.admission.charge(connection, Cost(work))
+        elif work:
+            dispatch.scripts.read_budget.spend(work)
         connection.transaction = None
         void = watch is not None and self._is_void(watch)
         self.unwatch(connection)
@@ -373,6 +414,7 @@ def _lacks(no_room: NotAvailable, queue: TransactionQueue) -> bool:
 def _items(connection: ClientState, queue: TransactionQueue) -> list[Any]:
     """Return the items that EXEC runs (see `commands.transactions.exec_`)."""
     items: list[Any] = []
+    meter = ReadMeter(connection.dispatch.admission.limits)
     for row, args in queue.commands:
         if connection.guard is not None:
             refusal = connection.dispatch.authorizer.refusal_at_exec(connection, row, args)
@@ -385,11 +427,24 @@ def _items(connection: ClientState, queue: TransactionQueue) -> list[Any]:
             args[0] = row.wire_name
             items.append(args if complaint is None else UnloggedCommand(connection, None, complaint))
             continue
-        items.append(unlogged_command(connection, row, args))
+        items.append(unlogged_command(connection, row, args, meter))
         if row.name == "SELECT" and not connection.node.settings.redirects:
             with contextlib.suppress(CommandError):
                 items.append(database_index(args[1]))
     return items
+
+
+def _commands(items: list[Any], index: int) -> Commands:
+    """Return the writes and the reads among the items of a transaction that begins in database `index`."""
+    commands = []
+    for item in items:
+        if type(item) is int:
+            index = item
+        elif type(item) is list:
+            commands.append((find(item), item, index))
+        elif item.read is not None:
+            commands.append((*item.read, index))
+    return commands
 
 
 def _complaint(row: Command, args: Args, keyspace: Keyspace) -> ReplyError | None:

@@ -18,6 +18,7 @@ MEMBERS: Final = (WHOLE,)
 COMPARISON: Final = ("tests/node/test_comparison.py",)
 ORDERS: Final = ("tests/node/test_membership.py",)
 WIRE: Final = ("tests/peers/test_wire.py",)
+COSTS: Final = ("tests/commands/test_costs.py", "tests/node/test_admission.py")
 HOT_PATH: Final = ("tests/node/test_hot_path.py",)
 
 
@@ -961,6 +962,35 @@ PLANTS: Final = (
         "_difference_in(self._file)",
         "0",
         COMPARISON,
+    ),
+    # -- costs
+    Plant(
+        "the padding of a string needs no memory",
+        "commands/costs/estimates.py",
+        "max(0, end - known)",
+        "0",
+        COSTS,
+    ),
+    Plant(
+        "writes in flight need no memory",
+        "server/admission.py",
+        "charged = sum(batch.memory for batch in self._proposals.unresolved())",
+        "charged = 0",
+        COSTS,
+    ),
+    Plant(
+        "a key that a union repeats counts once",
+        "commands/costs/estimates.py",
+        "total = sum(map(counts.__getitem__, keys))",
+        "total = sum(counts.values())",
+        COSTS,
+    ),
+    Plant(
+        "writes in flight let no key grow",
+        "server/admission.py",
+        "earlier = earlier or [*self._in_flight(), own]",
+        "earlier = earlier or [own]",
+        COSTS,
     ),
     # -- between the nodes
     Plant(

@@ -412,6 +412,8 @@ PARAMETERS: Final[dict[str, Parameter]] = {
     "tls-cluster": Parameter(_setting("tls.cluster")),
     "tls.min_version": Choice("tls.min_version", "TLSv1.2", "TLSv1.3"),
     "cluster.secret": Parameter(lambda settings: "***" if settings.cluster.secret else ""),
+    "limits.max_write_work_ms": Changeable("limits.max_write_work_ms"),
+    "limits.max_read_work_ms": Changeable("limits.max_read_work_ms"),
     "limits.max_proposal_bytes": Memory("limits.max_proposal_bytes"),
     "snapshot.after_entries": Changeable("snapshot.after_entries"),
     "snapshot.interval_s": Changeable("snapshot.interval_s"),

@@ -92,7 +92,7 @@ class _ProcessMemory:
         """Number of times that the allocators were asked. It stays 0 where they do not report."""
         self.returns = 0
         """Number of times that free pages were returned."""
-        self._unused = 0
+        self.unused = 0
         """Resident bytes that no allocator had handed out at the last measurement."""
         self._left = 0
         """Unused bytes that remained after pages were last returned: they cannot be returned."""
@@ -108,11 +108,11 @@ class _ProcessMemory:
         own, now = resident - of_files, perf_counter()
         if self._allocators is not None and now - self._measured_s >= self._took_s / share:
             began = thread_time()  # a busy machine stretches the measurement, but does not make it cost more
-            self._unused = max(0, own - self._allocators.allocated())
+            self.unused = max(0, own - self._allocators.allocated())
             self._took_s = thread_time() - began
             self._measured_s = perf_counter()
             self.measurements += 1
-        used = max(own - self._unused, 0)
+        used = max(own - self.unused, 0)
         self.peak = max(self.peak, used)
         return used
 
@@ -127,8 +127,8 @@ class _ProcessMemory:
     def return_unused(self) -> None:
         """Return free pages to the system if much was freed since the last time."""
         used = self.bytes(SELDOM)
-        self._left = min(self._left, self._unused)
-        if self._unused - self._left > max(WORTH_RETURNING, used // 8):
+        self._left = min(self._left, self.unused)
+        if self.unused - self._left > max(WORTH_RETURNING, used // 8):
             self.return_pages()
 
     def return_pages(self) -> None:
@@ -138,7 +138,7 @@ class _ProcessMemory:
             self._allocators.trim(0)
             self.forget()
             self.bytes()
-            self._left = self._unused
+            self._left = self.unused
 
 
 process_memory: Final = _ProcessMemory()

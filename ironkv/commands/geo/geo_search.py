@@ -47,7 +47,7 @@ class Search:
         """
         at = 0
         while at < len(words):
-            option, rest = words[at].upper(), words[at + 1 :]
+            option, rest = words[at].upper(), words[at + 1 : at + 4]
             at += 1
             if option in SHOWING:
                 self.showing.add(option)

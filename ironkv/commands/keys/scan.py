@@ -74,10 +74,12 @@ def parse_scan(words: list[bytes], *, types: bool = False) -> ScanOptions:
 
 def split_flag(words: list[bytes], flag: bytes) -> tuple[list[bytes], bool]:
     """Return the options without `flag`, which has no argument, and whether it was there."""
-    for place in range(0, len(words), 2):
-        if words[place].upper() == flag:
-            return split_flag(words[:place] + words[place + 1 :], flag)[0], True
-    return words, False
+    others: list[bytes] = []
+    rest = iter(words)
+    for word in rest:
+        if word.upper() != flag:
+            others += word, *islice(rest, 1)
+    return others, len(others) < len(words)
 
 
 @command("SCAN", -2, Route.READ, "readonly @keyspace", heavy=True)
@@ -85,7 +87,7 @@ def scan(db: Database, args: Args, now_ms: int) -> Reply:
     """Return some keys and the next cursor: SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]."""
     start = cursor(args[1])
     options = parse_scan(args[2:], types=True)
-    following, found = _walk(db, start, options.maximum)
+    following, found = walk(db, start, options.maximum)
     matches, wanted = options.matches, options.type_name
     if matches is not None:
         found = list(filter(matches, found))
@@ -95,7 +97,7 @@ def scan(db: Database, args: Args, now_ms: int) -> Reply:
     return [b"%d" % following, names]
 
 
-def _walk(db: Database, start: int, maximum: int) -> tuple[int, list[bytes]]:
+def walk(db: Database, start: int, maximum: int) -> tuple[int, list[bytes]]:
     """Return the next cursor and up to `maximum` keys, expired ones among them."""
     slot, remaining = start & (SLOTS - 1), start >> SLOT_BITS
     found: list[bytes] = []

@@ -34,12 +34,17 @@ class Pattern:
     """A BY or GET pattern: a key, or a hash and a field. `*` stands for the element: `user:*->name`."""
 
     def __init__(self, text: bytes) -> None:
+        self.size = len(text)
         self._is_element = text == ITSELF
         self._before, star, behind = text.partition(b"*")
         self.is_constant = not star or b"\0" in self._before
         after, arrow, field = behind.partition(b"->")
-        self._field = field if arrow and field else None
-        self._after = after if self._field is not None else behind
+        self.field = field if arrow and field else None
+        self._after = after if self.field is not None else behind
+
+    def key(self, element: bytes) -> bytes:
+        """Return the key that the pattern names for an element."""
+        return self._before + element + self._after
 
     def value(self, db: Database, element: bytes) -> bytes | None:
         """Return the value that the pattern finds for an element, or None. Raises ExpiryNotLogged."""
@@ -47,9 +52,9 @@ class Pattern:
             return element
         if self.is_constant:
             return None
-        found = db.find(self._before + element + self._after)
-        if self._field is not None:
-            return found.get(self._field) if isinstance(found, Hash) else None
+        found = db.find(self.key(element))
+        if self.field is not None:
+            return found.get(self.field) if isinstance(found, Hash) else None
         return found if type(found) is bytes else None
 
 
@@ -83,7 +88,7 @@ def parse_sort(args: Args) -> Sorting:
     stores = not args[0].upper().endswith(b"_RO")
     at = 2
     while at < len(args):
-        option, rest = args[at].upper(), args[at + 1 :]
+        option, rest = args[at].upper(), args[at + 1 : at + 3]
         needed = ARGUMENTS.get(option, 0)
         if len(rest) < needed:
             raise SyntaxFault

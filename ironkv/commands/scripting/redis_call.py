@@ -8,6 +8,7 @@ that were chosen at random. The log holds the effects, never the script.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from itertools import chain
 from operator import length_hint
 from time import perf_counter
@@ -17,11 +18,13 @@ from msgspec import Struct, field, msgpack
 
 from ironkv.commands.acl.permissions import Permissions
 from ironkv.commands.arguments import database_index, integer
+from ironkv.commands.costs.meter import TooCostly, WriteMeter, check_read
+from ironkv.commands.costs.model import Cost, Sizes, cost_of_state
 from ironkv.commands.reply_future import WouldBlock
 from ironkv.commands.scripting.call_stats import CallStats
 from ironkv.commands.scripting.effects import EFFECTS
 from ironkv.commands.scripting.logged_forms import COUNT_CHANGES, LEAVE_NO_TRACE, REWRITTEN
-from ironkv.commands.table import READ, TABLE, WRITE, Args, Command, row_named
+from ironkv.commands.table import READ, TABLE, WRITE, Args, Command, find, row_named
 from ironkv.errors import CommandError, NotAvailable
 from ironkv.keyspace.keyspace import Database
 from ironkv.keyspace.migration import READ_ONLY
@@ -34,6 +37,12 @@ COMMAND_BYTES: Final = 16
 """Bytes that each command of the effects counts in addition, for its memory while the script runs."""
 WORD_BYTES: Final = 2
 """Bytes that the log needs for an empty argument."""
+
+LONG_WRITE_NS: Final = 200_000_000
+"""Estimated work of a write above which it does not run on the event loop."""
+SMALL_BYTES: Final = 4_096
+MEMORY_PER_BYTE: Final = 100
+"""Effects of up to `SMALL_BYTES` are first charged with this bound of their memory, which needs no loop."""
 
 POLL_S: Final = 0.001
 """Seconds from one `Context.poll` to the next. The interpreter also polls, while Lua runs."""
@@ -129,6 +138,12 @@ class Context(Struct):
     """Permissions of the script's user. None allows everything."""
     no_room: NotAvailable | None = None
     """Error for commands that add data while the memory or the disk is full, else None."""
+    meter: WriteMeter | None = None
+    """Costs of the writes so far. None for a run without limits."""
+    before_long_write: Callable[[], None] = lambda: None
+    """Called before a write that is estimated above `LONG_WRITE_NS`. It may raise `EndOfRun`."""
+    is_script: bool = True
+    """Whether `EFFECTS_BYTES` applies. Other writes are bounded by the limits of requests."""
     env: ScriptEnv | None = None
     """None for a run without a node."""
     client: Any = None
@@ -170,6 +185,14 @@ class Context(Struct):
         self.size += sum(map(length_hint, chain.from_iterable(commands)))  # a number has no length
         self.size += WORD_BYTES * sum(map(len, commands))
         self._check_size(self.size)
+        if self.meter is not None:
+            writes = [(find(each), each) for each in commands if each[0] in TABLE]
+            adding = [(row, args) for row, args in writes if row.adds_data]
+            size = sum(sum(map(length_hint, args)) for _, args in adding)
+            try:
+                self.meter.add_requests(adding, size)
+            except TooCostly as error:
+                raise Abandoned(error) from None
 
     def take_effects(self) -> bytes:
         """Remove the effects, and return them as an encoded item of the log; empty if there are none.
@@ -179,15 +202,24 @@ class Context(Struct):
         """
         if not self.effects:
             return b""
-        if self.has_polled or perf_counter() > self.polls_at_s:  # only such a run can have copied much
+        # Only such a run can have copied much.
+        is_large = self.has_polled or not self.is_script or perf_counter() > self.polls_at_s
+        if is_large:
             self.check_size()
         item = _encode((EFFECTS, self.effects))
+        meter = self.meter
+        if meter is not None and not is_large:
+            bound = Cost(0, meter.memory + MEMORY_PER_BYTE * len(item))
+            if len(item) <= SMALL_BYTES and meter.fits(bound, 0):
+                meter.memory = bound.memory
+            else:
+                self.check_size()
         self._check_size(len(item))
         self.effects.clear()
         return item
 
     def _check_size(self, size: int) -> None:
-        if size + COMMAND_BYTES * len(self.effects) > EFFECTS_BYTES:
+        if size + COMMAND_BYTES * len(self.effects) > EFFECTS_BYTES and self.is_script:
             text = f"ERR the effects of this script take more than {EFFECTS_BYTES >> 20} MB; nothing was done"
             raise Abandoned(CommandError(text))
 
@@ -263,6 +295,8 @@ class ScriptCalls:
                 if row.route is not WRITE:
                     return self._read(row, args) if row.route is READ else self._answer_local(row, args)
             if row.route is READ:
+                if row.cost is not None and run.meter is not None:
+                    check_read(run.meter.limits, row, self.db, args)
                 handler = row.handler  # Python 3.11 would look for a method of this name at every call
                 return handler(self.db, args, self.now_ms)
             if row.is_checked and not row.checks_first and len(args) != row.plain_size:
@@ -343,6 +377,8 @@ class ScriptCalls:
 
     def _read(self, row: Command, args: Args) -> Reply:
         """Run a read, and record its keys if the client tracks them."""
+        if self._context.meter is not None:
+            check_read(self._context.meter.limits, row, self.db, args)
         if self._context.reads is not None:  # an error such as WRONGTYPE also tells about the key
             self._context.reads.update(dict.fromkeys(row.key_args(args), self.db.index))
         try:
@@ -356,8 +392,10 @@ def carry_out_write(run: Context, row: Command, db: Database, args: Args, now_ms
     keyspace = db.keyspace
     if keyspace.migration is not None:
         raise CommandError(READ_ONLY)
-    run.has_written = True
     handler, before = row.handler, keyspace.changes
+    if row.cost is not None and run.meter is not None and (row.costs_when is None or row.costs_when(args)):
+        handler = partial(_metered, run, run.meter, row)
+    run.has_written = True
     keyspace.applying = True
     try:
         reply = handler(db, args, now_ms)
@@ -367,6 +405,23 @@ def carry_out_write(run: Context, row: Command, db: Database, args: Args, now_ms
         run.changed(db.index, REWRITTEN[row.name](args, reply, now_ms) if row.name in REWRITTEN else args)
     elif len(args) > LEAVE_NO_TRACE.get(row.name, 0):
         run.is_exact = False
+    return reply
+
+
+def _metered(run: Context, meter: WriteMeter, row: Command, db: Database, args: Args, now_ms: int) -> Reply:
+    """Run a write that has an estimate. Raises Abandoned or LacksMemory first if it exceeds a limit."""
+    cost = cost_of_state(row, Sizes(db, meter.limits.write_ns), args)
+    try:
+        meter.check_time()
+        if not row.deletes:
+            meter.add(cost)
+    except TooCostly as error:
+        raise Abandoned(error) from None
+    if cost.work > LONG_WRITE_NS:
+        run.before_long_write()
+    began = perf_counter()
+    reply = row.handler(db, args, now_ms)
+    meter.took_ns += int(1e9 * (perf_counter() - began))
     return reply
 
 

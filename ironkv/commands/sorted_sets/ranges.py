@@ -163,7 +163,7 @@ class RangeQuery(Struct, frozen=True):
         return (start, min(stop, start + self.limit)) if self.limit >= 0 else (start, stop)
 
 
-def _parse_range(
+def parse_range(
     words: list[bytes], kind: bytes | None = None, backwards: bool | None = None, *, stores: bool = False
 ) -> RangeQuery:
     """Parse min max [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]. Raises CommandError.
@@ -219,19 +219,19 @@ def zrange(db: Database, args: Args, now_ms: int) -> Reply:
 
     ZRANGE key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]
     """
-    return _reply(db, args[1], _parse_range(args[2:]))
+    return _reply(db, args[1], parse_range(args[2:]))
 
 
 @command("ZREVRANGE", -4, Route.READ, "readonly @sortedset", keys=ONE_KEY, heavy=True)
 def zrevrange(db: Database, args: Args, now_ms: int) -> Reply:
     """Return a range of ranks, highest score first: ZREVRANGE key start stop [WITHSCORES]."""
-    return _reply(db, args[1], _parse_range(args[2:], RANK, True))
+    return _reply(db, args[1], parse_range(args[2:], RANK, True))
 
 
 @command("ZRANGEBYSCORE", -4, Route.READ, "readonly @sortedset", keys=ONE_KEY, heavy=True)
 def zrangebyscore(db: Database, args: Args, now_ms: int) -> Reply:
     """Return a range of scores: ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]."""
-    return _reply(db, args[1], _parse_range(args[2:], SCORE, False))
+    return _reply(db, args[1], parse_range(args[2:], SCORE, False))
 
 
 @command("ZREVRANGEBYSCORE", -4, Route.READ, "readonly @sortedset", keys=ONE_KEY, heavy=True)
@@ -240,13 +240,13 @@ def zrevrangebyscore(db: Database, args: Args, now_ms: int) -> Reply:
 
     ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]
     """
-    return _reply(db, args[1], _parse_range(args[2:], SCORE, True))
+    return _reply(db, args[1], parse_range(args[2:], SCORE, True))
 
 
 @command("ZRANGEBYLEX", -4, Route.READ, "readonly @sortedset", keys=ONE_KEY, heavy=True)
 def zrangebylex(db: Database, args: Args, now_ms: int) -> Reply:
     """Return a range of members by their bytes: ZRANGEBYLEX key min max [LIMIT offset count]."""
-    return _reply(db, args[1], _parse_range(args[2:], LEX, False))
+    return _reply(db, args[1], parse_range(args[2:], LEX, False))
 
 
 @command("ZREVRANGEBYLEX", -4, Route.READ, "readonly @sortedset", keys=ONE_KEY, heavy=True)
@@ -255,12 +255,12 @@ def zrevrangebylex(db: Database, args: Args, now_ms: int) -> Reply:
 
     ZREVRANGEBYLEX key max min [LIMIT offset count]
     """
-    return _reply(db, args[1], _parse_range(args[2:], LEX, True))
+    return _reply(db, args[1], parse_range(args[2:], LEX, True))
 
 
 def parse_zrangestore(args: Args) -> RangeQuery:
     """Parse ZRANGESTORE dst src min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]."""
-    return _parse_range(args[3:], stores=True)
+    return parse_range(args[3:], stores=True)
 
 
 @command(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from itertools import repeat
+from itertools import islice, repeat
 from typing import Any, Final, NamedTuple
 
 from ironkv.commands.arguments import integer, real
@@ -93,19 +93,20 @@ def _parse_options(words: list[bytes], count: int, allowed: frozenset[bytes]) ->
     [WEIGHTS weight ...] [AGGREGATE SUM | MIN | MAX | COUNT] [WITHSCORES] [LIMIT limit]
     """
     weights, aggregate, with_scores, limit = [1.0] * count, AGGREGATES[b"SUM"], False, 0
-    rest = words
-    while rest:
-        option, rest = rest[0].upper(), rest[1:]
+    remaining = iter(words)
+    for name in remaining:
+        option = name.upper()
         if option not in allowed:
             raise SyntaxFault
         if option == b"WITHSCORES":
             with_scores = True
             continue
         needed = count if option == b"WEIGHTS" else 1
+        rest = [*islice(remaining, needed)]
         if len(rest) < needed:
             raise SyntaxFault
         if option == b"WEIGHTS":
-            weights = [_weight(word) for word in rest[:needed]]
+            weights = [_weight(word) for word in rest]
         elif option == b"AGGREGATE":
             named = AGGREGATES.get(rest[0].upper())
             if named is None:
@@ -113,7 +114,6 @@ def _parse_options(words: list[bytes], count: int, allowed: frozenset[bytes]) ->
             aggregate = named
         else:
             limit = amount(rest[0], "ERR LIMIT can't be negative")
-        rest = rest[needed:]
     return Options(weights, aggregate, with_scores, limit)
 
 

@@ -44,6 +44,15 @@ CONSTANTS: Final[Table] = {
     "node.raft_core.APPLY_BYTES": (1, 200),
     "commands.bulk.RUN_MIN": (2, 3),
     "commands.bulk.WORDS_MAX": (3, 5),
+    # costs
+    "server.admission.ENTRY_WORK_NS": (1, 20_000),
+    "server.admission.CREDIT_MAX": (0, 2_000),
+    "server.admission.RESERVED_MIN": (0,),
+    "node.eviction.AHEAD_KEYS_MAX": (1, 2),
+    "commands.costs.estimates.FEW": (0, 2),
+    "commands.costs.stream_estimates.FEW": (0, 2),
+    "commands.scripting.redis_call.LONG_WRITE_NS": (0,),
+    "commands.scripting.redis_call.SMALL_BYTES": (0,),
     # connections and their buffers
     "server.backpressure.SOLE_WRITER_BYTES": (1, 200),
     "server.backpressure.SHARED_WRITER_BYTES": (1, 100),
@@ -98,6 +107,8 @@ CONSTANTS: Final[Table] = {
 
 SETTINGS: Final[Table] = {
     "limits.max_proposal_bytes": (1 << 20,),
+    "limits.max_write_work_ms": (0, 2_000),
+    "limits.max_read_work_ms": (0, 500),
 }
 """Settings of the nodes, as `section.name`."""
 

@@ -121,6 +121,7 @@ class World:
             "ironkv.server.forwarding.follower.random": others,
             "ironkv.server.hot_keys.random": others,
             "ironkv.node.counted_memory.process_memory": memory,
+            "ironkv.node.machine_memory.available_bytes": lambda unused: 1 << 40,
             "ironkv.node.buffers.log_bytes": lambda replica: 0,
             "ironkv.node.buffers.client_bytes": lambda replica: 0,
             "ironkv.node.counted_memory.KEYS_MAX": -1,  # `memory` counts the keys

@@ -1,0 +1,114 @@
+"""Meter: adds up the costs of the commands of one request, and refuses those that exceed a limit.
+
+It sees the exact state: the keyspace itself for a read, and the draft of a run for a write.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from msgspec import Struct
+
+from ironkv.commands.costs.model import UNKNOWN, WORD_BYTES, WORD_NS, Cost, Sizes, cost_of_state
+from ironkv.commands.table import Args, Command
+from ironkv.errors import CommandError
+from ironkv.keyspace.keyspace import Database
+
+DELETING_NS: Final = 10_000_000_000
+"""Work that the deletes of one request may always take, whatever the limit for writes is."""
+
+
+class Limits(Struct):
+    """Limits of the work of one request, in nanoseconds."""
+
+    write_ns: int = UNKNOWN
+    read_ns: int = UNKNOWN
+
+
+class TooCostly(CommandError):
+    """A request was refused for its estimated work. Nothing was done."""
+
+    def __init__(self, kind: str, work_ns: int, limit_ns: int) -> None:
+        super().__init__(
+            f"ERR this {kind} would take about {-(-work_ns // 1_000_000)} ms, and limits.max_{kind}_work_ms "
+            f"allows {limit_ns // 1_000_000}: split it, or raise the setting"
+        )
+
+
+class LacksMemory(BaseException):
+    """Ends a run whose writes need more memory than there is room for. No handler takes it for an error."""
+
+    def __init__(self, cost: Cost) -> None:
+        super().__init__()
+        self.cost = cost
+
+
+def check_read(limits: Limits, row: Command, db: Database, args: Args, spent_ns: int = 0) -> int:
+    """Return the work of a read in ns. Raises TooCostly if it exceeds the limit, together with `spent_ns`."""
+    if row.cost is None or (row.costs_when is not None and not row.costs_when(args)):
+        return 0
+    work = cost_of_state(row, Sizes(db, limits.read_ns), args).work
+    if spent_ns + work > limits.read_ns:
+        raise TooCostly("read", spent_ns + work, limits.read_ns)
+    return work
+
+
+class ReadMeter:
+    """Sum of the reads of one transaction."""
+
+    __slots__ = ("_counted", "_limits", "_spent_ns")
+
+    def __init__(self, limits: Limits) -> None:
+        self._limits = limits
+        self._spent_ns = 0
+        self._counted: dict[object, int] = {}
+        """Nanoseconds by read. A transaction begins again if it meets an expired key."""
+
+    def add(self, read: object, row: Command, db: Database, args: Args) -> None:
+        """Add a read before it runs. Raises TooCostly."""
+        self._spent_ns -= self._counted.pop(read, 0)
+        self._counted[read] = work = check_read(self._limits, row, db, args, self._spent_ns)
+        self._spent_ns += work
+
+
+class WriteMeter(Struct):
+    """Sum of the writes of one run on a draft."""
+
+    limits: Limits
+    fits: Callable[[Cost, int], bool]
+    """Returns whether the leader has room for the memory of a cost, given `promised`."""
+    promised: int = 0
+    """Bytes for which the leader has made room."""
+    work: int = 0
+    memory: int = 0
+    took_ns: int = 0
+    """Measured time of the writes with an estimate. It alone counts for deletes, which mostly end early."""
+    keys: set[bytes] | None = None
+    """Keys whose creation is already counted."""
+
+    def add(self, cost: Cost) -> None:
+        """Add a cost before it arises. Raises TooCostly or LacksMemory."""
+        if self.work + cost.work > self.limits.write_ns:
+            raise TooCostly("write", self.work + cost.work, self.limits.write_ns)
+        total = Cost(0, self.memory + cost.memory, cost.scratch)
+        if (cost.memory or cost.scratch) and not self.fits(total, self.promised):
+            raise LacksMemory(total)
+        self.work, self.memory = self.work + cost.work, total.memory
+
+    def add_requests(self, requests: list[tuple[Command, Args]], size: int) -> None:
+        """Add what follows from the `size` bytes of writes that add data. Raises TooCostly or LacksMemory."""
+        keys = self.keys = self.keys or set()
+        words = memory = 0
+        for row, args in requests:
+            words += len(args)
+            if args[1] not in keys:
+                keys.add(args[1])
+                memory += row.key_bytes + WORD_BYTES
+        self.add(Cost(size + WORD_NS * words, memory + size + WORD_BYTES * (words - 2 * len(requests)), size))
+
+    def check_time(self) -> None:
+        """Raise TooCostly if the writes so far have taken too long for another one."""
+        limit_ns = max(self.limits.write_ns, DELETING_NS)
+        if self.took_ns > limit_ns:
+            raise TooCostly("write", self.took_ns, limit_ns)

@@ -1,0 +1,162 @@
+"""Cost model: what a command costs, and the sizes of keys from which that follows.
+
+An estimate is an upper bound for a current processor, within a small factor. It must also hold after the
+writes that are not applied yet. So it reads sizes through `Sizes`, which adds what those writes may add.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from itertools import chain
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+from msgspec import Struct
+
+from ironkv.errors import CommandError
+from ironkv.keyspace.hashes import Hash
+from ironkv.keyspace.slots import slot_of
+from ironkv.keyspace.streams import Stream
+from ironkv.keyspace.values import Value
+from ironkv.keyspace.zsets import SortedSet
+
+if TYPE_CHECKING:
+    from ironkv.commands.table import Args, Command
+    from ironkv.keyspace.keyspace import Database
+
+UNKNOWN: Final = 1 << 60
+"""Size of something about which nothing is known. Any estimate that depends on it exceeds every limit."""
+WORD_NS: Final = 1_000
+WORD_BYTES: Final = 130
+"""Work and memory for each argument of a write, or for each element of a new collection."""
+
+
+class Cost(Struct, frozen=True):
+    """Cost of a command on one node."""
+
+    work: int = 0
+    """Processor time in nanoseconds. Copying a byte counts as one."""
+    memory: int = 0
+    """Bytes that it may add to the data."""
+    scratch: int = 0
+    """Further bytes that it needs while it runs."""
+
+    def __add__(self, other: Cost) -> Cost:
+        return Cost(self.work + other.work, self.memory + other.memory, max(self.scratch, other.scratch))
+
+
+FREE: Final = Cost()
+
+
+class Growth(Struct, frozen=True):
+    """Upper bound of what writes add to the value of a key."""
+
+    elements: int = 0
+    bytes: int = 0
+    reach: int = 0
+    """Length to which a string may be padded."""
+
+    def __add__(self, other: Growth) -> Growth:
+        return Growth(self.elements + other.elements, self.bytes + other.bytes, max(self.reach, other.reach))
+
+
+UNCHANGED: Final = Growth()
+REPLACED: Final = Growth(UNKNOWN, UNKNOWN)
+
+Estimate: TypeAlias = Callable[["Sizes", "Args"], Cost]
+"""Returns what a request costs in addition to `cost_of_request`. Raises CommandError if it is invalid."""
+Grows: TypeAlias = Callable[["Args"], Growth | None]
+"""Returns what a write may add to each of its keys. None means that it may change any key."""
+
+
+class Growths:
+    """Upper bounds of what some writes add, by key. The same name counts for all databases."""
+
+    __slots__ = ("by_key", "is_unknown")
+
+    def __init__(self) -> None:
+        self.by_key: dict[bytes, Growth] = {}
+        self.is_unknown = False
+        """Whether any key may get any value."""
+
+    def add(self, row: Command, args: Args) -> None:
+        """Add a valid write."""
+        if row.runs_lua:
+            self.is_unknown = True
+        elif row.grows is not None or row.adds_data:
+            growth = Growth(len(args), sum(map(len, args))) if row.grows is None else row.grows(args)
+            if growth is None:
+                self.is_unknown = True
+                return
+            for key in row.key_args(args)[row.grown_keys]:
+                self.by_key[key] = self.by_key[key] + growth if key in self.by_key else growth
+
+
+class Sizes:
+    """Upper bounds of the sizes of keys, after the writes in `earlier`. Reading them changes nothing."""
+
+    __slots__ = ("_earlier", "db", "is_exact", "work_max")
+
+    def __init__(self, db: Database, work_max: int, earlier: Sequence[Growths] = ()) -> None:
+        self.db = db
+        self.work_max = work_max
+        """Nanoseconds above which an estimate may stop counting, because the command is refused anyway."""
+        self._earlier = earlier
+        self.is_exact = True
+        """Whether no size so far has depended on the earlier writes."""
+
+    def value(self, key: bytes) -> Value | None:
+        """Return the present value of a key, also an expired one."""
+        return self.db.values[slot_of(key)].get(key)
+
+    def growth(self, key: bytes) -> Growth:
+        """Return what the earlier writes may add to a key."""
+        total = UNCHANGED
+        for growths in self._earlier:
+            growth = REPLACED if growths.is_unknown else growths.by_key.get(key)
+            if growth is not None:
+                total, self.is_exact = total + growth, False
+        return total
+
+    def length(self, key: bytes) -> int:
+        """Return the bytes of a string."""
+        value, growth = self.value(key), self.growth(key)
+        return max(len(value) if type(value) is bytes else 0, growth.reach) + growth.bytes
+
+    def count(self, key: bytes) -> int:
+        """Return the number of elements of a collection."""
+        value = self.value(key)
+        return (0 if value is None or type(value) is bytes else len(value)) + self.growth(key).elements
+
+    def weight(self, key: bytes) -> int:
+        """Return the bytes of all elements of a collection. This takes some 30 ns for each."""
+        value = self.value(key)
+        size = value.entries.weight() if type(value) is Stream else sum(map(len, words_of(value)))
+        return size + self.growth(key).bytes
+
+
+def words_of(value: Value | None) -> Iterable[bytes]:
+    """Return the elements of a list or of either kind of set, or the fields and values of a hash."""
+    if value is None or type(value) is bytes or type(value) is Stream:
+        return ()
+    if isinstance(value, Hash):
+        return chain(value.fields(), value.values())
+    words: Iterable[bytes] = value.members(0, len(value)) if type(value) is SortedSet else value
+    return words
+
+
+def cost_of_request(row: Command, args: Args) -> Cost:
+    """Return the part of a write's cost that follows from the size of its request."""
+    if not row.adds_data:
+        return FREE
+    size, words = sum(map(len, args)), len(args)
+    return Cost(size + WORD_NS * words, size + WORD_BYTES * words + row.key_bytes, 3 * size)
+
+
+def cost_of_state(row: Command, sizes: Sizes, args: Args) -> Cost:
+    """Return the part of a command's cost that its request does not bound."""
+    if row.cost is None:
+        return FREE
+    try:
+        return row.cost(sizes, args)
+    except CommandError:  # the handler fails in the same way
+        return FREE

@@ -1,0 +1,44 @@
+"""Machine memory: how much more memory this process can get, whatever `limits.maxmemory` says."""
+
+from __future__ import annotations
+
+import resource
+from functools import cache
+from pathlib import Path
+from typing import Final
+
+from ironkv.cgroups import memory_limit
+
+UNLIMITED: Final = 1 << 60
+SHARE_OF_MACHINE: Final = 0.25
+"""Share of the machine's available memory that writes may take at once. Other nodes may need as much."""
+RESERVE: Final = 64 << 20
+"""Bytes that stay free for the log's caches, for snapshots and for deletes."""
+
+_container_limit: Final = cache(memory_limit)
+
+
+def available_bytes(unused: int) -> int:
+    """Return the bytes that writes may take. `unused` bytes of the process are free for small objects.
+
+    A limit counts only where the system reports what is used of it.
+    """
+    own, machine = _fields("/proc/self/status"), _fields("/proc/meminfo")
+    free = [int(machine["MemAvailable"] * SHARE_OF_MACHINE)] if "MemAvailable" in machine else []
+    for limit, field in (
+        (_container_limit(), "RssAnon"),
+        (resource.getrlimit(resource.RLIMIT_AS)[0], "VmSize"),
+        (resource.getrlimit(resource.RLIMIT_DATA)[0], "VmData"),
+    ):
+        if limit is not None and limit != resource.RLIM_INFINITY and field in own:
+            free.append(limit - own[field])
+    return min(free, default=UNLIMITED) - RESERVE + min(unused, RESERVE // 2)
+
+
+def _fields(path: str) -> dict[str, int]:
+    """Return the sizes in a file of /proc in bytes, by name. There are none without this file."""
+    try:
+        lines = [line.split() for line in Path(path).read_text(errors="replace").splitlines()]
+    except OSError:
+        return {}
+    return {words[0].rstrip(":"): int(words[1]) << 10 for words in lines if words[2:] == ["kB"]}
