@@ -8,7 +8,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from typing import Any, ClassVar, Final, Protocol, Self, TypeAlias
+from typing import Any, ClassVar, Final, Protocol, Self, TypeAlias, TypeVar
+
+from msgspec import msgpack
+
+from ironkv.keyspace.field_expiry import ExpiringHash
+from ironkv.keyspace.hashes import Hash
+
+T = TypeVar("T")
 
 INT64_MAX: Final = 2**63 - 1
 EMBEDDED_MAX: Final = 44
@@ -79,5 +86,20 @@ def is_int64(text: bytes) -> bool:
 
 
 def copied(value: Value) -> Value:
-    """Return an equal value that can be stored at a second key."""
-    return value if type(value) is bytes else value.copy()
+    """Return an equal value that can be stored at a second key. It shares no strings (see `unshared`)."""
+    if type(value) is bytes:
+        return bytes(memoryview(value))
+    new = value.copy()
+    kind = type(new)
+    if isinstance(new, ExpiringHash) and not new.has_deadlines():
+        kind = Hash  # its pieces are those of a plain hash
+    return kind.from_pieces(new.encoding(), [item for piece in new.pieces(4096) for item in unshared(piece)])
+
+
+def unshared(items: list[T]) -> list[T]:
+    """Return equal strings or numbers in new objects.
+
+    Keys that shared their strings would escape `maxmemory`, and need all that memory after a restart.
+    """
+    new: list[T] = msgpack.decode(msgpack.encode(items))
+    return new

@@ -10,7 +10,15 @@ from time import thread_time_ns
 import pytest
 
 from ironkv.commands import registry  # noqa: F401  (fills the table)
-from ironkv.commands.costs.model import REPLACED, Cost, Growths, Sizes, cost_of_request, cost_of_state
+from ironkv.commands.costs.model import (
+    REPLACED,
+    Cost,
+    Growths,
+    Sizes,
+    cost_of_request,
+    cost_of_state,
+    words_of,
+)
 from ironkv.commands.table import LOCAL, WRITE, Args, every, find
 from ironkv.errors import CommandError
 from ironkv.keyspace.keyspace import Database, Keyspace
@@ -201,3 +209,25 @@ def test_compressed_payload_counts_with_its_full_size() -> None:
     body = b"\x00\xc3\x80%b\x80%b%b\x0a\x00" % (len(data).to_bytes(4), size.to_bytes(4), data)
     whole = body + crc64(body).to_bytes(8, "little")
     assert len(payload.load(whole)) == size <= extent(whole).size
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "COPY text",
+        "COPY members",
+        "SUNIONSTORE new members",
+        "ZUNIONSTORE new 1 members",
+        "SORT members ALPHA STORE",
+    ],
+)
+def test_stored_strings_are_not_shared(line: str) -> None:
+    """Shared strings take no memory until a restart, so `maxmemory` would not limit them."""
+    db, large = Keyspace().database(0), b"x" * (1 << 20)
+    run(db, [b"SET", b"text", large])
+    run(db, [b"SADD", b"members", large])
+    run(db, line.encode().split() + [b"new"] * ("new" not in line))
+    new = db.find(b"new")
+    (stored,) = [new] if type(new) is bytes else words_of(new)
+    assert stored == large
+    assert stored is not large

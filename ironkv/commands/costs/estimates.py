@@ -212,9 +212,9 @@ cost_of("SWAPDB", "RANDOMKEY", "DBSIZE")(lambda sizes, args: Cost(SLOTS_NS))
 def _copy(sizes: Sizes, args: Args) -> Cost:
     key, value = args[1], sizes.value(args[1])
     count, size = sizes.count(key), sizes.length(key) + sizes.weight(key)
-    work, memory = (150, 60) if type(value) is List else (1_500, 2 * WORD_BYTES)
+    work, memory = (250, 60) if type(value) is List else (1_500, 2 * WORD_BYTES)
     groups = copy_of_stream(sizes, key) if type(value) is Stream else FREE
-    return Cost(work * count + size, memory * count + size, WORD_BYTES * count) + groups
+    return Cost(work * count + 2 * size, memory * count + size, WORD_BYTES * count + size) + groups
 
 
 @cost_of("DUMP")

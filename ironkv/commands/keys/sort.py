@@ -18,6 +18,7 @@ from ironkv.keyspace.hashes import Hash
 from ironkv.keyspace.keyspace import Database
 from ironkv.keyspace.lists import List
 from ironkv.keyspace.sets import Set
+from ironkv.keyspace.values import unshared
 from ironkv.keyspace.zsets import SortedSet
 from ironkv.resp.replies import Reply
 
@@ -223,7 +224,7 @@ def sort(db: Database, args: Args, now_ms: int) -> Reply:
     if destination is None:
         return shown
     if shown:
-        db.set(destination, List.of([item or b"" for item in shown]))
+        db.set(destination, List.of(unshared([item or b"" for item in shown])))
         db.notify(b"sortstore", destination)
     else:
         delete(db, destination)

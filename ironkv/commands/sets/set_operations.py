@@ -11,6 +11,7 @@ from ironkv.commands.table import ALL_KEYS, Args, Route, command
 from ironkv.errors import CommandError, SyntaxFault
 from ironkv.keyspace.keyspace import Database
 from ironkv.keyspace.sets import INTSET, LISTPACK, Set
+from ironkv.keyspace.values import unshared
 from ironkv.resp.replies import Members, Reply
 
 Sets = list[Set | None]
@@ -96,7 +97,7 @@ def _store(db: Database, key: bytes, result: Set, event: bytes) -> int:
 
 def _filled(members: Iterable[bytes], encoding: bytes = INTSET) -> Set:
     result = Set(encoding)
-    for member in members:
+    for member in unshared([*members]):
         result.add(member)
     return result
 

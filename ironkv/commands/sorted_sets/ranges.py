@@ -16,6 +16,7 @@ from ironkv.commands.sorted_sets.sorted_sets import take, zset_at
 from ironkv.commands.table import ONE_KEY, Args, Route, command
 from ironkv.errors import CommandError, SyntaxFault
 from ironkv.keyspace.keyspace import Database
+from ironkv.keyspace.values import unshared
 from ironkv.keyspace.zsets import LexBound, SortedSet
 from ironkv.resp.replies import Pairs, Reply
 
@@ -286,7 +287,8 @@ def zrangestore(db: Database, args: Args, now_ms: int) -> Reply:
 def store(db: Database, key: bytes, scored: list[tuple[bytes, float]], event: bytes) -> int:
     """Replace the value at `key` by a sorted set of these members, and return their number."""
     if scored:
-        db.set(key, SortedSet.of(scored))
+        members = unshared([member for member, _ in scored])
+        db.set(key, SortedSet.of(zip(members, [score for _, score in scored], strict=True)))
         db.notify(event, key)
     else:
         delete(db, key)
