@@ -60,6 +60,7 @@ SLOTS: Final = {
     "c": _words("alice bob"),
     "lon": _words("13.3 13.4 15"),
     "lat": _words("38.1 38.2 37.5"),
+    "bad": _words("x 0 1.5"),
     "pattern": _words("* s* [hl]1"),
 }
 """Slots with a fixed choice. `Grammar` fills the others: typed keys, `v`, `s`, `ms`, `soon`, `id`, `old`."""
@@ -141,6 +142,9 @@ EXACT: Final = f"""
     GEOADD =~geo [NX | XX] lon lat m; GEODIST =~geo m m; GEOPOS =~geo m; GEOHASH =~geo m;
     GEOSEARCH =~geo FROMLONLAT lon lat BYRADIUS 100 KM"""
 """Templates that stay as they are. Their keys with `~` hold what Redis chooses or encodes in its own way."""
+_TWICE: Final = "(EX bad EX s | PX bad PX ms | EXAT bad EXAT at)"
+OVERRIDDEN: Final = f"SET string v {_TWICE}; GETEX string {_TWICE}; MSETEX 1 string v {_TWICE}"
+"""Templates with an invalid option that does not count, because it is given again."""
 WHOLESALE: Final = "FLUSHDB [ASYNC | SYNC]; FLUSHALL [ASYNC | SYNC]; SWAPDB db db"
 BLOCKING: Final = f"""
     BLPOP {{list}} wait; BRPOP list wait; BLMOVE list list {_END} {_END} wait; BRPOPLPUSH list list wait;

@@ -32,6 +32,7 @@ from tests.serial.operations import (
 
 GROUPS: Final = {name: templates(text) for name, text in grammar.GROUPS.items()}
 EXACT: Final = templates(grammar.EXACT)
+OVERRIDDEN: Final = templates(grammar.OVERRIDDEN)
 WHOLESALE: Final = templates(grammar.WHOLESALE)
 BLOCKING: Final = templates(grammar.BLOCKING)
 BULK: Final = templates(
@@ -170,6 +171,8 @@ class Workload:
         while True:
             if chance.random() < self._exact_share:
                 args = self._grammar.sound(chance.choice(EXACT))
+            elif may_be_odd and chance.random() < self._odd_share / 10:
+                args = self._grammar.sound(chance.choice(OVERRIDDEN))
             elif may_be_odd and chance.random() < self._odd_share:
                 args = self._grammar.odd(
                     chance.choice(chance.choice((self._templates, ODD_OPTIONS, ODD_TIMES)))

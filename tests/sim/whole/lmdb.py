@@ -192,7 +192,10 @@ class Disk:
             return False
         begin, end = START + sum(sizes[: chance.randrange(len(sizes))]), START + sum(sizes)
         file = self.wal_file
-        match chance.choice(("cut", "zeros", "noise", "earlier")):
+        how = chance.choice(("cut", "zeros", "noise", "earlier"))
+        if how == "earlier" and self.earlier_wal_file[START:end] == file[START:end]:
+            how = "zeros"  # the last checkpoint was not committed, so the earlier file lacks nothing
+        match how:
             case "cut":
                 del file[chance.choice((0, begin)) :]
             case "zeros":
