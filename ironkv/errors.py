@@ -70,6 +70,8 @@ class Fault(IronKVError):
     """Durability or state is in doubt, so the node must stop. The message says what to do."""
 
 
+LOADING: Final = NotAvailable("LOADING Redis is loading the dataset in memory")
+"""Reply while the state is not loaded yet, or may differ from that of the other replicas."""
 OUT_OF_MEMORY: Final = NoRoom("OOM command not allowed when used memory > 'maxmemory'.")
 """Reply to commands that add data while the leader's memory is full."""
 MACHINE_IS_FULL: Final = NoRoom("OOM command not allowed: the leader's machine has too little free memory")

@@ -10,7 +10,7 @@ from collections.abc import Callable, Generator
 import pytest
 from hypothesis import HealthCheck, settings
 
-from tests import fork_server, hot_path_check, merge_check
+from tests import fork_server, hot_path_check
 
 # No deadlines: slowness of a busy machine is not a failure.
 settings.register_profile("local", deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -28,7 +28,6 @@ gc.set_threshold(50_000, 20, 20)
 
 fork_server.install()
 hot_path_check.install()
-merge_check.install()
 
 SLOW = (
     "rdb", "sim", "members", "clients", "cluster", "offline", "chaos", "node", "http", "ctl", "server",

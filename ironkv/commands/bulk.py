@@ -20,7 +20,6 @@ from ironkv.commands import command_usage
 from ironkv.commands.arguments import real
 from ironkv.commands.hashes import find_or_make_hash
 from ironkv.commands.lists.lists import list_at, new_list
-from ironkv.commands.scripting.effects import EFFECTS
 from ironkv.commands.sets.sets import find_set
 from ironkv.commands.sorted_sets.sorted_sets import find_or_make_zset
 from ironkv.commands.strings.strings import SetOptions, expiring, set_pairs
@@ -51,14 +50,9 @@ def runs(items: list[Any]) -> Iterator[tuple[list[Any], BulkHandler | None]]:
     The handler is None for items that must be applied one by one. A batch whose first command has no bulk
     handler is not searched for runs.
     """
-    begin = 0  # behind the keys to evict, and the number of a database
-    if items and type(items[0]) is list and items[0][0] == EFFECTS:
-        begin = 1
-    if begin < len(items) and type(items[begin]) is int:
-        begin += 1
-    if begin:
-        yield items[:begin], None
-        items = items[begin:]
+    if items and type(items[0]) is int:
+        yield items[:1], None
+        items = items[1:]
     first = items[0] if items else None
     if type(first) is not list or first[0] not in BULK_HANDLERS:
         yield items, None

@@ -168,6 +168,7 @@ def _expire(db: Database, key: bytes, request: ExpireRequest, now_ms: int) -> Re
             chosen[field] = None
             replies.append(DELETED if is_past else DONE)
     if chosen:
+        db.log_as([b"HPEXPIREAT", key, b"%d" % deadline_ms, b"FIELDS", b"%d" % len(chosen), *chosen])
         _set_deadlines(db, key, hash_, [*chosen], deadline_ms, now_ms)
         db.notify(b"hdel" if is_past else b"hexpire", key)
         remove_empty(db, key, hash_)
@@ -369,6 +370,11 @@ def _parse_options(
     return _Options(expiry, flags, words, level)
 
 
+def _until(deadline_ms: int, fields: int) -> Args:
+    """Return the options of a logged HSETEX or HGETEX, up to the first field."""
+    return [b"PXAT", b"%d" % deadline_ms, b"FIELDS", b"%d" % fields]
+
+
 class SetRequest(NamedTuple):
     """The arguments of HSETEX."""
 
@@ -422,6 +428,7 @@ def hsetex(db: Database, args: Args, now_ms: int) -> Reply:
         put(field, value)
     db.notify(b"hset", key)
     if deadline_ms is not None:
+        db.log_as([b"HSETEX", key, *_until(deadline_ms, len(fields)), *request.pairs])
         _set_deadlines(db, key, hash_, fields, deadline_ms, now_ms)
         db.notify(b"hexpire" if deadline_ms > now_ms else b"hdel", key)
         remove_empty(db, key, hash_)
@@ -463,6 +470,8 @@ def hgetex(db: Database, args: Args, now_ms: int) -> Reply:
     hash_ = find_hash(db, key)
     if hash_ is None:
         return [None] * len(request.fields)
+    if deadline_ms is not None:
+        db.log_as([b"HGETEX", key, *_until(deadline_ms, len(request.fields)), *request.fields])
     if deadline_ms is not None and deadline_ms <= db.keyspace.stamp_ms:
         return _take(db, key, hash_, request.fields)
     if request.persists and sum([_persist(hash_, field) for field in request.fields]):

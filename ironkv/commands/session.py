@@ -340,8 +340,9 @@ class NodeView(Protocol):
         one failed), changes_since (changes of keys since the last one), lacking (None, or why there is not
         enough disk space), journal_waits (bool).
 
-        Replica comparison: refetching (bool: the state must not be used), difference (text, empty if there is
-        none), differing (number of members), differences (found since the start), equal_index.
+        Replica comparison: suspect (bool: the state must not be used), refetching (bool), failed_effects,
+        difference (text, empty if there is none), differing (number of members), differences (found since the
+        start), equal_index.
         """
 
     def migration_view(self) -> Mapping[str, Any]:

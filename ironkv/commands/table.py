@@ -12,6 +12,7 @@ The documentation of the commands is in `command_docs.json`, which `command_info
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Iterable, Sequence
 from enum import Enum
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
@@ -24,6 +25,8 @@ from ironkv.resp.replies import Reply
 if TYPE_CHECKING:
     from ironkv.commands.costs.model import Estimate, Grows
     from ironkv.keyspace.keyspace import Keyspace
+
+log = logging.getLogger(__name__)
 
 Args: TypeAlias = list[bytes]
 """A request as the client sent it, with the name first. Handlers must not change it, because it is logged."""
@@ -108,6 +111,7 @@ class Command:
         "cost",
         "costs_when",
         "deletes",
+        "ends_entry",
         "find_keys",
         "flags",
         "grown_keys",
@@ -206,6 +210,8 @@ class Command:
         """WRITE: those of its keys that may grow."""
         self.key_bytes = 200 if "string" in self.acl_categories else 2_500 if "@stream" in words else 900
         """WRITE: memory in bytes of a key that it creates, without the arguments."""
+        self.ends_entry = name == "IRONKV|FOLLOW"
+        """WRITE: whether it changes rules that hold for a whole entry, so no item may follow it there."""
         self.run: RunHandler | None = None
         """READ: answers a run of such requests at once (`run_of`)."""
         self.noop_check: NoopCheck | None = None
@@ -437,10 +443,12 @@ def check_failed(args: Args) -> None:
     try:
         row = find(args)
         if row.check is not None and len(args) != row.plain_size:
-            row.check(args)
+            row.check(args[:])  # a check may hide passwords in its arguments, as this node's settings say
     except CommandError as error:
         text = f"the log holds a form of {c_text(args[0])} that this version of IronKV does not know"
         raise Fault(f"{text} ({error}): upgrade this node") from error
+    except Exception:  # this says nothing about the version, and the command has its reply
+        log.exception("the check of %r has failed", args[0])
 
 
 def _unknown(name: bytes, rest: Iterable[bytes]) -> str:

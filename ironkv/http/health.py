@@ -31,7 +31,7 @@ def readiness(stats: Mapping[str, Any]) -> Checks:
     if stats["loading"]:
         return {"loaded": progress(100 * stats["recovered"], stats["loading_left_s"])}
     return {
-        "loaded": stats["snapshot"]["difference"] if stats["snapshot"]["refetching"] else "",
+        "loaded": stats["snapshot"]["difference"] if stats["snapshot"]["suspect"] else "",
         "running": "stopping" if stats["stopping"] else "",
         "leader": ""
         if raft["leader"]

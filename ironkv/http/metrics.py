@@ -278,6 +278,8 @@ def _snapshots(stats: Stats) -> Iterator[Metric]:
     yield _gauge(
         "replicas_equal_index", "Index of the newest entry with equal replicas.", snapshot["equal_index"]
     )
+    yield _count("failed_effects_total", "Effects of scripts that failed here.", snapshot["failed_effects"])
+    yield _gauge("state_suspect", "1 while the state may differ and is not served.", snapshot["suspect"])
     yield _gauge("refetching", "1 while the node replaces a state that differed.", snapshot["refetching"])
 
 

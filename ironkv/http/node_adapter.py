@@ -125,17 +125,18 @@ class NodeAdapter:
             "events": list(node.stats.events),
         }
 
+    @property
+    def _hides_keys(self) -> bool:
+        # Until loading ends, the node does not know whether clients need a password.
+        return self._node.replica.loading or self._node.replica.is_suspect
+
     def scan(self, database: int, cursor: int, pattern: bytes) -> tuple[int, list[dict[str, Any]]]:
-        if (
-            self._node.replica.loading
-        ):  # until loading ends, the node does not know whether clients need a password
+        if self._hides_keys:
             return 0, []
         return key_browser.scan(self._node.keyspace, database, cursor, pattern)
 
     def describe(self, database: int, key: bytes) -> dict[str, Any] | None:
-        return (
-            None if self._node.replica.loading else key_browser.describe(self._node.keyspace, database, key)
-        )
+        return None if self._hides_keys else key_browser.describe(self._node.keyspace, database, key)
 
     def change_members(self, words: list[str]) -> Future[str]:
         future: Future[str] = Future()

@@ -4,12 +4,9 @@ The leader runs a script on a draft, and logs the commands that changed somethin
 these effects to the keyspace itself once they are committed. So no reply, snapshot or digest can show an
 effect that is not committed. Losing the leadership needs no undo.
 
-The leader has already carried out the effects, on the draft. So it may merge the draft into the keyspace in
-place of applying them, if both give the same state (`Draft.is_exact`).
-
 Invariants
-    D1  the keyspace below is never changed through a draft before `merge`: a slot's dicts are copied before
-        their first change, and a structure is forked before a write can access it
+    D1  the keyspace below is never changed through a draft: a slot's dicts are copied before their first
+        change, and a structure is forked before a write can access it
     D2  the keyspace below does not change while a draft of it is in use
 
 A thread may therefore run a script on a draft while the event loop reads the keyspace.
@@ -19,20 +16,16 @@ from __future__ import annotations
 
 import random
 from binascii import crc_hqx
-from collections.abc import Callable, Collection, Iterator
-from typing import Any, ClassVar, Final, cast
+from collections.abc import Iterator
+from typing import Any, ClassVar, cast
 
 from ironkv.keyspace.expiry import ExpiryIndex
 from ironkv.keyspace.field_expiry import Deadlines, ExpiringHash, LiveFields
 from ironkv.keyspace.keyspace import DATABASES, Database, Keyspace
 from ironkv.keyspace.libraries import Libraries
-from ironkv.keyspace.overlay import layered, settle, settled
+from ironkv.keyspace.overlay import layered
 from ironkv.keyspace.slots import BRACE, SLOTS, slot_of
-from ironkv.keyspace.streams import Stream
 from ironkv.keyspace.values import Value
-
-CHECKS_PER_CHANGE: Final = 16
-"""Listened keys whose check takes about as long as applying one effect."""
 
 
 class _Slots(dict[int, Any]):
@@ -51,45 +44,41 @@ class _Slots(dict[int, Any]):
         return map(self.__getitem__, range(SLOTS))
 
 
-class _ExpiryChanges:
-    """Replacement for the expiry index: it records changes for `merge`. Keys of a draft are never purged."""
+class _NoExpiryIndex:
+    """Replacement for the expiry index, because the keys of a draft are never purged."""
 
-    __slots__ = ("made",)
+    __slots__ = ()
 
     pages: ClassVar = {0: None}
     """Not empty, because keys may have deadlines."""
 
-    def __init__(self) -> None:
-        self.made: list[tuple[Callable[[ExpiryIndex, bytes, int], None], bytes, int]] = []
-
     def add(self, key: bytes, deadline_ms: int) -> None:
-        self.made.append((ExpiryIndex.add, key, deadline_ms))
+        """Do nothing."""
 
-    def discard(self, key: bytes, deadline_ms: int) -> None:
-        self.made.append((ExpiryIndex.discard, key, deadline_ms))
+    discard = add
 
 
 class _FieldDeadlinesBelow(Deadlines):
     """Replacement for the list of hashes with field deadlines: it only knows when a field below expires."""
 
-    __slots__ = ("_below", "_draft")
+    __slots__ = ("_below",)
 
-    def __init__(self, draft: Draft, below: Deadlines) -> None:
+    def __init__(self, below: Deadlines) -> None:
         super().__init__()
-        self._draft, self._below = draft, below
+        self._below = below
 
     @property
     def from_ms(self) -> int:
         return self._below.from_ms
 
     def set(self, name: bytes, deadline_ms: int) -> None:
-        self._draft.is_exact = False
+        """Do nothing."""
 
 
 class DraftDatabase(Database):
     """One database of a draft."""
 
-    __slots__ = ("_below", "_is_plain", "_owned", "_touched")
+    __slots__ = ("_below", "_is_plain", "_owned")
 
     keyspace: Draft
     is_draft = True
@@ -98,21 +87,17 @@ class DraftDatabase(Database):
         self.keyspace = draft
         self.index = below.index
         self._below = below
-        self._touched: list[int] = []
-        """Slots that were changed."""
         self._owned: dict[bytes, tuple[dict[bytes, Value], Value]] = {}
         """Key -> (dict of its slot, fork), for structures that a write has found."""
         self.changed = bytearray(SLOTS)
         self.write_seen = bytearray(SLOTS)
         self.values = _Slots(below.values)  # type: ignore[assignment]
         self.deadlines = _Slots(below.deadlines)  # type: ignore[assignment]
-        self.expiry_index = cast(ExpiryIndex, _ExpiryChanges())
-        self.field_deadlines = _FieldDeadlinesBelow(draft, below.field_deadlines)
+        self.expiry_index = cast(ExpiryIndex, _NoExpiryIndex())
+        self.field_deadlines = _FieldDeadlinesBelow(below.field_deadlines)
         self.accesses = below.accesses
         self._is_plain = below.accesses is None and not below.field_deadlines.by_name
         """Whether unchanged slots are those below, and have neither records of uses nor field deadlines."""
-        if not self._is_plain:
-            draft.is_exact = False
 
     def find(self, key: bytes) -> Value | None:
         """Return the live value of `key`, or None. Scripts use few keys many times, so forks are cached.
@@ -143,11 +128,9 @@ class DraftDatabase(Database):
         self.values[slot] = layered(values)
         self.deadlines[slot] = None if deadlines is None else layered(deadlines)
         self.write_seen[slot] = 1
-        self._touched.append(slot)
 
     def mark_all(self) -> None:
         """Mark every slot: the contents are about to be replaced by those of another database, or cleared."""
-        self.keyspace.is_exact = False
         self._is_plain = False
         self._owned.clear()
         super().mark_all()
@@ -166,27 +149,12 @@ class DraftDatabase(Database):
             forked[id(stored)] = stored
             values = self.values[slot]
             values[key] = stored
-            if type(stored) is ExpiringHash or (type(stored) is Stream and stored.groups):
-                self.keyspace.is_exact = False
             if type(stored) is not ExpiringHash and self.accesses is None:
                 self._owned[key] = values, stored
         return value
 
-    def prepare_merge(self) -> None:
-        """Let a snapshot capture the slots that `merge` will change."""
-        below = self._below
-        for slot in self._touched:
-            if not below.write_seen[slot]:
-                below.touch(slot)
-
-    def merge(self) -> None:
-        """Replace the changed slots of the database below."""
-        below = self._below
-        for slot in self._touched:
-            below.values[slot] = settled(self.values[slot])
-            below.deadlines[slot] = settled(self.deadlines[slot])
-        for change, key, deadline_ms in cast(_ExpiryChanges, self.expiry_index).made:
-            change(below.expiry_index, key, deadline_ms)
+    def log_as(self, command: list[bytes]) -> None:
+        self.keyspace.logged_form = command
 
     def _is_dead(self, deadline: int) -> bool:
         draft = self.keyspace
@@ -200,15 +168,7 @@ class DraftDatabase(Database):
 class Draft(Keyspace):
     """The keyspace as a script sees it, at one fixed time."""
 
-    __slots__ = (
-        "_expired_before",
-        "below",
-        "forked",
-        "is_exact",
-        "is_merged",
-        "is_replaying",
-        "met_unlogged_expiry",
-    )
+    __slots__ = ("below", "forked", "has_chosen", "logged_form", "met_unlogged_expiry")
 
     def __init__(self, below: Keyspace, stamp_ms: int, entry: int) -> None:
         """Create a draft on top of `below`.
@@ -222,19 +182,12 @@ class Draft(Keyspace):
         self.applied_index = entry
         self.forked: dict[int, Value] = {}
         """Structures that belong to this draft only, by identity."""
-        self.is_replaying = False
-        """True while a write runs that the log entry contains unchanged."""
+        self.logged_form: list[bytes] | None = None
+        """Command to log for the current write (`Database.log_as`); None to log the request itself."""
+        self.has_chosen = False
+        """True after a write has made a random choice."""
         self.met_unlogged_expiry = False
         """True if a command met an expired key and the expiry is not logged yet."""
-        self.is_exact = below.migration is None
-        """Whether the effects will change the keyspace below exactly as this draft was changed.
-
-        It is False if a script has chosen at random, or has changed what `merge` does not know.
-        """
-        self.is_merged = False
-        self._expired_before = below.expired, below.expired_fields
-        self._rng = below._rng
-        self._rng_index = -1
         self._read_rng = below._read_rng
         self.changes = self.clears = self.expired = self.expired_fields = self.evicted = self.swept = 0
         self.hits = self.misses = 0
@@ -254,43 +207,6 @@ class Draft(Keyspace):
         self.applying = self.scripted = False
         self.before_write = self.listener = self.on_users = self.before_replace = None
 
-    def merge(self) -> bool:
-        """Make all changes in the keyspace below, and return True.
-
-        Return False, without any change, if the effects must be applied instead. A listener must hear of each
-        change of its keys. An expired key may be removed on a draft by a command that is not logged, or from
-        the keyspace by a purge since the run. The draft must not be used any more.
-        """
-        below = self.below
-        if not self.is_exact or self.applied_index != below.applied_index:
-            return False
-        if below.listener is not None and self._may_have_changed(below.listened_keys):
-            return False
-        if self.expired or self._expired_before != (below.expired, below.expired_fields):
-            return False
-        used = [cast(DraftDatabase, database) for database in self.databases if database is not None]
-        for database in used:
-            database.prepare_merge()
-        for fork in self.forked.values():
-            settle(fork)
-        for database in used:
-            database.merge()
-        below.changes += self.changes
-        self.is_merged = True
-        return True
-
-    def _may_have_changed(self, keys: Collection[tuple[int, bytes]] | None) -> bool:
-        """Return whether one of these keys, by database index, may have changed. None stands for all keys.
-
-        The workers of idle job queues are always blocked, and must not slow down the scripts of busy ones.
-        """
-        if keys is None or len(keys) > CHECKS_PER_CHANGE * self.changes:
-            return True
-        return any(
-            (database := self.databases[index]) is not None and database.write_seen[slot_of(key)]
-            for index, key in keys
-        )
-
     def close(self) -> None:
         """Free the copies at once. The draft must not be used any more.
 
@@ -304,18 +220,9 @@ class Draft(Keyspace):
 
     @property
     def rng(self) -> random.Random:
-        """The random generator for writes.
-
-        A command that the entry contains unchanged uses the generator with which it will be applied. A script
-        uses another one, because the entry contains the results of its choices.
-        """
-        if not self.is_replaying:
-            self.is_exact = False
-            return self._read_rng
-        if self._rng_index != self.applied_index:
-            self._rng_index = self.applied_index
-            self._rng = random.Random(self.applied_index)
-        return self._rng
+        """The random generator for writes. Replicas do not repeat its choices, see `has_chosen`."""
+        self.has_chosen = True
+        return self._read_rng
 
     def database(self, index: int) -> Database:
         database = self.databases[index]
@@ -327,13 +234,11 @@ class Draft(Keyspace):
         return [self.database(database.index) for database in self.below.used()]
 
     def own_scripts(self) -> tuple[dict[bytes, bytes], dict[bytes, None]]:
-        self.is_exact = False
         if self.scripts is self.below.scripts:
             self.scripts, self.evaluated = self.scripts.copy(), self.evaluated.copy()
         return self.scripts, self.evaluated
 
     def own_libraries(self) -> Libraries:
-        self.is_exact = False
         if self.libraries is self.below.libraries:
             self.libraries = Libraries(self.libraries)
         return self.libraries

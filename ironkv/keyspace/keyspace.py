@@ -36,7 +36,7 @@ from __future__ import annotations
 import random
 from binascii import crc_hqx
 from bisect import bisect_right
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import accumulate, compress, islice
 from typing import ClassVar, Final
 
@@ -220,6 +220,13 @@ class Database:
         """
         for slot in compress(range(SLOTS), self.values):
             self.changed[slot] = 1
+
+    def log_as(self, command: list[bytes]) -> None:
+        """Name the command that the log gets in place of the current write, if a script has called it.
+
+        A handler builds it from the options that it has parsed, with an absolute deadline or with the members
+        that it has chosen, as Redis does for its replicas. This has an effect only if `is_draft` is set.
+        """
 
     def notify(self, event: bytes, key: bytes) -> None:
         """Count a change, and report it to the listener after it was made.
@@ -557,7 +564,6 @@ class Keyspace:
         "feature_level",
         "hits",
         "libraries",
-        "listened_keys",
         "listener",
         "make_accesses",
         "migration",
@@ -632,8 +638,6 @@ class Keyspace:
         """Called with a slot's values before they or their deadlines change (see the module's docstring)."""
         self.listener: Callable[[Database, bytes, bytes], None] | None = None
         """Called with (database, event, key) after a change."""
-        self.listened_keys: Collection[tuple[int, bytes]] | None = None
-        """(Database index, key) of the only keys whose events `listener` needs; None if it needs all."""
         self.on_users: Callable[[], None] | None = None
         """Called when users have changed."""
         self.before_replace: Callable[[Database, Database | None], None] | None = None

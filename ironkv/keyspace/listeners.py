@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from typing import TypeAlias
 
 from ironkv.keyspace.keyspace import Database, Keyspace
@@ -16,16 +16,12 @@ class Listeners:
 
     def __init__(self, keyspace: Keyspace) -> None:
         self._keyspace = keyspace
-        self._listeners: dict[Listener, Collection[tuple[int, bytes]] | None] = {}
+        self._listeners: dict[Listener, None] = {}
 
-    def add(self, listener: Listener, keys: Collection[tuple[int, bytes]] | None = None) -> None:
-        """Add a listener. It receives each event once, however often it was added.
-
-        `keys` is a live collection of (database index, key) if the listener ignores all other keys. It may
-        miss their events then.
-        """
+    def add(self, listener: Listener) -> None:
+        """Add a listener. It receives each event once, however often it was added."""
         if listener not in self._listeners:
-            self._listeners[listener] = keys
+            self._listeners[listener] = None
             self._connect()
 
     def remove(self, listener: Listener) -> None:
@@ -34,12 +30,11 @@ class Listeners:
             self._connect()
 
     def _connect(self) -> None:
-        self._keyspace.listened_keys = None
         match [*self._listeners]:
             case []:
                 self._keyspace.listener = None
             case [listener]:
-                self._keyspace.listener, self._keyspace.listened_keys = listener, self._listeners[listener]
+                self._keyspace.listener = listener
             case listeners:
                 self._keyspace.listener = _all_of(tuple(listeners))
 

@@ -48,24 +48,6 @@ def layered_by_key(base: dict[K, V], copied: Callable[[V], V]) -> dict[K, V]:
     return cast(dict[K, V], OverlayDict(base, copied)) if base else {}
 
 
-def settled(part: Any) -> Any:
-    """Return the plain dict or list that an overlay stands for, and anything else unchanged.
-
-    The base takes over the changes. So neither the original nor the overlay may be used any more.
-    """
-    return part.settled() if type(part) is OverlayDict or type(part) is OverlayList else part
-
-
-def settle(fork: Any) -> None:
-    """Replace all overlays in a fork of a structure by plain dicts and lists (see `settled`)."""
-    for name in fork.__slots__:
-        part = getattr(fork, name)
-        if type(part) is OverlayDict or type(part) is OverlayList:
-            setattr(fork, name, part.settled())
-        elif hasattr(part, "fork"):
-            settle(part)
-
-
 def first_of(items: list[T]) -> T:
     """Return the first element for reading only. An overlay does not copy it."""
     return items[0] if type(items) is list else cast(OverlayList[T], items).first()
@@ -137,15 +119,6 @@ class OverlayDict(MutableMapping[K, V]):
             del new[key]
         new.update(self._added)
         return new
-
-    def settled(self) -> dict[K, V]:
-        """Make the changes in the base and return it."""
-        base = self._base
-        for key in self._removed:
-            del base[key]
-        base.update(self._changed)
-        base.update(self._added)
-        return base
 
     def items(self) -> ItemsView[K, V]:
         return self.copy().items()
@@ -310,13 +283,3 @@ class OverlayList(MutableSequence[T]):
         value = self[-1]
         self._stop -= 1
         return value
-
-    def settled(self) -> MutableSequence[T]:
-        """Make the changes in the base and return it."""
-        base = self._base
-        for place, value in self._changed.items():
-            if self._start <= place < self._stop:
-                base[place] = value
-        base[self._stop :] = self._tail
-        del base[: self._start]
-        return base

@@ -20,7 +20,7 @@ from ironkv.peers import wire
 
 if TYPE_CHECKING:
     from ironkv.node.replica import LocalReplica
-    from ironkv.replication.proposals import Batch
+    from ironkv.replication.batch import Batch
     from ironkv.resp.replies import Reply
 
 log = logging.getLogger(__name__)

@@ -32,7 +32,7 @@ from ironkv.keyspace.victims import POLICIES, VictimChooser, Victims
 
 if TYPE_CHECKING:
     from ironkv.node.replica import LocalReplica
-    from ironkv.replication.proposals import Batch
+    from ironkv.replication.batch import Batch
     from ironkv.resp.replies import Reply
 
 SETTINGS: Final = (

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from ironkv.commands.scripting.effects import EFFECTS, FEATURE_LEVEL
 from ironkv.keyspace import feature_level
 
 if TYPE_CHECKING:
     from ironkv.node.replica import LocalReplica
-    from ironkv.replication.proposals import Batch
+    from ironkv.replication.batch import Batch
     from ironkv.resp.replies import Reply
 
 
@@ -38,9 +38,7 @@ class FeatureLevel:
         keyspace.outdated_members = tuple(member for member, level in levels.items() if level < wanted)
         common = min([wanted, *levels.values()])
         if common > keyspace.feature_level:
-            item: Any = [EFFECTS, [[FEATURE_LEVEL, common]]]
-            replica.proposals.write(self, [item], 0)
-            replica.proposals.open_batch.name = None  # not a client's command, so do not count it
+            replica.proposals.write_effects(self, [EFFECTS, [[FEATURE_LEVEL, common]]])
             replica.wake()
 
     def deliver(self, replies: list[Reply]) -> None:

@@ -61,6 +61,7 @@ WANT_MS: Final = 5_000.0
 ROOM_EVERY_MS: Final = 1_000.0
 """Interval in ms at which an idle node checks the space on its disk."""
 RECEIVING: Final = "ERR a snapshot is being received from the leader, so none is taken here"
+COMPARING: Final = "ERR the snapshot was aborted, because the replicas must compare their states"
 REJOIN: Final = (
     "Nothing was changed. While the other nodes are up and healthy, move this node's data directory away "
     "and start it empty: it fetches everything from them"
@@ -69,12 +70,6 @@ REJOIN: Final = (
 
 class PersistenceEnv(Protocol):
     """What persistence needs of its node."""
-
-    state_refetch: bool
-    """Whether a state refetch is in progress."""
-
-    def begin_state_refetch(self) -> None:
-        """Set `state_refetch`, so that the next request of a client is rejected."""
 
     @property
     def commands_processed(self) -> int:
@@ -159,7 +154,7 @@ class Persistence:
         self.compaction = SnapshotPolicy(settings.snapshot, host.steady_ms())
         self._sending = SnapshotSender(self, self.snapshots)
         self._receiving = SnapshotReceiver(self, self.snapshots, self._receives, self._install)
-        self.refetching = StateRefetch(self, host, machine, path)
+        self.refetching = StateRefetch(self, machine, path)
         self._wants: dict[str, tuple[int, float]] = {}
         """Requests for snapshots by member: the minimum index, and the steady time in ms of the request."""
         self._room = room = DiskSpace(
@@ -178,6 +173,8 @@ class Persistence:
         """Whether the disk has space to keep the journal entries that followers still lack."""
         self._waiting: list[ReplyFuture] = []
         self._armed = self._again = False
+        self._is_awaited = False
+        """Whether a member serves nothing until the current check is complete."""
         self._commands = 0
         self._want_at = self._busy_until = self._saved_ms = 0.0
         self._started_ms = self._env.wall_ms()
@@ -376,7 +373,7 @@ class Persistence:
             self._wants
         )
         due = self.compaction.due(now, short_of_room=self.lacking is not None, wanted=nothing_to_send)
-        if due and not (self._snapshotting.checking and self.lacking is None):
+        if due and not (self._snapshotting.checking and (self.lacking is None or self._is_awaited)):
             self.begin()
         matched = self._env.driver.core.lowest_match(now) if self._spares else transfer.LATEST
         goal = self.compaction.trim_to(self._snapshotting.pinned, matched, keep_tail=self.lacking is None)
@@ -433,7 +430,7 @@ class Persistence:
 
         `checked` tells that the other replicas hash the same state.
         """
-        if self._receiving.active or self.refetching.active:
+        if self._receiving.active or self._machine.suspect_index:  # a restart must meet the failure again
             return False
         if not self._snapshotting.begin(self._env.driver.applied_term, checked=checked):
             return False
@@ -443,14 +440,26 @@ class Persistence:
         self._arm()
         return True
 
-    def check(self) -> None:
-        """Hash the state, as the other replicas do at this entry. If a snapshot is due soon, take it now."""
-        if self._receiving.active or self.refetching.active or not self._others:
+    def check(self, is_requested: bool) -> None:
+        """Hash the state, as the other replicas do at this entry. If a snapshot is due soon, take it now.
+
+        A member waits for the result of a requested check, so that check aborts a snapshot in progress.
+        """
+        if self._receiving.active or self.refetching.active or not (self._others or is_requested):
             return
-        near = self.compaction.is_near(self._env.steady_ms(), self._machine.check_every_ms)
-        if not (near and self.begin(checked=True)):
-            self._snapshotting.check()
-            self._arm()
+        if is_requested:
+            self._snapshotting.abandon()
+            self._reply_waiting(CommandError(COMPARING))
+        elif self.compaction.is_near(self._env.steady_ms(), self._machine.check_every_ms):
+            self.begin(checked=True)
+        self._is_awaited = self._is_awaited or is_requested
+        self._snapshotting.check()
+        self._arm()
+
+    @property
+    def is_hashing(self) -> bool:
+        """Whether a check is in progress."""
+        return self._snapshotting.checking
 
     def reload(self) -> None:
         """Encode and decode the state, as a restart from a snapshot would (DEBUG RELOAD)."""
@@ -520,6 +529,15 @@ class Persistence:
         """Take another snapshot after the current one (BGSAVE SCHEDULE)."""
         self._again = True
 
+    def save_soon(self) -> None:
+        """Take a snapshot outside of the current call, or after the one in progress."""
+
+        def begin() -> None:
+            if not self.begin() and self._snapshotting.active:
+                self.save_again()
+
+        self.run_later(0.0, begin)
+
     def _arm(self) -> None:
         if not self._armed:
             self._armed = True
@@ -531,8 +549,11 @@ class Persistence:
         if commands - self._commands > BUSY_COMMANDS:
             self._busy_until = now + BUSY_MS
         self._commands = commands
-        wait_ms = self._snapshotting.step(now < self._busy_until, hurry=self.compaction.behind)
-        if wait_ms is not None:
+        is_busy = now < self._busy_until and not self._is_awaited
+        wait_ms = self._snapshotting.step(is_busy, hurry=self.compaction.behind)
+        if wait_ms is None:
+            self._is_awaited = False
+        else:
             self._armed = True
             self._env.scheduler.run_later(wait_ms, self._step)
 

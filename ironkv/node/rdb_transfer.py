@@ -113,7 +113,7 @@ class RdbTransfer:
         if self._ended:
             return
         try:
-            if not self._replica.state_refetch:
+            if not self._replica.is_suspect:
                 self._replica.persistence.backup().then(self._taken)
                 return
         except CommandError:  # a snapshot is being taken or received, and may lack the newest writes

@@ -26,7 +26,7 @@ from ironkv.migration.source import Received, Session
 
 if TYPE_CHECKING:
     from ironkv.node.replica import LocalReplica
-    from ironkv.replication.proposals import Batch
+    from ironkv.replication.batch import Batch
     from ironkv.resp.replies import Reply
 
 log = logging.getLogger(__name__)
@@ -157,11 +157,10 @@ class Follower:
 
     def _write(self, session: Session, received: Received, fence: Any, values: list[Any]) -> None:
         proposals = self._replica.proposals
-        item: Any = [EFFECTS, [[SOURCE, int(received.kind), fence, *values]]]
+        item = [EFFECTS, [[SOURCE, int(received.kind), fence, *values]]]
         self._sent.append((session, received, time.monotonic()))
-        proposals.write(self, [item], 0)
+        proposals.write_effects(self, item)
         proposals.count_bytes(self, received.size)
-        proposals.open_batch.name = None  # not a client's command, so do not count it
         proposals.close_batch()  # large entries would make the nodes wait for each other
         self._replica.wake()
 

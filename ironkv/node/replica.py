@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from ironkv import clock
 from ironkv.clock import ClusterClock
-from ironkv.errors import Fault, NotAvailable
+from ironkv.errors import LOADING, Fault, NotAvailable
 from ironkv.keyspace import feature_level
 from ironkv.raft.configuration import Address
 from ironkv.raft.messages import Entry, Persist, Role
-from ironkv.replication.proposals import named_keys
+from ironkv.replication.batch import named_keys
 from ironkv.replication.read_index import mode_of
 from ironkv.replication.replica_acks import ReplicaAckWaiters
 from ironkv.server.replica import Room
@@ -97,7 +97,6 @@ class LocalReplica:
         self.acks = ReplicaAckWaiters()
         self.leading = False
         self.loading = True
-        self.state_refetch = False
         self.no_room: NotAvailable | None = None
         self.replayed = 1 << 63
         self.timeout_ms = float(UNKNOWN_AFTER_TIMEOUTS * settings.raft.election_timeout_ms)
@@ -140,9 +139,18 @@ class LocalReplica:
     def no_quorum(self) -> NotAvailable:
         return self.redirects.no_quorum()
 
-    def begin_state_refetch(self) -> None:
-        self.state_refetch = True
-        self.dispatch.is_plain = False
+    @property
+    def is_suspect(self) -> bool:
+        return self.state_machine.suspect_index > 0
+
+    def stop_serving(self) -> None:
+        """End everything that would still use the state, which has just become suspect."""
+        dispatch = self.dispatch
+        dispatch.is_plain = False
+        dispatch.scripts.cancel(LOADING)
+        dispatch.blocking.give_up()
+        self.proposals.refuse(LOADING)
+        dispatch.tracking.invalidate_all()
 
     # -- writes
 
@@ -306,7 +314,7 @@ class LocalReplica:
             self.dispatch.scripts.cancel(self.no_quorum())  # the script reads the state that is replaced
             self.keyspace.adopt(keyspace)
             self.dispatch.tracking.invalidate_all()
-            self.state_machine.applied = manifest.index
+            self.state_machine.applied, self.state_machine.suspect_index = manifest.index, 0
             if manifest.membership[0]:
                 self.state_machine.membership = manifest.membership
 
@@ -317,6 +325,8 @@ class LocalReplica:
 
     def applied(self, index: int, size: int) -> None:
         self.persistence.compaction.advanced(index, size)
+        if self.state_machine.suspect_index:
+            self.comparison.on_suspect_state()
         if self.keyspace.feature_level < feature_level.LEVEL:
             self.feature_level.check()
         if self.settings.limits.maxmemory and self.leading:

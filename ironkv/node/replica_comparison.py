@@ -2,12 +2,18 @@
 
 Every replica hashes its state between the same two entries (`StateMachine.on_check`) and sends the digest:
 
-    member → leader   DIGEST   version, index, digest       the newest one, every few seconds
-    leader → member   DIFFERS  index, digest                a majority of the voters has this digest
+    member → leader   DIGEST     version, index, digest    the newest one, every few seconds
+    leader → member   DIFFERS    index, digest             a majority of the voters has this other digest
+    member → all      SUSPECT    version, index            an effect of this entry has failed on the member
+    leader → member   CONFIRMED  index, digest             a majority of the voters has the member's digest
 
 A member whose digest differs from that of a majority fetches the state again (`node.state_refetch`). A leader
 hands over leadership first. Without a majority, no node can know which state is right. Then the log and the
 metrics report the difference, and all nodes continue.
+
+A member on which an effect has failed is *suspect*, and serves no data until its digest is confirmed. The
+other members may not have met the failure. So the leader requests a comparison at once, by an entry of its
+own (`effects.CHECK`). If all voters have answered and no majority agrees, a state that is not suspect wins.
 """
 
 from __future__ import annotations
@@ -18,20 +24,33 @@ from collections import Counter
 from typing import TYPE_CHECKING, Any, Final
 
 from ironkv import __version__
-from ironkv.errors import NotAvailable
+from ironkv.commands.scripting.effects import CHECK
+from ironkv.errors import Fault, NotAvailable
+from ironkv.keyspace import feature_level
 from ironkv.snapshots import transfer
 
 if TYPE_CHECKING:
     from ironkv.node.replica import LocalReplica
+    from ironkv.replication.batch import Batch
+    from ironkv.resp.replies import Reply
 
 log = logging.getLogger(__name__)
 
 REPORT_EVERY_MS: Final = 5_000.0
+SUSPECT_MS: Final = 2_000.0
+"""Time in ms after its last message for which the leader takes a member for suspect."""
+RETRY_MS: Final = 1_000.0
+"""Time in ms after which the leader requests a comparison again, if a reachable member lacks the digest.
+
+It doubles each time, because a new request aborts the hashing of a slow member.
+"""
 VERSION: Final = __version__.encode()
 """Version sent with a digest. Other versions may encode the same state differently, so they are ignored."""
 
 
 class ReplicaComparison:
+    """This node's part in the comparisons. Implements `replication.deferred_reply.ReplyReceiver`."""
+
     def __init__(self, replica: LocalReplica) -> None:
         self._replica = replica
         self._me: str = replica.settings.node.id
@@ -44,35 +63,61 @@ class ReplicaComparison:
         """Index of the newest entry at which the compared replicas were equal. Only the leader updates it."""
         self.differences = 0
         """Number of times that this node has found a difference since it started."""
+        self._suspect_index = 0
+        """Value of `StateMachine.suspect_index` for which this node has stopped serving."""
+        self._suspects: dict[str, tuple[int, float]] = {}
+        """Suspect members: the index of their newest failure, and the steady time in ms of their report."""
+        self._requested_at = 0
+        """Applied index at this node's last request for a comparison."""
+        self._retry_at, self._retry_ms = 0.0, RETRY_MS
+        self.batch: Batch | None = None
+        self.pending = 0
 
     @property
     def remark(self) -> str:
         """Message for the operator; empty if there is none."""
         if self._replica.persistence.refetching.active:
             return "its state differed from that of the other replicas: it is fetching the state again"
+        if index := self._replica.state_machine.suspect_index:
+            return f"an effect of entry {index} has failed: it waits until a majority confirms its state"
         return f"replicas differ: {', '.join(self.differing)}" if self.differing else ""
 
     def view(self) -> dict[str, Any]:
         """Return the fields for INFO and the metrics."""
         return {
+            "suspect": self._replica.is_suspect,
             "refetching": self._replica.persistence.refetching.active,
+            "failed_effects": self._replica.state_machine.failed_effects,
             "difference": self.remark,
             "differing": len(self.differing),
             "differences": self.differences,
             "equal_index": self.equal_index,
         }
 
+    # -- events
+
     def hashed(self, index: int, digest: bytes) -> None:
         """Record the digest of this node's state at entry `index`, and compare it."""
         self._reports[self._me] = index, digest
         self._report_at = 0.0
+        self._retry_at = self._replica.steady_ms() + self._retry_ms
         self.check()
         self._compare()
 
-    def check(self) -> None:
-        """Send the digest to the leader, or hand over leadership during a refetch.
+    def on_suspect_state(self) -> None:
+        """Stop serving if an effect has failed since the last call. Raises Fault as `check` does."""
+        replica = self._replica
+        index = replica.state_machine.suspect_index
+        if index != self._suspect_index and not replica.persistence.refetching.active:
+            self._suspect_index = index
+            replica.stop_serving()
+            self.check()
 
-        The node calls this a few times a second.
+    def check(self) -> None:
+        """Send reports and requests that are due, or hand over leadership during a refetch.
+
+        The node calls this a few times a second. Raises Fault if an effect has failed and a member runs
+        another version: the effect may need that version, and digests cannot show it.
         """
         replica = self._replica
         if replica.persistence.refetching.active:
@@ -80,27 +125,136 @@ class ReplicaComparison:
             if not replica.other_voters():
                 log.error("the state differed from that of replicas that are no longer members: keeping it")
                 replica.persistence.refetching.end()
-            elif replica.leading and not replica.driver.transferring:
-                with contextlib.suppress(NotAvailable):
-                    replica.driver.transfer()
+            else:
+                self._hand_over()
             return
-        if not replica.leading:
-            self.differing = ()
-            now, leader = replica.steady_ms(), replica.leader()
-            if leader is not None and self._me in self._reports and now >= self._report_at:
-                self._report_at = now + REPORT_EVERY_MS
-                replica.links.send_snapshot_part(leader, [transfer.DIGEST, VERSION, *self._reports[self._me]])
+        if replica.is_suspect:
+            self._report_suspicion()
+        if replica.leading:
+            self._request_comparison()
+            return
+        self.differing, self._requested_at = (), 0
+        now, leader = replica.steady_ms(), replica.leader()
+        is_due = now >= self._report_at or replica.is_suspect
+        if leader is not None and self._me in self._reports and is_due:
+            self._report_at = now + REPORT_EVERY_MS
+            replica.links.send_snapshot_part(leader, [transfer.DIGEST, VERSION, *self._reports[self._me]])
 
     def received(self, peer: str, content: list[Any]) -> None:
-        """Handle a snapshot part if it is about digests, else ignore it."""
+        """Handle a snapshot part if it is about digests, else ignore it. Raises Fault as `check` does."""
+        replica = self._replica
         match content:
             case [transfer.DIGEST, bytes(version), int(index), bytes(digest)] if version == VERSION:
                 self._reports[peer] = index, digest
                 self._compare()
-            case [transfer.DIFFERS, int(index), bytes(digest)] if peer == self._replica.leader():
-                mine = self._reports.get(self._me)
-                if mine is not None and mine[0] == index and mine[1] != digest:
-                    self._step_out(index, digest)
+            case [transfer.DIGEST, bytes(), int(), bytes()] if replica.is_member(peer):
+                self._stop_if_suspect(peer)
+            case [transfer.SUSPECT, bytes(version), int()] if version != VERSION:
+                replica.links.send_snapshot_part(peer, [transfer.DIGEST, VERSION, 0, b""])
+            case [transfer.SUSPECT, bytes(), int(index)] if replica.is_member(peer):
+                is_new = peer not in self._suspects
+                self._suspects[peer] = index, replica.steady_ms()
+                self._reports.pop(peer, None)  # its digest follows, unless it has restarted since
+                if is_new and replica.leading:
+                    self._request_comparison()
+            case [transfer.DIFFERS | transfer.CONFIRMED, int(index), bytes(digest)] if (
+                peer == replica.leader()
+            ):
+                self._accept(index, digest)
+
+    def deliver(self, replies: list[Reply]) -> None:
+        """Count the replies to requests for a comparison: `check` repeats one that was lost."""
+        self.pending -= len(replies)
+
+    # -- a suspect state
+
+    def _report_suspicion(self) -> None:
+        replica = self._replica
+        index, members = replica.state_machine.suspect_index, replica.driver.core.configuration.everybody
+        peers = sorted(members - {self._me})
+        for peer in peers:
+            if replica.links.feature_levels.get(peer, feature_level.LEVEL) != feature_level.LEVEL:
+                self._stop_if_suspect(peer)
+        if not replica.other_voters():
+            self._trust("this node is the only voter")
+            return
+        self._suspects[self._me] = index, replica.steady_ms()
+        for peer in peers:
+            replica.links.send_snapshot_part(peer, [transfer.SUSPECT, VERSION, index])
+
+    def _stop_if_suspect(self, peer: str) -> None:
+        """Raise Fault if an effect has failed here, because `peer` runs another version."""
+        index = self._replica.state_machine.suspect_index
+        if index and not self._replica.persistence.refetching.active:
+            raise Fault(
+                f"an effect of entry {index} has failed on this node, and {peer} runs another version of "
+                "IronKV: upgrade all nodes to the same version"
+            )
+
+    def _accept(self, index: int, right: bytes) -> None:
+        """Act on the leader's decision that `right` is the digest of the state at entry `index`."""
+        at, mine = self._reports.get(self._me, (0, b""))
+        if at != index or not mine:
+            return
+        if mine != right:
+            self._step_out(index, mine, right)
+        elif 0 < self._replica.state_machine.suspect_index <= index:
+            self._trust(f"the comparison at entry {index} has confirmed it")
+
+    def _trust(self, reason: str) -> None:
+        replica = self._replica
+        log.warning("serving the state again: %s", reason)
+        replica.state_machine.suspect_index = self._suspect_index = 0
+        self._suspects.pop(self._me, None)
+        replica.persistence.save_soon()  # or a restart would meet the failure again
+
+    def _step_out(self, index: int, mine: bytes, right: bytes) -> None:
+        """Stop serving, and fetch the state again."""
+        log.error(
+            "this node's state differs at entry %d: digest %s, but the majority has %s. Fetching it again",
+            index,
+            mine.hex(),
+            right.hex(),
+        )
+        self._suspects.pop(self._me, None)
+        self._replica.persistence.refetch(index)
+        self._replica.stop_serving()
+        self.check()
+
+    def _hand_over(self, target: str | None = None) -> None:
+        replica = self._replica
+        if replica.leading and not replica.driver.transferring:
+            with contextlib.suppress(NotAvailable):
+                replica.driver.transfer(target)
+
+    # -- on the leader
+
+    def _request_comparison(self) -> None:
+        """Log a request for a comparison if a member is suspect, and no digests can decide about it."""
+        replica = self._replica
+        now, applied = replica.steady_ms(), replica.state_machine.applied
+        self._suspects = {name: each for name, each in self._suspects.items() if now - each[1] < SUSPECT_MS}
+        if not self._suspects:
+            self._retry_ms = RETRY_MS
+            return
+        failed_at = max(index for index, _ in self._suspects.values())
+        if self.pending or failed_at > applied:
+            return
+        if failed_at <= self._requested_at:
+            if now < self._retry_at or replica.persistence.is_hashing or self._have_all_reported(failed_at):
+                return
+            self._retry_ms *= 2
+        self._requested_at, self._retry_at = applied, now + self._retry_ms
+        replica.proposals.close_batch()
+        replica.proposals.write_effects(self, CHECK)
+        replica.wake()
+
+    def _have_all_reported(self, failed_at: int) -> bool:
+        """Return whether all reachable members have hashed the same entry, at or after `failed_at`."""
+        replica = self._replica
+        names = [self._me, *filter(replica.is_member, replica.reachable())]
+        indexes = {self._reports.get(name, (0, b""))[0] for name in names}
+        return len(indexes) == 1 and min(indexes) >= failed_at
 
     def _compare(self) -> None:
         """Compare the digests of the newest entry that two members have hashed. Only the leader does so."""
@@ -112,36 +266,40 @@ class ReplicaComparison:
         counts = Counter(index for index, _ in reports.values())
         index = max((index for index, count in counts.items() if count > 1), default=0)
         digests = {name: digest for name, (at, digest) in reports.items() if at == index}
-        if len({*digests.values()}) < 2:
-            if digests:
-                self.differing, self.equal_index = (), index
+        if not digests:
             return
-        by_digest = Counter(digest for name, digest in digests.items() if name in members.voters)
-        right, count = by_digest.most_common(1)[0] if by_digest else (b"", 0)
-        decided = 2 * count > len(members.voters)
-        differing = tuple(sorted(name for name in digests if not decided or digests[name] != right))
+        right = self._right_digest(digests, members.voters)
+        self._note_differences(index, digests, right)
+        if not right:
+            return
+        for name, digest in digests.items():
+            if name != self._me and (digest != right or name in self._suspects):
+                verdict = transfer.CONFIRMED if digest == right else transfer.DIFFERS
+                replica.links.send_snapshot_part(name, [verdict, index, right])
+        self._accept(index, right)
+
+    def _right_digest(self, digests: dict[str, bytes], voters: frozenset[str]) -> bytes:
+        """Return the digest that all members must have; empty if that cannot be decided."""
+        for digest, count in Counter(digests[name] for name in voters & digests.keys()).items():
+            if 2 * count > len(voters):
+                return digest
+        if not self._suspects or not voters <= digests.keys() or self._me not in digests:
+            return b""
+        # No further digest can come, and the suspect members would never serve again.
+        others = sorted(voters - self._suspects.keys())
+        if self._me in self._suspects and others:
+            self._hand_over(others[0])
+            return b""
+        return digests[self._me]
+
+    def _note_differences(self, index: int, digests: dict[str, bytes], right: bytes) -> None:
+        if len({*digests.values()}) == 1:
+            self.differing, self.equal_index = (), index
+            return
+        differing = tuple(sorted(name for name in digests if digests[name] != right))
         if differing != self.differing:
             self.differing = differing
             self.differences += 1
             by_member = ", ".join(f"{name} {digest.hex()}" for name, digest in sorted(digests.items()))
-            what = "the minority fetches the state again" if decided else "no majority has the same state"
+            what = "the minority fetches the state again" if right else "no majority has the same state"
             log.error("the states of replicas differ at entry %d: %s; %s", index, by_member, what)
-        if decided:
-            for name in differing:
-                if name == self._me:
-                    self._step_out(index, right)
-                else:
-                    replica.links.send_snapshot_part(name, [transfer.DIFFERS, index, right])
-
-    def _step_out(self, index: int, right: bytes) -> None:
-        """Stop serving, and fetch the state again."""
-        _, mine = self._reports.pop(self._me)
-        log.error(
-            "this node's state differs at entry %d: digest %s, but the majority has %s. Fetching it again",
-            index,
-            mine.hex(),
-            right.hex(),
-        )
-        self._replica.persistence.refetch(index)
-        self._replica.dispatch.tracking.invalidate_all()
-        self.check()

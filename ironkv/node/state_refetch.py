@@ -21,7 +21,7 @@ from ironkv.storage.directory import replacing
 from ironkv.storage.flush import sync_directory
 
 if TYPE_CHECKING:
-    from ironkv.node.persistence import Persistence, PersistenceEnv
+    from ironkv.node.persistence import Persistence
 
 log = logging.getLogger(__name__)
 
@@ -43,23 +43,17 @@ def _difference_in(file: Path) -> int:
 
 
 class StateRefetch:
-    def __init__(
-        self, storage: Persistence, env: PersistenceEnv, machine: StateMachine, directory: Path
-    ) -> None:
+    def __init__(self, storage: Persistence, machine: StateMachine, directory: Path) -> None:
         self._storage = storage
-        self._env = env
         self._machine = machine
         self._file = directory / FILE
         self._difference = _difference_in(self._file)
         """Index of the entry at which the state differed; 0 once a later snapshot is on this disk."""
         self._copy: StateMachine | None = None
         """State from the leader's snapshot, while the log is applied to it."""
-        env.state_refetch = self._difference > 0
-
-    @property
-    def active(self) -> bool:
-        """Whether a refetch is in progress, so that this node's state must not be used."""
-        return self._env.state_refetch
+        self.active = self._difference > 0
+        """Whether a refetch is in progress."""
+        machine.suspect_index = self._difference
 
     @property
     def wanted(self) -> int:
@@ -76,13 +70,15 @@ class StateRefetch:
             file.write(b"%d\n" % index)
         self._difference = index
         self._copy = None
-        self._env.begin_state_refetch()
+        self.active = True
+        self._machine.suspect_index = index
 
     def end(self) -> None:
         """Use the state again."""
         self._forget_difference()
         self._copy = None
-        self._env.state_refetch = False
+        self.active = False
+        self._machine.suspect_index = 0
 
     def _forget_difference(self) -> None:
         self._difference = 0
@@ -115,5 +111,6 @@ class StateRefetch:
             return
         machine.keyspace.adopt(copy.keyspace)
         self._copy = None
-        self._env.state_refetch = False
-        log.warning("the state was fetched again, up to entry %d: serving clients", machine.applied)
+        self.active = False
+        machine.suspect_index = copy.suspect_index
+        log.warning("the state was fetched again, up to entry %d", machine.applied)

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
     from ironkv.commands.costs.model import Cost
     from ironkv.commands.scripting.redis_call import Context
-    from ironkv.replication.proposals import Batch
+    from ironkv.replication.batch import Batch
 
 
 class ReplyReceiver(Protocol):
@@ -94,18 +94,7 @@ class Outcome:
 
     @property
     def effects(self) -> list[Any]:
-        """Commands and database indexes in `logged`. A leader that merges its draft does not need them."""
+        """Commands and database indexes in `logged`, as the followers decode them."""
         if self._effects is None:
             self._effects = entry_codec.decode_item(self.logged)[1] if self.logged else []
         return self._effects
-
-    @property
-    def is_exact(self) -> bool:
-        """Whether the effects change the state exactly as the run has changed the draft.
-
-        False also stands for a client that tracks the keys it has read. It must hear of each later effect.
-        """
-        context = self.context
-        if context.errors or context.reads is not None or self.is_void:
-            return False
-        return context.is_exact and self.request.row.name != "EXEC"

@@ -5,23 +5,20 @@ Its input is the log alone, without a clock. So its state is the same on every r
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from ironkv.commands.admin.follow import read_only
-from ironkv.commands.bulk import RUN_MIN, runs
 from ironkv.commands.registry import WRITE_HANDLERS
-from ironkv.commands.table import Handler, check_failed, logged_handler
-from ironkv.errors import CommandError, Fault
+from ironkv.commands.scripting.effects import CHECK
+from ironkv.commands.table import Handler, logged_handler
+from ironkv.errors import Fault
 from ironkv.keyspace import encoding_limits
 from ironkv.keyspace.keyspace import Keyspace
 from ironkv.raft.configuration import ALONE, Configuration
 from ironkv.raft.messages import BATCH, CONFIG, Entry
 from ironkv.replication import entry_codec
+from ironkv.replication.application import Application, no_deferred_replies
 from ironkv.resp.replies import Reply
-
-log = logging.getLogger(__name__)
 
 SCRIPTS: Final = (b"EVAL", b"FCALL", b"FUNCTION", b"IRONKV")
 """Words in commands that older versions logged, and that no replica may run."""
@@ -44,17 +41,27 @@ class StateMachine:
         """Replies of the entry that is being applied, so far; None outside of its items."""
         self.failures = 0
         """Number of commands that returned an error."""
+        self.failed_effects = 0
+        """Number of effects that have failed since this process started."""
+        self.suspect_index = 0
+        """Index of an entry since which the state may differ from that of the other replicas, else 0.
+
+        Such a state must not be served until `node.replica_comparison` has confirmed or replaced it.
+        """
         self.handlers: Mapping[bytes, Handler] = WRITE_HANDLERS
         self.check_every_ms = 0
         """Interval in ms at which replicas compare their states; 0: never. All nodes have the same value."""
-        self.on_check: Callable[[], None] | None = None
-        """Callback between two entries. Every replica calls it at the same entries."""
+        self.on_check: Callable[[bool], None] | None = None
+        """Callback between two entries. Every replica calls it at the same entries.
+
+        Its argument tells whether the leader has requested this comparison (`effects.CHECK`).
+        """
 
     def apply(self, entry: Entry) -> None:
         """Apply the next entry and discard its replies."""
         if entry.kind is BATCH:
             stamp_ms, items = entry_codec.decode(entry.data)
-            self.run(entry.index, stamp_ms, items, _no_deferred_replies)
+            self.run(entry.index, stamp_ms, items)
         else:
             self.skip(entry.index)
             if entry.kind is CONFIG:
@@ -75,70 +82,30 @@ class StateMachine:
             raise Fault(f"entry {index} does not follow the applied index {self.applied}")
         self.applied = index
 
-    def run(self, index: int, stamp_ms: int, items: list[Any], answer: Callable[[Any], Reply]) -> list[Reply]:
-        """Apply the items of entry `index` and return their replies in order.
-
-        The leader may have put other items between the writes, such as reads that must see them
-        (`replication.proposals`). `answer` computes the replies to those.
-        """
-        keyspace = self.keyspace
-        every = self.check_every_ms
-        follows = keyspace.migration is not None
-        if (
-            every
-            and not follows
-            and stamp_ms // every > keyspace.stamp_ms // every
-            and self.on_check is not None
-        ):
-            self.on_check()
+    def run(
+        self,
+        index: int,
+        stamp_ms: int,
+        items: list[Any],
+        answer: Callable[[Any], Reply] = no_deferred_replies,
+    ) -> list[Reply]:
+        """Apply the items of entry `index` and return their replies in order (see `Application.apply`)."""
+        keyspace, every = self.keyspace, self.check_every_ms
+        is_requested = bool(items) and items[0] == CHECK
+        is_due = every and keyspace.migration is None and stamp_ms // every > keyspace.stamp_ms // every
+        if (is_requested or is_due) and self.on_check is not None:
+            self.on_check(is_requested)
         self.skip(index)
         keyspace.advance(stamp_ms)
         keyspace.applied_index = index
-        now_ms = stamp_ms if follows else keyspace.stamp_ms
-        keyspace.applying = True
-        encoding_limits.active = keyspace.encoding_limits
+        keyspace.applying, encoding_limits.active = True, keyspace.encoding_limits
         keyspace.purge(PURGE_MAX)
-        database = keyspace.database(0)
-        find_handler = read_only(self.handlers) if follows else self.handlers.get
-        replies: list[Reply] = []
-        self.replies = replies
-        append = replies.append
-        for calls, together in runs(items) if len(items) >= RUN_MIN else [(items, None)]:
-            if together is not None and keyspace.listener is None and not follows:
-                try:
-                    replies += together(database, calls)
-                    continue
-                except CommandError:
-                    pass  # nothing was changed: run each command alone, so that each gets its own reply
-                except Exception as error:  # partly applied, and replicas may differ
-                    raise Fault(f"entry {index} could not be applied: {error!r}") from error
-            for item in calls:
-                if type(item) is list:
-                    try:
-                        handler = find_handler(item[0]) or logged_handler(item)
-                        append(handler(database, item, now_ms))
-                    except CommandError as error:
-                        check_failed(item)
-                        self.failures += 1
-                        # The traceback refers to this frame, and the frame to the replies: a cycle.
-                        append(error.with_traceback(None))
-                    except Fault:
-                        raise
-                    except (MemoryError, RecursionError) as error:
-                        raise Fault(f"entry {index} could not be applied: {error!r}") from error
-                    except Exception:
-                        # Code and state are the same on every replica, so all of them get this error.
-                        log.exception("entry %d: %r failed", index, item[0])
-                        append(CommandError("ERR internal error, see the node's log"))
-                elif type(item) is int:
-                    database = keyspace.database(item)
-                else:
-                    append(answer(item))
-        encoding_limits.active = encoding_limits.DEFAULT
-        keyspace.applying = False
+        application = Application(keyspace, self.handlers, stamp_ms)
+        self.replies = application.replies
+        application.apply(items, answer)
         self.replies = None
-        return replies
-
-
-def _no_deferred_replies(item: Any) -> Reply:
-    raise Fault(f"an entry holds a {type(item).__name__} where a command belongs: upgrade this node")
+        self.failures += application.failures
+        if application.failed_effects:
+            self.failed_effects += application.failed_effects
+            self.suspect_index = index
+        return application.replies

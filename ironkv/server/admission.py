@@ -23,7 +23,8 @@ from ironkv.replication.deferred_reply import Outcome, ReplyReceiver, ScriptRequ
 from ironkv.server.replica import Replica, Room
 
 if TYPE_CHECKING:
-    from ironkv.replication.proposals import Batch, Proposals
+    from ironkv.replication.batch import Batch
+    from ironkv.replication.proposals import Proposals
 
 ENTRY_WORK_NS: Final = 100_000_000
 """Estimated work at which a batch is closed, and at which a client's next costly request waits for it."""
@@ -166,8 +167,8 @@ class Admission:
 
     def after_run(self, memory: int) -> None:
         """Charge the batch that is being prepared with the memory of a run."""
-        closed = self._proposals.closed
-        (closed[0] if closed else self._proposals.open_batch).memory += memory
+        for batch in self._proposals.closed[:1]:  # none if this node has lost leadership meanwhile
+            batch.memory += memory
         self.credit -= memory
 
 

@@ -34,7 +34,7 @@ from ironkv.replication.deferred_reply import DeferredReply, ScriptRequest
 from ironkv.resp.replies import NULL_ARRAY, Reply
 
 if TYPE_CHECKING:
-    from ironkv.replication.proposals import Batch
+    from ironkv.replication.batch import Batch
     from ironkv.server.client_state import ClientState
     from ironkv.server.dispatch import Dispatch
 
@@ -290,7 +290,7 @@ class Blocking:
         waiter.queued = waiter.future.waits = True
         for key in waiter.keys:
             self.queues.setdefault((waiter.database, key), {})[waiter] = None
-        self._dispatch.listeners.add(self.heard, self.queues)
+        self._dispatch.listeners.add(self.heard)
         if waiter.until_ms is not None:
             delay_ms = max(0.0, waiter.until_ms - self._dispatch.server.steady_ms())
             waiter.timer = self._dispatch.server.call_later(delay_ms / 1000, lambda: self._time_is_up(waiter))

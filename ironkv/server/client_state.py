@@ -22,7 +22,7 @@ from ironkv.server.transactions import TransactionQueue
 if TYPE_CHECKING:
     from ironkv.commands.client.tracking import TrackingMode
     from ironkv.commands.table import Args, Command
-    from ironkv.replication.proposals import Batch
+    from ironkv.replication.batch import Batch
     from ironkv.server.authorization import AccessPolicy
     from ironkv.server.dispatch import Dispatch
     from ironkv.server.forwarding.follower import ForwardedClient

@@ -41,8 +41,8 @@ from ironkv.resp.parser import Request
 from ironkv.resp.replies import NULL_ARRAY, Reply
 
 if TYPE_CHECKING:
+    from ironkv.replication.batch import Batch
     from ironkv.replication.deferred_reply import ReplyReceiver, ScriptRequest
-    from ironkv.replication.proposals import Batch
     from ironkv.server.client_state import ClientState
 
 DOMINANT: Final = 0.9
@@ -261,7 +261,7 @@ class CommandStats:
         assert batch.replies is not None
         if self._timed_ns:
             ns, self._timed_ns = max(ns - self._timed_ns, 0), 0
-        calls = len(batch.replies) - batch.deferred_replies - batch.effects
+        calls = len(batch.replies) - batch.deferred_replies
         if batch.name is None:  # different commands, or none
             calls = self._charge_batch(batch, ns)
         elif calls:

@@ -15,7 +15,7 @@ from ironkv.resp.replies import NULL_ARRAY, Reply
 from ironkv.server.replica import Replica
 
 if TYPE_CHECKING:
-    from ironkv.replication.proposals import Batch
+    from ironkv.replication.batch import Batch
     from ironkv.server.client_state import ClientState
 if TYPE_CHECKING:
     from ironkv.replication.proposals import Proposals

@@ -383,7 +383,7 @@ class Dispatch:
         if connection.subscriptions is not None and connection.proto == 2:
             restricted_modes.run_subscriber(self, connection, requests)
             return
-        if server.loading or server.state_refetch:
+        if server.loading or server.is_suspect:
             restricted_modes.run_loading(self, connection, requests)
             return
         if connection.transaction is not None:
@@ -634,10 +634,12 @@ class Dispatch:
             return False
         if cost is None:
             self.propose_script(connection, ScriptRequest(connection, row, args))
-            return False
-        self.propose(connection, [args], cost.memory)
-        if cost.work:
-            self.admission.charge(connection, Cost(cost.work))
+        else:
+            self.propose(connection, [args], cost.memory)
+            if cost.work:
+                self.admission.charge(connection, Cost(cost.work))
+        if row.ends_entry:
+            self.proposals.close_batch()
         return False
 
     def _not_leader(self, connection: ClientState, row: Command, args: Args) -> NotAvailable:

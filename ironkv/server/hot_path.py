@@ -135,7 +135,7 @@ def is_special(dispatch: Dispatch, connection: ClientState) -> bool:
         or dispatch.client_pause.writes
         or dispatch.rate_limits is not None
         or dispatch.server.loading
-        or dispatch.server.state_refetch
+        or dispatch.server.is_suspect
     )
 
 

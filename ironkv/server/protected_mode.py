@@ -5,7 +5,7 @@ from __future__ import annotations
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Final
 
-from ironkv.server.restricted_modes import LOADING
+from ironkv.errors import LOADING
 
 if TYPE_CHECKING:
     from ironkv.server.connection import Connection

@@ -40,14 +40,15 @@ class Replica(Protocol):
     no_room: NotAvailable | None
     """Error for commands that add data while the disk or the leader's memory is full, otherwise None."""
 
-    state_refetch: bool
-    """Whether the state must not be used, because it differed from the other replicas' state."""
-
     replayed: int
     """Last journal index at the node's start. Entries up to it may have been applied before."""
 
     timeout_ms: float
     """Milliseconds to wait for a leader, and for the replies of a node that no longer leads."""
+
+    @property
+    def is_suspect(self) -> bool:
+        """Whether the state must not be used, because it may differ from that of the other replicas."""
 
     def recheck_room(self) -> NotAvailable | None:
         """Check the memory again and return `no_room`.

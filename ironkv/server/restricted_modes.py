@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from ironkv.commands.table import LOCAL, Command, find
-from ironkv.errors import CommandError, NotAvailable
+from ironkv.commands.transactions import ABORTED
+from ironkv.errors import LOADING, CommandError, NotAvailable, ReplyError
 from ironkv.resp.parser import Request
 
 if TYPE_CHECKING:
@@ -21,7 +22,6 @@ _NOT_BEFORE_USERS: Final = frozenset({"transaction", "pubsub"})
 """ACL categories of commands that change a connection's state, which would outlast the authentication."""
 _OF_ROLES: Final = frozenset({"RAFT|STATUS", "RAFT|MEMBERS"})
 """Administrative commands that are allowed because INFO and SENTINEL report the same."""
-LOADING: Final = "LOADING Redis is loading the dataset in memory"
 
 
 def run_subscriber(dispatch: Dispatch, connection: ClientState, requests: list[Request]) -> None:
@@ -48,18 +48,25 @@ def run_subscriber(dispatch: Dispatch, connection: ClientState, requests: list[R
 
 
 def run_loading(dispatch: Dispatch, connection: ClientState, requests: list[Request]) -> None:
-    """Run the requests that do not need the state, while the log is replayed. Reject the others."""
-    # The node dropped its state meanwhile, so later commands would not be queued.
-    if connection.transaction is not None:
-        connection.discard()
+    """Run the requests that do not need the state, while it must not be used. Reject the others.
+
+    The state may be back before the client's next request. So a transaction stays open and fails as a whole:
+    otherwise its remaining commands would run one by one.
+    """
+    if connection.pending:  # some commands change the format of replies
+        connection.backlog.extendleft(reversed(requests))
+        return
     rest = iter(requests)
     for args in rest:
         try:
             row = find(args)
         except CommandError as error:
-            connection.answer(error)
+            _reject(connection, error)
             continue
-        if _is_for_anybody(row):
+        if connection.transaction is not None and row.name == "EXEC":
+            connection.discard()
+            connection.answer(NotAvailable(f"{ABORTED}: {LOADING}"))
+        elif _is_served(connection, row):
             guard = connection.guard
             dispatch.answer_local(connection, row, args)
             if connection.guard is not guard:
@@ -69,7 +76,19 @@ def run_loading(dispatch: Dispatch, connection: ClientState, requests: list[Requ
             if connection.closing:
                 return
         else:
-            connection.answer(NotAvailable(LOADING))
+            _reject(connection, LOADING)
+
+
+def _reject(connection: ClientState, error: ReplyError) -> None:
+    if connection.transaction is not None:
+        connection.transaction.flawed = True
+    connection.answer(error)
+
+
+def _is_served(connection: ClientState, row: Command) -> bool:
+    if connection.transaction is not None:
+        return row.name in ("DISCARD", "QUIT", "RESET")
+    return row.name == "MULTI" or _is_for_anybody(row)
 
 
 def _is_for_anybody(row: Command) -> bool:

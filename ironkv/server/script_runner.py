@@ -19,15 +19,13 @@ from functools import partial
 from time import perf_counter, perf_counter_ns
 from typing import TYPE_CHECKING, Any, Final
 
-from ironkv.commands.admin.follow import read_only
 from ironkv.commands.costs.meter import LacksMemory, TooCostly, WriteMeter
-from ironkv.commands.registry import WRITE_HANDLERS
 from ironkv.commands.reply_future import ReplyFuture
 from ironkv.commands.scripting import redis_call
 from ironkv.commands.scripting.call_stats import CallStats
 from ironkv.commands.scripting.redis_call import Abandoned, Context, EndOfRun, PassedOn, carry_out_write
 from ironkv.commands.table import Args, Command, find
-from ironkv.commands.transactions import ABORTED, attempt
+from ironkv.commands.transactions import ABORTED
 from ironkv.errors import CommandError, NoRoom, NotAvailable, ReplyError
 from ironkv.keyspace import encoding_limits
 from ironkv.keyspace.draft import Draft
@@ -173,22 +171,6 @@ class ScriptRunner:
         """Return a draft of the current state, for the scripts of the entry with index `entry`."""
         self._calls.publish()  # those of a batch that has failed
         return Draft(self._keyspace, stamp_ms, entry)
-
-    def replay(self, draft: Draft, database: int, item: Any) -> None:
-        """Apply a write to the draft, so that the scripts behind it in the same entry see its result."""
-        if item[0] == b"EXEC":
-            item = [*item[:2], [each for each in item[2] if type(each) in (list, int)]]
-        find_handler = WRITE_HANDLERS.get if draft.migration is None else read_only(WRITE_HANDLERS)
-        handler = find_handler(item[0]) or find(item).handler
-        encoding_limits.active = draft.encoding_limits
-        draft.applying = draft.is_replaying = True
-        try:
-            handler(draft.database(database), item, draft.now_ms)
-        except CommandError:
-            pass  # the client gets the error when the entry is applied
-        finally:
-            draft.applying = draft.is_replaying = False
-            encoding_limits.active = encoding_limits.DEFAULT
 
     def run(self, request: ScriptRequest, draft: Draft, database: int) -> Outcome | None:
         """Run a script on the event loop. Return None if it takes too long; the draft is invalid then."""
@@ -450,8 +432,11 @@ def _carry_out_transaction(context: Context, db: Database, request: list[Any], n
             db = db.keyspace.database(each)
         elif type(each) is not list:
             replies.append(each if each.is_local or not context.is_script else each.answer(db, now_ms))
-        elif (row := find(each)).runs_on_leader:
-            replies.append(attempt(row.handler, db, each, now_ms))
         else:
-            replies.append(attempt(partial(carry_out_write, context, row), db, each, now_ms))
+            row = find(each)
+            handler = row.handler if row.runs_on_leader else partial(carry_out_write, context, row)
+            try:
+                replies.append(handler(db, each, now_ms))
+            except CommandError as error:  # any other exception voids the run
+                replies.append(error.with_traceback(None))
     return replies

@@ -49,8 +49,8 @@ If heartbeats arrive in time, so do snapshot parts.
 LOAD_SLICE_MS: Final = 5.0
 LATEST: Final = 1 << 63
 
-OFFER, FETCH, RECORDS, DIGEST, DIFFERS, WANT = range(6)
-"""Kinds of snapshot parts. DIGEST and DIFFERS belong to `node.replica_comparison`."""
+OFFER, FETCH, RECORDS, DIGEST, DIFFERS, WANT, SUSPECT, CONFIRMED = range(8)
+"""Kinds of snapshot parts. DIGEST, DIFFERS, SUSPECT and CONFIRMED belong to `node.replica_comparison`."""
 
 
 class TransferEnv(Protocol):

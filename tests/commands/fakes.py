@@ -161,6 +161,7 @@ class FakeNode:
             "in_progress": False, "progress": 0.0, "longest_slice_ms": 0.5, "saved_s": 1_700_000_000,
             "last_save_s": 1_700_000_000,
             "error": None, "changes_since": 11, "lacking": None, "journal_waits": False,
+            "suspect": False, "failed_effects": 0,
             "refetching": False, "difference": "", "differing": [], "differences": 0, "equal_index": 0,
         }  # fmt: skip
 

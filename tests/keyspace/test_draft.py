@@ -14,11 +14,9 @@ from ironkv.commands.scripting.effects import EFFECTS, apply_effects
 from ironkv.commands.scripting.redis_call import Context, carry_out_write
 from ironkv.commands.table import Route, find
 from ironkv.errors import CommandError
-from ironkv.keyspace import lists, overlay, zsets
 from ironkv.keyspace.draft import Draft
 from ironkv.keyspace.field_expiry import ExpiringHash
 from ironkv.keyspace.keyspace import Database, Keyspace
-from ironkv.snapshots.slot_codec import digest_of_keyspace
 from tests.commands.compare import written_out
 from tests.commands.local import Local
 from tests.commands.strategies import ALL, GROUPS, hash_fields
@@ -99,6 +97,9 @@ def test_effects_give_the_keyspace_the_state_of_the_draft(steps: tuple[list[Args
         ("HSETEX h PX 1 FIELDS 1 f v", "HSETNX h f w; HEXPIRE h 5 FIELDS 1 f"),
         ("HSETEX h PX 1 FIELDS 1 f v; HSET h g w", "HSETEX h KEEPTTL FIELDS 1 EX 5; RENAME h i"),
         ("HSETEX h PX 1 FIELDS 1 f v; HSET h g w", "HDEL h g"),
+        ("", "SET a v EX x EX 100; RENAME a b"),
+        ("SET a v", "GETEX a PX x PX 100; MSETEX 1 PX v PX x PX 5; SET a EX IFEQ v PX 7"),
+        ("SET a 1", "INCREX a BYINT 2 ENX EX 5; INCREX a UBOUND 3 SATURATE PX 9"),
         ("HSET h EX 5", "HGETDEL h FIELDS 1 EX; HSETEX h EX 5 FIELDS 2 EX 5 PX 6"),
     ],
 )
@@ -126,39 +127,21 @@ def effects_suffice(before: list[Args], scripted: list[Args]) -> None:
     assert contents(keyspace) == shown
 
 
-@pytest.fixture
-def small_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Give small collections several blocks and overlays."""
-    monkeypatch.setattr(overlay, "FEW", 2)
-    monkeypatch.setattr(lists, "BLOCK", 4)
-    monkeypatch.setattr(zsets, "BLOCK", 4)
-
-
-@pytest.mark.usefixtures("small_blocks")
 @settings(
     max_examples=2 * EXAMPLES,
     deadline=None,
-    suppress_health_check=[
-        HealthCheck.too_slow, HealthCheck.data_too_large, HealthCheck.function_scoped_fixture,
-    ],
-)  # fmt: skip
+    suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large],
+)
 @given(steps=st.sampled_from([*GROUPS.values(), hash_fields.COMMANDS]).flatmap(related))
-def test_a_merged_draft_gives_the_state_of_its_effects(steps: tuple[list[Args], list[Args]]) -> None:
+def test_a_write_that_fails_has_changed_nothing(steps: tuple[list[Args], list[Args]]) -> None:
+    """Such a write is not among the effects, so a change would remain on the draft alone."""
     before, scripted = steps
-    later_ms = NOW_MS + 1_500  # some keys have expired, but are not purged yet
-    merged, applied = (Local(NOW_MS) for _ in range(2))
+    local = Local(NOW_MS)
     for place, words in enumerate(before):
-        for local in (merged, applied):
-            local.reply(written_out(words, place))
-    scratch, draft = (Draft(merged.keyspace, later_ms, 7) for _ in range(2))
-    context = Context()
+        local.reply(written_out(words, place))
+    draft = Draft(local.keyspace, NOW_MS, 7)
+    shown = contents(draft)
     for place, words in enumerate(scripted):
-        args = written_out(words, place)
-        if write(scratch.database(0), [*args], Context()):  # a failed command prevents the merge
-            write(draft.database(0), args, context)
-    for keyspace in (merged.keyspace, applied.keyspace):
-        keyspace.advance(later_ms)
-        keyspace.applied_index, keyspace.applying = 7, True
-    if context.is_exact and draft.merge():
-        apply_effects(applied.keyspace.database(0), [EFFECTS, context.effects], later_ms)
-        assert digest_of_keyspace(merged.keyspace) == digest_of_keyspace(applied.keyspace)
+        has_succeeded, was = write(draft.database(0), written_out(words, place), Context()), shown
+        shown = contents(draft)
+        assert has_succeeded or shown == was

@@ -576,7 +576,7 @@ PLANTS: Final = (
     Plant(
         "a read rides on a batch that is on its way",
         "replication/proposals.py",
-        "return owner.batch is not None and owner.batch.index == 0",
+        "return owner.batch is not None and owner.batch.state < CONFIRMING",
         "return owner.batch is not None",
         READS,
     ),

@@ -15,9 +15,7 @@ from typing import Any
 import pytest
 
 import ironkv
-from ironkv.replication.proposals import Proposals
 from ironkv.server.hot_path import run_common
-from tests import merge_check
 from tests.node.conftest import Maker
 from tests.node.virtual import Client, Cluster
 
@@ -69,7 +67,6 @@ def test_calls_per_request_do_not_grow(
     make_cluster: Maker, monkeypatch: pytest.MonkeyPatch, what: str
 ) -> None:
     monkeypatch.setattr("ironkv.server.connection.run_common", run_common)  # without `hot_path_check`
-    monkeypatch.setattr(Proposals, "_merges", merge_check.merges)
     for clock in CLOCKS:
         monkeypatch.setattr(clock, lambda: 0)
     cluster = make_cluster(3).boot()

@@ -13,6 +13,7 @@ from tests.node.virtual import Cluster, Maker, VirtualNode
 
 EVERY_S = 4
 LOADING = "-LOADING Redis is loading the dataset in memory"
+ABORTED = "-EXECABORT Transaction discarded because of previous errors."
 
 
 def founded(make_cluster: Maker, size: int = 3, **more: Any) -> Cluster:
@@ -48,7 +49,7 @@ def until(cluster: Cluster, reached: Callable[[], bool], max_ms: int = 20_000) -
 def assert_equal(cluster: Cluster) -> None:
     """Check that all replicas are equal, serve clients, and pass the next comparison."""
     cluster.advance(500)
-    assert not any(node.replica.state_refetch for node in cluster.nodes.values())
+    assert not any(node.replica.is_suspect for node in cluster.nodes.values())
     assert len({digest_of_keyspace(node.keyspace) for node in cluster.nodes.values()}) == 1
     index = cluster.leader().state_machine.applied
     for _ in range(3):  # a node that is taking a snapshot misses a comparison
@@ -84,10 +85,10 @@ def test_a_follower_that_differs_fetches_the_state_again(make_cluster: Maker) ->
     follower = cluster.nodes["node2"]
     plant(follower)
     begin_check(cluster)
-    until(cluster, lambda: follower.replica.state_refetch)
+    until(cluster, lambda: follower.replica.is_suspect)
     assert follower.client().ask("GET key7") == [LOADING]
     write(cluster, "SET key8 new")
-    until(cluster, lambda: not follower.replica.state_refetch)
+    until(cluster, lambda: not follower.replica.is_suspect)
     assert cluster.leader().replica_comparison.differing == ("node2",)
     cluster.advance(500)
     assert follower.client().ask("READONLY", "GET key7", "GET key8") == [b"OK", b"7", b"new"]
@@ -99,9 +100,9 @@ def test_a_leader_that_differs_transfers_leadership_first(make_cluster: Maker) -
     leader = cluster.leader()
     plant(leader)
     begin_check(cluster)
-    until(cluster, lambda: leader.replica.state_refetch)
+    until(cluster, lambda: leader.replica.is_suspect)
     assert leader.client().ask("GET key7") == [LOADING]
-    until(cluster, lambda: not leader.replica.state_refetch)
+    until(cluster, lambda: not leader.replica.is_suspect)
     assert cluster.leader() is not leader
     assert_equal(cluster)
 
@@ -117,25 +118,26 @@ def test_refetched_snapshot_is_newer_than_the_difference(make_cluster: Maker) ->
     plant(follower)
     differs = follower.state_machine.applied
     begin_check(cluster)
-    until(cluster, lambda: follower.replica.state_refetch)
-    until(cluster, lambda: not follower.replica.state_refetch)
+    until(cluster, lambda: follower.replica.is_suspect)
+    until(cluster, lambda: not follower.replica.is_suspect)
     newest = follower.persistence.snapshots.newest
     assert newest is not None
     assert newest.index >= differs
 
 
-def test_state_refetch_discards_open_transactions(make_cluster: Maker) -> None:
+def test_transaction_that_meets_a_state_refetch_fails_as_a_whole(make_cluster: Maker) -> None:
     cluster = founded(make_cluster)
     leader = cluster.leader()
     client = leader.client()
     assert client.ask("MULTI", "SET a 1") == [b"OK", b"QUEUED"]
     plant(leader)
     begin_check(cluster)
-    until(cluster, lambda: leader.replica.state_refetch)
+    until(cluster, lambda: leader.replica.is_suspect)
     assert client.ask("SET b 1") == [LOADING]
-    until(cluster, lambda: not leader.replica.state_refetch)
+    until(cluster, lambda: not leader.replica.is_suspect)
     cluster.elect(leader.id)
-    assert client.ask("SET c 1", "EXEC") == [b"OK", "-ERR EXEC without MULTI"]
+    assert client.ask("SET c 1", "EXEC") == [b"QUEUED", ABORTED]
+    assert client.ask("EXISTS a b c") == [0]
 
 
 def test_two_nodes_that_differ_both_keep_serving(make_cluster: Maker) -> None:
@@ -144,7 +146,7 @@ def test_two_nodes_that_differ_both_keep_serving(make_cluster: Maker) -> None:
     begin_check(cluster)
     until(cluster, lambda: bool(cluster.leader().replica_comparison.differing))
     cluster.advance(5_000)
-    assert not any(node.replica.state_refetch for node in cluster.nodes.values())
+    assert not any(node.replica.is_suspect for node in cluster.nodes.values())
     assert cluster.leader().replica_comparison.differing == ("node1", "node2")
 
 
@@ -159,7 +161,7 @@ def test_comparisons_eventually_find_a_change_without_a_write(make_cluster: Make
         cluster.advance(500)
         if cluster.leader().replica_comparison.differing:
             break
-    until(cluster, lambda: not follower.replica.state_refetch)
+    until(cluster, lambda: not follower.replica.is_suspect)
     assert_equal(cluster)
 
 
@@ -172,15 +174,15 @@ def test_a_restart_does_not_bring_the_wrong_state_back(make_cluster: Maker, late
     follower.persistence.save()
     until(cluster, lambda: follower.persistence.snapshots.newest is not None)
     begin_check(cluster)
-    until(cluster, lambda: follower.replica.state_refetch)
+    until(cluster, lambda: follower.replica.is_suspect)
     cluster.advance(late_ms)
     cluster.crash("node2")
     write(cluster, "SET key8 new")
     cluster.boot("node2")
     restarted = cluster.nodes["node2"]
     wrong = restarted.keyspace.database(0).find(b"key7") == b"wrong"
-    assert not wrong or restarted.replica.state_refetch
-    until(cluster, lambda: not restarted.replica.state_refetch)
+    assert not wrong or restarted.replica.is_suspect
+    until(cluster, lambda: not restarted.replica.is_suspect)
     assert_equal(cluster)
 
 
@@ -206,13 +208,13 @@ def test_isolated_node_serves_nothing_until_it_has_fetched_the_state(make_cluste
     follower = cluster.nodes["node2"]
     plant(follower)
     begin_check(cluster)
-    until(cluster, lambda: follower.replica.state_refetch)
+    until(cluster, lambda: follower.replica.is_suspect)
     cluster.isolate("node2")
     write(cluster, "SET key8 new")
     cluster.advance(5_000)
-    assert follower.replica.state_refetch
+    assert follower.replica.is_suspect
     cluster.heal()
-    until(cluster, lambda: not follower.replica.state_refetch)
+    until(cluster, lambda: not follower.replica.is_suspect)
     assert_equal(cluster)
 
 
@@ -227,9 +229,9 @@ def test_members_change_while_a_node_fetches_the_state(make_cluster: Maker) -> N
     wrong = cluster.nodes["node2"]
     plant(wrong)
     begin_check(cluster)
-    until(cluster, lambda: wrong.replica.state_refetch)
+    until(cluster, lambda: wrong.replica.is_suspect)
     remove(cluster, "node3")
-    until(cluster, lambda: not wrong.replica.state_refetch)
+    until(cluster, lambda: not wrong.replica.is_suspect)
     assert wrong.keyspace.database(0).find(b"key7") == b"7"
 
 
@@ -240,9 +242,9 @@ def test_last_member_serves_its_own_state(make_cluster: Maker, monkeypatch: pyte
     monkeypatch.setattr(last.persistence, "on_snapshot_part", lambda *_: None)  # no snapshot arrives
     last.persistence.refetch(1)
     cluster.advance(2_000)
-    assert last.replica.state_refetch
+    assert last.replica.is_suspect
     monkeypatch.setattr(last.replica, "other_voters", frozenset)
     cluster.advance(500)
-    assert not last.replica.state_refetch
+    assert not last.replica.is_suspect
     cluster.crash("node2")
-    assert not cluster.boot("node2").nodes["node2"].replica.state_refetch
+    assert not cluster.boot("node2").nodes["node2"].replica.is_suspect

@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
 
 from ironkv.client.connection import encode
+from ironkv.commands.table import TABLE
+from ironkv.errors import CommandError
+from tests.node.test_scripts import all_equal
 from tests.node.virtual import Client, Cluster, VirtualNode
 
 LIBRARY = "#!lua name={}\nredis.register_function('f', function() return '{}' end)"
@@ -99,3 +104,50 @@ def test_a_blocked_client_is_served_first_whatever_filled_its_key(leader: Virtua
     assert blocked.ask("BLPOP d 0") == []
     assert ask(client, ["EVAL", script, "0"], ["LPOP", "d"])[1] is None
     assert blocked.take() == [[b"d", b"1"]]
+
+
+def test_logged_form_has_the_options_that_the_handler_has_parsed(
+    cluster: Cluster, leader: VirtualNode
+) -> None:
+    client = leader.client()
+    script = "redis.pcall('SET','a','v','EX','x','EX','100') return redis.pcall('RENAME','a','b')"
+    assert ask(client, ["EVAL", script, "0"], ["TTL", "b"]) == [b"OK", 100]
+    assert all_equal(cluster)
+
+
+@pytest.mark.parametrize("error", [ZeroDivisionError(), CommandError("ERR too late")])
+@pytest.mark.parametrize("form", ["script", "script in MULTI", "beside a script in MULTI"])
+def test_exception_after_a_change_voids_the_run(
+    cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, error: Exception, form: str
+) -> None:
+    def half_done(db: Any, args: list[bytes], now_ms: int) -> None:
+        db.set(args[1], b"half")
+        db.notify(b"set", args[1])
+        raise error
+
+    monkeypatch.setattr(TABLE[b"APPEND"], "handler", half_done)
+    script = "redis.call('SET', 'x', 1) redis.pcall('APPEND', 'a', 'v') redis.call('RENAME', 'a', 'b')"
+    requests = {
+        "script": [["EVAL", script, "0"]],
+        "script in MULTI": [["MULTI"], ["EVAL", script, "0"], ["RENAME", "a", "c"], ["EXEC"]],
+        "beside a script in MULTI": [
+            ["MULTI"], ["APPEND", "a", "v"], ["EVAL", "redis.call('RENAME', 'a', 'b')", "0"], ["EXEC"],
+        ],
+    }[form]  # fmt: skip
+    replies = ask(leader.client(), *requests, ["EVAL", "return redis.call('DBSIZE')", "0"])
+    assert replies[-2:] == ["-ERR internal error, see the node's log", 0]
+    assert all_equal(cluster)
+
+
+@pytest.mark.parametrize("in_multi", [False, True])
+def test_nested_selectors_fail_alike_at_any_depth_of_the_stack(
+    cluster: Cluster, leader: VirtualNode, in_multi: bool
+) -> None:
+    client = leader.client()
+    for depth in (2, *range(280, 340), 5000):
+        request = ["ACL", "SETUSER", "u", "(" * depth + ">secret" + ")" * depth]
+        replies = ask(client, *([["MULTI"], request, ["EXEC"]] if in_multi else [request]))
+        cluster.advance(50)
+        shown = str([*replies, *client.take()])
+        assert "Syntax error" in shown
+        assert "secret" not in shown

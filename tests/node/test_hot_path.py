@@ -58,9 +58,10 @@ NODE_STATES: dict[str, tuple[Callable[[VirtualNode], object], str, Callable[[Vir
     "transfer": (
         lambda node: node.replica.hold_writes(True), "1", lambda node: node.replica.hold_writes(False)
     ),
-    "state refetch": (
-        lambda node: node.replica.begin_state_refetch(), "-LOADING",
-        lambda node: setattr(node.replica, "state_refetch", False),
+    "suspect state": (
+        lambda node: (setattr(node.state_machine, "suspect_index", 1), node.replica.stop_serving()),
+        "-LOADING",
+        lambda node: setattr(node.state_machine, "suspect_index", 0),
     ),
 }  # fmt: skip
 """The node begins and ends these states itself."""

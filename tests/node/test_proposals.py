@@ -19,8 +19,9 @@ from ironkv.raft.config import Overloaded
 from ironkv.raft.messages import Entry, EntryKind
 from ironkv.replication import entry_codec as codec
 from ironkv.replication import proposals as proposals_module
+from ironkv.replication.batch import Batch
 from ironkv.replication.deferred_reply import DeferredReply
-from ironkv.replication.proposals import ENTRY_COMMANDS, Batch, Proposals
+from ironkv.replication.proposals import ENTRY_COMMANDS, Proposals
 from ironkv.replication.state_machine import StateMachine
 from ironkv.resp.replies import Reply
 

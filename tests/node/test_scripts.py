@@ -55,6 +55,7 @@ def logged(node: VirtualNode, after: int) -> list[Any]:
 
 def all_equal(cluster: Cluster) -> bool:
     cluster.advance(200)
+    assert not any(node.state_machine.failed_effects for node in cluster.nodes.values())
     return len({slot_codec.digest_of_keyspace(node.keyspace) for node in cluster.nodes.values()}) == 1
 
 
@@ -189,12 +190,6 @@ def test_a_log_with_scripts_of_older_versions_is_refused() -> None:
         if item[0] != b"OF-THE-FUTURE":
             with pytest.raises(Fault):
                 StateMachine().check(entry)
-
-
-def test_failed_effect_raises_a_fault() -> None:
-    effects = [EFFECTS, [0, [b"SET", b"a", b"x"], [b"INCR", b"a"]]]
-    with pytest.raises(Fault, match="not on the leader"):
-        StateMachine().apply(Entry(1, 1, EntryKind.BATCH, entry_codec.encode(1, [effects])))
 
 
 # -- order

@@ -41,6 +41,7 @@ AFTER_ALL_CHANNELS: Final = (
     "effect. Try 'resetchannels' to start with an empty list of channels"
 )
 _is_hash = re.compile(rb"[0-9a-f]{64}").fullmatch
+_has_password = re.compile(rb"[<>]").search
 _has_blank = re.compile(rb"[\t-\r \0]").search
 
 
@@ -67,15 +68,18 @@ def _without_password_in(word: bytes) -> bytes:
     A selector cannot have passwords, so a rule with one fails. It fails only when it is applied, and
     therefore gets into the log.
     """
-    if word[:1] in _AS_HASH:
-        return _AS_HASH[word[:1]] + hashed(word[1:])
     if word[:1] != b"(":
-        return word
+        return _as_hash(word)
     inner = split_words(word[1:-1])
     if inner is None:  # an unclosed quote: Redis takes the selector as empty
         return b"()"
-    hidden = without_passwords(inner)
+    # A selector within a selector fails, too. No recursion: its limit would depend on the caller's stack.
+    hidden = [b"()" if each[:1] == b"(" and _has_password(each) else _as_hash(each) for each in inner]
     return word if hidden == inner else b"(" + b" ".join(hidden) + b")"
+
+
+def _as_hash(word: bytes) -> bytes:
+    return _AS_HASH[word[:1]] + hashed(word[1:]) if word[:1] in _AS_HASH else word
 
 
 def merged(words: list[bytes]) -> list[bytes]:

@@ -103,7 +103,7 @@ def _pages(name: str) -> int:
 def persistence(node: NodeView) -> Fields:
     """Yield the persistence fields. The journal takes the place of Redis's append-only file."""
     journal, snapshot = node.journal_view(), node.snapshot_view()
-    yield "loading", int(node.loading or snapshot["refetching"])
+    yield "loading", int(node.loading or snapshot["suspect"])
     yield "async_loading", 0
     if node.loading:
         yield from _progress(node)
@@ -132,6 +132,7 @@ def persistence(node: NodeView) -> Fields:
     yield "ironkv_snapshot_last_bytes_written", snapshot["last_bytes_written"]
     yield "ironkv_snapshot_longest_slice_ms", snapshot["longest_slice_ms"]
     yield "ironkv_replica_difference", snapshot["difference"] or "no"
+    yield "ironkv_failed_effects", snapshot["failed_effects"]
     yield "ironkv_replicas_equal_index", snapshot["equal_index"]
 
 

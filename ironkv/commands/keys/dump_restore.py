@@ -109,6 +109,8 @@ def restore(db: Database, args: Args, now_ms: int) -> Reply:
     deadline_ms = options.deadline_ms(now_ms)
     if deadline_ms is not None and deadline_ms > INT64_MAX:
         raise _invalid_ttl()
+    if deadline_ms is not None and not options.is_absolute:
+        db.log_as([b"RESTORE", key, b"%d" % deadline_ms, *args[3:], b"ABSTTL"])
     if deadline_ms is not None and deadline_ms <= now_ms:
         delete(db, key)
         return OK

@@ -67,6 +67,8 @@ def _expire(db: Database, key: bytes, expiry: Expiry, conditions: set[bytes], no
     deadline_ms = expiry.at(now_ms)
     if db.find(key) is None or (conditions and not allows(conditions, db.deadline(key), deadline_ms)):
         return 0
+    if db.is_draft:
+        db.log_as([b"PEXPIREAT", key, b"%d" % deadline_ms])
     db.set_deadline(key, deadline_ms)
     db.notify(b"expire" if deadline_ms > now_ms else b"del", key)
     return 1

@@ -4,11 +4,14 @@
                                     | int              index of the database for the following items
 
 The leader has run the same commands on a draft of the same state, with the same time. So if a command fails
-here, the state of this replica differs. That is a Fault.
+here, the state of this replica or of the leader is wrong, or IronKV has a bug. Every replica that meets such
+a failure skips that command and applies the others. `node.replica_comparison` then finds out whose state is
+right.
 """
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
@@ -19,7 +22,11 @@ from ironkv.keyspace.keyspace import Database
 from ironkv.keyspace.libraries import Library
 from ironkv.resp.replies import OK, Reply
 
+log = logging.getLogger(__name__)
+
 EFFECTS: Final = b"EFFECTS"
+CHECK: Final = [EFFECTS, []]
+"""Item without effects. As the first item of an entry, it asks all replicas to hash the state before it."""
 SCRIPT: Final = b"SCRIPT-TEXT"
 LIBRARIES: Final = b"LIBRARIES"
 FEATURE_LEVEL: Final = b"FEATURE-LEVEL"
@@ -27,10 +34,35 @@ EVICT: Final = b"EVICT"
 EVICT_VOLATILE: Final = b"EVICT-VOLATILE"
 EVICTIONS: Final = (EVICT, EVICT_VOLATILE)
 
+COUNT_CHANGES: Final = frozenset((
+    "SET", "SETNX", "MSETNX", "GETDEL", "GETEX", "DEL", "UNLINK", "RENAMENX", "EXPIRE", "PEXPIRE",
+    "EXPIREAT", "PEXPIREAT", "PERSIST", "LPUSHX", "RPUSHX", "LPOP", "RPOP", "LMPOP", "LMOVE",
+    "RPOPLPUSH", "LREM", "LTRIM", "SADD", "SREM", "SPOP", "SMOVE", "HSETNX", "HDEL", "HSETEX", "HGETEX",
+    "HGETDEL", "HEXPIRE", "HPEXPIRE", "HEXPIREAT", "HPEXPIREAT", "HPERSIST", "ZADD", "ZREM",
+    "ZPOPMIN", "ZPOPMAX", "ZMPOP", "ZREMRANGEBYRANK", "ZREMRANGEBYSCORE", "ZREMRANGEBYLEX", "XADD",
+    "XDEL", "XTRIM", "DELEX", "DELIFEQ", "INCREX", "MSETEX",
+))  # fmt: skip
+"""Commands that often change nothing, and whose changes `Keyspace.changes` counts completely.
+
+If a script calls no other writes, and none of these changes anything, it is a read. Any other write is logged
+whenever it succeeds.
+"""
+
+
+class EffectsFailed(Exception):
+    """Some effects of an item have failed, and the others were applied."""
+
+    def __init__(self, count: int) -> None:
+        self.count = count
+
 
 def apply_effects(db: Database, item: list[Any], now_ms: int) -> Reply:
-    """Apply the effects of a script. Raises Fault."""
-    keyspace = db.keyspace
+    """Apply the effects of a script.
+
+    Raises EffectsFailed after the last effect. Raises Fault, MemoryError and RecursionError at once, because
+    these say nothing about the state.
+    """
+    keyspace, failed = db.keyspace, 0
     for each in item[1]:
         if type(each) is int:
             if each != db.index:
@@ -39,11 +71,14 @@ def apply_effects(db: Database, item: list[Any], now_ms: int) -> Reply:
         row = row_named(each[0])
         try:
             (handler_of(each) if row is None or row.subcommands else row.handler)(db, each, now_ms)
-        except Fault:
+        except (Fault, MemoryError, RecursionError):
             raise
         except Exception as error:
-            place = f"entry {keyspace.applied_index}: {each[0]!r} of a script"
-            raise Fault(f"{place} failed on this node, not on the leader: {error}") from error
+            failed += 1
+            if failed == 1:
+                log.error("entry %d: the effect %r has failed: %r", keyspace.applied_index, each[0], error)
+    if failed:
+        raise EffectsFailed(failed)
     return OK
 
 

@@ -22,10 +22,10 @@ from ironkv.commands.costs.meter import TooCostly, WriteMeter, check_read
 from ironkv.commands.costs.model import Cost, Sizes, cost_of_state
 from ironkv.commands.reply_future import WouldBlock
 from ironkv.commands.scripting.call_stats import CallStats
-from ironkv.commands.scripting.effects import EFFECTS
-from ironkv.commands.scripting.logged_forms import COUNT_CHANGES, LEAVE_NO_TRACE, REWRITTEN
+from ironkv.commands.scripting.effects import COUNT_CHANGES, EFFECTS
 from ironkv.commands.table import READ, TABLE, WRITE, Args, Command, find, row_named
 from ironkv.errors import CommandError, NotAvailable
+from ironkv.keyspace.draft import Draft
 from ironkv.keyspace.keyspace import Database
 from ironkv.keyspace.migration import READ_ONLY
 from ironkv.resp.replies import NULL_ARRAY, OK, PONG, Reply
@@ -161,8 +161,6 @@ class Context(Struct):
     """Estimated bytes of these in the log."""
     database: int = -1
     """Index of the database of the last effect."""
-    is_exact: bool = True
-    """Whether the effects contain everything that the successful commands have done to the draft."""
     messages: list[tuple[bool, bytes, bytes]] = field(default_factory=list)
     """Messages that the script published: (whether to a shard channel, channel, message)."""
     errors: list[CommandError] = field(default_factory=list)
@@ -388,23 +386,30 @@ class ScriptCalls:
 
 
 def carry_out_write(run: Context, row: Command, db: Database, args: Args, now_ms: int) -> Reply:
-    """Run a write on a draft, and record it unless it changed nothing. Raises CommandError."""
-    keyspace = db.keyspace
-    if keyspace.migration is not None:
+    """Run a write on a draft, and record it unless it changed nothing.
+
+    Raises CommandError if the command has failed without a change. After any other exception the draft may
+    hold changes that the effects lack, so the caller must discard the whole run.
+    """
+    draft = db.keyspace
+    assert type(draft) is Draft, "only a draft takes the writes of a script"
+    if draft.migration is not None:
         raise CommandError(READ_ONLY)
-    handler, before = row.handler, keyspace.changes
+    handler, before = row.handler, draft.changes
     if row.cost is not None and run.meter is not None and (row.costs_when is None or row.costs_when(args)):
         handler = partial(_metered, run, run.meter, row)
     run.has_written = True
-    keyspace.applying = True
+    draft.applying, draft.logged_form = True, None
     try:
         reply = handler(db, args, now_ms)
+    except CommandError as error:
+        if draft.changes != before:
+            raise RuntimeError(f"{row.lower_name} has failed after a change") from error
+        raise
     finally:
-        keyspace.applying = False
-    if keyspace.changes != before or row.name not in COUNT_CHANGES:
-        run.changed(db.index, REWRITTEN[row.name](args, reply, now_ms) if row.name in REWRITTEN else args)
-    elif len(args) > LEAVE_NO_TRACE.get(row.name, 0):
-        run.is_exact = False
+        draft.applying = False
+    if draft.changes != before or row.name not in COUNT_CHANGES:
+        run.changed(db.index, draft.logged_form or args)
     return reply
 
 

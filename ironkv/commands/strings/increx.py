@@ -133,6 +133,8 @@ class Increment(NamedTuple):
     only_new: bool
     """ENX: whether an existing deadline stays."""
     persist: bool
+    words: Args
+    """The options other than the expiry time, for the logged form."""
 
 
 def parse_increx(args: Args) -> Increment:
@@ -160,9 +162,9 @@ def parse_increx(args: Args) -> Increment:
     if b"ENX" in found and not units:
         raise CommandError("ERR ENX flag requires an expiration")
     expiry = next((positive_expiry(unit, found[unit], "increx") for unit in units), None)
-    return Increment(
-        numbers, amount, minimum, maximum, b"SATURATE" in found, expiry, b"ENX" in found, b"PERSIST" in found
-    )
+    others = [word for pair in found.items() if pair[0] not in units for word in pair if word]
+    saturate, only_new, persist = b"SATURATE" in found, b"ENX" in found, b"PERSIST" in found
+    return Increment(numbers, amount, minimum, maximum, saturate, expiry, only_new, persist, others)
 
 
 @command("INCREX", -2, Route.WRITE, "write denyoom fast @string", keys=ONE_KEY, check=parse_increx)
@@ -174,9 +176,11 @@ def increx(db: Database, args: Args, now_ms: int) -> Reply:
 
     If the sum is out of bounds, nothing changes. With SATURATE, the new value is the bound.
     """
-    numbers, amount, minimum, maximum, saturate, expiry, only_new, persist = parse_increx(args)
+    numbers, amount, minimum, maximum, saturate, expiry, only_new, persist, words = parse_increx(args)
     deadline_ms = expiry.at(now_ms) if expiry else None
     key = args[1]
+    if deadline_ms is not None:
+        db.log_as([b"INCREX", key, *words, b"PXAT", b"%d" % deadline_ms])
     value = db.string(key)
     before = numbers.zero if value is None else numbers.parse(value, "value")
     total = numbers.add(before, amount)

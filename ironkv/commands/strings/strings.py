@@ -235,6 +235,8 @@ def _put(db: Database, key: bytes, value: bytes, keep_ttl: bool) -> None:
 
 def _set_until(db: Database, key: bytes, value: bytes, deadline_ms: int) -> None:
     """Set a string that expires."""
+    if db.is_draft:
+        db.log_as([b"SET", key, value, b"PXAT", b"%d" % deadline_ms])
     keyspace = db.keyspace
     if keyspace.listener is None and deadline_ms > keyspace.stamp_ms:
         db.set_until(key, value, deadline_ms)
@@ -281,6 +283,7 @@ def getex(db: Database, args: Args, now_ms: int) -> Reply:
     if value is not None:
         if expiry is not None:
             deadline_ms = expiry.at(now_ms)
+            db.log_as([b"GETEX", key, b"PXAT", b"%d" % deadline_ms])
             db.set_deadline(key, deadline_ms)
             db.notify(b"expire" if deadline_ms > now_ms else b"del", key)
         elif persist and db.clear_deadline(key):
@@ -373,6 +376,8 @@ def msetex(db: Database, args: Args, now_ms: int) -> Reply:
         return 0
     end, options = parse_msetex(args)
     deadline_ms = options.expiry.at(now_ms) if options.expiry else None
+    if deadline_ms is not None:
+        db.log_as([*args[:end], b"PXAT", b"%d" % deadline_ms])
     for key, value in zip(args[2:end:2], args[3:end:2], strict=True):
         _put(db, key, value, options.keep_ttl)
         if deadline_ms is not None:

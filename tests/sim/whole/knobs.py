@@ -33,6 +33,7 @@ CONSTANTS: Final[Table] = {
     # batches and entries
     "replication.proposals.ENTRY_COMMANDS": (1, 2, 3, 8),
     "replication.proposals.ENTRY_BYTES": (1, 60, 400),
+    "replication.preparation.EFFECTS_PER_ENTRY": (1, 60, 400),
     "replication.proposals.CHECKED_COMMANDS_MAX": (0, 3),
     "replication.state_machine.PURGE_MAX": (1, 2, 5),
     "replication.driver.APPLY_AT_ONCE": (1, 3),

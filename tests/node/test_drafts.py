@@ -1,7 +1,4 @@
-"""Merged drafts: a leader carries out the effects of a script once.
-
-`tests.merge_check` compares each merged draft with the effects.
-"""
+"""Drafts on real nodes: all replicas reach the state that a script has seen."""
 
 from __future__ import annotations
 
@@ -13,8 +10,6 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from ironkv.client.connection import encode
-from ironkv.commands.scripting.effects import apply_effects
-from ironkv.replication import proposals
 from tests.commands.compare import written_out
 from tests.commands.strategies import GROUPS
 from tests.commands.strategies.common import KEYS, Args
@@ -44,35 +39,11 @@ SEQUENCES = st.sampled_from(sorted(FILL)).flatmap(
 """(Group for which keys are filled before, batches of commands)."""
 
 
-def applied_effects(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
-    """Return a list of the effects that the leader will apply."""
-    found: list[Any] = []
-
-    def noted(db: Any, item: list[Any], now_ms: int) -> Any:
-        found.extend(each for each in item[1] if type(each) is list)
-        return apply_effects(db, item, now_ms)
-
-    monkeypatch.setattr(proposals, "apply_effects", noted)
-    return found
-
-
 def repeated(node: VirtualNode, script: str, *keys: str) -> Any:
     """Run a script twice, because the first run also logs its text. Return the second reply."""
     client = node.client()
     run(client, script, *keys)
     return run(client, script, *keys)
-
-
-def test_leader_carries_out_a_script_once(
-    cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    script = "redis.call('SET', KEYS[1], 1, 'EX', 9) return redis.call('RPUSH', KEYS[2], 1)"
-    run(leader.client(), script, "k", "l")
-    found = applied_effects(monkeypatch)
-    assert run(leader.client(), script, "k", "l") == 2
-    assert not found
-    assert leader.client().ask("TTL k", "LLEN l") == [9, 2]
-    assert all_equal(cluster)
 
 
 @pytest.mark.parametrize(
@@ -86,41 +57,8 @@ def test_leader_carries_out_a_script_once(
     ],
     ids=["chooses at random", "fails", "clears a database", "field deadlines", "consumer groups"],
 )
-def test_other_effects_are_applied(
-    cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, script: str
-) -> None:
-    found = applied_effects(monkeypatch)
+def test_replicas_stay_equal(cluster: Cluster, leader: VirtualNode, script: str) -> None:
     repeated(leader, script, "k")
-    assert len(found) > 1
-    assert all_equal(cluster)
-
-
-def test_listeners_hear_of_each_effect(
-    cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    script = "return redis.call('INCR', KEYS[1])"
-    run(leader.client(), script, "k")
-    watching = leader.client()
-    watching.ask("WATCH k", "MULTI", "GET k")
-    found = applied_effects(monkeypatch)
-    run(leader.client(), script, "k")
-    assert found == [[b"INCR", b"k"]]
-    assert watching.ask("EXEC") == [None]
-
-
-def test_clients_blocked_on_other_keys_do_not_prevent_a_merge(
-    cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    script = "return redis.call('INCR', KEYS[1])"
-    run(leader.client(), script, "k")
-    leader.client().ask("BZPOPMIN idle 0")
-    found = applied_effects(monkeypatch)
-    assert run(leader.client(), script, "k") == 2
-    assert not found
-    watching = leader.client()
-    watching.ask("WATCH k", "MULTI", "GET k")
-    assert run(leader.client(), script, "k") == 3
-    assert watching.ask("EXEC") == [None]
     assert all_equal(cluster)
 
 
@@ -154,7 +92,7 @@ def test_expired_key_keeps_its_place(
     assert all_equal(cluster)
 
 
-def test_command_that_only_converts_is_not_merged(cluster: Cluster, leader: VirtualNode) -> None:
+def test_command_that_only_converts_leaves_replicas_equal(cluster: Cluster, leader: VirtualNode) -> None:
     client = leader.client()
     run(client, BESIDE)
     client.ask("RPUSH l a b c", f"LINSERT l BEFORE missing {'x' * 9000}")  # a small quicklist
@@ -184,20 +122,6 @@ def test_deleted_hashes_are_not_listed_any_more(cluster: Cluster, leader: Virtua
         client.raw(encode(["EVAL", BESIDE, "0", "DEL", f"s{number}"]))
         cluster.settle()
     assert not leader.keyspace.database(0).field_deadlines.by_name
-
-
-def test_draft_of_an_old_term_is_not_merged(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    leader = cluster.leader()
-    script = "return redis.call('INCR', KEYS[1])"
-    run(leader.client(), script, "k")
-    found = applied_effects(monkeypatch)
-    leader.client().raw(encode(["EVAL", script, "1", "k"]))
-    while cluster.turn() and not leader.proposals._queue:
-        pass
-    leader.proposals.orphan(cluster.now + 60_000)
-    cluster.settle()
-    assert found == [[b"INCR", b"k"]]
-    assert leader.client().ask("GET k") == [b"2"]
 
 
 @settings(
