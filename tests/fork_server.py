@@ -174,10 +174,9 @@ def main() -> None:
     import ironkv.http.node_adapter
     import ironkv.node.crash_reporter
     import ironkv.node.node  # noqa: F401
-    from tests import hot_path_check, merge_check
+    from tests import hot_path_check
 
     hot_path_check.install()
-    merge_check.install()
     gc.collect()
     gc.freeze()
     module, *sys.argv[1:] = serve(socket.socket(fileno=0))

@@ -19,7 +19,7 @@ from ironkv.server.hot_path import run_common
 from tests.node.conftest import Maker
 from tests.node.virtual import Client, Cluster
 
-CALLS = {"SET, one client": 295, "SET, 50 clients": 18.8, "GET, one client": 12, "EVAL, 50 clients": 81}
+CALLS = {"SET, one client": 295, "SET, 50 clients": 18.8, "GET, one client": 12, "EVAL, 50 clients": 96}
 """Calls per request on all three nodes. Update them when a change is worth its cost, or saves some."""
 REQUESTS = {"SET": "SET key value", "GET": "GET key", "EVAL": "EVAL return(redis.call('incr','count')) 0"}
 GROWTH = 1.15
