@@ -1,6 +1,7 @@
 """Migration from a running Redis: the leader acts as a replica of the source, and logs what it receives.
 
     stream     the source's replication stream, divided into parts that are applied as a whole
+    memory     the memory that a part of the stream may need
     source     the connection to the source, in a thread: handshake, transfer of all keys, stream
 
 `node.redis_follower` starts the connection on the leader, logs its parts, and reports the progress. The state

@@ -19,6 +19,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, BinaryIO, Final, NamedTuple, cast
 
 from ironkv.commands.admin.follow import Kind
+from ironkv.commands.admin.memory import KEY_BYTES, SAMPLES, footprint
 from ironkv.commands.table import Args
 from ironkv.keyspace.keyspace import DATABASES
 from ironkv.keyspace.migration import Migration, Phase
@@ -62,6 +63,8 @@ class Received(NamedTuple):
     messages: list[Args] = []  # noqa: RUF012  (never changed)
     has_code: bool = False
     """Whether the items, the fourth of the values, load function libraries. The leader logs their effects."""
+    memory: int = 0
+    """Estimated bytes that the keys of a part of the transfer need in memory."""
 
 
 class Refused(OSError):
@@ -350,7 +353,7 @@ class Session:
 
     def _give_keys(self, reading: file.Reading) -> int:
         """Pass on all keys and return their number. Raises Corrupt, Unusable."""
-        total = count = size = 0
+        total = count = size = memory = 0
         parts: list[Any] = []
         records: list[Any] = []
         database = -1
@@ -365,12 +368,13 @@ class Session:
             records += key, deadline_ms or 0, data if data is value else [data]
             count += 1
             size += len(key) + len(data)
+            memory += KEY_BYTES + len(key) + (len(data) if data is value else footprint(value, SAMPLES))
             if count >= KEYS_MAX or size >= BYTES_MAX:
-                self._give(Received(Kind.KEYS, [total, parts], size))
+                self._give(Received(Kind.KEYS, [total, parts], size, memory=memory))
                 total += count
-                parts, count, size, database = [], 0, 0, -1
+                parts, count, size, memory, database = [], 0, 0, 0, -1
         if count:
-            self._give(Received(Kind.KEYS, [total, parts], size))
+            self._give(Received(Kind.KEYS, [total, parts], size, memory=memory))
         return total + count
 
     # -- stream

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ironkv.commands.admin import sealed_password, source_commands
 from ironkv.commands.admin.follow import SOURCE, Kind
+from ironkv.commands.costs.model import FREE, Cost
 from ironkv.commands.scripting import redis_call
 from ironkv.commands.scripting.effects import EFFECTS
 from ironkv.commands.table import Args, find
@@ -22,6 +23,7 @@ from ironkv.errors import CommandError, ReplyError
 from ironkv.keyspace import feature_level
 from ironkv.keyspace.draft import Draft
 from ironkv.keyspace.migration import Phase
+from ironkv.migration.memory import Writes
 from ironkv.migration.source import Received, Session
 
 if TYPE_CHECKING:
@@ -34,6 +36,7 @@ log = logging.getLogger(__name__)
 RETRY_S: Final = 0.5
 RETRY_TRANSFER_S: Final = 5.0
 """Seconds before the next connection to the source. Each new transfer costs the source a fork."""
+NO_MEMORY: Final = "the leader's machine has too little memory for the data of the source"
 
 
 class Follower:
@@ -46,6 +49,8 @@ class Follower:
         self._retry_at = 0.0
         self._trouble = ""
         """Reason why the last session ended."""
+        self._waiting: deque[tuple[bytes, Received, float]] = deque()
+        """Parts of the session that are not logged yet, each with its token and the time of its arrival."""
         self._sent: deque[tuple[Session, Received, float]] = deque()
         """Parts on their way through the log, each with its session and the monotonic time of its arrival."""
         self._heard_s = time.monotonic()
@@ -98,6 +103,7 @@ class Follower:
     def _end(self, session: Session, why: str) -> None:
         session.close()
         self._session = None
+        self._waiting.clear()
         if session.received:
             self._heard_s = session.heard_s
         state = self._keyspace.migration
@@ -132,33 +138,88 @@ class Follower:
         if is_final:
             log.error("the migration has stopped: %s", why)
             values = [why.encode("utf-8", "replace")]
-            self._write(session, Received(Kind.STOP, values), session.state.number, values)
+            self._write(session, Received(Kind.STOP, values), session.state.number, values, time.monotonic())
 
     def _receive(self, session: Session, token: bytes, received: Received) -> None:
-        """Log a part."""
+        if session is self._session:
+            self._waiting.append((token, received, time.monotonic()))
+            if len(self._waiting) == 1:
+                self._log_waiting()
+
+    def _log_waiting(self) -> None:
+        """Log the waiting parts in their order, up to one that must wait longer."""
+        while self._waiting and self._session is not None:
+            if not self._log(self._session, *self._waiting[0]):
+                return
+            self._waiting.popleft()
+
+    def _log(self, session: Session, token: bytes, received: Received, arrived_s: float) -> bool:
+        """Log a part. Return False if it must wait, or if the session has ended."""
         replica = self._replica
-        if session is not self._session:
-            return
         if replica.no_room is not None:
             self._end(session, str(replica.no_room))
-            return
+            return False
         values = received.values
         if received.has_code:
-            if not replica.dispatch.scripts.is_free:
-                replica.call_later(0.02, lambda: self._receive(session, token, received))
-                return
+            if self._waits_for_script():
+                return False
             try:
                 values = [*values[:3], self._with_effects(values[3]), *values[4:]]
             except CommandError as error:
                 self._after(session, f"a function library cannot be loaded: {error}", True)
-                return
+                return False
+        memory = self._memory_of(session, received)
+        if memory is None:
+            return False
         fence = session.state.number if received.kind is Kind.BEGIN else token
-        self._write(session, received, fence, values)
+        self._write(session, received, fence, values, arrived_s)
+        replica.dispatch.admission.charge(self, Cost(0, memory))
+        return True
 
-    def _write(self, session: Session, received: Received, fence: Any, values: list[Any]) -> None:
+    def _waits_for_script(self) -> bool:
+        """Return whether a script runs. The waiting parts are then tried again later."""
+        if self._replica.dispatch.scripts.is_free:
+            return False
+        self._replica.call_later(0.02, self._log_waiting)
+        return True
+
+    def _memory_of(self, session: Session, received: Received) -> int | None:
+        """Return the bytes that a part may add, if the machine has them.
+
+        Else return None: the part waits for the earlier ones, or the migration has stopped.
+        """
+        admission, state = self._replica.dispatch.admission, self._keyspace.migration
+        cost, writes = Cost(0, received.memory, 3 * received.size) if received.memory else FREE, None
+        if received.kind is Kind.COMMANDS and state is not None:
+            # The database matters only for estimates, and for those all earlier parts are applied.
+            writes = Writes(received.values[3], state.database)
+            if writes.depend_on_state and self.pending:
+                return None
+            cost = writes.upper_bound(self._keyspace)
+        if admission.machine_holds(cost):
+            return cost.memory
+        if self.pending or self._waits_for_script():
+            return None
+        taken = 0
+
+        def take(cost: Cost) -> bool:
+            nonlocal taken
+            holds = admission.machine_holds(cost)
+            admission.credit -= cost.memory
+            taken += cost.memory
+            return holds
+
+        if writes is not None and writes.trial(self._keyspace, take):
+            return taken
+        self._after(session, NO_MEMORY, True)
+        return None
+
+    def _write(
+        self, session: Session, received: Received, fence: Any, values: list[Any], arrived_s: float
+    ) -> None:
         proposals = self._replica.proposals
         item = [EFFECTS, [[SOURCE, int(received.kind), fence, *values]]]
-        self._sent.append((session, received, time.monotonic()))
+        self._sent.append((session, received, arrived_s))
         proposals.write_effects(self, item)
         proposals.count_bytes(self, received.size)
         proposals.close_batch()  # large entries would make the nodes wait for each other
@@ -200,6 +261,8 @@ class Follower:
             session.applied(received.end)
             for name, channel, message in received.messages:
                 (pubsub.publish_to_shard if name == b"SPUBLISH" else pubsub.publish)(channel, message)
+        if self._waiting and not self.pending:  # not at once: the node is in the middle of applying entries
+            self._replica.call_later(0, self._log_waiting)
 
     # -- progress
 

@@ -83,6 +83,14 @@ class Admission:
             and cost.memory + cost.scratch <= self._room.machine - spent
         )
 
+    def machine_holds(self, cost: Cost) -> bool:
+        """Return whether the machine has the memory for a cost, whatever `limits.maxmemory` says."""
+        needed = cost.memory + cost.scratch
+        if needed <= max(self.credit, 0):
+            return True
+        self._measure()
+        return needed <= self._room.machine
+
     # -- when a request arrives
 
     def estimate(self, commands: Commands) -> Cost | TooCostly | None:

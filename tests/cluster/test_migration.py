@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import resource
+import sys
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -194,3 +196,27 @@ def test_a_source_with_tls_refuses_writes_after_a_restart(
         source.start()
         with source.connect() as client:
             assert client.call("SET", "a", 1) == "OK"
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs prlimit")
+def test_stream_that_exhausts_the_memory_stops_only_the_migration(
+    cluster: ThrowawayCluster, source: SourceServer
+) -> None:
+    cluster.write("IRONKV", "FOLLOW", "127.0.0.1", source.port, "AUTH", "default", PASSWORD)
+    wait_for(follows(cluster), "the cluster follows")
+    processes = [node.process() for node in cluster.nodes]
+    for process in processes:
+        assert process is not None
+        pages = int(Path(f"/proc/{process.pid}/statm").read_text().split()[0])
+        limit = pages * resource.getpagesize() + (250 << 20)
+        resource.prlimit(process.pid, resource.RLIMIT_AS, (limit, limit))
+    with source.connect() as client:
+        # Neither unknown sizes nor a large sum of short-lived values are a reason to stop.
+        fitting = ["SET a 1", "RENAME a b", "APPEND b 2", *["SETRANGE t 5000000 x", "DEL t"] * 60]
+        client.pipeline([line.split() for line in ("MULTI", *fitting, "EXEC")])
+        wait_for(lambda: follows(cluster)() and cluster.write("GET", "b") == b"12", "the writes arrive")
+        client.pipeline([["SETRANGE", f"k{number}", 20_000_000, "x"] for number in range(20)])
+    wait_for(lambda: state(cluster)["migration_state"] == "stopped", "the migration stops", 20)
+    assert "too little memory" in str(state(cluster))
+    cluster.wait_until_level()
+    assert cluster.write("IRONKV", "FOLLOW", "NO", "ONE", "DISCARD") == "OK"
