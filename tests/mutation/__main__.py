@@ -34,11 +34,12 @@ SUITES: dict[str, tuple[int, tuple[str, ...]]] = {
 
 def planted(plant: Plant, place: Path) -> None:
     """Plant the bug in the copy. Raises SystemExit unless its text is found exactly once."""
-    file = place / "ironkv" / plant.file
-    text = file.read_text()
-    if text.count(plant.old) != 1:
-        sys.exit(f"stale: {plant.name!r} is found {text.count(plant.old)} times in {plant.file}")
-    file.write_text(text.replace(plant.old, plant.new))
+    for name, old, new in ((plant.file, plant.old, plant.new), *plant.also):
+        file = place / "ironkv" / name
+        text = file.read_text()
+        if text.count(old) != 1:
+            sys.exit(f"stale: {plant.name!r} is found {text.count(old)} times in {name}")
+        file.write_text(text.replace(old, new))
 
 
 def ask(suite: str, place: Path) -> str | None:

@@ -30,9 +30,42 @@ class Plant(NamedTuple):
     old: str
     new: str
     suites: tuple[str, ...] = RAFT
+    also: tuple[tuple[str, str, str], ...] = ()
+    """Further (file, old, new), for a bug that two places prevent."""
 
 
 PLANTS: Final = (
+    # -- scripts, as the serial oracle sees them
+    Plant(
+        "a script behind a slow one runs on a draft without its writes",
+        "replication/preparation.py",
+        "                self._cut()  # the time of the run is too old for the other items\n",
+        "                self._run_on(self._runner.draft(draft.now_ms, draft.applied_index))\n",
+        (WHOLE,),
+    ),
+    Plant(
+        "the logged form parses the options again, and fails after the change",
+        "commands/scripting/redis_call.py",
+        "        run.changed(db.index, draft.logged_form or args)\n",
+        "        [integer(args[at + 1]) for at in range(3, len(args) - 1) if args[at] in (b'EX', b'PX')]\n"
+        "        run.changed(db.index, draft.logged_form or args)\n",
+        (WHOLE,),
+    ),
+    Plant(
+        "a batch without an entry ignores the entries in flight",
+        "replication/proposals.py",
+        "            index = log.next_index\n",
+        "            index = log.next_index if batch.scripts or batch.decision else 0\n",
+        (WHOLE,),
+    ),
+    Plant(
+        "a draft accepts writes behind the end of a migration, which the replicas refuse",
+        "replication/preparation.py",
+        "                writes.apply([",
+        "                Application(draft, WRITE_HANDLERS, draft.now_ms).apply([",
+        (WHOLE,),
+        also=(("commands/table.py", 'ends_entry = name == "IRONKV|FOLLOW"', "ends_entry = False"),),
+    ),
     # -- membership
     Plant(
         "a configuration outlives its entry",

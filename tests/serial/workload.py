@@ -94,7 +94,7 @@ class Workload:
         self._templates = [each for group in (*groups, *groups, "keys") for each in GROUPS[group]]
         self._odd_share = chance.choice((0.05, 0.2, 0.4))
         self._exact_share = chance.choice((0.0, 0.1, 0.3))
-        self.migrates = chance.random() < 0.0
+        self.migrates = chance.random() < 0.3
         """Whether migrations begin and end. Only a cluster without functions can begin one."""
         self._may_follow = False
         self._makers: dict[Callable[[Session], list[Operation]], float] = {

@@ -78,9 +78,11 @@ class Checks:
             process.persistence.snapshots.finish,
         )
 
-        def watched_run(index: int, stamp_ms: int, items: Iterable[Any], ride: Any) -> list[Any]:
+        def watched_run(index: int, stamp_ms: int, items: Iterable[Any], *ride: Any) -> list[Any]:
             program = list(items)
-            replies = run(index, stamp_ms, program, ride)
+            replies = run(index, stamp_ms, program, *ride)
+            is_sound = self.cluster.planted or not process.state_machine.failed_effects
+            must(is_sound, f"an effect of entry {index} fails on {computer.name}, whose state is right")
             said = [
                 reply
                 for item, reply in zip(

@@ -413,6 +413,16 @@ class Cluster:
         process = computer.process
         assert process is not None
         computer.do(lambda: process.keyspace.database(9).set(b"planted", b"x"))
+        if self.seed not in seeds.PLAIN and self.knobs.chance("failed effect").random() < 0.6:
+            self.world.after(self.chance.uniform(0, 200), self._use_planted_key)
+
+    def _use_planted_key(self) -> None:
+        """Run a script whose effects fail wherever the planted key is not as on the leader."""
+        script = (
+            b"redis.call('SELECT', 9) redis.pcall('RENAME', 'planted', 'moved') redis.call('INCR', 'planted')"
+        )
+        for leader in self.leaders():
+            self.order(leader, [[b"EVAL", script, b"0"]])
 
     @contextlib.contextmanager
     def _applied(self) -> Iterator[None]:
