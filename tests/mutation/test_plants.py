@@ -17,8 +17,9 @@ from tests.mutation.plants import PLANTS, Plant
 @pytest.mark.parametrize("plant", PLANTS, ids=lambda plant: plant.name)
 def test_every_bug_can_be_planted(plant: Plant, tmp_path: Path) -> None:
     file = tmp_path / "ironkv" / plant.file
-    file.parent.mkdir(parents=True)
-    shutil.copy(ROOT / "ironkv" / plant.file, file)
+    for name in (plant.file, *(each[0] for each in plant.also)):
+        (tmp_path / "ironkv" / name).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(ROOT / "ironkv" / name, tmp_path / "ironkv" / name)
     planted(plant, tmp_path)
     compile(file.read_text(), plant.file, "exec")
     assert file.read_text() != (ROOT / "ironkv" / plant.file).read_text()

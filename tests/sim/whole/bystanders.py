@@ -59,8 +59,9 @@ WITHOUT_KEYS: Final = (
     "CLIENT PAUSE 20 ALL; CLIENT PAUSE 30 WRITE | PING; CLIENT LIST",
     "CLIENT KILL ID <id> | CLIENT KILL TYPE pubsub; CLIENT KILL USER guest | CLIENT KILL ID <id> SKIPME no",
     "CLIENT UNBLOCK <id>; CLIENT UNBLOCK <id> ERROR; CLIENT UNBLOCK <id> | CLIENT LIST; "
-    "CLIENT INFO; INFO everything",
-    "SCRIPT KILL; FUNCTION KILL; FUNCTION STATS | SCRIPT KILL; INFO | FUNCTION KILL | SCRIPT KILL",
+    "CLIENT INFO; INFO clients keyspace",
+    "SCRIPT KILL; FUNCTION KILL; FUNCTION STATS | "
+    "SCRIPT KILL; INFO clients | FUNCTION KILL | SCRIPT KILL",
     "SLOWLOG GET; LATENCY LATEST; COMMANDLOG GET 3 large-reply; ACL LOG; MEMORY STATS | "
     "CONFIG RESETSTAT; ROLE",
     "CONFIG SET <setting> | CONFIG SET <setting> | CONFIG SET <setting>",
@@ -73,7 +74,8 @@ WITHOUT_KEYS: Final = (
     "MULTI; SAVE; EXEC",
     "WATCH s1 mark | | MULTI; GET s1; EXEC | WATCH s2; WATCH n1 | UNWATCH | WATCH s1 | RESET",
     "XREAD BLOCK 0 STREAMS x1 $ | | PING",
-    "!console GET s1 | !console DEL own:none | !console INFO | !sample | GET s1; MGET s1 s2 | !sample | PING",
+    "!console GET s1 | !console DEL own:none | !console INFO clients | "
+    "!sample | GET s1; MGET s1 s2 | !sample | PING",
     "AUTH guest wrong; AUTH nobody x; HELLO 3 AUTH guest wrong | ACL WHOAMI; ACL USERS",
     f"{_GUEST} | GET s1; GET s2; GET s1; GET s2 | SET s1 x; GET l1; FLUSHALL; PUBLISH other x; "
     f"{_CALL} SET s1 x | ACL LOG",
@@ -117,7 +119,7 @@ def _requests(step: str) -> list[list[str]]:
 class Bystander(Caller):
     def __init__(self, clients: SerialClients, number: int) -> None:
         super().__init__(clients.cluster, f"bystander {number}")
-        self.host = f"10.0.1.{number}"
+        self.host = f"127.0.1.{number}"  # protected mode refuses other hosts
         self._chance = chance = clients.cluster.knobs.chance(self.name)
         self._episodes = WITHOUT_KEYS + (() if clients.workload.migrates else WITH_KEYS)
         self._pause_ms = chance.choice((25, 60, 150))

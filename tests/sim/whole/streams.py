@@ -38,6 +38,8 @@ class Streams:
 
     def send(self, sender: Computer, to: str, frame: bytes) -> bool:
         """Send a frame. Return False if there is no connection."""
+        if to not in self._cluster.computers:  # as `Links.forward` does for a peer that it does not know
+            return False
         cluster, receiver = self._cluster, self._cluster.computers[to]
         stream = self._between(sender, receiver)
         if stream is None:
