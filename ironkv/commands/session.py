@@ -375,8 +375,8 @@ class NodeView(Protocol):
         With `full_resync`, the reply to PSYNC comes first. The future is resolved only with an error.
         """
 
-    def save_again(self) -> None:
-        """Take another snapshot as soon as the current one has ended."""
+    def save_soon(self) -> None:
+        """Take a snapshot after the current request, or as soon as the one in progress has ended."""
 
     def on_setting(self, name: str, apply: Callable[[], None]) -> None:
         """Call `apply` whenever CONFIG SET has changed the setting `name` (`section.key`)."""

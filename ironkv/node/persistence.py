@@ -430,6 +430,7 @@ class Persistence:
 
         `checked` tells that the other replicas hash the same state.
         """
+        assert not self._machine.is_within_entry, "a restart would lose the rest of the entry"
         if self._receiving.active or self._machine.suspect_index:  # a restart must meet the failure again
             return False
         if not self._snapshotting.begin(self._env.driver.applied_term, checked=checked):
@@ -525,16 +526,12 @@ class Persistence:
         self.in_thread(read, ended)
         return future
 
-    def save_again(self) -> None:
-        """Take another snapshot after the current one (BGSAVE SCHEDULE)."""
-        self._again = True
-
     def save_soon(self) -> None:
         """Take a snapshot outside of the current call, or after the one in progress."""
 
         def begin() -> None:
             if not self.begin() and self._snapshotting.active:
-                self.save_again()
+                self._again = True
 
         self.run_later(0.0, begin)
 

@@ -319,5 +319,5 @@ class View:
         client = node.dispatch.connections[session.id]
         return RdbTransfer(node.replica, client, full_resync=full_resync).begin(node.reads)
 
-    def save_again(self) -> None:
-        self._node.persistence.save_again()
+    def save_soon(self) -> None:
+        self._node.persistence.save_soon()

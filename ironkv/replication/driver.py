@@ -255,6 +255,9 @@ class Driver:
         now = self._env.steady_ms()
         self._to_hand_to = self.core.successor(target, now)
         self._hold(True)
+        if self.machine.is_within_entry:  # no script, read or further entry may see this state
+            self._env.wake()
+            return
         self._propose(now)
         self._process_ready(now)
 

@@ -57,6 +57,11 @@ class StateMachine:
         Its argument tells whether the leader has requested this comparison (`effects.CHECK`).
         """
 
+    @property
+    def is_within_entry(self) -> bool:
+        """Whether entry `applied` is applied only in part, as for a LOCAL command in a transaction."""
+        return self.replies is not None
+
     def apply(self, entry: Entry) -> None:
         """Apply the next entry and discard its replies."""
         if entry.kind is BATCH:

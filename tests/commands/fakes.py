@@ -180,7 +180,7 @@ class FakeNode:
     def backup_records(self, index: int, after: bytes) -> ReplyFuture:
         raise NotImplementedError
 
-    def save_again(self) -> None:
+    def save_soon(self) -> None:
         raise NotImplementedError
 
     def on_setting(self, name: str, apply: Callable[[], None]) -> None:

@@ -24,14 +24,7 @@ def bgsave(session: Session, args: Args) -> Reply:
     schedule = len(args) > 1
     if len(args) > 2 or (schedule and args[1].upper() != b"SCHEDULE"):
         raise SyntaxFault
-    try:
-        session.node.save()
-    except CommandError:
-        if not schedule:
-            raise
-        session.node.save_again()
-        return Status(b"Background saving scheduled")
-    return Status(b"Background saving started")
+    return Status(b"Background saving " + _begin(session, may_wait=schedule))
 
 
 @command("BGREWRITEAOF", 1, Route.LOCAL, "admin noscript no_async_loading")
@@ -40,12 +33,21 @@ def bgrewriteaof(session: Session, args: Args) -> Reply:
 
     The journal is this node's append-only file.
     """
-    try:
-        session.node.save()
-    except CommandError:
-        session.node.save_again()
-        return Status(b"Background append only file rewriting scheduled")
-    return Status(b"Background append only file rewriting started")
+    return Status(b"Background append only file rewriting " + _begin(session, may_wait=True))
+
+
+def _begin(session: Session, *, may_wait: bool) -> bytes:
+    """Start or schedule a snapshot, and return the word for which it was. Raises CommandError."""
+    if not session.in_exec:  # a snapshot must hold whole entries
+        try:
+            session.node.save()
+        except CommandError:
+            if not may_wait:
+                raise
+        else:
+            return b"started"
+    session.node.save_soon()
+    return b"scheduled"
 
 
 @command("LASTSAVE", 1, Route.LOCAL, "loading stale fast @admin @dangerous")
