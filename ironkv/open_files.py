@@ -22,8 +22,6 @@ CLIENT_PORT_LEAVES: Final = HTTP_PORT_LEAVES + 48
 """Descriptors at the top that the connections of each port must not use."""
 OWN_FILES: Final = CLIENT_PORT_LEAVES + 64
 """Descriptors that do not count for `maxclients`: also the journal, the ports, the event loops and peers."""
-STRANGERS_WHEN_SCARCE: Final = 4
-"""Divisor of the idle or unidentified connections that a port keeps while descriptors are scarce."""
 
 
 def raise_open_files_limit(wanted: int) -> int:
@@ -69,4 +67,6 @@ def strangers_allowed(usual: int) -> int:
         os.close(lowest_free)
         if lowest_free < descriptor_ceiling(CLIENT_PORT_LEAVES):
             return usual
-    return max(1, usual // STRANGERS_WHEN_SCARCE)
+    # Those of the HTTP port and of the peer port lie in the share of HTTP. A third of it stays free.
+    share = descriptor_ceiling(HTTP_PORT_LEAVES) - descriptor_ceiling(CLIENT_PORT_LEAVES)
+    return max(1, min(usual, share // 3))

@@ -103,6 +103,8 @@ def seen(ask: Ask, key: bytes) -> list[Any]:
     found: list[Any] = [kind, encoding, asked(b"PEXPIRETIME", key)]
     if kind == b"string":
         found.append(asked(b"GET", key))
+        if encoding != b"int":  # in Redis 8.8, the limit of embstr depends on the length of the key
+            found[1] = b"embstr or raw"
     elif kind == b"list":
         found.append(asked(b"LRANGE", key, b"0", b"-1"))
         found[1] = b"listpack or quicklist"  # Redis 7.0 has only quicklists
@@ -128,5 +130,9 @@ def seen(ask: Ask, key: bytes) -> list[Any]:
 
 
 def _numbers(info: list[Any]) -> list[Any]:
-    """Return XINFO STREAM without the radix tree fields, because Redis keeps deleted entries in a node."""
-    return [pair for pair in zip(info[::2], info[1::2], strict=True) if not pair[0].startswith(b"radix-tree")]
+    """Return XINFO STREAM without the fields of the radix tree and of idempotent producers.
+
+    Redis keeps deleted entries in a node, and IronKV has no XADD IDMP.
+    """
+    left_out = (b"radix-tree", b"idmp-", b"pids-", b"iids-")
+    return [pair for pair in zip(info[::2], info[1::2], strict=True) if not pair[0].startswith(left_out)]
