@@ -68,6 +68,7 @@ class Batch:
         "examined",
         "growths",
         "index",
+        "is_late",
         "items",
         "memory",
         "name",
@@ -102,6 +103,8 @@ class Batch:
         self.ticks = False
         """Whether to log the batch even if it has no write."""
         self.index = self.term = self.stamp_ms = 0
+        self.is_late = False
+        """Whether a script has run in a thread since `stamp_ms`. That time is too old for another read."""
         self.began_ms = 0.0
         """Steady time in ms of the proposal."""
         self.deadline = inf

@@ -128,6 +128,7 @@ class Preparation:
 
     def _run_in_thread(self, draft: Draft) -> None:
         batch = self._batch
+        batch.is_late = True
 
         def done(outcome: Outcome) -> None:
             draft.close()

@@ -238,6 +238,10 @@ class Proposals:
         """Return whether the newest batch of `owner` gets its entry or round later, so a read may join it."""
         return owner.batch is not None and owner.batch.state < CONFIRMING
 
+    def is_late(self, owner: ReplyReceiver) -> bool:
+        """Return whether a read of `owner` must wait for its replies, because their batch's time is old."""
+        return bool(owner.pending) and owner.batch is not None and owner.batch.is_late
+
     def defer_reply(self, deferred: DeferredReply) -> None:
         """Defer a reply until the unacknowledged writes of its owner are applied."""
         owner: ReplyReceiver = deferred.owner

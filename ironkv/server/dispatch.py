@@ -497,7 +497,11 @@ class Dispatch:
             if waits or row.cost is None
             else self.admission.work_of_deferred(row, args, connection.db_index)
         )
-        if waits or (work and self.admission.must_wait(connection, work)):
+        if (
+            waits
+            or self.proposals.is_late(connection)
+            or (work and self.admission.must_wait(connection, work))
+        ):
             _put_back(connection, args, *rest)
             return readable, False
         if not (readable or self.proposals.still_gathers(connection)):

@@ -327,6 +327,8 @@ class Transactions:
         """Run a transaction without writes as a single read. Return False if it must wait."""
         dispatch, watch = self._dispatch, connection.watching
         needs_state = READ in queue.routes or watch is not None
+        if needs_state and dispatch.proposals.is_late(connection):
+            return False
         if needs_state and not (readable or self._may_read(connection)):
             if not connection.pending:
                 dispatch.suspensions.for_read(connection)

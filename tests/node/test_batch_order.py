@@ -63,6 +63,21 @@ def test_read_behind_a_slow_script_sees_its_write(cluster: Cluster, leader: Virt
     assert client.take() == [b"OK", b"new"]
 
 
+@pytest.mark.parametrize("in_transaction", [False, True])
+def test_read_that_arrives_at_the_end_of_a_slow_script_gets_the_current_time(
+    cluster: Cluster, leader: VirtualNode, in_transaction: bool
+) -> None:
+    client = leader.client()
+    client.ask("SET k v PX 1000")
+    end_thread = hold_threads(leader)
+    assert run(client, LONG + INCR, "n") is None
+    cluster.advance(2000)
+    end_thread()
+    client.send(*(["MULTI", "GET k", "EXEC"] if in_transaction else ["GET k"]))
+    cluster.advance(100)
+    assert client.take()[-1] == ([None] if in_transaction else None)
+
+
 def test_eviction_does_not_overtake_a_watch_check(cluster: Cluster, leader: VirtualNode) -> None:
     client = leader.client()
     client.ask("SET k 1", "WATCH k", "MULTI", "SET seen 1", "GET k")
