@@ -28,6 +28,8 @@ if TYPE_CHECKING:
 
 ENTRY_WORK_NS: Final = 100_000_000
 """Estimated work at which a batch is closed, and at which a client's next costly request waits for it."""
+TRIALS_MAX: Final = 16
+"""Number of a client's requests with an unknown cost at which its next costly request waits for them."""
 CREDIT_MAX: Final = 32 << 20
 """Maximum bytes that are admitted between two measurements of the memory."""
 RESERVED_MIN: Final = 8 << 20
@@ -99,6 +101,7 @@ class Admission:
         Return the error if they are certainly too costly, and None if they must run on a draft.
         """
         total, unlimited_ns, is_exact = FREE, 0, True
+        copies = 0  # a reply may hold each copy of a string until the whole entry is applied
         own, earlier = Growths(), None
         for row, args, index in commands:
             if row.route is WRITE:
@@ -107,6 +110,7 @@ class Admission:
                 earlier = earlier or [*self._in_flight(), own]
                 sizes = Sizes(self._keyspace.database(index), self.limits.write_ns, earlier)
                 cost = cost_of_state(row, sizes, args)
+                copies += cost.scratch
                 if row.route is not WRITE:  # it is checked when it runs
                     unlimited_ns += min(cost.work, ENTRY_WORK_NS)
                 elif row.deletes:
@@ -121,19 +125,23 @@ class Admission:
                 own.add(row, args)
         if len(commands) > 1 and unlimited_ns > max(self.limits.write_ns, DELETING_NS):
             return None
+        if len(commands) > 1:
+            total += Cost(0, 0, copies)
         if total.memory + total.scratch > self.credit:
             if self.credit < self._granted or not (self._is_fresh and self.fits(total)):
                 self._measure()
             if not self.fits(total):
                 return None
-        return total + Cost(min(unlimited_ns, ENTRY_WORK_NS))
+        # A byte of the copies counts as a nanosecond, so that they also close the batch.
+        return total + Cost(min(max(unlimited_ns, copies - total.work), ENTRY_WORK_NS))
 
     def work_of_deferred(self, row: Command, args: Args, index: int) -> int:
         """Return the nanoseconds that a read may take behind the writes in flight."""
         if row.cost is None or (row.costs_when is not None and not row.costs_when(args)):
             return 0
         sizes = Sizes(self._keyspace.database(index), ENTRY_WORK_NS, self._in_flight())
-        return cost_of_state(row, sizes, args).work
+        cost = cost_of_state(row, sizes, args)
+        return max(cost.work, cost.scratch)
 
     def charge(self, owner: ReplyReceiver, cost: Cost, *, may_close: bool = True) -> None:
         """Charge the newest batch of `owner`, which a request with this cost has just joined."""
@@ -145,9 +153,19 @@ class Admission:
         if may_close and batch.work >= ENTRY_WORK_NS and batch is self._proposals.open_batch:
             self._proposals.close_batch()
 
+    def charge_trial(self, owner: ReplyReceiver) -> None:
+        """Charge the newest batch of `owner` for a request whose cost only a draft will show."""
+        self.charge(owner, Cost(ENTRY_WORK_NS // TRIALS_MAX), may_close=False)
+
     def must_wait(self, owner: ReplyReceiver, work_ns: int = 0) -> bool:
         """Return whether a client's costly request waits for its earlier ones, so that others get turns."""
-        return bool(owner.pending) and owner.batch is not None and owner.batch.work + work_ns >= ENTRY_WORK_NS
+        if not owner.pending:
+            return False
+        # The newest batch is not enough: a cheap request behind a costly one begins another.
+        batches = [batch for batch in self._proposals.unresolved() if batch.work]
+        if work_ns + sum(batch.work for batch in batches) < ENTRY_WORK_NS:
+            return False
+        return work_ns + sum(batch.work for batch in batches if owner in batch.owners) >= ENTRY_WORK_NS
 
     def _in_flight(self) -> list[Growths]:
         return [_growths_of(batch) for batch in self._proposals.unresolved() if batch.items]

@@ -638,6 +638,7 @@ class Dispatch:
             return False
         if cost is None:
             self.propose_script(connection, ScriptRequest(connection, row, args))
+            self.admission.charge_trial(connection)
         else:
             self.propose(connection, [args], cost.memory)
             if cost.work:

@@ -423,6 +423,7 @@ def _carry_out_transaction(context: Context, db: Database, request: list[Any], n
     if expires_at_ms and expires_at_ms <= now_ms:
         return NULL_ARRAY
     replies: list[Reply] = []
+    assert context.meter is not None
     for each in items:
         if (now_s := perf_counter()) > context.polls_at_s:
             context.polls_at_s = now_s + redis_call.POLL_S
@@ -431,7 +432,9 @@ def _carry_out_transaction(context: Context, db: Database, request: list[Any], n
         if type(each) is int:
             db = db.keyspace.database(each)
         elif type(each) is not list:
-            replies.append(each if each.is_local or not context.is_script else each.answer(db, now_ms))
+            reply = each if each.is_local else each.answer(db, now_ms)
+            context.meter.hold(reply)
+            replies.append(reply if context.is_script else each)
         else:
             row = find(each)
             handler = row.handler if row.runs_on_leader else partial(carry_out_write, context, row)
@@ -439,4 +442,5 @@ def _carry_out_transaction(context: Context, db: Database, request: list[Any], n
                 replies.append(handler(db, each, now_ms))
             except CommandError as error:  # any other exception voids the run
                 replies.append(error.with_traceback(None))
+            context.meter.hold(replies[-1])
     return replies

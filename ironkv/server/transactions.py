@@ -322,6 +322,8 @@ class Transactions:
             dispatch.blocking.follow([item], index)
         if cost is not None:
             dispatch.admission.charge(owner, cost)
+        elif not queue.has_script:
+            dispatch.admission.charge_trial(owner)
 
     def _read(self, connection: ClientState, queue: TransactionQueue, readable: bool) -> bool:
         """Run a transaction without writes as a single read. Return False if it must wait."""

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import random
 from typing import Any
 
 import pytest
 
 from ironkv.client.connection import encode
+from ironkv.commands.scripting import redis_call
 from ironkv.node import buffers, counted_memory, machine_memory, write_admission
 from ironkv.server import admission
 from ironkv.snapshots import slot_codec
@@ -112,6 +114,55 @@ def test_machine_limits_writes_without_maxmemory(
     refused, *others = ask(client, f"SETRANGE k {20 * MB} x", "SET a 1", "DEL a")
     assert refused.startswith("-OOM")
     assert others == [b"OK", 1]
+
+
+@pytest.mark.parametrize(
+    "pair",
+    [
+        ["APPEND k x", "GETEX k EX 100"],
+        ["APPEND k x", "GET k"],
+        ["GETDEL k", f"SETRANGE k {MB} x"],
+        ["INCR n", "GETRANGE k 1 -1"],
+        ["INCR n", "DUMP k"],
+    ],
+)
+def test_copies_that_the_replies_of_a_transaction_hold_count(
+    leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, pair: list[str]
+) -> None:
+    monkeypatch.setattr(machine_memory, "available_bytes", lambda unused: 10 * MB)
+    client = leader.client()
+    ask(client, "CONFIG SET maxmemory 0", ["SET", "k", random.Random(1).randbytes(MB // 2).hex()])
+    refused = ask(client, "MULTI", *pair * 30, "EXEC")[-1]
+    assert isinstance(refused, str)
+    assert "OOM" in refused
+    assert ask(client, "MULTI", *["SETBIT k 2 1", "GETBIT k 2"] * 30, "EXEC")[-1][-2:] == [1, 1]
+
+
+def test_copies_close_the_batch(leader: VirtualNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The replies of an entry may hold all copies of a string, on every node."""
+    monkeypatch.setattr(admission, "ENTRY_WORK_NS", 5 * MB)
+    client = leader.client()
+    ask(client, f"SETRANGE k {MB} x")
+    before = leader.core.last_index
+    ask(client, *["APPEND k x", "GETEX k EX 100"] * 20)
+    assert leader.core.last_index >= before + 4
+
+
+@pytest.mark.parametrize(("first", "ahead_max"), [("PING", 3), ("RENAME s s", 20)])
+def test_cheap_requests_between_costly_ones_leave_others_their_turn(
+    leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, first: str, ahead_max: int
+) -> None:
+    monkeypatch.setattr(admission, "ENTRY_WORK_NS", 100_000)
+    busy, other = leader.client(), leader.client()
+    ask(busy, f"SADD s {MEMBERS}")
+    busy.raw(encode(first.split()) + (encode(["SUNIONSTORE", "d", "s"]) + encode(["INCR", "n"])) * 30)
+    assert ask(other, "INCR n")[0] <= ahead_max
+
+
+def test_messages_of_a_script_count_as_effects(leader: VirtualNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(redis_call, "EFFECTS_BYTES", MB)
+    script = "for i = 1, 20 do redis.pcall('publish', 'c', string.rep('x', 100000)) end"
+    assert "nothing was done" in str(ask(leader.client(), ["EVAL", script, "0"])[0])
 
 
 @pytest.mark.parametrize(

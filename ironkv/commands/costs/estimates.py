@@ -221,8 +221,10 @@ def _copy(sizes: Sizes, args: Args) -> Cost:
 def _dump(sizes: Sizes, args: Args) -> Cost:
     key = args[1]
     if type(sizes.value(key)) is Stream:
-        return Cost(8_000 * sizes.count(key) + 10 * sizes.weight(key)) + copy_of_stream(sizes, key)
-    return Cost(2_000 * sizes.count(key) + 2 * sizes.length(key))
+        size = sizes.weight(key)
+        return Cost(8_000 * sizes.count(key) + 10 * size, 0, size) + copy_of_stream(sizes, key)
+    size = sizes.length(key) + sizes.weight(key)
+    return Cost(2_000 * sizes.count(key) + 2 * size, 0, size)
 
 
 @cost_of("RESTORE")

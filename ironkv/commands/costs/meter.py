@@ -8,15 +8,18 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from ironkv.commands.costs.model import UNKNOWN, WORD_BYTES, WORD_NS, Cost, Sizes, cost_of_state
 from ironkv.commands.table import Args, Command
 from ironkv.errors import CommandError
 from ironkv.keyspace.keyspace import Database
+from ironkv.resp.replies import SHORT, Reply
 
 DELETING_NS: Final = 10_000_000_000
 """Work that the deletes of one request may always take, whatever the limit for writes is."""
+HELD_FREE: Final = 8 << 20
+"""Bytes that the replies of a transaction may always hold."""
 
 
 class Limits(Struct):
@@ -86,12 +89,15 @@ class WriteMeter(Struct):
     """Measured time of the writes with an estimate. It alone counts for deletes, which mostly end early."""
     keys: set[bytes] | None = None
     """Keys whose creation is already counted."""
+    held: dict[int, bytes] = field(default_factory=dict)
+    held_bytes: int = 0
+    """Long strings in the replies of a transaction by identity, and their bytes."""
 
     def add(self, cost: Cost) -> None:
         """Add a cost before it arises. Raises TooCostly or LacksMemory."""
         if self.work + cost.work > self.limits.write_ns:
             raise TooCostly("write", self.work + cost.work, self.limits.write_ns)
-        total = Cost(0, self.memory + cost.memory, cost.scratch)
+        total = Cost(0, self.memory + cost.memory, cost.scratch + max(0, self.held_bytes - HELD_FREE))
         if (cost.memory or cost.scratch) and not self.fits(total, self.promised):
             raise LacksMemory(total)
         self.work, self.memory = self.work + cost.work, total.memory
@@ -106,6 +112,18 @@ class WriteMeter(Struct):
                 keys.add(args[1])
                 memory += row.key_bytes + WORD_BYTES
         self.add(Cost(size + WORD_NS * words, memory + size + WORD_BYTES * (words - 2 * len(requests)), size))
+
+    def hold(self, reply: Reply) -> None:
+        """Add a reply, whose strings stay in memory until the transaction ends. Raises LacksMemory."""
+        before = self.held_bytes
+        for each in reply if type(reply) is list else (reply,):
+            if type(each) is bytes and len(each) >= SHORT and id(each) not in self.held:
+                self.held[id(each)] = each
+                self.held_bytes += len(each)
+        if self.held_bytes > max(before, HELD_FREE):
+            total = Cost(0, self.memory, self.held_bytes - HELD_FREE)
+            if not self.fits(total, self.promised):
+                raise LacksMemory(total)
 
     def check_time(self) -> None:
         """Raise TooCostly if the writes so far have taken too long for another one."""

@@ -158,7 +158,7 @@ class Context(Struct):
     measured: int = 0
     """Number of the first effects that `check_size` has seen."""
     size: int = 0
-    """Estimated bytes of these in the log."""
+    """Estimated bytes of these in the log, and of `messages`."""
     database: int = -1
     """Index of the database of the last effect."""
     messages: list[tuple[bool, bytes, bytes]] = field(default_factory=list)
@@ -476,6 +476,8 @@ def _time(calls: ScriptCalls, args: Args) -> Reply:
 def _publish(calls: ScriptCalls, args: Args) -> Reply:
     """Return the number of subscribers on this node. The message is sent with the script's reply."""
     run, sharded = calls._context, args[0].upper() == b"SPUBLISH"
+    run.size += len(args[1]) + len(args[2]) + COMMAND_BYTES
+    run.check_size()
     run.messages.append((sharded, args[1], args[2]))
     return 0 if run.env is None else run.env.subscribers(sharded, args[1])
 

@@ -47,7 +47,9 @@ CONSTANTS: Final[Table] = {
     "commands.bulk.WORDS_MAX": (3, 5),
     # costs
     "server.admission.ENTRY_WORK_NS": (1, 20_000),
+    "server.admission.TRIALS_MAX": (1, 2),
     "server.admission.CREDIT_MAX": (0, 2_000),
+    "commands.costs.meter.HELD_FREE": (0,),
     "server.admission.RESERVED_MIN": (0,),
     "node.eviction.AHEAD_KEYS_MAX": (1, 2),
     "commands.costs.estimates.FEW": (0, 2),
