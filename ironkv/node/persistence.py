@@ -420,6 +420,11 @@ class Persistence:
         self.lacking = lacking
         self._spares = self._room.for_followers(in_use)
 
+    @property
+    def waiting_members(self) -> frozenset[str]:
+        """Members that have requested a newer snapshot than this node has."""
+        return frozenset(peer for peer in self._wants if not self._helps([peer]))
+
     def _helps(self, peers: Iterable[str]) -> bool:
         """Return whether the newest snapshot is recent enough for the members that requested one."""
         index = self.snapshots.newest.index if self.snapshots.newest is not None else 0

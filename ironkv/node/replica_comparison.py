@@ -264,11 +264,14 @@ class ReplicaComparison:
         members = replica.driver.core.configuration
         reports = {name: each for name, each in self._reports.items() if name in members.everybody}
         counts = Counter(index for index, _ in reports.values())
-        index = max((index for index, count in counts.items() if count > 1), default=0)
+        # A suspect leader takes no snapshot, so a member that waits for one never sends a digest.
+        silent = replica.persistence.waiting_members if replica.is_suspect else frozenset()
+        is_alone = bool(silent) and members.voters - silent == {self._me}
+        index = max((index for index, count in counts.items() if count > 1 or is_alone), default=0)
         digests = {name: digest for name, (at, digest) in reports.items() if at == index}
         if not digests:
             return
-        right = self._right_digest(digests, members.voters)
+        right = self._right_digest(digests, members.voters, silent)
         self._note_differences(index, digests, right)
         if not right:
             return
@@ -278,15 +281,20 @@ class ReplicaComparison:
                 replica.links.send_snapshot_part(name, [verdict, index, right])
         self._accept(index, right)
 
-    def _right_digest(self, digests: dict[str, bytes], voters: frozenset[str]) -> bytes:
-        """Return the digest that all members must have; empty if that cannot be decided."""
+    def _right_digest(
+        self, digests: dict[str, bytes], voters: frozenset[str], silent: frozenset[str]
+    ) -> bytes:
+        """Return the digest that all members must have; empty if that cannot be decided.
+
+        The `silent` members cannot send a digest before this decision.
+        """
         for digest, count in Counter(digests[name] for name in voters & digests.keys()).items():
             if 2 * count > len(voters):
                 return digest
-        if not self._suspects or not voters <= digests.keys() or self._me not in digests:
+        if not self._suspects or not voters - silent <= digests.keys() or self._me not in digests:
             return b""
         # No further digest can come, and the suspect members would never serve again.
-        others = sorted(voters - self._suspects.keys())
+        others = sorted(voters - silent - self._suspects.keys())
         if self._me in self._suspects and others:
             self._hand_over(others[0])
             return b""

@@ -10,6 +10,7 @@ import pytest
 
 from ironkv.commands.scripting.redis_call import Context
 from ironkv.errors import Fault
+from ironkv.node.replica_comparison import SUSPECT_MS
 from tests import versions
 from tests.node.test_comparison import LOADING, assert_equal, founded, plant, until
 from tests.node.test_scripts import run, send_script
@@ -157,6 +158,24 @@ def test_state_that_is_not_suspect_wins_if_no_majority_agrees(make_cluster: Make
     until(cluster, lambda: bool(suspects(cluster)))
     until(cluster, lambda: not suspects(cluster))
     assert cluster.leader().client().ask("GET key7") == [b"8"]
+    assert_equal(cluster)
+
+
+@pytest.mark.parametrize("size", [2, 3])
+def test_suspect_leader_does_not_wait_for_a_member_that_waits_for_its_snapshot(
+    make_cluster: Maker, size: int
+) -> None:
+    cluster = founded(make_cluster, size)
+    leader = cluster.leader()
+    if size == 3:
+        plant(cluster.nodes["node3"], b"flipped")
+    with with_a_bug():
+        send_script(leader.client(), INCR)
+        cluster.turn()
+    cluster.nodes["node2"].persistence.refetch(leader.state_machine.applied)
+    until(cluster, lambda: leader.replica.is_suspect)
+    until(cluster, lambda: not suspects(cluster))
+    cluster.advance(SUSPECT_MS)  # until then the leader may log another request for a comparison
     assert_equal(cluster)
 
 
