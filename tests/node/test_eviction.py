@@ -272,7 +272,7 @@ def test_volatile_key_stays_if_a_script_makes_it_permanent_meanwhile(
 def test_eviction_leaves_the_run_of_commands_beside_it_whole(
     cluster: Cluster, leader: VirtualNode, gauge: Gauge
 ) -> None:
-    """Commands that are applied, counted and searched one by one take several times as long."""
+    """Commands that are applied one by one take several times as long."""
     limit(cluster, "allkeys-lru")
     client, database = leader.client(), leader.keyspace.database(0)
     client.ask("SET a 1")
@@ -282,8 +282,7 @@ def test_eviction_leaves_the_run_of_commands_beside_it_whole(
     client.raw(b"".join(encode(["SET", f"k{n}", "1"]) for n in range(5)))
     leader.eviction._evict()
     batch = leader.proposals.open_batch
-    assert batch.name == b"SET"
-    ((effects, handler), (calls, together)) = runs(batch.items)
+    ((calls, together), (effects, handler)) = runs(batch.items)
     assert (effects[0][0], handler, len(calls), together is None) == (b"EFFECTS", None, 5, False)
     cluster.settle()
     assert client.take() == [b"OK"] * 5

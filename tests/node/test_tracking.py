@@ -183,7 +183,7 @@ def test_new_state_from_a_snapshot_invalidates_everything(make_cluster: Maker) -
     assert client.ask("GET a") == [b"1"]
     comparison = node.replica.comparison
     comparison._reports[node.id] = node.state_machine.applied, b"wrong"
-    comparison._step_out(node.state_machine.applied, b"right")
+    comparison._accept(node.state_machine.applied, b"right")
     cluster.settle()
     assert client.take() == [ALL]
     assert totals(node)[1] == 0

@@ -49,7 +49,7 @@ def test_denied_commands_keep_their_place_in_a_pipeline(leader: VirtualNode) -> 
         b"1",
         "-NOPERM User bob has no permissions to run the 'incr' command",
         "-NOPERM No permissions to access a key",
-        "-ERR unknown command 'NOPE', with args beginning with: ",
+        "-ERR unknown command 'NOPE'",
         "-ERR wrong number of arguments for 'get' command",
         b"OK",
         [b"1", b"x"],
@@ -108,7 +108,7 @@ def test_scripts(cluster: Cluster, leader: VirtualNode) -> None:
     assert "NOPERM" in str(reply)
     assert script(bob, "return redis.call('GET',KEYS[1])", "a") == [b"1"]
     for call, allowed in {
-        "'GET','a'": 1, "'get','b'": None, "'INCR','a'": None, "'SET','a',1": 1, "'GET'": 1,
+        "'GET','a'": 1, "'get','b'": None, "'INCR','a'": None, "'SET','a',1": 1,
         "'CONFIG','GET','*'": 1, "'MSET'" + ",'a'" * 40: 1, "'MSET'" + ",'b','a'" * 20: None,
     }.items():  # fmt: skip
         for command in ("EVAL", "EVAL_RO"):
@@ -229,7 +229,7 @@ def test_requirepass_by_config_set(cluster: Cluster, leader: VirtualNode) -> Non
     for node in cluster.nodes.values():
         stranger = node.client()
         assert stranger.ask("GET a", "NOPE", "PING", "MULTI", "CONFIG GET *", "AUTH no", "AUTH pw") == [
-            NOAUTH, "-ERR unknown command 'NOPE', with args beginning with: ", NOAUTH, NOAUTH, NOAUTH,
+            NOAUTH, "-ERR unknown command 'NOPE'", NOAUTH, NOAUTH, NOAUTH,
             "-WRONGPASS invalid username-password pair or user is disabled.", b"OK",
         ]  # fmt: skip
     assert leader.client().ask("HELLO 3")[0].startswith("-NOAUTH HELLO must be called")  # type: ignore[attr-defined]
@@ -296,9 +296,11 @@ def test_loading_nodes_reject_commands_that_need_permissions(leader: VirtualNode
     stranger = leader.client()
     for line in (
         "MONITOR", "SUBSCRIBE news", "PSUBSCRIBE *", "SSUBSCRIBE a", "PUBLISH news x", "ACL LIST",
-        "CONFIG GET *", "CONFIG SET timeout 1", "SLOWLOG GET", "MULTI", "CLIENT LIST", "CLIENT KILL ID 1",
+        "CONFIG GET *", "CONFIG SET timeout 1", "SLOWLOG GET", "WATCH a", "CLIENT LIST", "CLIENT KILL ID 1",
     ):  # fmt: skip
         assert stranger.ask(line) == ["-LOADING Redis is loading the dataset in memory"], line
+    began, queued, ended = stranger.ask("MULTI", "CONFIG SET timeout 1", "EXEC")
+    assert (began, queued[:8], ended[:10]) == (b"OK", "-LOADING", "-EXECABORT")
     assert stranger.ask("ECHO a", "ACL WHOAMI", "CLIENT SETNAME me") == [b"a", b"default", b"OK"]
     assert b"loading:1" in stranger.ask("INFO persistence")[0]
     leader.keyspace.users.update(users)

@@ -28,7 +28,7 @@ def test_mixed_commands(client: Client) -> None:
         "SET a x", "INCR a", "GET a", "ECHO e", "DEL a b", "GET a",
     )  # fmt: skip
     assert replies == [
-        b"PONG", None, b"OK", b"1", "-ERR unknown command 'NOSUCH', with args beginning with: ", 2, b"x",
+        b"PONG", None, b"OK", b"1", "-ERR unknown command 'NOSUCH'", 2, b"x",
         "-ERR wrong number of arguments for 'get' command",
         "-ERR wrong number of arguments for 'set' command", b"2",
         b"OK", "-ERR value is not an integer or out of range", b"x", b"e", 1, None,
@@ -285,14 +285,13 @@ def test_reads_of_expired_keys_in_a_pipeline_of_reads(client: Client) -> None:
     assert client.ask(*["GET a"] * 20) == [None] * 20
 
 
-def test_a_follower_serves_a_key_until_its_expiry_is_logged(cluster: Cluster) -> None:
+def test_a_follower_serves_no_key_after_its_deadline(cluster: Cluster) -> None:
     assert cluster.leader().client().ask("SET a 1 PX 100") == [b"OK"]
     cluster.advance(20)
     reader = cluster.followers()[0].client()
     cluster.now += 100
-    assert reader.ask("GET a") == [b"1"]
-    assert cluster.leader().client().ask("GET a") == [None]
     assert reader.ask("GET a") == [None]
+    assert cluster.leader().client().ask("GET a") == [None]
 
 
 # -- connections that end, and protocol errors

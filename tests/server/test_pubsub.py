@@ -61,7 +61,7 @@ def test_resp2_subscribers_may_send_few_commands(client: Client) -> None:
     assert said == [
         [b"subscribe", b"a", 1],
         f"-ERR Can't execute 'get': {allowed}",
-        "-ERR unknown command 'nosuch', with args beginning with: ",
+        "-ERR unknown command 'nosuch'",
         [b"pong", b""],
         [b"pong", b"hi"],
         "-ERR wrong number of arguments for 'ping' command",
