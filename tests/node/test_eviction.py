@@ -222,7 +222,8 @@ def test_nothing_is_evicted_while_a_script_or_a_source_changes_the_keys(
 
 
 def test_keys_in_use_stay(cluster: Cluster, leader: VirtualNode, gauge: Gauge) -> None:
-    limit(cluster, "allkeys-lru")
+    # By default the colder half of a sample goes. Nearly half of these keys are recent: too close.
+    limit(cluster, "allkeys-lru", "maxmemory-samples", "20")
     client, quiet = leader.client(), leader.client()
     quiet.ask("CLIENT NO-TOUCH on")
     fill(client, 100, "hot")
