@@ -52,6 +52,8 @@ _STORING: Final = frozenset((b"SORT", b"GEORADIUS", b"GEORADIUSBYMEMBER"))
 CHECK_MS_MIN: Final = 20
 """Minimum milliseconds between two checks of the pending entries for a waiting XREADGROUP with CLAIM."""
 CHECK_MS_MAX: Final = 3_600_000
+FOLLOWING_NS: Final = 100_000_000
+"""Estimated work of a batch from which costly attempts do not follow a write. Their replies need memory."""
 ATTEMPTS_MAX: Final = 1_000
 """Maximum number of waiting clients tried per key at a time."""
 TYPES: Final = {"list": b"list", "sortedset": b"zset", "stream": b"stream"}
@@ -183,7 +185,8 @@ class Blocking:
     def _attempt(self, waiter: Waiter, *, follows: bool = False) -> None:
         """Add an attempt of the command to the batch. As in Redis, it tries all its keys again.
 
-        One that `follows` a write is left out if it would have to run on a draft: `serve` makes it later.
+        One that `follows` a write is left out if it would have to run on a draft, or if it is costly and the
+        batch is full: `serve` makes it later.
         """
         if waiter.reading is not None:
             waiter.future.idle = False
@@ -194,7 +197,8 @@ class Blocking:
         item = list(waiter.args)
         dispatch = self._dispatch
         cost = dispatch.admission.estimate([(waiter.row, item, waiter.database)]) if waiter.row.cost else FREE
-        if follows and not isinstance(cost, Cost):
+        is_full = dispatch.proposals.open_batch.work >= FOLLOWING_NS
+        if follows and (not isinstance(cost, Cost) or (cost.work and is_full)):
             return
         if not dispatch.proposals.waiting:
             dispatch.server.wake()

@@ -10,7 +10,7 @@ import pytest
 from ironkv.client.connection import encode
 from ironkv.commands.scripting import redis_call
 from ironkv.node import buffers, counted_memory, machine_memory, write_admission
-from ironkv.server import admission
+from ironkv.server import admission, blocking
 from ironkv.snapshots import slot_codec
 from tests.node.virtual import Client, Cluster, VirtualNode
 
@@ -157,6 +157,22 @@ def test_cheap_requests_between_costly_ones_leave_others_their_turn(
     ask(busy, f"SADD s {MEMBERS}")
     busy.raw(encode(first.split()) + (encode(["SUNIONSTORE", "d", "s"]) + encode(["INCR", "n"])) * 30)
     assert ask(other, "INCR n")[0] <= ahead_max
+
+
+def test_blocked_readers_of_a_stream_do_not_all_share_one_entry(
+    leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each of them gets a copy of the new entry, on every node."""
+    monkeypatch.setattr(admission, "ENTRY_WORK_NS", 200_000)
+    monkeypatch.setattr(blocking, "FOLLOWING_NS", 200_000)
+    writer, readers = leader.client(), [leader.client() for _ in range(12)]
+    for number, reader in enumerate(readers):
+        ask(writer, f"XGROUP CREATE s g{number} 0 MKSTREAM")
+        ask(reader, f"XREADGROUP GROUP g{number} c BLOCK 0 STREAMS s >")
+    before = leader.core.last_index
+    ask(writer, ["XADD", "s", "*", "f", "v" * 100_000])
+    assert [len(reader.take()) for reader in readers] == [1] * 12
+    assert leader.core.last_index >= before + 5
 
 
 def test_messages_of_a_script_count_as_effects(leader: VirtualNode, monkeypatch: pytest.MonkeyPatch) -> None:
