@@ -8,7 +8,6 @@ from contextlib import closing
 from ironkv.commands.admin import source_commands
 from ironkv.commands.costs.model import UNKNOWN, Cost, Growths, Sizes, cost_of_request, cost_of_state
 from ironkv.commands.table import TABLE, Args, Command
-from ironkv.errors import CommandError
 from ironkv.keyspace.draft import Draft
 from ironkv.keyspace.keyspace import Keyspace
 
@@ -64,10 +63,10 @@ class Writes:
             draft.applying = True
             try:
                 source_commands.apply(db, [*args], draft.now_ms)
-            except CommandError:  # the migration stops there when the part is applied
-                break
             except MemoryError:
                 return False
+            except Exception:  # the migration stops there, and reports it, when the part is applied
+                break
             draft.applying = False
         return True
 

@@ -6,13 +6,14 @@ from typing import Any
 
 import pytest
 
-from ironkv.commands.admin import sealed_password
+from ironkv.commands.admin import sealed_password, source_commands
 from ironkv.commands.admin.follow import SOURCE, Kind, parse_follow
 from ironkv.commands.admin.slowlog import without_secrets
 from ironkv.commands.scripting.effects import EFFECTS, as_redis_commands
 from ironkv.commands.table import find
 from ironkv.errors import CommandError
 from ironkv.keyspace.migration import READ_ONLY, Phase
+from ironkv.migration.memory import Writes
 from ironkv.raft.messages import Entry, EntryKind
 from ironkv.replication import entry_codec
 from ironkv.replication.state_machine import StateMachine
@@ -221,3 +222,14 @@ def test_keys_that_have_expired_here_do_not_count(replica: Replica) -> None:
     assert replica.keyspace.migration is not None
     replica.source(Kind.BEGIN, replica.keyspace.migration.number, TOKEN, now_ms=NOW + 300)
     assert replica.keyspace.migration.phase is Phase.TRANSFER
+
+
+@pytest.mark.parametrize(("error", "fits"), [(KeyError, True), (MemoryError, False)])
+def test_exception_in_the_trial_of_a_part_stops_no_node(
+    monkeypatch: pytest.MonkeyPatch, error: type[Exception], fits: bool
+) -> None:
+    def fail(*arguments: object) -> None:
+        raise error
+
+    monkeypatch.setattr(source_commands, "apply", fail)
+    assert Writes([[b"APPEND", b"k", b"x"]], 0).trial(Replica().keyspace, lambda cost: True) is fits
