@@ -168,7 +168,7 @@ class DraftDatabase(Database):
 class Draft(Keyspace):
     """The keyspace as a script sees it, at one fixed time."""
 
-    __slots__ = ("below", "forked", "has_chosen", "logged_form", "met_unlogged_expiry")
+    __slots__ = ("below", "forked", "has_chosen", "met_unlogged_expiry")
 
     def __init__(self, below: Keyspace, stamp_ms: int, entry: int) -> None:
         """Create a draft on top of `below`.
@@ -182,8 +182,7 @@ class Draft(Keyspace):
         self.applied_index = entry
         self.forked: dict[int, Value] = {}
         """Structures that belong to this draft only, by identity."""
-        self.logged_form: list[bytes] | None = None
-        """Command to log for the current write (`Database.log_as`); None to log the request itself."""
+        self.logged_form = None
         self.has_chosen = False
         """True after a write has made a random choice."""
         self.met_unlogged_expiry = False

@@ -565,6 +565,7 @@ class Keyspace:
         "hits",
         "libraries",
         "listener",
+        "logged_form",
         "make_accesses",
         "migration",
         "misses",
@@ -634,6 +635,8 @@ class Keyspace:
         """Members that keep the level from rising: known to the leader only, not state."""
         self.applying = False
         """True while an entry is applied. A structure that is found now may be changed."""
+        self.logged_form: list[bytes] | None = None
+        """Command to log for a script's current write (`Database.log_as`); None for the request itself."""
         self.before_write: Callable[[dict[bytes, Value]], None] | None = None
         """Called with a slot's values before they or their deadlines change (see the module's docstring)."""
         self.listener: Callable[[Database, bytes, bytes], None] | None = None

@@ -25,7 +25,6 @@ from ironkv.commands.scripting.call_stats import CallStats
 from ironkv.commands.scripting.effects import COUNT_CHANGES, EFFECTS
 from ironkv.commands.table import READ, TABLE, WRITE, Args, Command, find, row_named
 from ironkv.errors import CommandError, NotAvailable
-from ironkv.keyspace.draft import Draft
 from ironkv.keyspace.keyspace import Database
 from ironkv.keyspace.migration import READ_ONLY
 from ironkv.resp.replies import NULL_ARRAY, OK, PONG, Reply
@@ -392,7 +391,6 @@ def carry_out_write(run: Context, row: Command, db: Database, args: Args, now_ms
     hold changes that the effects lack, so the caller must discard the whole run.
     """
     draft = db.keyspace
-    assert type(draft) is Draft, "only a draft takes the writes of a script"
     if draft.migration is not None:
         raise CommandError(READ_ONLY)
     handler, before = row.handler, draft.changes
