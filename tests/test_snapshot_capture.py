@@ -283,3 +283,11 @@ def test_half_captured_slot_stays_complete_across_swapdb(other: int, steps: int)
     taken(later.walk(), more)
     again = restored({**image, **more}, later.extras, later, replica.machine.applied)
     assert again.digest() == replica.digest()
+
+
+def test_digest_of_a_long_list_does_not_depend_on_its_blocks() -> None:
+    machine = StateMachine()
+    elements = [b"%d" % number for number in range(10_000)]
+    machine.run(1, 1, [[b"RPUSH", b"l", *elements], [b"LPOP", b"l", b"7"]])
+    restored = slot_codec.reread(machine.keyspace)
+    assert slot_codec.digest_of_keyspace(restored) == slot_codec.digest_of_keyspace(machine.keyspace)

@@ -28,8 +28,6 @@ SET = [b"SET", b"a", b"x"]
         [b"EXEC", 0, [SET, None]],
         [b"EFFECTS", [0, SET, [b"NEWER", b"a"]]],
         [b"EFFECTS", [0, [b"IRONKV", b"NEWER"]]],
-        [b"EFFECTS", [0, [b"SET", b"a", b"x", b"NEWER"]]],
-        [b"EFFECTS", [0, [b"LIBRARIES", 0, [], b"NEWER"]]],
         [b"EFFECTS", [[b"FEATURE-LEVEL", 99]]],
         None,
     ],
@@ -38,6 +36,14 @@ SET = [b"SET", b"a", b"x"]
 def test_unknown_item_in_the_log_stops_the_node(item: Any) -> None:
     with pytest.raises(Fault):
         StateMachine().apply(Entry(1, 1, EntryKind.BATCH, entry_codec.encode(1, [item])))
+
+
+@pytest.mark.parametrize("effect", [[*SET, b"NEWER"], [b"LIBRARIES", 0, [], b"NEWER"]], ids=repr)
+def test_unknown_form_of_an_effect_makes_the_state_suspect(effect: list[Any]) -> None:
+    """The node then stops if a member runs another version (`tests/node/test_failed_effects.py`)."""
+    machine = StateMachine()
+    machine.apply(Entry(1, 1, EntryKind.BATCH, entry_codec.encode(1, [[b"EFFECTS", [0, effect]]])))
+    assert machine.suspect_index == 1
 
 
 def test_client_error_does_not_stop_the_node() -> None:

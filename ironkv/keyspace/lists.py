@@ -15,7 +15,7 @@ depends on where the list was split. Here only the size decides.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import chain
+from itertools import chain, islice
 from typing import ClassVar, Final, Self
 
 from ironkv.keyspace import encoding_limits
@@ -116,14 +116,13 @@ class List:
         return new
 
     def pieces(self, maximum: int) -> Iterator[list[bytes]]:
-        """Yield the elements from head to tail, about `maximum` at a time."""
-        piece: list[bytes] = []
-        for block in self._blocks:
-            piece += block
-            if len(piece) >= maximum:
-                yield piece
-                piece = []
-        yield piece
+        """Yield the elements from head to tail, `maximum` at a time.
+
+        The blocks must not show: they differ between replicas, which compare digests of these pieces.
+        """
+        elements = iter(self)
+        while piece := list(islice(elements, maximum)):
+            yield piece
 
     @classmethod
     def from_pieces(cls, encoding: bytes, items: list[bytes]) -> Self:

@@ -146,6 +146,10 @@ class VictimChooser:
             found |= chosen
         return found
 
+    def has_candidates(self) -> bool:
+        """Return whether the policies allow the eviction of any key."""
+        return any(any(db.deadlines if policy.volatile else db.values) for db, policy in self._evictable())
+
     def _evictable(self) -> list[tuple[Database, Policy]]:
         return [
             (database, policy)

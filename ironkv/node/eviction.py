@@ -159,6 +159,10 @@ class Eviction:
         """Whether evictions make room, so that commands that add data need not be rejected."""
         return self.is_active and self._memory.measurements > 0 and not self._exhausted
 
+    def look_again(self) -> None:
+        """Notice keys that can be evicted since the last attempt has found none."""
+        self._exhausted = self._exhausted and not self._chooser.has_candidates()
+
     def check(self) -> None:
         """Measure the memory in use if that is cheap enough now, and evict keys if there is too much."""
         if not (self.is_active and self._replica.may_apply()):  # the draft of a script would count as data

@@ -169,6 +169,7 @@ class LocalReplica:
         self.update_admission()
 
     def recheck_room(self) -> NotAvailable | None:
+        self.eviction.look_again()
         self.check_memory(urgent=True)
         return self.no_room
 

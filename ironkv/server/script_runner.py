@@ -97,7 +97,9 @@ class Run:
     __slots__ = ("args", "began_ns", "calls", "context", "end", "row")
 
     def __init__(self, request: ScriptRequest) -> None:
-        self.row, self.args = request.row, request.args
+        self.row = request.row
+        self.args = request.args[:1] if request.row.name == "EXEC" else request.args
+        """Request as the client has sent it, for FUNCTION STATS."""
         self.began_ns = perf_counter_ns()
         self.calls = CallStats()
         self.context: Context | None = None

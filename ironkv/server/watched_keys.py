@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from ironkv.keyspace.events import UNTOUCHED
+from ironkv.keyspace.field_expiry import NEVER, ExpiringHash
 from ironkv.keyspace.keyspace import Database, Keyspace
 from ironkv.keyspace.listeners import Listeners
 from ironkv.keyspace.slots import slot_of
@@ -16,11 +17,13 @@ Key = tuple[int, bytes]
 class Watch:
     """Watched keys of one connection, until its EXEC."""
 
-    __slots__ = ("dirty", "keys")
+    __slots__ = ("dirty", "fields_expire_at_ms", "keys")
 
     def __init__(self) -> None:
         self.keys: dict[Key, bool] = {}
         """Key -> True if it had expired before WATCH. Its removal is not a change then."""
+        self.fields_expire_at_ms = NEVER
+        """Earliest deadline of a field that was alive at WATCH. Its event comes only with a later purge."""
         self.dirty = False
         """True if a key has changed, or may have. EXEC must not run the transaction."""
 
@@ -41,6 +44,10 @@ class WatchedKeys:
                 deadline = self._deadline(key)
                 watch.keys[key] = deadline is not None and deadline <= now_ms
                 self._by_key.setdefault(key, []).append(watch)
+                value = database.values[slot_of(name)].get(name)
+                if type(value) is ExpiringHash and not watch.keys[key]:
+                    next_ms = value.deadlines.next_ms(now_ms)
+                    watch.fields_expire_at_ms = min(watch.fields_expire_at_ms, next_ms)
         self._listeners.add(self._on_event)
 
     def forget(self, watch: Watch) -> None:
@@ -62,8 +69,10 @@ class WatchedKeys:
         self._listeners.remove(self._on_event)
 
     def expires_at_ms(self, watch: Watch) -> int:
-        """Return the earliest expiry time of the keys that were alive at WATCH; 0 for never."""
+        """Return the earliest expiry time of the keys and fields that were alive at WATCH; 0 for never."""
         deadlines = [self._deadline(key) for key, was_dead in watch.keys.items() if not was_dead]
+        if watch.fields_expire_at_ms != NEVER:
+            deadlines.append(watch.fields_expire_at_ms)
         return min((deadline for deadline in deadlines if deadline is not None), default=0)
 
     def _deadline(self, key: Key) -> int | None:

@@ -108,3 +108,13 @@ def test_pipelined_writes_treat_expired_fields_as_new(cluster: Cluster, leader: 
     cluster.advance(1_000)
     assert client.ask(*(f"HSET h {field} 9" for field in "abkcd")) == [1, 1, 0, 1, 1]
     assert client.ask("HPTTL h FIELDS 2 a b", "HLEN h") == [[-1, -1], 5]
+
+
+def test_expiry_of_a_field_counts_as_a_change_of_a_watched_hash(
+    cluster: Cluster, leader: VirtualNode
+) -> None:
+    client = leader.client()
+    leader.driver.expires_actively = False
+    client.ask("HSETEX h PX 100 FIELDS 1 f v", "WATCH h", "MULTI", "SET a 1")
+    cluster.advance(150)
+    assert client.ask("EXEC", "EXISTS a") == [None, 0]

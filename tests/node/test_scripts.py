@@ -340,6 +340,15 @@ def test_clients_get_busy_after_waiting_for_a_long_script(cluster: Cluster, lead
     assert all_equal(cluster)
 
 
+def test_function_stats_shows_a_long_transaction_as_exec(leader: VirtualNode) -> None:
+    client = leader.client()
+    client.ask("MULTI", "GET a")
+    send_script(client, LONG + "return 1")
+    client.ask("EXEC")
+    (stats,) = leader.client().ask("FUNCTION STATS")
+    assert stats[1][:4] == [b"name", b"EXEC", b"command", [b"EXEC"]]
+
+
 def test_a_long_script_can_be_killed(cluster: Cluster, leader: VirtualNode) -> None:
     leader.script_ms = 1000
     client, other = leader.client(), leader.client()

@@ -193,8 +193,9 @@ class Disk:
         begin, end = START + sum(sizes[: chance.randrange(len(sizes))]), START + sum(sizes)
         file = self.wal_file
         how = chance.choice(("cut", "zeros", "noise", "earlier"))
-        if how == "earlier" and self.earlier_wal_file[START:end] == file[START:end]:
-            how = "zeros"  # the last checkpoint was not committed, so the earlier file lacks nothing
+        earlier, first = self.earlier_wal_file, slice(START, START + sizes[0])
+        if how == "earlier" and (earlier[:START] == file[:START] or earlier[first] == file[first]):
+            how = "zeros"  # after a failed commit it has the same checkpoint, and would undo writes exactly
         match how:
             case "cut":
                 del file[chance.choice((0, begin)) :]
