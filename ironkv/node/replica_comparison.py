@@ -105,13 +105,13 @@ class ReplicaComparison:
         self._compare()
 
     def on_suspect_state(self) -> None:
-        """Stop serving if an effect has failed since the last call. Raises Fault as `check` does."""
+        """Stop serving if an effect has failed since the last call."""
         replica = self._replica
         index = replica.state_machine.suspect_index
         if index != self._suspect_index and not replica.persistence.refetching.active:
             self._suspect_index = index
             replica.stop_serving()
-            self.check()
+            replica.scheduler.run_later(0.0, self.check)  # later, because it may enter the driver
 
     def check(self) -> None:
         """Send reports and requests that are due, or hand over leadership during a refetch.
