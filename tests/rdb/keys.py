@@ -113,7 +113,9 @@ def seen(ask: Ask, key: bytes) -> list[Any]:
         found.append(dict(zip(words[::2], words[1::2], strict=True)))
     elif kind == b"set":
         found.append(set(asked(b"SMEMBERS", key)))
-        if encoding != b"intset":  # Redis 7.2 uses listpacks where 7.0 uses hash tables
+        if len(found[-1]) > 130:  # SADD chooses by its arguments, duplicates included, but loading does not
+            found[1] = b"any"
+        elif encoding != b"intset":  # Redis 7.2 uses listpacks where 7.0 uses hash tables
             found[1] = b"not an intset"
     elif kind == b"zset":
         words = asked(b"ZRANGE", key, b"0", b"-1", b"WITHSCORES")
