@@ -91,6 +91,8 @@ class PeerEvents(LinkEvents):
         else:
             self.lost_at.setdefault(peer, int(replica.wall_ms() / 1000))
         if replica.loading:
+            if not up:
+                replica.channel.forget_fragments(peer)
             return
         replica.scheduler.guard(lambda: replica.driver.on_link_change(peer, up))
         if not up:
@@ -114,12 +116,14 @@ class PeerEvents(LinkEvents):
 
     def on_forwarded(self, peer: str, frame: wire.Forwarded | wire.Fragment) -> None:
         replica = self._replica
-        if replica.loading:
+        if isinstance(frame, wire.Forwarded):
+            if not replica.loading:
+                replica.channel.arrived(peer, frame)
             return
         # Fragments are kept until the last one arrives, so other nodes could fill the memory with them. The
         # leader may be a member that this node's log does not name yet.
-        if type(frame) is wire.Forwarded or replica.is_member(peer) or peer == replica.leader():
-            replica.channel.arrived(peer, frame)
+        is_wanted = not replica.loading and (replica.is_member(peer) or peer == replica.leader())
+        replica.channel.arrived(peer, frame, is_wanted=is_wanted)
 
     def on_published(self, messages: list[Published]) -> None:
         self._replica.dispatch.pubsub.arrived(messages)

@@ -155,6 +155,7 @@ class Driver:
         """Term of the last applied entry."""
         self._committed: list[Entry] = []
         """Committed entries that are not applied yet."""
+        self._is_applying = False
 
     # -- events
 
@@ -411,6 +412,9 @@ class Driver:
     def _process_ready(self, now: float) -> None:
         """Do what the core asks until it asks for nothing more."""
         core, env, reads = self.core, self._env, self.reads
+        if self._is_applying:  # an event amid an entry: nothing may see or change the half-applied state
+            env.wake()
+            return
         hard = core.hard
         if reads.waiting:
             reads.start(core, now)
@@ -484,6 +488,7 @@ class Driver:
         size = 0
         meter = self.proposals.stats
         meter.now_ms = began = self._env.steady_ms()
+        self._is_applying = True
         for entry in entries:
             try:
                 self.proposals.apply(entry, self._not_leader)
@@ -491,6 +496,7 @@ class Driver:
                 raise self._env.cannot_apply(entry, fault) from fault
             size += len(entry.data)
             self.applied_term = entry.term
+        self._is_applying = False
         if self.leading:
             self._advance_clock(began)
         self._env.applied(entries[-1].index, size)

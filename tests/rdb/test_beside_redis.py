@@ -120,7 +120,7 @@ def test_file_of_redis_is_read(saved: tuple[bytes, dict[tuple[int, bytes], list[
     local = _put_into(list(reading))
     assert _all_of_local(local) == expected
     assert [text[:11] for text in reading.libraries] == [b"#!lua name="]
-    assert reading.aux[b"redis-ver"].startswith(b"7.")
+    assert reading.aux[b"redis-ver"].startswith((b"7.", b"8."))
     assert reading.offset == len(data)
 
 

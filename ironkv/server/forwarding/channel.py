@@ -39,7 +39,8 @@ class Channel:
         """Encoded messages of this loop turn, by node."""
         self.frames: dict[str, deque[bytes]] = {}
         """Frames that the links have not taken yet, by node."""
-        self._pieces: dict[str, list[bytes]] = {}
+        self._pieces: dict[str, list[bytes] | None] = {}
+        """Fragments of the current message of each node; None if one of them was dropped."""
 
     def send(self, peer: str, message: list[Any]) -> None:
         outgoing = self.outgoing.get(peer)
@@ -67,16 +68,23 @@ class Channel:
         if self.frames:
             self.flush()
 
-    def arrived(self, peer: str, frame: wire.Forwarded | wire.Fragment) -> None:
-        """Handle a frame from a peer. Raises WireError."""
+    def arrived(self, peer: str, frame: wire.Forwarded | wire.Fragment, *, is_wanted: bool = True) -> None:
+        """Handle a frame from a peer. Raises WireError.
+
+        A fragment that is not wanted drops its whole message: the rest alone could pass for another one.
+        """
         if isinstance(frame, wire.Forwarded):
             messages = frame.messages
         else:
             pieces = self._pieces.setdefault(peer, [])
-            pieces.append(frame.data)
-            if not frame.last:
+            if pieces is not None and is_wanted:
+                pieces.append(frame.data)
+            else:
+                pieces = self._pieces[peer] = None
+            if frame.last:
+                self.forget_fragments(peer)
+            if pieces is None or not frame.last:
                 return
-            del self._pieces[peer]
             messages = [_unpacked(b"".join(pieces))]
         dispatch = self._dispatch
         for message in messages:
@@ -87,6 +95,10 @@ class Channel:
                     dispatch.forwarding.arrived(peer, message)
             except (TypeError, ValueError, IndexError) as error:
                 raise wire.WireError(f"malformed forwarded message: {error}") from error
+
+    def forget_fragments(self, peer: str) -> None:
+        """Take a peer's next fragment for the first one of a message."""
+        self._pieces.pop(peer, None)
 
     def lost(self, peer: str) -> None:
         """Drop all messages and sessions of a peer after its connection broke."""
