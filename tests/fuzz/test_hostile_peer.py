@@ -169,7 +169,7 @@ def test_unknown_nodes_can_neither_read_nor_write(cluster: Cluster) -> None:
     run = [messages.RUN, 5, 1, messages.NEW, 0, 2, user, [[b"GET", b"a"], [b"SET", b"a", b"2"]]]
     leader.peer_events.on_forwarded("stranger", wire.Forwarded([run]))
     leader.peer_events.on_forwarded("stranger", wire.Fragment(last=False, data=b"endless"))
-    assert not leader.replica.channel._pieces
+    assert not any(leader.replica.channel._pieces.values())
     leader.peer_events.on_snapshot_part("stranger", [transfer.WANT, 1])
     asked = ReadIndex("stranger", leader.id, leader.core.term, 8)
     leader.peer_events.on_raft_messages("stranger", wire.RaftMessages(0.0, 0.0, [asked]))
@@ -234,3 +234,12 @@ def test_invalid_membership_requests_get_an_error(cluster: Cluster, words: list[
     assert isinstance(told, wire.MembershipReply)
     assert (told.number, told.error[:4]) == (7, "ERR ")
     assert leader.core.last_index == before
+
+
+def test_rest_of_a_dropped_message_is_not_decoded(make_cluster: Maker) -> None:
+    node = make_cluster().boot().elect("node1")
+    node.replica.loading = True
+    node.peer_events.on_forwarded("node2", wire.Fragment(last=False, data=b"\x92"))
+    node.replica.loading = False
+    node.peer_events.on_forwarded("node2", wire.Fragment(last=True, data=b"not a message"))
+    assert not node.replica.channel._pieces

@@ -103,14 +103,19 @@ class Streams:
         else:
             stream.noticed.add(end.name)
 
-    @staticmethod
-    def _arrive(stream: Stream, sender: Computer, receiver: Computer, frame: bytes) -> None:
+    def _arrive(self, stream: Stream, sender: Computer, receiver: Computer, frame: bytes) -> None:
         mail = wire.parse(frame[wire.HEAD.size :], sender.name, receiver.name)
         assert isinstance(mail, wire.Forwarded | wire.Fragment)
 
         def arrive() -> None:
             if receiver.process is not None and receiver.name not in stream.noticed:
-                receiver.process.peer_events.on_forwarded(sender.name, mail)
+                try:
+                    receiver.process.peer_events.on_forwarded(sender.name, mail)
+                except wire.WireError:
+                    # The loss of another connection with this peer has dropped fragments. A link ends then.
+                    if not isinstance(mail, wire.Fragment):
+                        raise
+                    self._break(stream)
 
         if receiver.life == stream.lives[stream.ends.index(receiver)]:
             receiver.do(arrive)
