@@ -236,8 +236,8 @@ def test_invalid_membership_requests_get_an_error(cluster: Cluster, words: list[
     assert leader.core.last_index == before
 
 
-def test_rest_of_a_dropped_message_is_not_decoded(make_cluster: Maker) -> None:
-    node = make_cluster().boot().elect("node1")
+def test_rest_of_a_dropped_message_is_not_decoded(cluster: Cluster) -> None:
+    node = cluster.elect("node1")
     node.replica.loading = True
     node.peer_events.on_forwarded("node2", wire.Fragment(last=False, data=b"\x92"))
     node.replica.loading = False
