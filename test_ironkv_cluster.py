@@ -43,8 +43,8 @@ if __name__ == "__main__":
 
 from bench import connections  # noqa: E402
 from ironkv.client.connection import Client, Reply, encode, info  # noqa: E402
+from ironkv.testing import Cluster, NodeSet, wait_for  # noqa: E402
 from ironkv.tools import smoke_test, start_cluster  # noqa: E402 - available only inside .venv
-from ironkv.tools.cluster import Cluster, ThrowawayCluster, wait_for  # noqa: E402
 from ironkv.tools.nodes import FOLLOWER, LEADER, Node  # noqa: E402
 from ironkv.tools.workload import WriteLoad  # noqa: E402
 
@@ -69,7 +69,7 @@ def expect(found: object, wanted: object, what: str = "") -> None:
 class Subject:
     """Cluster under test, and the prefix of the keys that the checks write."""
 
-    cluster: Cluster
+    cluster: NodeSet
     prefix: str
 
     def key(self, name: str) -> str:
@@ -565,7 +565,7 @@ def main(arguments: Sequence[str]) -> int:
         if running is None or own:
             print("starting a temporary cluster …", flush=True)
             settings = {"raft": {"election_timeout_ms": 1_500}} if options.patient else {}
-            cluster: Cluster = stack.enter_context(ThrowawayCluster(settings=settings))
+            cluster: NodeSet = stack.enter_context(Cluster(settings=settings))
         else:
             cluster = running
             if cluster.leader() is None:

@@ -17,8 +17,7 @@ from typing import Final
 
 from bench.targets import Target
 from ironkv.client.connection import Argument, Client, ErrorReply
-from ironkv.tools.cluster import ThrowawayCluster
-from ironkv.tools.nodes import Node
+from ironkv.testing import Cluster, Node
 
 MIB: Final = 1 << 20
 TIMEOUT_S: Final = 60.0
@@ -178,7 +177,7 @@ def _compute() -> None:
         sum(range(10_000))
 
 
-def run(cluster: ThrowawayCluster, case: Case, runs: int) -> Outcome:
+def run(cluster: Cluster, case: Case, runs: int) -> Outcome:
     """Run the command `runs` times; count terms that end, and errors of other clients."""
     outcome = Outcome()
     with cluster.wait_for_leader().connect(timeout=TIMEOUT_S) as client:
@@ -216,7 +215,7 @@ def measure(parent: Path, runs: int, log: Callable[[str], None]) -> dict[str, Ou
     """Run all cases, each on a cluster of its own."""
     found: dict[str, Outcome] = {}
     for case in CASES:
-        with busy_cores(), ThrowawayCluster(3, parent=parent, settings=SETTINGS) as cluster:
+        with busy_cores(), Cluster(3, parent=parent, settings=SETTINGS) as cluster:
             outcome = found[case.name] = run(cluster, case, runs)
         log(f"{case.name:<45} {answers(outcome)}")
     return found

@@ -17,7 +17,7 @@ from bench.storage import QUIET
 from bench.targets import Target
 from bench.throughput import Cell, Workload
 from ironkv.client.connection import Argument, Client, Reply, encode, info
-from ironkv.tools.cluster import ThrowawayCluster
+from ironkv.testing import Cluster
 
 WORKLOADS: Final = [
     Workload(16, 50, operation)
@@ -80,7 +80,7 @@ def measure(parent: Path, size: int, rounds: int, quick: bool, log: Callable[[st
     found.cells = throughput.measure(parent, WORKLOADS, rounds, quick, log)
     with (
         redis(parent) as other,
-        ThrowawayCluster(1, parent=parent, settings=QUIET) as lone,
+        Cluster(1, parent=parent, settings=QUIET) as lone,
         Client("127.0.0.1", lone.nodes[0].port, 60) as mine,
         Client("127.0.0.1", other.port(), 60) as its,
     ):

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from ironkv.client.connection import encode
-from ironkv.tools.cluster import ThrowawayCluster
+from ironkv.testing import Cluster
 
 ROUNDS = 3
 DIALLING_AT_ONCE = 200
@@ -47,7 +47,7 @@ def descriptors() -> int:
 def measure(parent: Path, counts: list[int], log: Callable[[str], None]) -> list[Crowd]:
     room = descriptors() - DESCRIPTORS_BESIDE
     crowds = []
-    with ThrowawayCluster(3, parent=parent, settings=ROOM_FOR_ALL) as cluster:
+    with Cluster(3, parent=parent, settings=ROOM_FOR_ALL) as cluster:
         for count in counts:
             if count > room:
                 log(f"{count:,} connections: skipped, {room + DESCRIPTORS_BESIDE:,} open files are the limit")

@@ -22,7 +22,7 @@ from typing import Final
 from bench.servers import TITLES, benchmark_program, preload, redis
 from bench.targets import Target
 from bench.throughput import Run, Workload, run
-from ironkv.tools.cluster import ThrowawayCluster, free_ports, wait_for
+from ironkv.testing import Cluster, free_ports, wait_for
 
 IRONKV, FLOOR, REDIS = "ironkv", "floor", "redis-always"
 LIMITS: Final = {
@@ -147,7 +147,7 @@ def servers(parent: Path, *, floor: bool = True, with_redis: bool = True) -> Ite
 def ironkv(parent: Path, code: Path | None = None) -> Iterator[Server]:
     """Run a cluster with the code of this tree, or with that in the directory `code`."""
     environment = {"PYTHONPATH": str(code)} if code is not None else {}
-    with ThrowawayCluster(3, parent=parent, environment=environment) as cluster:
+    with Cluster(3, parent=parent, environment=environment) as cluster:
         processes = [process.pid for node in cluster.nodes if (process := node.process())]
         server = Server(cluster.wait_for_leader().port, processes)
         preload(server.port)

@@ -13,8 +13,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ironkv.client.connection import Client, ErrorReply
-from ironkv.tools.cluster import Cluster, ThrowawayCluster, wait_for
-from ironkv.tools.nodes import Node
+from ironkv.testing import Cluster, Node, NodeSet, wait_for
 
 _HINT = re.compile(r" at \S+:(\d+)$")
 
@@ -91,7 +90,7 @@ class Tries(NamedTuple):
 def measure(parent: Path, tries: Tries, log: Callable[[str], None]) -> Pauses:
     """Measure all kinds of failover on one cluster. All nodes have caught up before the next try."""
     pauses = Pauses()
-    with ThrowawayCluster(3, parent=parent) as cluster:
+    with Cluster(3, parent=parent) as cluster:
         for what, end, found, count in (
             ("leader killed:      next write after", _kill, pauses.killed, tries.kills),
             ("leader stopped:     writes paused   ", _ask_to_go, pauses.asked_to_go, tries.stops),
@@ -118,7 +117,7 @@ def _hand_over(leader: Node) -> None:
         client.call("RAFT", "TRANSFER")
 
 
-def _pause(cluster: Cluster, end: Callable[[Node], None]) -> float:
+def _pause(cluster: NodeSet, end: Callable[[Node], None]) -> float:
     leader = cluster.wait_for_leader()
     cluster.wait_until_level()
     probe = Probe(cluster.nodes)

@@ -16,8 +16,7 @@ from typing import Final
 from bench.servers import KEYS, benchmark_program, preload, redis
 from bench.throughput import Workload, run
 from ironkv.client.connection import Client, info
-from ironkv.tools.cluster import ThrowawayCluster, free_ports
-from ironkv.tools.nodes import Node
+from ironkv.testing import Cluster, Node, free_ports
 
 WORKLOADS: Final = (
     Workload(1, 50, "SET"), Workload(1, 50, "GET"), Workload(16, 50, "SET"), Workload(16, 50, "GET"),
@@ -85,8 +84,8 @@ def guarded(parent: Path, rounds: int, quick: bool, say: Callable[[str], None]) 
         )},
     }  # fmt: skip
     with (
-        ThrowawayCluster(3, parent=parent) as bare,
-        ThrowawayCluster(3, parent=parent, settings=on) as full,
+        Cluster(3, parent=parent) as bare,
+        Cluster(3, parent=parent, settings=on) as full,
     ):
         ports = [each.wait_for_leader().port for each in (bare, full)]
         for port in ports:
@@ -102,8 +101,8 @@ def evicting(parent: Path, rounds: int, quick: bool, say: Callable[[str], None])
     say("with and without eviction")
     on = {"limits": {"maxmemory_policy": "allkeys-lru"}}
     with (
-        ThrowawayCluster(3, parent=parent) as bare,
-        ThrowawayCluster(3, parent=parent, settings=on) as full,
+        Cluster(3, parent=parent) as bare,
+        Cluster(3, parent=parent, settings=on) as full,
     ):
         ports = [each.wait_for_leader().port for each in (bare, full)]
         for port in ports:
@@ -116,7 +115,7 @@ def evicting(parent: Path, rounds: int, quick: bool, say: Callable[[str], None])
         return found
 
 
-def _evict_some(cluster: ThrowawayCluster) -> int:
+def _evict_some(cluster: Cluster) -> int:
     """Set limits until about `KEPT` of the keys stay, and return how many do."""
     with cluster.connect_to_leader() as client:
         client.call("MEMORY", "PURGE")  # this also measures the memory again
@@ -170,7 +169,7 @@ def encrypted(
         options = ["--tls", "--cacert", certificate]
         port, other = free_ports(2)
         pem = {"cert_file": certificate, "key_file": key, "ca_cert_file": certificate, "auth_clients": "no"}
-        with ThrowawayCluster(1, parent=parent, settings={"tls": {"port": port, **pem}}) as lone:
+        with Cluster(1, parent=parent, settings={"tls": {"port": port, **pem}}) as lone:
             say("with and without TLS")
             plain = lone.wait_for_leader().port
             preload(plain)

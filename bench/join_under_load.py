@@ -16,8 +16,7 @@ from typing import NamedTuple, Self
 
 from bench.loads import fill, key, load, rate
 from ironkv.client.connection import Client, maps
-from ironkv.tools.cluster import Sections, ThrowawayCluster
-from ironkv.tools.nodes import Node
+from ironkv.testing import Cluster, Node, Sections
 
 SETTINGS: Sections = {"snapshot": {"trailing_log_entries": 1_000, "trailing_log_bytes": "1mb"}}
 """Settings with a short log, so that the new node needs a snapshot."""
@@ -77,7 +76,7 @@ def measure(parent: Path, keys: int, tries: int, beside_s: float, log: Callable[
     The throughput is also measured for `beside_s` seconds before and after the join.
     """
     found: list[Growth] = []
-    with ThrowawayCluster(3, parent=parent, settings=SETTINGS) as cluster:
+    with Cluster(3, parent=parent, settings=SETTINGS) as cluster:
         leader = cluster.wait_for_leader()
         fill(leader.port, keys)
         cluster.wait_until_level()

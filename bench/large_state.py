@@ -13,8 +13,7 @@ from typing import Final
 from bench.servers import VALUE_BYTES, preload, redis
 from bench.targets import Target
 from ironkv.client.connection import Client, info
-from ironkv.tools.cluster import ThrowawayCluster, wait_for
-from ironkv.tools.nodes import Node
+from ironkv.testing import Cluster, Node, wait_for
 
 MEMORY: Final = Target("memory for each key, to redis", 1.6, 1.4, "", True)
 RESTART: Final = Target("all three nodes restarted, to the first write", 2.5, 1.5, " s", True)
@@ -73,7 +72,7 @@ def measure(parent: Path, keys: int, rounds: int, log: Callable[[str], None]) ->
         before = _resident(other.process)
         preload(other.port(), keys)
         theirs = (_resident(other.process) - before) / keys
-    with ThrowawayCluster(3, parent=parent) as cluster:
+    with Cluster(3, parent=parent) as cluster:
         leader = cluster.wait_for_leader()
         process = leader.process()
         assert process is not None
@@ -98,7 +97,7 @@ def _resident(process: int) -> int:
     return (resident - shared) * 4096
 
 
-def _restart(cluster: ThrowawayCluster) -> float:
+def _restart(cluster: Cluster) -> float:
     cluster.stop()
     began = time.monotonic()
     for node in cluster.nodes:
@@ -111,7 +110,7 @@ def _snapshots(keys: int, rounds: int, log: Callable[[str], None]) -> list[float
     """Return the slowest write in ms during each of `rounds` snapshots of the leader."""
     log(f"taking {rounds} snapshots of {keys:,} keys while a client writes")
     slowest = []
-    with ThrowawayCluster(3, parent=RAM_DISK) as cluster:
+    with Cluster(3, parent=RAM_DISK) as cluster:
         leader = cluster.wait_for_leader()
         preload(leader.port, keys)
         cluster.wait_until_level()

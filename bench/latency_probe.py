@@ -17,7 +17,7 @@ from types import TracebackType
 from typing import Final, Self
 
 from ironkv.client.connection import encode
-from ironkv.tools.cluster import surroundings
+from ironkv.testing import surroundings
 
 CLIENTS: Final = 8
 PAUSE_S: Final = 0.005

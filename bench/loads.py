@@ -12,8 +12,7 @@ from typing import Final, Self
 
 from bench.servers import benchmark_program
 from ironkv.client.connection import Client, info
-from ironkv.tools.cluster import wait_for
-from ironkv.tools.nodes import Node
+from ironkv.testing import Node, wait_for
 
 VALUE_BYTES: Final = 64
 CHUNK: Final = 1_000

@@ -19,7 +19,7 @@ from typing import Final
 
 from bench.connections import descriptors
 from ironkv.client.connection import Client, encode
-from ironkv.tools.cluster import surroundings
+from ironkv.testing import surroundings
 
 BIG_KEY: Final = "abuse:big"
 BIG_BYTES: Final = 1 << 20

@@ -17,8 +17,7 @@ from bench import feature_cost, misbehaving_clients
 from bench.connections import DESCRIPTORS_BESIDE, ROOM_FOR_ALL, descriptors
 from bench.latency_probe import Bystanders, Waits
 from bench.targets import Target
-from ironkv.tools.cluster import ThrowawayCluster
-from ironkv.tools.nodes import Node
+from ironkv.testing import Cluster, Node
 
 WAITING: Final = Target(
     "p99 of other clients beside {}, to their p99 alone", 2.0, 1.5, "×", smaller_is_better=True
@@ -105,7 +104,7 @@ def _median(waits: list[Waits]) -> float:
 def measure(parent: Path, rounds: int, quick: bool, log: Callable[[str], None]) -> Limits:
     found = Limits()
     descriptors()
-    with ThrowawayCluster(3, parent=parent, settings=ROOM_FOR_ALL) as cluster:
+    with Cluster(3, parent=parent, settings=ROOM_FOR_ALL) as cluster:
         for turn in range(rounds):
             log(f"round {turn + 1} of {rounds}")
             for case in misbehaving_clients.CASES:
@@ -115,7 +114,7 @@ def measure(parent: Path, rounds: int, quick: bool, log: Callable[[str], None]) 
                     f"{case:<28} p99 {borne.alone[-1].p99:.2f} → {borne.beside[-1].p99:.2f} ms, "
                     f"+{borne.grown_mb[-1]:.0f} MB ({borne.did})"
                 )
-    with ThrowawayCluster(3, parent=parent, settings=ROOM_FOR_ALL) as cluster:
+    with Cluster(3, parent=parent, settings=ROOM_FOR_ALL) as cluster:
         found.idle_count, found.idle_mb = _idle(cluster, 1_000 if quick else 10_000)
         log(f"{found.idle_count:,} idle connections take {found.idle_mb:.0f} MB")
     found.guarded = feature_cost.guarded(parent, rounds, quick, log)
@@ -124,7 +123,7 @@ def measure(parent: Path, rounds: int, quick: bool, log: Callable[[str], None]) 
     return found
 
 
-def _bear(cluster: ThrowawayCluster, case: str, borne: Borne, seconds: float) -> None:
+def _bear(cluster: Cluster, case: str, borne: Borne, seconds: float) -> None:
     leader = cluster.wait_for_leader()
     with leader.connect() as client:
         misbehaving_clients.prepare(client)
@@ -150,7 +149,7 @@ def _finished(process: subprocess.Popen[str]) -> str:
         raise
 
 
-def _idle(cluster: ThrowawayCluster, count: int) -> tuple[int, float]:
+def _idle(cluster: Cluster, count: int) -> tuple[int, float]:
     """Return the number of idle connections, and the growth of the leader's memory in MB."""
     leader = cluster.wait_for_leader()
     count = min(count, descriptors() - DESCRIPTORS_BESIDE)

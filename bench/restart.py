@@ -9,8 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from bench.servers import KEYS, VALUE_BYTES, benchmark_program
-from ironkv.tools.cluster import ThrowawayCluster, wait_for
-from ironkv.tools.nodes import Node
+from ironkv.testing import Cluster, Node, wait_for
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,7 +23,7 @@ class Replay:
 
 def measure(parent: Path, writes: int, log: Callable[[str], None]) -> Replay:
     """Restart one follower with `writes` SETs in its log, then the whole cluster."""
-    with ThrowawayCluster(3, parent=parent) as cluster:
+    with Cluster(3, parent=parent) as cluster:
         follower = cluster.followers()[0]
         follower.kill()
         empty = _seconds_until_applied(follower, 0)

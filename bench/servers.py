@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Protocol
 
 from ironkv.client.connection import Client, ErrorReply
-from ironkv.tools.cluster import ThrowawayCluster, free_ports, wait_for
+from ironkv.testing import Cluster, free_ports, wait_for
 
 IRONKV, REDIS_ALWAYS, REDIS_MEMORY = "ironkv", "redis-always", "redis-memory"
 TITLES = {
@@ -36,7 +36,7 @@ class Partner(Protocol):
 
 
 class IronKV:
-    def __init__(self, cluster: ThrowawayCluster) -> None:
+    def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
 
     def port(self) -> int:
@@ -63,7 +63,7 @@ def all_partners(parent: Path) -> Iterator[dict[str, Partner]]:
     """Start all servers, and fill each with the same keys."""
     with contextlib.ExitStack() as running:
         partners: dict[str, Partner] = {
-            IRONKV: IronKV(running.enter_context(ThrowawayCluster(3, parent=parent))),
+            IRONKV: IronKV(running.enter_context(Cluster(3, parent=parent))),
             REDIS_ALWAYS: running.enter_context(
                 # No rewrite of its log, because IronKV does not compact during the measurement either.
                 redis(

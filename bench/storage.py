@@ -18,8 +18,7 @@ from bench.loads import Pings, benchmark, facts, fill, key, load, overwrite, rat
 from bench.servers import redis
 from bench.targets import Target
 from ironkv.client.connection import Client, ErrorReply, info
-from ironkv.tools.cluster import Sections, ThrowawayCluster, wait_for
-from ironkv.tools.nodes import Node
+from ironkv.testing import Cluster, Node, Sections, wait_for
 
 LOAD_S = 4.0
 SNAPSHOTS = 3
@@ -52,7 +51,7 @@ class Storage:
 
 def measure(parent: Path, keys: int, overwrites: int, log: Callable[[str], None]) -> Storage:
     found = Storage()
-    with redis(parent) as other, ThrowawayCluster(1, parent=parent, settings=QUIET) as cluster:
+    with redis(parent) as other, Cluster(1, parent=parent, settings=QUIET) as cluster:
         node = cluster.nodes[0]
         log(f"writing {keys:,} keys to both")
         empty = _resident(node), _redis_resident(other.port())
@@ -161,7 +160,7 @@ def _redis_load(rdb: Path, keys: int, parent: Path) -> float:
 def _rejoin(parent: Path, keys: int, found: Storage, log: Callable[[str], None]) -> None:
     """Measure how an empty follower catches up while clients write to the leader."""
     settings: Sections = {"snapshot": {"trailing_log_entries": 1_000, "trailing_log_bytes": "1mb"}}
-    with ThrowawayCluster(3, parent=parent, settings=settings) as cluster:
+    with Cluster(3, parent=parent, settings=settings) as cluster:
         log(f"an empty follower joins {keys:,} keys")
         leader = cluster.wait_for_leader()
         fill(leader.port, keys)
@@ -196,7 +195,7 @@ def _overwrite(parent: Path, overwrites: int, found: Storage, log: Callable[[str
             "trailing_log_entries": 1 << 40,
         }
     }
-    with ThrowawayCluster(1, parent=parent, settings=settings) as cluster:
+    with Cluster(1, parent=parent, settings=settings) as cluster:
         node = cluster.nodes[0]
         log(f"overwriting 100,000 keys {overwrites:,} times in all")
         benchmark(node.port, overwrites, keys=100_000)

@@ -28,8 +28,7 @@ from functools import cache
 from pathlib import Path
 from typing import IO, Any
 
-from ironkv.tools.cluster import surroundings
-from ironkv.tools.nodes import Node
+from ironkv.testing import Node, surroundings
 
 ROOT = Path(__file__).resolve().parents[1]
 SERVERS = 2

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import platform
 
-from ironkv.tools.cluster import ThrowawayCluster
+from ironkv.testing import Cluster
 
 SCRIPT = "local n = 0 for i = 1, 3e6 do n = n + i end return redis.call('INCRBY', KEYS[1], ARGV[1])"
 """A script that runs long enough to move to a thread."""
@@ -15,7 +15,7 @@ LARGE = b"x" * (1 << 20)
 
 
 def main() -> None:
-    with ThrowawayCluster(settings={"raft": {"election_timeout_ms": 1_000}}) as cluster:
+    with Cluster(settings={"raft": {"election_timeout_ms": 1_000}}) as cluster:
         leader = cluster.wait_for_leader()
         with leader.connect() as client:
             for count in range(1, 101):

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from ironkv.exit_status import NO_INPUT, USAGE
-from ironkv.tools.cluster import free_ports
+from ironkv.testing import free_ports
 from ironkv.tools.ctl.__main__ import main
 
 

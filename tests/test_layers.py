@@ -61,6 +61,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "process_info", "rdb", "replication.state_machine", "storage.disk_space", "storage.flush", "tls",
         "units",
     },
+    "testing": {"client", "tools"},
 }  # fmt: skip
 
 # Pure: no I/O, no clock, no awaiting. C code that only computes is allowed.

@@ -6,7 +6,7 @@ tool that has to report it. `start_cluster` and the modules it imports need only
 
     processes         process identity, signals, and free ports
     nodes             one node from outside: its settings, its process, its INFO fields
-    cluster           several nodes: find the leader, wait for a condition; throwaway clusters for tests
+    cluster           several nodes: find the leader, wait for a condition
     start_cluster     the commands of start_cluster.sh and `ironkv-cluster`
     smoke_test        `start_cluster.sh test`
     workload          writers that record acknowledged writes, and the check that none is missing

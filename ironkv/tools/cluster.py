@@ -1,33 +1,22 @@
-"""Clusters from outside: find the leader, wait for conditions, start throwaway clusters for tests."""
+"""Clusters from outside: find the leader, wait for conditions, write the file of a node."""
 
 from __future__ import annotations
 
 import contextlib
-import os
-import random
-import shutil
 import signal
-import socket
-import tempfile
 import time
-from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
-from types import TracebackType
-from typing import Self, TypeVar
+from typing import TypeVar
 
-from ironkv.client.connection import PASSWORDS, Client, ErrorReply, Reply
-from ironkv.tools.nodes import LEADER, Facts, Node, Settings
+from ironkv.client.connection import Client, ErrorReply, Reply
+from ironkv.tools.nodes import LEADER, Facts, Node
 
 T = TypeVar("T")
 TomlValue = str | int | bool | float
 Sections = Mapping[str, Mapping[str, TomlValue]]
 
 TIMEOUT = 60.0  # seconds; long enough for a machine that is busy with other work
-PORTS_IN_A_BLOCK = 300
-_ports: deque[int] = deque()
-_locks: list[socket.socket] = []
 
 
 class NeverHappened(AssertionError):
@@ -53,7 +42,7 @@ def wait_for(
         pause = min(1.2 * pause, longest)
 
 
-class Cluster:
+class NodeSet:
     """The nodes of one cluster."""
 
     def __init__(self, nodes: Sequence[Node]) -> None:
@@ -172,73 +161,6 @@ class Cluster:
             raise NeverHappened("\n".join(lines)) from None
 
 
-class ThrowawayCluster(Cluster):
-    """A temporary cluster on free ports in its own directory, which `close` deletes.
-
-    `settings` go into every node's file: `{"raft": {"reads": "read_index"}}`. The HTTP ports are off unless
-    `settings` contain `{"http": {"enabled": True}}`.
-    """
-
-    def __init__(
-        self,
-        size: int = 3,
-        *,
-        parent: Path | None = None,
-        settings: Sections | None = None,
-        environment: Mapping[str, str] | None = None,
-    ) -> None:
-        self.directory = Path(tempfile.mkdtemp(prefix="ironkv-", dir=parent))
-        self._settings = settings or {}
-        self._environment = {**surroundings(), **(environment or {})}
-        ports = free_ports(3 * size)
-        members = [(f"node{i + 1}", ports[3 * i], ports[3 * i + 1]) for i in range(size)]
-        http_ports = {members[i][0]: ports[3 * i + 2] for i in range(size)}
-        config = self.directory / "config"
-        config.mkdir()
-        nodes = []
-        for node_id, _, _ in members:
-            nodes.append(self._node(node_id, node_file(node_id, members, self._settings, http_ports)))
-        super().__init__(nodes)
-
-    def _node(self, node_id: str, file: str) -> Node:
-        path = self.directory / "config" / f"{node_id}.toml"
-        path.write_text(file)
-        return Node(Settings.read(path), self.directory, environment=self._environment)
-
-    def newcomer(self, node_id: str, by: Node, otherwise: Mapping[str, TomlValue] | None = None) -> Node:
-        """Return a new node that joins through the node `by` when it is started.
-
-        The new node is not in `nodes` yet. `otherwise` goes into its cluster section.
-        """
-        port, cluster_port, http_port = free_ports(3)
-        cluster = {
-            **self._settings.get("cluster", {}), "enabled": True, "join": by.address, **(otherwise or {})
-        }  # fmt: skip
-        settings = {**self._settings, "cluster": cluster}
-        file = node_file(node_id, [(node_id, port, cluster_port)], settings, {node_id: http_port})
-        return self._node(node_id, file)
-
-    def __enter__(self) -> Self:
-        try:
-            self.start()
-        except BaseException:
-            self.close()
-            raise
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self.close()
-
-    def close(self) -> None:
-        """Kill all nodes and delete the directory. No data is kept, so no node needs to stop gracefully."""
-        for node in self.nodes:
-            node.resume()
-        self.kill_all()
-        shutil.rmtree(self.directory, ignore_errors=True)
-
-
 def node_file(
     node_id: str,
     members: Sequence[tuple[str, int, int]],
@@ -276,48 +198,6 @@ def node_file(
     return "\n".join(lines)
 
 
-def free_ports(count: int) -> list[int]:
-    """Return free ports that this function gives to no other process.
-
-    So a restarted node finds its port still free. The ports are below the range that the system uses for
-    outgoing connections. Raises RuntimeError.
-    """
-    chosen: list[int] = []
-    with contextlib.ExitStack() as held:
-        for _ in range(2 * PORTS_IN_A_BLOCK):
-            if not _ports:
-                _reserve_block()
-            port = _ports.popleft()
-            _ports.append(port)  # reuse the ports in turn, the most recent ones last
-            probe = held.enter_context(socket.socket())
-            with contextlib.suppress(OSError):
-                probe.bind(("127.0.0.1", port))
-                chosen.append(port)
-            if len(chosen) == count:
-                return chosen
-    raise RuntimeError(f"not {count} free ports from {min(_ports)} to {max(_ports)}")
-
-
-def _reserve_block() -> None:
-    """Reserve a block of ports for this process.
-
-    The first port of the block is the lock: it stays bound until this process ends.
-    """
-    blocks = list(range(20_000, 32_000, PORTS_IN_A_BLOCK))
-    random.SystemRandom().shuffle(blocks)
-    for first in blocks:
-        lock = socket.socket()
-        try:
-            lock.bind(("127.0.0.1", first))
-        except OSError:
-            lock.close()
-        else:
-            _locks.append(lock)
-            _ports.extend(range(first + 1, first + PORTS_IN_A_BLOCK))
-            return
-    raise RuntimeError("other processes have reserved all ports from 20000 to 32000")
-
-
 def _toml_table(heading: str, values: Mapping[str, TomlValue]) -> list[str]:
     return [heading, *(f"{key} = {_toml(value)}" for key, value in values.items()), ""]
 
@@ -326,12 +206,3 @@ def _toml(value: TomlValue) -> str:
     if isinstance(value, bool):
         return "true" if value else "false"
     return f'"{value}"' if isinstance(value, str) else str(value)
-
-
-def surroundings() -> dict[str, str]:
-    """Return the environment for a throwaway node: this tool's code, and none of the user's settings."""
-    root = str(Path(__file__).resolve().parents[2])
-    theirs = ("IRONKV_", *PASSWORDS)
-    kept = {name: value for name, value in os.environ.items() if not name.startswith(theirs)}
-    path = kept.get("PYTHONPATH", "")
-    return {**kept, "PYTHONPATH": os.pathsep.join([root, path]) if path else root}

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 
 from ironkv.client.connection import Client, ErrorReply, ProtocolFault
 from ironkv.keyspace.slots import slot_of
-from ironkv.tools.cluster import Cluster, NeverHappened, wait_for
+from ironkv.tools.cluster import NeverHappened, NodeSet, wait_for
 from ironkv.tools.nodes import Node
 
 TIMEOUT = 5.0
@@ -32,7 +32,7 @@ def expect(found: object, wanted: object, what: str) -> None:
 class Subject:
     """Context of the checks: the cluster, a connection to its leader, and a prefix for their keys."""
 
-    cluster: Cluster
+    cluster: NodeSet
     leader: Node
     client: Client
     prefix: str
@@ -171,7 +171,7 @@ CHECKS: tuple[Callable[[Subject], None], ...] = (
 )
 
 
-def run(cluster: Cluster) -> int:
+def run(cluster: NodeSet) -> int:
     """Run all checks and print one line each, then the score. Return 0 if all passed, else 1."""
     passed = 0
     leader = cluster.leader()
@@ -202,7 +202,7 @@ def _problem(check: Callable[[Subject], None], on: Subject) -> str:
 
 
 @contextlib.contextmanager
-def _prepared(cluster: Cluster, leader: Node) -> Iterator[Subject]:
+def _prepared(cluster: NodeSet, leader: Node) -> Iterator[Subject]:
     prefix = f"ironkv-quick-check:{secrets.token_hex(4)}:"
     with leader.connect(TIMEOUT) as client:
         try:

@@ -25,7 +25,7 @@ from pathlib import Path
 from ironkv import exit_status
 from ironkv.process_info import port_holder
 from ironkv.tools import smoke_test
-from ironkv.tools.cluster import Cluster, Sections, node_file
+from ironkv.tools.cluster import NodeSet, Sections, node_file
 from ironkv.tools.nodes import CANDIDATE, FOLLOWER, LEADER, LOADING, LOCKED, Facts, Node, Settings
 from ironkv.tools.processes import port_is_free
 
@@ -187,7 +187,7 @@ def logs(arguments: list[str]) -> int:  # noqa: RET503 - exec does not return
 # Starting and stopping
 
 
-def _start_nodes(cluster: Cluster, wanted: Sequence[Node]) -> None:
+def _start_nodes(cluster: NodeSet, wanted: Sequence[Node]) -> None:
     absent = [node for node in wanted if node.process() is None]
     for node in wanted:
         if node not in absent:
@@ -206,7 +206,7 @@ def _start_nodes(cluster: Cluster, wanted: Sequence[Node]) -> None:
     _wait_until_whole(cluster, absent)
 
 
-def _share_secret(cluster: Cluster, *, make: bool) -> None:
+def _share_secret(cluster: NodeSet, *, make: bool) -> None:
     """Pass a shared secret to the nodes in their environment, unless their settings contain one.
 
     `make`: create the secret if the cluster is new and has no nodes elsewhere. An existing cluster without a
@@ -248,7 +248,7 @@ def _check_ports(nodes: Sequence[Node]) -> None:
         raise Refused("\n  ".join(taken) + "\nNothing was started.", exit_status.UNAVAILABLE)
 
 
-def _wait_until_whole(cluster: Cluster, started: Sequence[Node]) -> None:
+def _wait_until_whole(cluster: NodeSet, started: Sequence[Node]) -> None:
     """Wait until there is a leader, and the nodes that run answer and are not recovering.
 
     While the nodes of a new cluster recover, all of them are needed: the others would wait for what a missing
@@ -331,7 +331,7 @@ def _stop_nodes(nodes: Sequence[Node]) -> None:
 # Status
 
 
-def _show(cluster: Cluster) -> int:
+def _show(cluster: NodeSet) -> int:
     """Print the state of all nodes, and return the exit status for it."""
     rows = _read_rest(cluster)
     _print_table(cluster, rows)
@@ -341,7 +341,7 @@ def _show(cluster: Cluster) -> int:
     return exit_status.NO_PERMISSION if locked else exit_status.FAILED
 
 
-def _read_status(cluster: Cluster) -> list[Row]:
+def _read_status(cluster: NodeSet) -> list[Row]:
     facts = cluster.facts()
     rows = []
     for node in cluster.nodes:
@@ -350,7 +350,7 @@ def _read_status(cluster: Cluster) -> list[Row]:
     return rows
 
 
-def _read_rest(cluster: Cluster) -> list[Row]:
+def _read_rest(cluster: NodeSet) -> list[Row]:
     """Query the nodes, and wait for up to ELECTION_PATIENCE until an election is over."""
     rows = _read_status(cluster)
     deadline = time.monotonic() + ELECTION_TIMEOUT
@@ -387,7 +387,7 @@ def _role(row: Row) -> str:
     return row.facts.role if row.facts else ""
 
 
-def _print_table(cluster: Cluster, rows: Sequence[Row]) -> None:
+def _print_table(cluster: NodeSet, rows: Sequence[Row]) -> None:
     for row in rows:
         facts = row.facts
         up = row.pid is not None or (facts is not None and facts.role in ROLES)
@@ -455,7 +455,7 @@ def create_config() -> None:
     print(f"· created the files of {len(members)} nodes in {config}")
 
 
-def configured() -> Cluster:
+def configured() -> NodeSet:
     """Return the nodes whose files are in the configuration directory. Raises Refused."""
     directory = _directory()
     os.environ.pop("IRONKV_START_DIR", None)
@@ -469,12 +469,12 @@ def configured() -> Cluster:
         )
     installed = Path(sys.executable).with_name("ironkv-server")
     command = (str(installed),) if installed.exists() else (sys.executable, "-m", "ironkv")
-    cluster = Cluster([Node(Settings.read(path), directory, command=command) for path in files])
+    cluster = NodeSet([Node(Settings.read(path), directory, command=command) for path in files])
     _share_secret(cluster, make=False)
     return cluster
 
 
-def _chosen(cluster: Cluster, names: Sequence[str]) -> list[Node]:
+def _chosen(cluster: NodeSet, names: Sequence[str]) -> list[Node]:
     known = {node.id: node for node in cluster.nodes}
     for name in names:
         if name not in known:

@@ -13,7 +13,7 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from ironkv.tools.cluster import wait_for
+from ironkv.testing import wait_for
 from tests.chaos.clients import Load
 from tests.chaos.faults import Faults
 from tests.chaos.hosts import Hosts, build_weather

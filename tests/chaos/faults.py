@@ -10,7 +10,7 @@ from random import Random
 from typing import Final
 
 from ironkv.client.connection import ErrorReply, ProtocolFault, maps
-from ironkv.tools.cluster import NeverHappened, wait_for
+from ironkv.testing import NeverHappened, wait_for
 from tests.chaos.hosts import FIRST, TIMEOUT_MS, Host, Hosts
 
 Undo = Callable[[], None]

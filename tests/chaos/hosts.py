@@ -12,7 +12,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from ironkv.tools.cluster import wait_for
+from ironkv.testing import wait_for
 from ironkv.tools.nodes import Node, Settings
 from tests.chaos.network import Network
 

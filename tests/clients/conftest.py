@@ -7,14 +7,14 @@ from pathlib import Path
 
 import pytest
 
-from ironkv.tools.cluster import ThrowawayCluster
+from ironkv.testing import Cluster
 
 VERY_CALM = {"raft": {"election_timeout_ms": 3_000}}
 
 
 @pytest.fixture(scope="package")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ThrowawayCluster]:
-    with ThrowawayCluster(parent=tmp_path_factory.mktemp("clients"), settings=VERY_CALM) as running:
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with Cluster(parent=tmp_path_factory.mktemp("clients"), settings=VERY_CALM) as running:
         yield running
 
 

@@ -22,7 +22,7 @@ from redis.cluster import ClusterNode, RedisCluster
 from redis.retry import Retry
 from redis.sentinel import Sentinel
 
-from ironkv.tools.cluster import ThrowawayCluster, wait_for
+from ironkv.testing import Cluster, wait_for
 from tests.clients.conftest import programs
 
 ENOUGH: Final = 20
@@ -138,7 +138,7 @@ def main() -> None:
         pauses: dict[str, list[float]] = {}
         errors: dict[str, Counter[str]] = {}
         settings = {"server": {"on_follower_write": mode}}
-        with ThrowawayCluster(settings=settings) as cluster, tempfile.TemporaryDirectory() as directory:
+        with Cluster(settings=settings) as cluster, tempfile.TemporaryDirectory() as directory:
             for _ in range(KILLS):
                 leader = cluster.wait_for_leader()
                 cluster.wait_until_level()

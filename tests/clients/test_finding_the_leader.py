@@ -14,7 +14,7 @@ import redis
 from redis.cluster import ClusterNode, RedisCluster
 from redis.sentinel import Sentinel
 
-from ironkv.tools.cluster import ThrowawayCluster, wait_for
+from ironkv.testing import Cluster, wait_for
 from tests.clients.crew import run
 from tests.clients.failover import LIBRARIES, NodeWriter, PythonWriter
 from tests.clients.test_libraries import node_complaint
@@ -23,7 +23,7 @@ from tests.redis_programs import ANY_REDIS, lacking
 CALM = {"raft": {"election_timeout_ms": 1_000}}
 
 
-def _kill_the_leader(cluster: ThrowawayCluster, start: Callable[[], list[Any]]) -> None:
+def _kill_the_leader(cluster: Cluster, start: Callable[[], list[Any]]) -> None:
     """Kill the leader under load. All writers must continue, and no acknowledged write may be lost."""
     writers: list[Any] = []
     leader = cluster.wait_for_leader()
@@ -47,20 +47,20 @@ def _kill_the_leader(cluster: ThrowawayCluster, start: Callable[[], list[Any]]) 
 
 
 @pytest.fixture(scope="module")
-def redirecting(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ThrowawayCluster]:
+def redirecting(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     settings = {**CALM, "server": {"on_follower_write": "redirect"}}
-    with ThrowawayCluster(parent=tmp_path_factory.mktemp("redirect"), settings=settings) as running:
+    with Cluster(parent=tmp_path_factory.mktemp("redirect"), settings=settings) as running:
         yield running
 
 
 @pytest.fixture(scope="module")
-def watched(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ThrowawayCluster]:
+def watched(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     settings = {**CALM, "server": {"on_follower_write": "readonly"}}
-    with ThrowawayCluster(parent=tmp_path_factory.mktemp("sentinel"), settings=settings) as running:
+    with Cluster(parent=tmp_path_factory.mktemp("sentinel"), settings=settings) as running:
         yield running
 
 
-def _ports(cluster: ThrowawayCluster) -> list[int]:
+def _ports(cluster: Cluster) -> list[int]:
     """Return the ports, those of followers first, so that clients have to look for the leader."""
     leader = cluster.wait_for_leader()
     return [node.port for node in sorted(cluster.nodes, key=lambda node: node is leader)]
@@ -69,7 +69,7 @@ def _ports(cluster: ThrowawayCluster) -> list[int]:
 # -- Redis Cluster
 
 
-def test_follower_redirects_to_the_leader_with_moved(redirecting: ThrowawayCluster) -> None:
+def test_follower_redirects_to_the_leader_with_moved(redirecting: Cluster) -> None:
     leader = redirecting.wait_for_leader()
     for follower in redirecting.followers(leader):
         with redis.Redis(port=follower.port, decode_responses=True) as client:
@@ -83,7 +83,7 @@ def test_follower_redirects_to_the_leader_with_moved(redirecting: ThrowawayClust
             assert client.execute_command("ASKING") in ("OK", True)
 
 
-def test_select_is_refused_in_transactions(redirecting: ThrowawayCluster) -> None:
+def test_select_is_refused_in_transactions(redirecting: Cluster) -> None:
     with redirecting.connect_to_leader() as client:
         for words in (("MULTI",), ("SELECT", "1"), ("SET", "one database", "1")):
             client.call(*words)
@@ -91,7 +91,7 @@ def test_select_is_refused_in_transactions(redirecting: ThrowawayCluster) -> Non
         assert client.call("GET", "one database") == b"1"
 
 
-def test_cluster_links_lists_all_connections(redirecting: ThrowawayCluster) -> None:
+def test_cluster_links_lists_all_connections(redirecting: Cluster) -> None:
     """Nodes connect to each other in both directions. CLUSTER NODES shows the same ids."""
     redirecting.wait_until_level()
     for node in redirecting.nodes:
@@ -103,7 +103,7 @@ def test_cluster_links_lists_all_connections(redirecting: ThrowawayCluster) -> N
         assert all(isinstance(link["create-time"], int) for link in links)
 
 
-def test_redis_cli_follows_redirects(redirecting: ThrowawayCluster, tmp_path: Path) -> None:
+def test_redis_cli_follows_redirects(redirecting: Cluster, tmp_path: Path) -> None:
     follower = redirecting.followers()[0]
     said = run(
         [ANY_REDIS.require().program("cli"), "-c", "-p", str(follower.port), "SET", "by redis-cli", "1"],
@@ -112,7 +112,7 @@ def test_redis_cli_follows_redirects(redirecting: ThrowawayCluster, tmp_path: Pa
     assert said.strip() == "OK"
 
 
-def test_clients_of_redis_cluster_follow_a_failover(redirecting: ThrowawayCluster, tmp_path: Path) -> None:
+def test_clients_of_redis_cluster_follow_a_failover(redirecting: Cluster, tmp_path: Path) -> None:
     ports = _ports(redirecting)
 
     def start() -> list[Any]:
@@ -130,7 +130,7 @@ def test_clients_of_redis_cluster_follow_a_failover(redirecting: ThrowawayCluste
 # -- Sentinel
 
 
-def test_clients_of_sentinel_follow_a_failover(watched: ThrowawayCluster, tmp_path: Path) -> None:
+def test_clients_of_sentinel_follow_a_failover(watched: Cluster, tmp_path: Path) -> None:
     ports = _ports(watched)
 
     def start() -> list[Any]:
@@ -146,7 +146,7 @@ def test_clients_of_sentinel_follow_a_failover(watched: ThrowawayCluster, tmp_pa
         lacking(complaint)
 
 
-def test_leadership_transfer_is_announced_to_sentinel_clients(watched: ThrowawayCluster) -> None:
+def test_leadership_transfer_is_announced_to_sentinel_clients(watched: Cluster) -> None:
     """The old leader keeps running, so clients learn of the new one only from the old one's replies."""
     old = watched.wait_for_leader()
     new = watched.followers(old)[0]

@@ -12,8 +12,7 @@ from typing import Any
 import pytest
 import redis
 
-from ironkv.tools.cluster import ThrowawayCluster, wait_for
-from ironkv.tools.nodes import Node
+from ironkv.testing import Cluster, Node, wait_for
 from tests.clients.test_finding_the_leader import CALM, NodeWriter
 from tests.clients.test_libraries import node_complaint
 from tests.redis_programs import lacking
@@ -24,14 +23,14 @@ LOST = "the leader was lost before this was read"
 
 
 @pytest.fixture(scope="module")
-def forwarding(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ThrowawayCluster]:
+def forwarding(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     settings = {**CALM, "server": {"on_follower_write": "forward"}}
-    with ThrowawayCluster(parent=tmp_path_factory.mktemp("forward"), settings=settings) as running:
+    with Cluster(parent=tmp_path_factory.mktemp("forward"), settings=settings) as running:
         yield running
 
 
 @pytest.fixture
-def follower(forwarding: ThrowawayCluster) -> Node:
+def follower(forwarding: Cluster) -> Node:
     return forwarding.followers()[0]
 
 
@@ -56,7 +55,7 @@ def test_a_pipeline_keeps_its_order(client: Any) -> None:
     assert [str(each) if isinstance(each, Exception) else each for each in replies] == expected
 
 
-def test_transactions_and_watch_work(client: Any, forwarding: ThrowawayCluster) -> None:
+def test_transactions_and_watch_work(client: Any, forwarding: Cluster) -> None:
     with forwarding.connect_to_leader() as other, client.pipeline() as pipeline:
         pipeline.watch("a")
         other.call("SET", "a", "1")
@@ -101,7 +100,7 @@ def test_forwarded_transaction_may_contain_node_local_commands(client: Any) -> N
     assert replicas in (1, 2)
 
 
-def test_blocking_pops_and_reads_work(client: Any, forwarding: ThrowawayCluster, follower: Node) -> None:
+def test_blocking_pops_and_reads_work(client: Any, forwarding: Cluster, follower: Node) -> None:
     leader = forwarding.wait_for_leader()
     other = next(node for node in forwarding.nodes if node not in (leader, follower))
     with redis.Redis(port=other.port, decode_responses=True) as pusher:
@@ -126,7 +125,7 @@ def _blocked_sessions(leader: Node) -> bool:
         return bool(client.info("clients")["total_blocking_keys"])
 
 
-def test_disconnected_client_pops_nothing(client: Any, follower: Node, forwarding: ThrowawayCluster) -> None:
+def test_disconnected_client_pops_nothing(client: Any, follower: Node, forwarding: Cluster) -> None:
     leader = forwarding.wait_for_leader()
     with socket.create_connection(("127.0.0.1", follower.port)) as sock:
         sock.sendall(b"BLPOP q 0\r\n")
@@ -136,9 +135,7 @@ def test_disconnected_client_pops_nothing(client: Any, follower: Node, forwardin
     assert client.lrange("q", 0, -1) == ["kept"]
 
 
-def test_client_unblock_ends_a_forwarded_blpop(
-    client: Any, follower: Node, forwarding: ThrowawayCluster
-) -> None:
+def test_client_unblock_ends_a_forwarded_blpop(client: Any, follower: Node, forwarding: Cluster) -> None:
     leader = forwarding.wait_for_leader()
     with follower.connect() as waiting:
         number = waiting.call("CLIENT", "ID")
@@ -172,7 +169,7 @@ def test_scripts_run_with_the_rights_of_the_client(client: Any, follower: Node) 
     assert client.keys() == ["mine:1"]
 
 
-def test_messages_reach_every_node(client: Any, forwarding: ThrowawayCluster) -> None:
+def test_messages_reach_every_node(client: Any, forwarding: Cluster) -> None:
     with redis.Redis(port=forwarding.wait_for_leader().port, decode_responses=True) as other:
         with other.pubsub() as listener:
             listener.subscribe("c")
@@ -264,7 +261,7 @@ def popping(client: Any, name: str) -> list[Any]:
 
 @pytest.mark.parametrize("way", ["killed", "stopped"])
 def test_no_write_is_lost_or_repeated_when_the_leader_goes_down(
-    forwarding: ThrowawayCluster, tmp_path: Path, way: str
+    forwarding: Cluster, tmp_path: Path, way: str
 ) -> None:
     leader = forwarding.wait_for_leader()
     one, other = forwarding.followers(leader)

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from ironkv.client.connection import Client, info
-from ironkv.tools.cluster import ThrowawayCluster, wait_for
+from ironkv.testing import Cluster, wait_for
 from tests.clients.conftest import programs
 from tests.clients.crew import Crew
 from tests.redis_programs import lacking
@@ -34,7 +34,7 @@ OLDEST_NODE = 20
 
 
 @pytest.fixture(scope="module")
-def cache(cluster: ThrowawayCluster) -> Iterator[Client]:
+def cache(cluster: Cluster) -> Iterator[Client]:
     """Add keys to a database from which they are evicted, while the programs use the others."""
     for node in cluster.nodes:
         with node.connect() as client:
@@ -64,7 +64,7 @@ def cache(cluster: ThrowawayCluster) -> Iterator[Client]:
 
 @pytest.fixture(scope="module")
 def crew(
-    cluster: ThrowawayCluster,
+    cluster: Cluster,
     cache: Client,
     request: pytest.FixtureRequest,
     tmp_path_factory: pytest.TempPathFactory,

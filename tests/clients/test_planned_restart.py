@@ -10,7 +10,7 @@ from itertools import pairwise
 import pytest
 import redis
 
-from ironkv.tools.cluster import Cluster, free_ports, surroundings, wait_for
+from ironkv.testing import NodeSet, free_ports, surroundings, wait_for
 from ironkv.tools.nodes import Node, Settings
 
 HOSTS = [f"127.0.0.{number}" for number in (1, 2, 3)]
@@ -19,7 +19,7 @@ PAUSE_MAX_S = 2.0
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeSet]:
     """Start three nodes with the same ports on different addresses, as on three machines."""
     directory = tmp_path_factory.mktemp("restart")
     port, cluster_port = free_ports(2)
@@ -38,7 +38,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         ]
         file.write_text("\n".join(lines) + "\n")
         nodes.append(Node(Settings.read(file), directory, environment=surroundings()))
-    cluster = Cluster(nodes)
+    cluster = NodeSet(nodes)
     try:
         cluster.start()
         yield cluster
@@ -66,7 +66,7 @@ class Counted:
         return max(after - before for before, after in pairwise(self.times))
 
 
-def restart_all(cluster: Cluster, counted: Counted) -> None:
+def restart_all(cluster: NodeSet, counted: Counted) -> None:
     """Restart the nodes as docs/operations.md says: each one once the last one is up to date again."""
     for node in cluster.nodes:
         counted.wait_for_more()
@@ -86,7 +86,7 @@ def check(counted: Counted, library: str) -> None:
     assert counted.pause_s < PAUSE_MAX_S
 
 
-def test_redis_py_sees_no_error(cluster: Cluster) -> None:
+def test_redis_py_sees_no_error(cluster: NodeSet) -> None:
     counted, over = Counted(), threading.Event()
 
     def run() -> None:

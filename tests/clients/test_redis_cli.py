@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from ironkv.tools.cluster import ThrowawayCluster
+from ironkv.testing import Cluster
 from tests.clients.crew import run
 from tests.redis_programs import ANY_REDIS
 
@@ -27,7 +27,7 @@ Ask = Callable[..., str]
 
 
 @pytest.fixture(scope="module")
-def port(cluster: ThrowawayCluster) -> int:
+def port(cluster: Cluster) -> int:
     ANY_REDIS.require()
     return cluster.wait_for_leader().port
 

@@ -1,4 +1,4 @@
-"""Throwaway clusters. Tests that only send commands share one per module; others have their own.
+"""Temporary clusters. Tests that only send commands share one per module; others have their own.
 
 The election timeouts are longer than the default. A short stall of a busy machine then does not depose a
 leader in the middle of a test.
@@ -11,25 +11,25 @@ from pathlib import Path
 
 import pytest
 
-from ironkv.tools.cluster import ThrowawayCluster
+from ironkv.testing import Cluster
 
 CALM = {"raft": {"election_timeout_ms": 1_000}}
 VERY_CALM = {"raft": {"election_timeout_ms": 3_000}}
 
 
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[ThrowawayCluster]:
-    with ThrowawayCluster(parent=tmp_path, settings=CALM) as running:
+def cluster(tmp_path: Path) -> Iterator[Cluster]:
+    with Cluster(parent=tmp_path, settings=CALM) as running:
         yield running
 
 
 @pytest.fixture(scope="module")
-def shared_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ThrowawayCluster]:
-    with ThrowawayCluster(parent=tmp_path_factory.mktemp("shared"), settings=VERY_CALM) as running:
+def shared_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with Cluster(parent=tmp_path_factory.mktemp("shared"), settings=VERY_CALM) as running:
         yield running
 
 
 @pytest.fixture
-def lone_node(tmp_path: Path) -> Iterator[ThrowawayCluster]:
-    with ThrowawayCluster(1, parent=tmp_path) as running:
+def lone_node(tmp_path: Path) -> Iterator[Cluster]:
+    with Cluster(1, parent=tmp_path) as running:
         yield running

@@ -9,19 +9,19 @@ from pathlib import Path
 import pytest
 
 from bench import busy
-from ironkv.tools.cluster import Cluster, ThrowawayCluster
+from ironkv.testing import Cluster, NodeSet
 
 
 @pytest.fixture(scope="module")
-def default_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ThrowawayCluster]:
-    with ThrowawayCluster(parent=tmp_path_factory.mktemp("default"), settings=busy.SETTINGS) as running:
+def default_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with Cluster(parent=tmp_path_factory.mktemp("default"), settings=busy.SETTINGS) as running:
         yield running
 
 
 @pytest.mark.parametrize(
     "name", ["EVAL of 6,000,000 iterations", "SET of 32 MB", "DEL of 50,000 keys", "DEBUG SLEEP 2"]
 )
-def test_heavy_commands_cause_no_election(default_cluster: ThrowawayCluster, name: str) -> None:
+def test_heavy_commands_cause_no_election(default_cluster: Cluster, name: str) -> None:
     case = next(case for case in busy.CASES if case.name == name)
     outcome = busy.run(default_cluster, case, 1)
     assert not outcome.elections
@@ -31,9 +31,9 @@ def test_heavy_commands_cause_no_election(default_cluster: ThrowawayCluster, nam
 @pytest.mark.alone
 @pytest.mark.parametrize("stopped", [False, True], ids=["DEBUG SLEEP", "SIGSTOP"])
 def test_leader_with_a_blocked_event_loop_is_replaced(tmp_path: Path, stopped: bool) -> None:
-    with ThrowawayCluster(parent=tmp_path, settings=busy.SETTINGS) as cluster:
+    with Cluster(parent=tmp_path, settings=busy.SETTINGS) as cluster:
         leader = cluster.wait_for_leader()
-        others = Cluster(cluster.followers(leader))  # a query of the leader would wait for its timeout
+        others = NodeSet(cluster.followers(leader))  # a query of the leader would wait for its timeout
         with leader.connect() as client:
             if stopped:
                 leader.pause()

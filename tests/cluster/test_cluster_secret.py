@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from ironkv.tools.cluster import ThrowawayCluster, surroundings, wait_for
+from ironkv.testing import Cluster, surroundings, wait_for
 from ironkv.tools.workload import WriteLoad
 from tests.cluster.conftest import CALM
 
 
-def restart_with(cluster: ThrowawayCluster, load: WriteLoad, **settings: str) -> None:
+def restart_with(cluster: Cluster, load: WriteLoad, **settings: str) -> None:
     """Restart the nodes one by one with these [cluster] settings. Wait until all are level after each."""
     added = {f"IRONKV_CLUSTER_{name.upper()}": value for name, value in settings.items()}
     for node in cluster.nodes:
@@ -24,7 +24,7 @@ def restart_with(cluster: ThrowawayCluster, load: WriteLoad, **settings: str) ->
 def test_a_running_cluster_gets_a_secret(tmp_path: Path) -> None:
     secret = "the first secret of all"
     open_to_all = {**CALM, "cluster": {"allow_insecure": True}}
-    with ThrowawayCluster(parent=tmp_path, settings=open_to_all) as cluster:
+    with Cluster(parent=tmp_path, settings=open_to_all) as cluster:
         with WriteLoad(cluster.nodes) as load:
             load.wait_acknowledged(50)
             restart_with(cluster, load, secret=secret)

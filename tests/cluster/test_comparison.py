@@ -9,8 +9,7 @@ from pathlib import Path
 import pytest
 
 from ironkv.client.connection import ErrorReply
-from ironkv.tools.cluster import ThrowawayCluster, wait_for
-from ironkv.tools.nodes import Node
+from ironkv.testing import Cluster, Node, wait_for
 
 SETTINGS = {"raft": {"election_timeout_ms": 1_000}, "cluster": {"compare_every_s": 2}}
 COMMAND = (sys.executable, "-m", "tests.cluster.differing_node")
@@ -27,7 +26,7 @@ def read(node: Node, key: str) -> str:
 
 @pytest.mark.parametrize("leads", [False, True])
 def test_diverged_node_serves_nothing_until_it_is_repaired(tmp_path: Path, leads: bool) -> None:
-    cluster = ThrowawayCluster(parent=tmp_path, settings=SETTINGS)
+    cluster = Cluster(parent=tmp_path, settings=SETTINGS)
     wrong = cluster.nodes[1]
     wrong.command = COMMAND
     with cluster:

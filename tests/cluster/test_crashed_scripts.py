@@ -14,8 +14,7 @@ from typing import Any
 import pytest
 
 from ironkv.client.connection import ErrorReply
-from ironkv.tools.cluster import Sections, ThrowawayCluster, wait_for
-from ironkv.tools.nodes import Node
+from ironkv.testing import Cluster, Node, Sections, wait_for
 from tests.cluster.conftest import CALM
 from tests.server.test_tls import Authority
 
@@ -28,15 +27,15 @@ def sha(script: str) -> str:
     return hashlib.sha1(script.encode()).hexdigest()
 
 
-def running(path: Path, size: int = 3, settings: Sections | None = None) -> ThrowawayCluster:
-    cluster = ThrowawayCluster(size, parent=path, settings={**CALM, **(settings or {})})
+def running(path: Path, size: int = 3, settings: Sections | None = None) -> Cluster:
+    cluster = Cluster(size, parent=path, settings={**CALM, **(settings or {})})
     for node in cluster.nodes:
         node.command = COMMAND
     return cluster
 
 
 @pytest.fixture(params=["plain", "secret", "tls"])
-def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[ThrowawayCluster]:
+def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Cluster]:
     settings: dict[str, dict[str, Any]] = {}
     if request.param == "secret":
         settings["cluster"] = {"secret": "a secret that all of them know"}
@@ -66,7 +65,7 @@ def ask(node: Node, script: str) -> str:
         return "gone"
 
 
-def test_a_script_that_crashes_a_leader_is_refused_by_the_others(cluster: ThrowawayCluster) -> None:
+def test_a_script_that_crashes_a_leader_is_refused_by_the_others(cluster: Cluster) -> None:
     leader = cluster.wait_for_leader()
     others = cluster.followers(leader)
     assert ask(leader, CRASH) == "gone"

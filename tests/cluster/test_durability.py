@@ -5,11 +5,11 @@ from __future__ import annotations
 import shutil
 import time
 
-from ironkv.tools.cluster import ThrowawayCluster, wait_for
+from ironkv.testing import Cluster, wait_for
 from ironkv.tools.workload import WriteLoad
 
 
-def test_no_acknowledged_write_is_lost_when_all_nodes_are_killed(cluster: ThrowawayCluster) -> None:
+def test_no_acknowledged_write_is_lost_when_all_nodes_are_killed(cluster: Cluster) -> None:
     loads = []
     for crash in range(3):
         with WriteLoad(cluster.nodes, writers=16, prefix=f"crash{crash}:") as load:
@@ -23,7 +23,7 @@ def test_no_acknowledged_write_is_lost_when_all_nodes_are_killed(cluster: Throwa
                     assert earlier.check(client) == []
 
 
-def test_a_restart_keeps_data_and_deadlines(cluster: ThrowawayCluster) -> None:
+def test_a_restart_keeps_data_and_deadlines(cluster: Cluster) -> None:
     values = {f"key:{i}".encode(): bytes([i, 0, 13, 10]) * 50 for i in range(200)}
     with cluster.connect_to_leader() as client:
         for reply in client.pipeline([("SET", key, value) for key, value in values.items()]):
@@ -39,7 +39,7 @@ def test_a_restart_keeps_data_and_deadlines(cluster: ThrowawayCluster) -> None:
             assert client.call("DBSIZE") == len(values) + 1
 
 
-def test_keys_that_expire_while_all_nodes_are_down_are_deleted(cluster: ThrowawayCluster) -> None:
+def test_keys_that_expire_while_all_nodes_are_down_are_deleted(cluster: Cluster) -> None:
     cluster.write("SET", "brief", "x", "PX", 500)
     cluster.write("SET", "lasting", "x")
     cluster.kill_all()
@@ -57,7 +57,7 @@ def test_keys_that_expire_while_all_nodes_are_down_are_deleted(cluster: Throwawa
     wait_for(gone_everywhere, "brief is gone, lasting is not")
 
 
-def test_single_node_keeps_acknowledged_writes_after_sigkill(lone_node: ThrowawayCluster) -> None:
+def test_single_node_keeps_acknowledged_writes_after_sigkill(lone_node: Cluster) -> None:
     node = lone_node.nodes[0]
     with WriteLoad(lone_node.nodes, writers=16) as load:
         load.wait_acknowledged(500)
@@ -68,7 +68,7 @@ def test_single_node_keeps_acknowledged_writes_after_sigkill(lone_node: Throwawa
         assert client.call("SET", "goes on", "1") == "OK"
 
 
-def test_follower_whose_write_ahead_log_was_cut_forms_no_majority(cluster: ThrowawayCluster) -> None:
+def test_follower_whose_write_ahead_log_was_cut_forms_no_majority(cluster: Cluster) -> None:
     """With the node that was down, it could elect a leader that lacks the acknowledged writes."""
     leader = cluster.wait_for_leader()
     absent, damaged = cluster.followers(leader)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ironkv.client.connection import Client, info
-from ironkv.tools.cluster import TIMEOUT, ThrowawayCluster, wait_for
+from ironkv.testing import TIMEOUT, Cluster, wait_for
 
 MB = 1 << 20
 ROOM = 48 * MB
@@ -26,7 +26,7 @@ def excess(client: Client) -> int:
 
 
 def test_log_caches_do_not_count_against_the_keys_of_a_small_cache() -> None:
-    with ThrowawayCluster(1) as cluster, cluster.connect_to_leader() as client:
+    with Cluster(1) as cluster, cluster.connect_to_leader() as client:
         limit = int(facts(client)["used_memory"]) + 10 * MB
         client.call("CONFIG", "SET", "maxmemory", limit, "maxmemory-policy", "allkeys-lru")
         for number in range(400):
@@ -36,7 +36,7 @@ def test_log_caches_do_not_count_against_the_keys_of_a_small_cache() -> None:
 
 
 def test_cache_stays_within_its_memory_also_under_the_next_leader() -> None:
-    with ThrowawayCluster(3) as cluster:
+    with Cluster(3) as cluster:
         for node in cluster.nodes:
             with node.connect() as client:
                 limit = int(facts(client)["used_memory"]) + ROOM

@@ -6,11 +6,11 @@ import signal
 
 import pytest
 
-from ironkv.tools.cluster import ThrowawayCluster, wait_for
+from ironkv.testing import Cluster, wait_for
 from ironkv.tools.workload import WriteLoad
 
 
-def test_writes_continue_after_the_leader_is_killed(cluster: ThrowawayCluster) -> None:
+def test_writes_continue_after_the_leader_is_killed(cluster: Cluster) -> None:
     leader = cluster.wait_for_leader()
     with WriteLoad(cluster.nodes) as load:
         load.wait_acknowledged(300)
@@ -24,7 +24,7 @@ def test_writes_continue_after_the_leader_is_killed(cluster: ThrowawayCluster) -
             assert load.check(client) == []
 
 
-def test_writes_continue_while_a_follower_is_down(cluster: ThrowawayCluster) -> None:
+def test_writes_continue_while_a_follower_is_down(cluster: Cluster) -> None:
     leader = cluster.wait_for_leader()
     follower = cluster.followers(leader)[0]
     with WriteLoad(cluster.nodes) as load:
@@ -39,7 +39,7 @@ def test_writes_continue_while_a_follower_is_down(cluster: ThrowawayCluster) -> 
         assert load.check(client) == []
 
 
-def test_writes_are_refused_without_a_majority_and_resume_with_it(cluster: ThrowawayCluster) -> None:
+def test_writes_are_refused_without_a_majority_and_resume_with_it(cluster: Cluster) -> None:
     leader = cluster.wait_for_leader()
     others = cluster.followers(leader)
     cluster.write("SET", "before", "1")
@@ -60,7 +60,7 @@ def test_writes_are_refused_without_a_majority_and_resume_with_it(cluster: Throw
     assert cluster.write("SET", "after", "1") == "OK"
 
 
-def test_sigterm_hands_leadership_over(cluster: ThrowawayCluster) -> None:
+def test_sigterm_hands_leadership_over(cluster: Cluster) -> None:
     leader = cluster.wait_for_leader()
     facts = leader.facts()
     assert facts is not None
@@ -79,7 +79,7 @@ def test_sigterm_hands_leadership_over(cluster: ThrowawayCluster) -> None:
         assert load.check(client) == []
 
 
-def test_leader_stops_cleanly_during_a_transfer_to_a_paused_node(cluster: ThrowawayCluster) -> None:
+def test_leader_stops_cleanly_during_a_transfer_to_a_paused_node(cluster: Cluster) -> None:
     """A rolling restart sends SIGTERM right after `ironkv-ctl members transfer`."""
     leader = cluster.wait_for_leader()
     cluster.wait_until_level()
@@ -99,7 +99,7 @@ def test_leader_stops_cleanly_during_a_transfer_to_a_paused_node(cluster: Throwa
 
 
 @pytest.mark.parametrize("how", [signal.SIGTERM, signal.SIGKILL], ids=lambda s: s.name)
-def test_no_write_is_lost_when_nodes_restart_in_turn(cluster: ThrowawayCluster, how: signal.Signals) -> None:
+def test_no_write_is_lost_when_nodes_restart_in_turn(cluster: Cluster, how: signal.Signals) -> None:
     with WriteLoad(cluster.nodes) as load:
         for node in cluster.nodes:
             load.wait_acknowledged(100)

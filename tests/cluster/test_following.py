@@ -8,18 +8,18 @@ from pathlib import Path
 import pytest
 
 from ironkv.client.connection import Client
-from ironkv.tools.cluster import ThrowawayCluster, wait_for
+from ironkv.testing import Cluster, wait_for
 from ironkv.tools.nodes import FOLLOWER, LEADER
 from tests.cluster.conftest import CALM
 
 
-def test_three_nodes_elect_one_leader(shared_cluster: ThrowawayCluster) -> None:
+def test_three_nodes_elect_one_leader(shared_cluster: Cluster) -> None:
     shared_cluster.wait_until_level()
     roles = sorted(facts.role for facts in shared_cluster.facts().values() if facts)
     assert roles == [FOLLOWER, FOLLOWER, LEADER]
 
 
-def test_follower_refuses_writes_and_names_the_leader(shared_cluster: ThrowawayCluster) -> None:
+def test_follower_refuses_writes_and_names_the_leader(shared_cluster: Cluster) -> None:
     leader = shared_cluster.wait_for_leader()
     wanted = f"-NOTLEADER not leader: the leader is {leader.id} at {leader.address}\r\n".encode()
     for follower in shared_cluster.followers(leader):
@@ -30,7 +30,7 @@ def test_follower_refuses_writes_and_names_the_leader(shared_cluster: ThrowawayC
         assert client.call("EXISTS", "refused") == 0
 
 
-def test_a_refused_write_does_not_end_the_pipeline(shared_cluster: ThrowawayCluster) -> None:
+def test_a_refused_write_does_not_end_the_pipeline(shared_cluster: Cluster) -> None:
     follower = shared_cluster.followers()[0]
     with follower.connect() as client:
         replies = client.pipeline([("PING",), ("SET", "refused", "x"), ("ECHO", "still here")])
@@ -38,7 +38,7 @@ def test_a_refused_write_does_not_end_the_pipeline(shared_cluster: ThrowawayClus
     assert str(replies[1]).startswith("NOTLEADER ")
 
 
-def test_followers_serve_the_latest_acknowledged_write(shared_cluster: ThrowawayCluster) -> None:
+def test_followers_serve_the_latest_acknowledged_write(shared_cluster: Cluster) -> None:
     leader = shared_cluster.wait_for_leader()
     others = [node.connect() for node in shared_cluster.followers(leader)]
     try:
@@ -52,7 +52,7 @@ def test_followers_serve_the_latest_acknowledged_write(shared_cluster: Throwaway
             reader.close()
 
 
-def test_reads_on_any_node_are_never_stale(shared_cluster: ThrowawayCluster) -> None:
+def test_reads_on_any_node_are_never_stale(shared_cluster: Cluster) -> None:
     """Readers move from node to node. No read may miss a value that was acknowledged before it."""
     shared_cluster.write("SET", "rising", 0)
     acknowledged = 0
@@ -90,7 +90,7 @@ def test_reads_on_any_node_are_never_stale(shared_cluster: ThrowawayCluster) -> 
     assert not stale
 
 
-def test_pipelined_read_sees_the_write_before_it(shared_cluster: ThrowawayCluster) -> None:
+def test_pipelined_read_sees_the_write_before_it(shared_cluster: Cluster) -> None:
     with shared_cluster.connect_to_leader() as client:
         commands = [
             (verb, "own", i) if verb == "SET" else (verb, "own") for i in range(50) for verb in ("SET", "GET")
@@ -101,11 +101,11 @@ def test_pipelined_read_sees_the_write_before_it(shared_cluster: ThrowawayCluste
 
 @pytest.mark.parametrize("reads", ["lease", "read_index"])
 def test_paused_leader_serves_no_stale_read_after_its_replacement(tmp_path: Path, reads: str) -> None:
-    with ThrowawayCluster(parent=tmp_path, settings={"raft": {"reads": reads, **CALM["raft"]}}) as cluster:
+    with Cluster(parent=tmp_path, settings={"raft": {"reads": reads, **CALM["raft"]}}) as cluster:
         _oversleep(cluster)
 
 
-def _oversleep(cluster: ThrowawayCluster) -> None:
+def _oversleep(cluster: Cluster) -> None:
     sleeper = cluster.wait_for_leader()
     cluster.write("SET", "colour", "red")
     cluster.wait_until_level()
@@ -126,7 +126,7 @@ def _oversleep(cluster: ThrowawayCluster) -> None:
             assert client.call("GET", "colour") == b"blue"
 
 
-def _write_on_another(cluster: ThrowawayCluster, not_on: str, *command: str) -> None:
+def _write_on_another(cluster: Cluster, not_on: str, *command: str) -> None:
     awake = [node for node in cluster.nodes if node.id != not_on]
 
     def done() -> bool:

@@ -10,24 +10,24 @@ from pathlib import Path
 
 import pytest
 
-from ironkv.tools.cluster import ThrowawayCluster, wait_for
+from ironkv.testing import Cluster, wait_for
 from ironkv.tools.processes import Process
 from tests.fork_server import ROOT, ForkedProcess
 
 INTERRUPTED = """
 import os, signal, sys
 from pathlib import Path
-from ironkv.tools.cluster import ThrowawayCluster
+from ironkv.testing import Cluster
 from tests import fork_server
 fork_server.install()
-with ThrowawayCluster(1, parent=Path(sys.argv[1])) as cluster:
+with Cluster(1, parent=Path(sys.argv[1])) as cluster:
     print(cluster.nodes[0].process().pid, flush=True)
     os.kill(os.getpid(), signal.SIGKILL)
 """
 
 
 def test_exit_status_is_that_of_the_process(tmp_path: Path) -> None:
-    with ThrowawayCluster(1, parent=tmp_path) as cluster:
+    with Cluster(1, parent=tmp_path) as cluster:
         (node,) = cluster.nodes
         assert isinstance(node._child, ForkedProcess)
         with pytest.raises(subprocess.TimeoutExpired):

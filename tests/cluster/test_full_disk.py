@@ -13,8 +13,7 @@ from pathlib import Path
 import pytest
 
 from ironkv.client.connection import ErrorReply
-from ironkv.tools.cluster import ThrowawayCluster, wait_for
-from ironkv.tools.nodes import Node
+from ironkv.testing import Cluster, Node, wait_for
 from tests.small_disk import small_disk
 
 SIZE_MB = 48
@@ -33,7 +32,7 @@ def disk(tmp_path: Path) -> Iterator[Path]:
 
 @pytest.fixture
 def node(disk: Path, tmp_path: Path) -> Iterator[Node]:
-    cluster = ThrowawayCluster(1, parent=disk, settings=SETTINGS)
+    cluster = Cluster(1, parent=disk, settings=SETTINGS)
     (node,) = cluster.nodes
     node.log_path = tmp_path / "log"  # the full disk has no space for the line that reports it
     with cluster:
@@ -95,7 +94,7 @@ def test_only_writes_that_add_data_are_refused_at_the_reserve(node: Node) -> Non
 
 def test_deletes_free_space_although_the_snapshots_have_no_free_pages(disk: Path) -> None:
     settings = {**SETTINGS, "snapshot": {"after_journal_bytes": "1gb"}}
-    with ThrowawayCluster(1, parent=disk, settings=settings) as cluster:
+    with Cluster(1, parent=disk, settings=settings) as cluster:
         (node,) = cluster.nodes
         count, _ = fill(node, "key", 10_000)
         with node.connect(30) as client:

@@ -9,8 +9,7 @@ import threading
 import time
 
 from ironkv.client.connection import ErrorReply
-from ironkv.tools.cluster import ThrowawayCluster
-from ironkv.tools.nodes import Node
+from ironkv.testing import Cluster, Node
 
 TIMEOUT_S = 10.0
 ROUNDS = int(os.environ.get("IRONKV_HOSTILE_SCRIPTS", "12"))
@@ -44,7 +43,7 @@ def send(node: Node, script: str) -> None:
         client.call("EVAL", script, 0)
 
 
-def write(cluster: ThrowawayCluster, wait_s: float) -> bool:
+def write(cluster: Cluster, wait_s: float) -> bool:
     """Return whether any node acknowledges a write in time."""
     until = time.monotonic() + wait_s
     while time.monotonic() < until:
@@ -56,13 +55,13 @@ def write(cluster: ThrowawayCluster, wait_s: float) -> bool:
     return False
 
 
-def ask_all(cluster: ThrowawayCluster, *words: str) -> None:
+def ask_all(cluster: Cluster, *words: str) -> None:
     for node in cluster.nodes:
         with contextlib.suppress(OSError, ErrorReply), node.connect(1) as client:
             client.call(*words)
 
 
-def test_writes_resume_after_any_hostile_script(cluster: ThrowawayCluster) -> None:
+def test_writes_resume_after_any_hostile_script(cluster: Cluster) -> None:
     chance = random.Random(int(os.environ.get("IRONKV_SEED", "1")))
     for number in range(ROUNDS):
         script = chance.choice(BEFORE) + (WORK[number] if number < len(WORK) else chance.choice(WORK))

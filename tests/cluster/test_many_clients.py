@@ -10,12 +10,12 @@ from pathlib import Path
 import pytest
 
 from ironkv.client.connection import ErrorReply
-from ironkv.tools.cluster import ThrowawayCluster, wait_for
+from ironkv.testing import Cluster, wait_for
 from tests.cluster.conftest import VERY_CALM
 
 
 def test_clients_leave_files_for_raft_and_the_disk(tmp_path: Path) -> None:
-    cluster = ThrowawayCluster(parent=tmp_path, settings={**VERY_CALM, "http": {"enabled": True}})
+    cluster = Cluster(parent=tmp_path, settings={**VERY_CALM, "http": {"enabled": True}})
     for node in cluster.nodes:
         node.command = ("sh", "-c", 'ulimit -n 300; exec "$@"', "sh", *node.command)
     with cluster, contextlib.ExitStack() as stack:

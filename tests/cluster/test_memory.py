@@ -9,8 +9,7 @@ import pytest
 
 from ironkv.client.connection import Client, ErrorReply, info
 from ironkv.commands.admin.process_memory import WORTH_RETURNING
-from ironkv.tools.cluster import TIMEOUT, Cluster, ThrowawayCluster, wait_for
-from ironkv.tools.nodes import Node
+from ironkv.testing import TIMEOUT, Cluster, Node, NodeSet, wait_for
 
 MB = 1 << 20
 COUNT = 24_000
@@ -31,7 +30,7 @@ LOADS = {
 
 @pytest.fixture(scope="module")
 def alone() -> Iterator[Node]:
-    with ThrowawayCluster(1) as cluster:
+    with Cluster(1) as cluster:
         yield cluster.nodes[0]
 
 
@@ -86,7 +85,7 @@ def test_used_memory_grows_with_the_process(alone: Node) -> None:
 
 
 def test_pages_are_returned_after_large_deletes() -> None:
-    with ThrowawayCluster(1) as cluster, cluster.connect_to_leader() as client:
+    with Cluster(1) as cluster, cluster.connect_to_leader() as client:
         (alone,) = cluster.nodes
         before = resident(alone)
         kept = WORTH_RETURNING + 40 * MB  # the journal keeps the newest entries, too
@@ -109,7 +108,7 @@ def fill(client: Client) -> None:
     raise AssertionError("there is no limit")
 
 
-def limit(cluster: Cluster, room: int) -> None:
+def limit(cluster: NodeSet, room: int) -> None:
     for node in cluster.nodes:
         with node.connect() as client:
             client.call("CONFIG", "SET", "maxmemory", used(client) + room)
@@ -117,7 +116,7 @@ def limit(cluster: Cluster, room: int) -> None:
 
 def test_flushall_frees_memory_for_writes_at_once() -> None:
     """This must hold on every leader, and on nodes that restart with the FLUSHALL in their log."""
-    with ThrowawayCluster(3) as cluster:
+    with Cluster(3) as cluster:
         limit(cluster, 24 * MB)
         for _ in cluster.nodes:
             leader = cluster.wait_for_leader()
@@ -141,7 +140,7 @@ def test_flushall_frees_memory_for_writes_at_once() -> None:
 
 def test_follower_applies_writes_beyond_its_own_maxmemory() -> None:
     """Only the leader refuses writes. A forwarding follower passes everything on, including transactions."""
-    with ThrowawayCluster(3, settings={"server": {"on_follower_write": "forward"}}) as cluster:
+    with Cluster(3, settings={"server": {"on_follower_write": "forward"}}) as cluster:
         follower = cluster.followers()[0]
         with follower.connect() as client:
             client.call("CONFIG", "SET", "maxmemory", "1")

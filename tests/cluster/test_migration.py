@@ -13,7 +13,7 @@ import pytest
 from ironkv import exit_status
 from ironkv.client.connection import Client, ErrorReply, info
 from ironkv.keyspace.migration import READ_ONLY
-from ironkv.tools.cluster import ThrowawayCluster, free_ports, wait_for
+from ironkv.testing import Cluster, free_ports, wait_for
 from ironkv.tools.ctl.__main__ import main
 from ironkv.tools.ctl.migrate import LEADER_S
 from tests.cluster.conftest import CALM
@@ -34,18 +34,18 @@ def source(tmp_path: Path) -> Iterator[SourceServer]:
 
 
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[ThrowawayCluster]:
+def cluster(tmp_path: Path) -> Iterator[Cluster]:
     secret = {"cluster": {"secret": "the secret of the cluster"}}
-    with ThrowawayCluster(parent=tmp_path, settings=CALM | secret) as running:
+    with Cluster(parent=tmp_path, settings=CALM | secret) as running:
         yield running
 
 
-def state(cluster: ThrowawayCluster) -> dict[str, str]:
+def state(cluster: Cluster) -> dict[str, str]:
     with cluster.wait_for_leader().connect() as client:
         return info(client.call("INFO", "migration"))
 
 
-def follows(cluster: ThrowawayCluster) -> Callable[[], bool]:
+def follows(cluster: Cluster) -> Callable[[], bool]:
     def is_up() -> bool:
         seen = state(cluster)
         assert seen["migration_state"] != "stopped", seen
@@ -54,12 +54,12 @@ def follows(cluster: ThrowawayCluster) -> Callable[[], bool]:
     return is_up
 
 
-def ctl(cluster: ThrowawayCluster, *words: str) -> int:
+def ctl(cluster: Cluster, *words: str) -> int:
     return main(["--port", str(cluster.wait_for_leader().settings.port), "migrate", *words])
 
 
 def test_nothing_is_lost_or_doubled_when_leaders_die(
-    cluster: ThrowawayCluster, source: SourceServer, monkeypatch: pytest.MonkeyPatch
+    cluster: Cluster, source: SourceServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("IRONKV_SOURCE_PASSWORD", PASSWORD)
     expired_at = fill(source, KEYS, SOON_S)
@@ -94,7 +94,7 @@ def has_keys(client: Client) -> bool:
     return int(info(client.call("INFO", "migration"))["migration_keys"]) > 0
 
 
-def check_equality(source: SourceServer, cluster: ThrowawayCluster, load: Load, expired_at: float) -> None:
+def check_equality(source: SourceServer, cluster: Cluster, load: Load, expired_at: float) -> None:
     time.sleep(max(VOLATILE_S, expired_at - time.monotonic()))
     with source.connect() as theirs, cluster.connect_to_leader() as ours:
         assert ours.call("DEL", "mine") == 1, "the first write of the client that has moved"
@@ -104,7 +104,7 @@ def check_equality(source: SourceServer, cluster: ThrowawayCluster, load: Load, 
 
 
 def test_the_tool_begins_aborts_and_refuses(
-    cluster: ThrowawayCluster, source: SourceServer, capfd: pytest.CaptureFixture[str]
+    cluster: Cluster, source: SourceServer, capfd: pytest.CaptureFixture[str]
 ) -> None:
     address = f"redis://default:{PASSWORD.replace(' ', '%20')}@127.0.0.1:{source.port}"
     with source.connect() as client:
@@ -140,7 +140,7 @@ def test_the_tool_begins_aborts_and_refuses(
 
 
 def test_the_tool_names_a_wrong_address_at_once(
-    cluster: ThrowawayCluster,
+    cluster: Cluster,
     source: SourceServer,
     monkeypatch: pytest.MonkeyPatch,
     capfd: pytest.CaptureFixture[str],
@@ -175,7 +175,7 @@ def test_a_source_with_tls_refuses_writes_after_a_restart(
         running_source(
             tmp_path / "redis", *(word for name, value in options.items() for word in (f"--{name}", value))
         ) as source,
-        ThrowawayCluster(parent=tmp_path, settings=CALM | trust) as cluster,
+        Cluster(parent=tmp_path, settings=CALM | trust) as cluster,
     ):
         with source.connect() as client:
             client.pipeline([["SET", f"key {n}", "x" * 1_000] for n in range(5_000)])
@@ -200,7 +200,7 @@ def test_a_source_with_tls_refuses_writes_after_a_restart(
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs prlimit")
 def test_stream_that_exhausts_the_memory_stops_only_the_migration(
-    cluster: ThrowawayCluster, source: SourceServer
+    cluster: Cluster, source: SourceServer
 ) -> None:
     cluster.write("IRONKV", "FOLLOW", "127.0.0.1", source.port, "AUTH", "default", PASSWORD)
     wait_for(follows(cluster), "the cluster follows")

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from ironkv.client.connection import Client, ErrorReply
-from ironkv.tools.cluster import ThrowawayCluster, free_ports, wait_for
+from ironkv.testing import Cluster, free_ports, wait_for
 from ironkv.tools.ctl import source_fence
 from tests.cluster.test_migration import SOON_S, check_equality, ctl
 from tests.migration.source_server import PASSWORD, SERVERS, SourceServer, running_source
@@ -34,7 +34,7 @@ def password(monkeypatch: pytest.MonkeyPatch) -> None:
 class Tool:
     """`ironkv-ctl migrate --mode scan` in a process of its own."""
 
-    def __init__(self, cluster: ThrowawayCluster, source: SourceServer, *words: str) -> None:
+    def __init__(self, cluster: Cluster, source: SourceServer, *words: str) -> None:
         port = str(cluster.wait_for_leader().settings.port)
         command = [sys.executable, "-m", "ironkv.tools.ctl", "--port", port, "migrate", "--mode", "scan"]
         self.process = subprocess.Popen(
@@ -71,7 +71,7 @@ def managed(tmp_path: Path) -> Iterator[SourceServer]:
 
 
 def test_nothing_is_lost_after_an_interruption_and_a_dead_leader(
-    cluster: ThrowawayCluster, managed: SourceServer
+    cluster: Cluster, managed: SourceServer
 ) -> None:
     expired_at = fill(managed, KEYS, SOON_S)
     with Load(managed, cluster, KEYS, RATE) as load, managed.connect() as theirs:
@@ -93,7 +93,7 @@ def test_nothing_is_lost_after_an_interruption_and_a_dead_leader(
     assert ctl(cluster, "--mode", "scan", f"redis://127.0.0.1:{managed.port}") == 1, "the cluster is in use"
 
 
-def has_keys(cluster: ThrowawayCluster, count: int) -> bool:
+def has_keys(cluster: Cluster, count: int) -> bool:
     keys = cluster.write("DBSIZE")
     return isinstance(keys, int) and keys >= count
 
@@ -102,7 +102,7 @@ def has_keys(cluster: ThrowawayCluster, count: int) -> bool:
 def test_changes_of_consumer_groups_arrive_without_events(tmp_path: Path, wanted: Wanted) -> None:
     with (
         running_source(tmp_path / "redis", *NO_PSYNC, wanted=wanted) as source,
-        ThrowawayCluster(1, parent=tmp_path) as cluster,
+        Cluster(1, parent=tmp_path) as cluster,
         source.connect() as theirs,
     ):
         before = (
@@ -119,7 +119,7 @@ def test_changes_of_consumer_groups_arrive_without_events(tmp_path: Path, wanted
             assert not differences(ours, theirs)
 
 
-def test_a_flushall_at_the_source_is_noticed(cluster: ThrowawayCluster, managed: SourceServer) -> None:
+def test_a_flushall_at_the_source_is_noticed(cluster: Cluster, managed: SourceServer) -> None:
     with managed.connect() as theirs, Tool(cluster, managed) as tool:
         theirs.call("SET", "old", 1)
         tool.read_until("press Enter")
@@ -138,7 +138,7 @@ def test_a_flushall_at_the_source_is_noticed(cluster: ThrowawayCluster, managed:
 
 
 def test_a_source_that_hides_its_settings(
-    cluster: ThrowawayCluster, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+    cluster: Cluster, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     with running_source(tmp_path / "silent", *NO_CONFIG, "--notify-keyspace-events", "K$g") as source:
         assert ctl(cluster, "--mode", "scan", "--finish", f"redis://127.0.0.1:{source.port}") == 1
@@ -157,7 +157,7 @@ def test_a_source_that_hides_its_settings(
 
 
 def test_a_source_without_dump_is_refused_at_once(
-    cluster: ThrowawayCluster, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+    cluster: Cluster, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     with running_source(tmp_path / "redis", "--rename-command", "DUMP", "") as source:
         assert ctl(cluster, "--mode", "scan", "--finish", f"redis://127.0.0.1:{source.port}") == 1
@@ -181,7 +181,7 @@ def test_a_slow_switch_is_undone(managed: SourceServer, monkeypatch: pytest.Monk
 
 
 def test_a_shard_of_a_redis_cluster_is_refused(
-    cluster: ThrowawayCluster, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+    cluster: Cluster, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     buses = free_ports(2)
     shards = [

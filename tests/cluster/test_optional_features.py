@@ -15,8 +15,8 @@ import pytest
 from ironkv import process_info
 from ironkv.commands.admin import process_memory
 from ironkv.node import crash_reporter, huge_pages
+from ironkv.testing import Cluster
 from ironkv.tools import processes
-from ironkv.tools.cluster import ThrowawayCluster
 from ironkv.tools.ctl import disk
 from ironkv.tools.processes import Process
 from tests.cluster.limited_node import FULL_FLUSHES
@@ -39,7 +39,7 @@ LACKING = {
 @pytest.mark.parametrize("name", LACKING)
 def test_node_writes_restarts_and_reads_back(tmp_path: Path, name: str) -> None:
     # The variable keeps the fork server out, which has imported IronKV with all features.
-    cluster = ThrowawayCluster(1, parent=tmp_path, environment={"PYTHONUTF8": "1"})
+    cluster = Cluster(1, parent=tmp_path, environment={"PYTHONUTF8": "1"})
     (node,) = cluster.nodes
     node.command = (sys.executable, "-m", "tests.cluster.limited_node", LACKING[name])
     with cluster:

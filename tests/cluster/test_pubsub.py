@@ -8,8 +8,7 @@ import pytest
 import redis
 
 from ironkv.client.connection import Client
-from ironkv.tools.cluster import ThrowawayCluster, wait_for
-from ironkv.tools.nodes import Node
+from ironkv.testing import Cluster, Node, wait_for
 
 TIMEOUT_S = 20.0
 
@@ -57,7 +56,7 @@ def until(client: Client, channel: bytes, count: int) -> list[bytes]:
     return found
 
 
-def test_messages_reach_all_nodes_in_order_even_after_a_leader_crash(cluster: ThrowawayCluster) -> None:
+def test_messages_reach_all_nodes_in_order_even_after_a_leader_crash(cluster: Cluster) -> None:
     leader = cluster.wait_for_leader()
     nodes = [leader, *cluster.followers(leader)]
     listeners = [subscribed(node, ("SUBSCRIBE", "ready", "news")) for node in nodes]
@@ -85,7 +84,7 @@ def test_messages_reach_all_nodes_in_order_even_after_a_leader_crash(cluster: Th
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
-def test_redis_py_publishes_and_subscribes(shared_cluster: ThrowawayCluster, protocol: int) -> None:
+def test_redis_py_publishes_and_subscribes(shared_cluster: Cluster, protocol: int) -> None:
     leader = shared_cluster.wait_for_leader()
     follower = shared_cluster.followers(leader)[0]
 
@@ -116,7 +115,7 @@ def test_redis_py_publishes_and_subscribes(shared_cluster: ThrowawayCluster, pro
         assert other.pubsub_numsub("a", "b") == [(b"a", 0), (b"b", 0)]
 
 
-def test_every_node_sends_keyspace_notifications(shared_cluster: ThrowawayCluster) -> None:
+def test_every_node_sends_keyspace_notifications(shared_cluster: Cluster) -> None:
     leader = shared_cluster.wait_for_leader()
     nodes = [leader, *shared_cluster.followers(leader)]
     for node in nodes:

@@ -15,8 +15,7 @@ import redis
 from redis.backoff import ConstantBackoff
 from redis.retry import Retry
 
-from ironkv.tools.cluster import ThrowawayCluster, wait_for
-from ironkv.tools.nodes import Node
+from ironkv.testing import Cluster, Node, wait_for
 from ironkv.tools.workload import WriteLoad
 from tests.cluster.conftest import CALM
 
@@ -26,7 +25,7 @@ SSH = """\
 # Stands in for `ssh NODE systemctl restart ironkv@NODE`.
 import sys
 from pathlib import Path
-from ironkv.tools.cluster import surroundings, wait_for
+from ironkv.testing import surroundings, wait_for
 from ironkv.tools.nodes import Node, Settings
 name, *command = sys.argv[1:]
 assert command == ["systemctl", "restart", f"ironkv@{{name}}"], command
@@ -44,7 +43,7 @@ def procedure() -> str:
     return str(block)
 
 
-def restart_all(cluster: ThrowawayCluster, programs: Path) -> None:
+def restart_all(cluster: Cluster, programs: Path) -> None:
     """Run the documented commands, with stand-ins for ssh, sleep and ironkv-ctl."""
     programs.mkdir()
     (programs / "ssh").write_text(SSH.format(python=sys.executable, directory=str(cluster.directory)))
@@ -67,7 +66,7 @@ def restart_all(cluster: ThrowawayCluster, programs: Path) -> None:
     )
 
 
-def test_rolling_restart_loses_no_writes(cluster: ThrowawayCluster, tmp_path: Path) -> None:
+def test_rolling_restart_loses_no_writes(cluster: Cluster, tmp_path: Path) -> None:
     with WriteLoad(cluster.nodes) as load:
         load.wait_acknowledged(200)
         restart_all(cluster, tmp_path / "programs")
@@ -107,7 +106,7 @@ def test_clients_bound_to_one_node_see_no_errors(tmp_path: Path) -> None:
     """The node forwards writes while leaders change, and is itself restarted."""
     settings = {**CALM, "server": {"on_follower_write": "forward"}}
     over = threading.Event()
-    with ThrowawayCluster(parent=tmp_path, settings=settings) as cluster:
+    with Cluster(parent=tmp_path, settings=settings) as cluster:
         cluster.wait_for_leader()
         stayers = [Stayer(node, over) for node in cluster.nodes]
         for each in stayers:

@@ -10,38 +10,38 @@ from typing import cast
 import pytest
 
 from ironkv.client.connection import Client, ErrorReply, Reply
-from ironkv.tools.cluster import ThrowawayCluster, wait_for
+from ironkv.testing import Cluster, wait_for
 
 
 @pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ThrowawayCluster]:
-    with ThrowawayCluster(1, parent=tmp_path_factory.mktemp("lone")) as running:
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with Cluster(1, parent=tmp_path_factory.mktemp("lone")) as running:
         running.wait_for_leader()
         yield running
 
 
 @pytest.fixture
-def client(node: ThrowawayCluster) -> Iterator[Client]:
+def client(node: Cluster) -> Iterator[Client]:
     with node.nodes[0].connect() as client:
         yield client
 
 
-def _connect(node: ThrowawayCluster) -> socket.socket:
+def _connect(node: Cluster) -> socket.socket:
     return socket.create_connection(("127.0.0.1", node.nodes[0].port), timeout=30)
 
 
-def _ask(node: ThrowawayCluster, *words: str) -> Reply:
+def _ask(node: Cluster, *words: str) -> Reply:
     """Send a command over a new connection, because the tested setting may have closed the others."""
     with node.nodes[0].connect() as client:
         return client.call(*words)
 
 
-def _is_listed(node: ThrowawayCluster, client: socket.socket) -> bool:
+def _is_listed(node: Cluster, client: socket.socket) -> bool:
     host, port = client.getsockname()
     return f"addr={host}:{port} ".encode() in cast(bytes, _ask(node, "CLIENT", "LIST"))
 
 
-def test_idle_clients_are_closed(node: ThrowawayCluster) -> None:
+def test_idle_clients_are_closed(node: Cluster) -> None:
     with closing(_connect(node)) as idle:
         idle.sendall(b"PING\r\n")
         assert idle.recv(100) == b"+PONG\r\n"
@@ -52,7 +52,7 @@ def test_idle_clients_are_closed(node: ThrowawayCluster) -> None:
             _ask(node, "CONFIG", "SET", "timeout", "0")
 
 
-def test_clients_beyond_maxclients_are_rejected(node: ThrowawayCluster, client: Client) -> None:
+def test_clients_beyond_maxclients_are_rejected(node: Cluster, client: Client) -> None:
     assert client.call("CONFIG", "SET", "maxclients", "1") == "OK"
     try:
         with closing(_connect(node)) as one_more:
@@ -64,7 +64,7 @@ def test_clients_beyond_maxclients_are_rejected(node: ThrowawayCluster, client: 
         assert another.call("PING") == "PONG"
 
 
-def test_open_connections_use_a_raised_proto_max_bulk_len(node: ThrowawayCluster, client: Client) -> None:
+def test_open_connections_use_a_raised_proto_max_bulk_len(node: Cluster, client: Client) -> None:
     assert client.call("CONFIG", "SET", "proto-max-bulk-len", "1mb") == "OK"
     try:
         with (
@@ -84,7 +84,7 @@ def test_config_set_applies_all_values_or_none(client: Client) -> None:
     assert client.call("CONFIG", "GET", "maxclients") != [b"maxclients", b"77"]
 
 
-def test_clients_that_do_not_read_are_closed(node: ThrowawayCluster) -> None:
+def test_clients_that_do_not_read_are_closed(node: Cluster) -> None:
     assert _ask(node, "CONFIG", "SET", "client-output-buffer-limit", "normal 1mb 0 0") == "OK"
     try:
         with closing(_connect(node)) as deaf:
@@ -95,7 +95,7 @@ def test_clients_that_do_not_read_are_closed(node: ThrowawayCluster) -> None:
         _ask(node, "CONFIG", "SET", "client-output-buffer-limit", "normal 0 0 0")
 
 
-def test_the_log_level_changes(node: ThrowawayCluster) -> None:
+def test_the_log_level_changes(node: Cluster) -> None:
     def says_so() -> bool:
         return " DEBUG " in node.nodes[0].log_path.read_text()
 

@@ -19,7 +19,7 @@ from bench.machine import describe
 from bench.report import Report
 from bench.throughput import Cell, Run, workloads
 from ironkv.storage.disk_space import filesystem
-from ironkv.tools.cluster import surroundings
+from ironkv.testing import surroundings
 from tests.fork_server import PROGRAM
 
 ROOT = Path(__file__).resolve().parents[2]

@@ -8,15 +8,15 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from ironkv.client.connection import Client, ErrorReply
-from ironkv.tools.cluster import ThrowawayCluster, wait_for
+from ironkv.testing import Cluster, wait_for
 
 SLOW_SCRIPT = "local n = 0 for i = 1, 3000000 do n = n + i end return n"
 """A script that runs for some tens of milliseconds on any machine."""
 
 
 @pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ThrowawayCluster]:
-    with ThrowawayCluster(1, parent=tmp_path_factory.mktemp("inside")) as running:
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with Cluster(1, parent=tmp_path_factory.mktemp("inside")) as running:
         yield running
 
 
@@ -24,7 +24,7 @@ Connect = Callable[[], Client]
 
 
 @pytest.fixture
-def connect(node: ThrowawayCluster) -> Connect:
+def connect(node: Cluster) -> Connect:
     return lambda: node.nodes[0].connect(60)
 
 

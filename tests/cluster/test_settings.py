@@ -11,7 +11,8 @@ from pathlib import Path
 import pytest
 
 from ironkv.client.connection import Client, ErrorReply
-from ironkv.tools.cluster import free_ports, node_file, surroundings, wait_for
+from ironkv.testing import free_ports, surroundings, wait_for
+from ironkv.tools.cluster import node_file
 
 
 def run(

@@ -11,8 +11,7 @@ from pathlib import Path
 import pytest
 
 from ironkv.client.connection import ErrorReply
-from ironkv.tools.cluster import ThrowawayCluster, wait_for
-from ironkv.tools.nodes import Node
+from ironkv.testing import Cluster, Node, wait_for
 from ironkv.tools.workload import WriteLoad
 
 BUSY = {
@@ -28,8 +27,8 @@ BUSY = {
 
 
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[ThrowawayCluster]:
-    with ThrowawayCluster(parent=tmp_path, settings=BUSY) as running:
+def cluster(tmp_path: Path) -> Iterator[Cluster]:
+    with Cluster(parent=tmp_path, settings=BUSY) as running:
         yield running
 
 
@@ -49,7 +48,7 @@ def save(node: Node) -> None:
     wait_for(saved, f"{node.id} has saved")
 
 
-def fill(cluster: ThrowawayCluster, count: int = 3_000) -> None:
+def fill(cluster: Cluster, count: int = 3_000) -> None:
     with cluster.connect_to_leader() as client:
         for start in range(0, count, 100):
             client.pipeline([("SET", f"key:{n}", "x" * 300) for n in range(start, start + 100)])
@@ -97,7 +96,7 @@ def holds_all(node: Node, load: WriteLoad) -> bool:
     return True
 
 
-def test_no_write_is_lost_when_all_nodes_are_killed_during_snapshots(cluster: ThrowawayCluster) -> None:
+def test_no_write_is_lost_when_all_nodes_are_killed_during_snapshots(cluster: Cluster) -> None:
     loads = []
     for crash in range(3):
         with WriteLoad(cluster.nodes, writers=16, prefix=f"crash{crash}:") as load:
@@ -118,7 +117,7 @@ def test_no_write_is_lost_when_all_nodes_are_killed_during_snapshots(cluster: Th
     )
 
 
-def test_restart_from_a_snapshot_restores_all_data(cluster: ThrowawayCluster) -> None:
+def test_restart_from_a_snapshot_restores_all_data(cluster: Cluster) -> None:
     fill(cluster)
     cluster.wait_until_level()
     before = [answers(node) for node in cluster.nodes]
@@ -133,7 +132,7 @@ def test_restart_from_a_snapshot_restores_all_data(cluster: ThrowawayCluster) ->
 
 
 @pytest.mark.parametrize("wiped", [False, True])
-def test_follower_behind_the_trimmed_log_receives_a_snapshot(cluster: ThrowawayCluster, wiped: bool) -> None:
+def test_follower_behind_the_trimmed_log_receives_a_snapshot(cluster: Cluster, wiped: bool) -> None:
     fill(cluster)
     leader = cluster.wait_for_leader()
     follower = cluster.followers(leader)[0]
@@ -163,7 +162,7 @@ def test_follower_behind_the_trimmed_log_receives_a_snapshot(cluster: ThrowawayC
     wait_for(lambda: holds_all(follower, load), "the follower serves, and holds all that was acknowledged")
 
 
-def test_wiped_follower_does_not_help_to_elect_an_outdated_leader(cluster: ThrowawayCluster) -> None:
+def test_wiped_follower_does_not_help_to_elect_an_outdated_leader(cluster: Cluster) -> None:
     """Of the two nodes that acknowledged a write, one is wiped and the other stopped.
 
     The remaining nodes must not elect a leader.
@@ -184,7 +183,7 @@ def test_wiped_follower_does_not_help_to_elect_an_outdated_leader(cluster: Throw
     cluster.wait_until_level()
 
 
-def test_save_lastsave_and_bgrewriteaof_work(cluster: ThrowawayCluster) -> None:
+def test_save_lastsave_and_bgrewriteaof_work(cluster: Cluster) -> None:
     fill(cluster, 500)
     save(cluster.wait_for_leader())
     with cluster.connect_to_leader() as client:

@@ -17,8 +17,8 @@ from typing import Any
 import pytest
 
 from ironkv.process_info import command_line, port_holder
+from ironkv.testing import Cluster, wait_for
 from ironkv.tools import start_cluster
-from ironkv.tools.cluster import ThrowawayCluster, wait_for
 from ironkv.tools.nodes import Facts
 from ironkv.tools.processes import Process, port_is_free
 from tests.cluster.conftest import CALM
@@ -37,7 +37,7 @@ sys.exit(program.main([]))
 class Script:
     """Runner of the script in a temporary directory. `nodes` reads the pid files that the script writes."""
 
-    def __init__(self, cluster: ThrowawayCluster) -> None:
+    def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
         self.nodes = cluster.nodes
 
@@ -63,7 +63,7 @@ class Script:
 
 @pytest.fixture
 def script(tmp_path: Path) -> Iterator[Script]:
-    cluster = ThrowawayCluster(parent=tmp_path, settings=CALM)
+    cluster = Cluster(parent=tmp_path, settings=CALM)
     try:
         yield Script(cluster)
     finally:
@@ -258,7 +258,7 @@ def test_start_reports_a_node_that_ends_meanwhile(script: Script) -> None:
 @pytest.fixture
 def with_password(tmp_path: Path) -> Iterator[Script]:
     settings = {**CALM, "server": {"requirepass": "sesame"}}
-    cluster = ThrowawayCluster(parent=tmp_path, settings=settings)
+    cluster = Cluster(parent=tmp_path, settings=settings)
     try:
         yield Script(cluster)
     finally:
@@ -286,7 +286,7 @@ def test_commands_work_on_a_cluster_with_a_password(with_password: Script) -> No
 def test_commands_work_with_a_tls_only_client_port(tmp_path: Path) -> None:
     mine = Authority(tmp_path / "authority").files("node1")
     files = {"cert_file": mine.certificate, "key_file": mine.key, "ca_cert_file": mine.authority}
-    script = Script(ThrowawayCluster(1, parent=tmp_path, settings=CALM))
+    script = Script(Cluster(1, parent=tmp_path, settings=CALM))
     node = script.nodes[0]
     with node.settings.config.open("a") as file:
         file.write(f"\n[tls]\nport = {node.port}\n")
@@ -303,7 +303,7 @@ def test_commands_work_with_a_tls_only_client_port(tmp_path: Path) -> None:
 @pytest.mark.parametrize("mode", ["forward", "redirect", "readonly"])
 def test_checks_pass_in_every_on_follower_write_mode(tmp_path: Path, mode: str) -> None:
     settings = {**CALM, "server": {"on_follower_write": mode}}
-    with ThrowawayCluster(parent=tmp_path, settings=settings) as cluster:
+    with Cluster(parent=tmp_path, settings=settings) as cluster:
         checked = Script(cluster).run("test")
         assert checked.returncode == 0, checked
         whole = subprocess.run(

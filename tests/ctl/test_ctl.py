@@ -13,9 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from ironkv.tools.cluster import ThrowawayCluster, free_ports, wait_for
+from ironkv.testing import Cluster, Node, free_ports, wait_for
 from ironkv.tools.ctl.__main__ import main
-from ironkv.tools.nodes import Node
 from tests.cluster.conftest import CALM
 from tests.server.test_tls import Authority
 
@@ -24,9 +23,9 @@ Ctl = Callable[..., tuple[int, str, str]]
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ThrowawayCluster]:
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     settings = {**CALM, "server": {"requirepass": PASSWORD}}
-    running = ThrowawayCluster(parent=tmp_path_factory.mktemp("ctl"), settings=settings)
+    running = Cluster(parent=tmp_path_factory.mktemp("ctl"), settings=settings)
     try:
         for node in running.nodes:
             node.start()
@@ -36,9 +35,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ThrowawayClust
 
 
 @pytest.fixture
-def ctl(
-    cluster: ThrowawayCluster, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> Ctl:
+def ctl(cluster: Cluster, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Ctl:
     """Return a function that runs `ironkv-ctl` against a node.
 
     It returns the exit status, stdout and stderr.
@@ -56,7 +53,7 @@ def ctl(
     return run
 
 
-def test_status_is_the_same_from_all_nodes(ctl: Ctl, cluster: ThrowawayCluster) -> None:
+def test_status_is_the_same_from_all_nodes(ctl: Ctl, cluster: Cluster) -> None:
     told = [json.loads(ctl("status", "--json", node=node)[1]) for node in cluster.nodes]
     leader = told[0]["leader"]
     for each in told:
@@ -84,7 +81,7 @@ def test_commands_need_the_password(ctl: Ctl, monkeypatch: pytest.MonkeyPatch) -
     assert ctl("--user", "default", "status")[0] == 0
 
 
-def test_any_node_can_transfer_leadership(ctl: Ctl, cluster: ThrowawayCluster) -> None:
+def test_any_node_can_transfer_leadership(ctl: Ctl, cluster: Cluster) -> None:
     for target in ("node2", "node1"):
         wait_for(lambda: ctl("status")[0] == 0, "all of them are level")
         status, text, _ = ctl("members", "transfer", target, node=cluster["node3"])
@@ -96,7 +93,7 @@ def test_any_node_can_transfer_leadership(ctl: Ctl, cluster: ThrowawayCluster) -
     assert "no such follower" in err
 
 
-def test_all_nodes_list_members_with_data_of_the_leader(ctl: Ctl, cluster: ThrowawayCluster) -> None:
+def test_all_nodes_list_members_with_data_of_the_leader(ctl: Ctl, cluster: Cluster) -> None:
     for node in cluster.nodes:
         members = json.loads(ctl("members", "--json", node=node)[1])
         assert [each["id"] for each in members] == ["node1", "node2", "node3"]
@@ -111,7 +108,7 @@ def test_removing_a_member_needs_a_confirmation(ctl: Ctl) -> None:
     assert len(json.loads(ctl("members", "--json")[1])) == 3
 
 
-def test_member_is_removed_and_added_again(ctl: Ctl, cluster: ThrowawayCluster) -> None:
+def test_member_is_removed_and_added_again(ctl: Ctl, cluster: Cluster) -> None:
     ctl("members", "transfer", "node1")
     gone, asked = cluster["node3"], cluster["node2"]
     assert ctl("members", "remove", "node3", "--yes", node=asked)[0] == 0
@@ -177,7 +174,7 @@ def test_doctor_reports_a_healthy_cluster_as_fine(ctl: Ctl, tmp_path: Path) -> N
     assert "leader" in ctl("doctor")[1]
 
 
-def test_status_can_be_watched_as_json(ctl: Ctl, cluster: ThrowawayCluster) -> None:
+def test_status_can_be_watched_as_json(ctl: Ctl, cluster: Cluster) -> None:
     command = [sys.executable, "-m", "ironkv.tools.ctl", "status", "--json", "--watch", "0.2"]
     command += ["--port", str(cluster.nodes[0].port)]
     environ = {**os.environ, "REDISCLI_AUTH": PASSWORD}
@@ -189,7 +186,7 @@ def test_status_can_be_watched_as_json(ctl: Ctl, cluster: ThrowawayCluster) -> N
         watching.send_signal(signal.SIGINT)
 
 
-def test_status_and_doctor_report_a_lost_node(ctl: Ctl, cluster: ThrowawayCluster) -> None:
+def test_status_and_doctor_report_a_lost_node(ctl: Ctl, cluster: Cluster) -> None:
     """`status --watch` shows the loss at once, and the doctor reports it later."""
     ctl("members", "transfer", "node2")
     lost = cluster["node1"]
@@ -215,7 +212,7 @@ def test_a_loading_node_is_shown_instead_of_an_error(
 ) -> None:
     """Without the others, a node that fetches its state again stays loading."""
     monkeypatch.setenv("REDISCLI_AUTH", PASSWORD)
-    cluster = ThrowawayCluster(parent=tmp_path, settings={"server": {"requirepass": PASSWORD}})
+    cluster = Cluster(parent=tmp_path, settings={"server": {"requirepass": PASSWORD}})
     node = cluster.nodes[0]
     ask = ["--port", str(node.port)]
     try:
@@ -246,7 +243,7 @@ def test_tls_needs_valid_certificates_of_server_and_client(
     pem = {"cert_file": files.certificate, "key_file": files.key, "ca_cert_file": authority.file}
     settings = {"tls": {"port": port, **pem}, "server": {"requirepass": PASSWORD}}
     monkeypatch.setenv("REDISCLI_AUTH", PASSWORD)
-    lone = ThrowawayCluster(1, parent=tmp_path, settings=settings)
+    lone = Cluster(1, parent=tmp_path, settings=settings)
     try:
         lone.nodes[0].start()
         there = ["status", "--port", str(port), "--tls", "--cert", mine.certificate, "--key", mine.key]

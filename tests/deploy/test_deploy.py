@@ -15,7 +15,7 @@ import pytest
 import yaml
 
 from ironkv.config import settings as config
-from ironkv.tools.cluster import ThrowawayCluster
+from ironkv.testing import Cluster
 
 ROOT = Path(__file__).resolve().parents[2]
 DOCKER = ROOT / "deploy" / "docker"
@@ -145,7 +145,7 @@ def test_node_notifies_the_service_manager_when_it_is_ready(tmp_path: Path) -> N
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(str(path))
         manager.settimeout(60)
-        with ThrowawayCluster(1, parent=tmp_path, environment={"NOTIFY_SOCKET": str(path)}) as cluster:
+        with Cluster(1, parent=tmp_path, environment={"NOTIFY_SOCKET": str(path)}) as cluster:
             assert manager.recv(100) == b"STATUS=Recovering its state"
             assert manager.recv(100) == b"READY=1\nSTATUS=Ready"
             with cluster.nodes[0].connect() as client:

@@ -12,21 +12,21 @@ from pathlib import Path
 import pytest
 
 from ironkv.client.connection import Client, ErrorReply, info
-from ironkv.tools.cluster import ThrowawayCluster, free_ports, wait_for
+from ironkv.testing import Cluster, free_ports, wait_for
 
 CONFIG = Path(__file__).resolve().parents[2] / "deploy" / "haproxy" / "haproxy.cfg"
 BALANCED = {"server": {"on_follower_write": "forward"}, "http": {"enabled": True, "token": "of the console"}}
 
 
 @pytest.fixture(scope="module")
-def balanced(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[ThrowawayCluster, int]]:
+def balanced(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Cluster, int]]:
     """Yield a cluster, and the port at which haproxy serves it. Only addresses differ from the file."""
     if shutil.which("haproxy", path=f"{os.environ['PATH']}:/usr/sbin") is None:
         if os.environ.get("CI"):
             pytest.fail("no haproxy (Debian: apt install haproxy)")
         pytest.skip("no haproxy here (Debian: apt install haproxy)")
     tmp_path, (port,) = tmp_path_factory.mktemp("balanced"), free_ports(1)
-    with ThrowawayCluster(parent=tmp_path, settings=BALANCED) as cluster:
+    with Cluster(parent=tmp_path, settings=BALANCED) as cluster:
         text = CONFIG.read_text().replace("bind :6379", f"bind 127.0.0.1:{port}")
         text = text.replace("check port 8379", "check")
         for number, node in enumerate(cluster.nodes, 1):
@@ -62,7 +62,7 @@ def node_behind(port: int) -> str:
 
 
 def test_one_address_leads_to_the_leader_and_survives_its_loss(
-    balanced: tuple[ThrowawayCluster, int],
+    balanced: tuple[Cluster, int],
 ) -> None:
     cluster, port = balanced
     leader = cluster.wait_for_leader()
@@ -86,7 +86,7 @@ def test_one_address_leads_to_the_leader_and_survives_its_loss(
         assert client.call("MGET", "before", "after") == [b"1", b"2"]
 
 
-def test_clients_of_a_former_leader_continue(balanced: tuple[ThrowawayCluster, int]) -> None:
+def test_clients_of_a_former_leader_continue(balanced: tuple[Cluster, int]) -> None:
     """With `forward`, a change of leaders breaks no connection whose node still runs."""
     cluster, port = balanced
     leader = cluster.wait_for_leader()

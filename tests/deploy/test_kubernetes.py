@@ -16,7 +16,7 @@ from ironkv import cgroups
 from ironkv.config import settings as config
 from ironkv.http.auth import PROBES
 from ironkv.offline import backup
-from ironkv.tools.cluster import ThrowawayCluster
+from ironkv.testing import Cluster
 from tests.deploy.chart import CHART, PLAIN, helm, objects, plain
 from tests.deploy.test_deploy import image_environment
 
@@ -231,7 +231,7 @@ def test_command_of_the_backup_job_writes_a_backup(tmp_path: Path) -> None:
     """The test runs the job's command with other addresses and paths."""
     job = one(objects({**REQUIRED, "backup": {"enabled": True}}), "CronJob")["spec"]["jobTemplate"]
     shell, options, script = job["spec"]["template"]["spec"]["containers"][0]["command"]
-    with ThrowawayCluster(1, parent=tmp_path) as lone:
+    with Cluster(1, parent=tmp_path) as lone:
         node = lone.nodes[0]
         with node.connect() as client:
             client.call("SET", "a", "b")

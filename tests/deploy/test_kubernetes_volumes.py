@@ -7,14 +7,14 @@ import shutil
 from pathlib import Path
 
 from ironkv.client.connection import ErrorReply, maps
-from ironkv.tools.cluster import Cluster, free_ports, surroundings, wait_for
+from ironkv.testing import NodeSet, free_ports, surroundings, wait_for
 from ironkv.tools.nodes import Node, Settings
 from tests.deploy.test_kubernetes import REQUIRED, objects, one
 
 PASSWORD = "of the clients"
 
 
-class Release(Cluster):
+class Release(NodeSet):
     """Nodes with the settings of the chart's pods. Only addresses, paths and ports differ."""
 
     def __init__(self, directory: Path) -> None:

@@ -15,7 +15,7 @@ import pytest
 import yaml
 
 from ironkv import __version__, exit_status
-from ironkv.tools.cluster import free_ports
+from ironkv.testing import free_ports
 from tests.deploy.chart import CHART
 
 ROOT = Path(__file__).resolve().parents[2]

@@ -10,8 +10,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from ironkv.tools.cluster import ThrowawayCluster
-from ironkv.tools.nodes import Node
+from ironkv.testing import Cluster, Node
 from tests.cluster.conftest import CALM
 
 TOKEN = "a token of this test"
@@ -43,18 +42,18 @@ def get(node: Node, path: str, token: str | None = None, method: str = "GET", **
 
 
 @pytest.fixture(scope="package")
-def watched(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ThrowawayCluster]:
+def watched(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     settings = {**CALM, "http": {"enabled": True}}
-    with ThrowawayCluster(parent=tmp_path_factory.mktemp("watched"), settings=settings) as running:
+    with Cluster(parent=tmp_path_factory.mktemp("watched"), settings=settings) as running:
         yield running
 
 
 @pytest.fixture(scope="package")
-def with_token(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ThrowawayCluster]:
+def with_token(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     settings = {
         **CALM,
         "http": {"enabled": True, "token": TOKEN},
         "node": {"start_command": "start {id} now"},
     }
-    with ThrowawayCluster(parent=tmp_path_factory.mktemp("console"), settings=settings) as running:
+    with Cluster(parent=tmp_path_factory.mktemp("console"), settings=settings) as running:
         yield running

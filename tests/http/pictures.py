@@ -9,13 +9,13 @@ import time
 from pathlib import Path
 
 from ironkv.client.connection import Client, ErrorReply
-from ironkv.tools.cluster import ThrowawayCluster
+from ironkv.testing import Cluster
 from tests.http.chromium import Page
 
 IMAGES = Path(__file__).resolve().parents[2] / "docs" / "images"
 
 
-def shop(cluster: ThrowawayCluster, stop: threading.Event) -> None:
+def shop(cluster: Cluster, stop: threading.Event) -> None:
     """Run a load that resembles that of a web shop."""
     pick = random.Random(7)
     while not stop.is_set():
@@ -55,7 +55,7 @@ def main() -> None:
         "slowlog": {"log_slower_than": 4_000},
     }
     stop = threading.Event()
-    with ThrowawayCluster(settings=settings) as cluster:
+    with Cluster(settings=settings) as cluster:
         load = threading.Thread(target=shop, args=(cluster, stop))
         load.start()
         try:

@@ -11,8 +11,7 @@ from typing import Any
 import pytest
 
 from ironkv.http import command_line
-from ironkv.tools.cluster import ThrowawayCluster
-from ironkv.tools.nodes import Node
+from ironkv.testing import Cluster, Node
 from tests.http.conftest import TOKEN, get
 from tests.redis_programs import ANY_REDIS
 
@@ -41,7 +40,7 @@ def type_in(node: Node, line: str, token: str | None = None, **more: Any) -> Any
         return json.loads(response.read())
 
 
-def test_replies_look_as_in_redis_cli(with_token: ThrowawayCluster) -> None:
+def test_replies_look_as_in_redis_cli(with_token: Cluster) -> None:
     node = with_token.wait_for_leader()
     typed = "\n".join(SHOWN)
     command = [ANY_REDIS.require().program("cli"), "-p", str(node.port), "--no-raw"]
@@ -50,7 +49,7 @@ def test_replies_look_as_in_redis_cli(with_token: ThrowawayCluster) -> None:
     assert "\n".join(shown) == redis_cli.stdout.replace("\n\n", "\n").rstrip("\n")
 
 
-def test_writes_need_a_token_and_reads_do_not(watched: ThrowawayCluster) -> None:
+def test_writes_need_a_token_and_reads_do_not(watched: Cluster) -> None:
     leader = watched.wait_for_leader()
     with leader.connect() as client:
         client.call("SET", "seen", "yes")
@@ -70,7 +69,7 @@ def test_writes_need_a_token_and_reads_do_not(watched: ThrowawayCluster) -> None
         assert client.call("GET", "seen") == b"yes"
 
 
-def test_other_sites_cannot_send_commands(watched: ThrowawayCluster) -> None:
+def test_other_sites_cannot_send_commands(watched: Cluster) -> None:
     """A browser sends JSON to another site only if that site allows it."""
     node = watched.nodes[0]
     url = f"http://127.0.0.1:{node.settings.http_port}/api/command"
@@ -78,7 +77,7 @@ def test_other_sites_cannot_send_commands(watched: ThrowawayCluster) -> None:
         urllib.request.urlopen(urllib.request.Request(url, data=b'{"line": "PING"}'), timeout=30)
 
 
-def test_any_node_runs_writes_on_the_leader(with_token: ThrowawayCluster) -> None:
+def test_any_node_runs_writes_on_the_leader(with_token: Cluster) -> None:
     leader = with_token.wait_for_leader()
     for node in with_token.nodes:
         assert type_in(node, f"SET by:{node.id} 1", TOKEN)["reply"] == "OK"
@@ -87,14 +86,14 @@ def test_any_node_runs_writes_on_the_leader(with_token: ThrowawayCluster) -> Non
         assert client.call("EXISTS", *(f"by:{node.id}" for node in with_token.nodes)) == 3
 
 
-def test_selected_database_lasts(with_token: ThrowawayCluster) -> None:
+def test_selected_database_lasts(with_token: Cluster) -> None:
     node = with_token.wait_for_leader()
     assert type_in(node, "SELECT 3", TOKEN) == {"reply": "OK", "db": 3}
     assert type_in(node, "SET here 1", TOKEN, db=3) == {"reply": "OK", "db": 3}
     assert type_in(node, "EXISTS here", TOKEN, db=0)["reply"] == "(integer) 0"
 
 
-def test_commands_of_lasting_connections_are_explained(with_token: ThrowawayCluster) -> None:
+def test_commands_of_lasting_connections_are_explained(with_token: Cluster) -> None:
     node = with_token.wait_for_leader()
     for line in ("MULTI", "SUBSCRIBE news", "MONITOR", "CLIENT REPLY OFF"):
         assert "use redis-cli" in type_in(node, line, TOKEN)["reply"], line
@@ -103,14 +102,14 @@ def test_commands_of_lasting_connections_are_explained(with_token: ThrowawayClus
     assert "\n" in type_in(node, "INFO server", TOKEN)["reply"], "text for people is not quoted"
 
 
-def test_blocking_command_ends_when_its_reply_arrives(with_token: ThrowawayCluster) -> None:
+def test_blocking_command_ends_when_its_reply_arrives(with_token: Cluster) -> None:
     node = with_token.wait_for_leader()
     assert type_in(node, "BLPOP nothing 0.05", TOKEN)["reply"] == "(nil)"
     with node.connect() as client:
         assert b"console:" not in client.call("CLIENT", "LIST")  # type: ignore[operator]
 
 
-def test_every_command_has_a_usage(watched: ThrowawayCluster) -> None:
+def test_every_command_has_a_usage(watched: Cluster) -> None:
     usages = get(watched.nodes[0], "/api/commands").json
     assert usages["GET"] == "key"
     assert usages["CONFIG GET"].startswith("parameter")

@@ -11,8 +11,7 @@ from typing import Any
 
 import pytest
 
-from ironkv.tools.cluster import ThrowawayCluster, wait_for
-from ironkv.tools.nodes import Node
+from ironkv.testing import Cluster, Node, wait_for
 from tests.cluster.conftest import CALM
 from tests.http import chromium
 from tests.http.conftest import TOKEN, get
@@ -26,11 +25,11 @@ browser = pytest.mark.skipif(
 
 
 @pytest.fixture
-def cluster(with_token: ThrowawayCluster) -> ThrowawayCluster:
+def cluster(with_token: Cluster) -> Cluster:
     return with_token
 
 
-def test_page_loads_nothing_from_other_hosts(watched: ThrowawayCluster) -> None:
+def test_page_loads_nothing_from_other_hosts(watched: Cluster) -> None:
     """The page must work without internet access, and must not reveal to other hosts that it is used."""
     for path in OWN:
         text = path.read_text().replace("http://www.w3.org/2000/svg", "")
@@ -47,7 +46,7 @@ def test_page_loads_nothing_from_other_hosts(watched: ThrowawayCluster) -> None:
         assert get(node, name).status == 404
 
 
-def test_keys_are_shown_in_pages_and_never_changed(watched: ThrowawayCluster) -> None:
+def test_keys_are_shown_in_pages_and_never_changed(watched: Cluster) -> None:
     leader = watched.wait_for_leader()
     with leader.connect() as client:
         client.call("FLUSHALL")
@@ -95,7 +94,7 @@ def test_keys_are_shown_in_pages_and_never_changed(watched: ThrowawayCluster) ->
 
 def test_nodes_ask_each_other_at_their_own_addresses(tmp_path: Path) -> None:
     """In containers, an announced address is valid for clients only."""
-    cluster = ThrowawayCluster(parent=tmp_path, settings={**CALM, "http": {"enabled": True}})
+    cluster = Cluster(parent=tmp_path, settings={**CALM, "http": {"enabled": True}})
     try:
         for file in (cluster.directory / "config").iterdir():
             # TEST-NET-1: an address that no machine has.
@@ -113,7 +112,7 @@ def test_nodes_ask_each_other_at_their_own_addresses(tmp_path: Path) -> None:
         cluster.close()
 
 
-def test_changes_need_a_token(watched: ThrowawayCluster, cluster: ThrowawayCluster) -> None:
+def test_changes_need_a_token(watched: Cluster, cluster: Cluster) -> None:
     follower = cluster.followers()[0]
     leader = cluster.wait_for_leader()
     transfer, remove = f"/api/members/transfer?id={follower.id}", f"/api/members/remove?id={follower.id}"
@@ -129,7 +128,7 @@ def test_changes_need_a_token(watched: ThrowawayCluster, cluster: ThrowawayClust
 def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
     """Start a node whose clients need a password, and whose console has no token."""
     settings = {**CALM, "http": {"enabled": True}}
-    with ThrowawayCluster(1, parent=tmp_path_factory.mktemp("guarded"), settings=settings) as alone:
+    with Cluster(1, parent=tmp_path_factory.mktemp("guarded"), settings=settings) as alone:
         node = alone.nodes[0]
         with node.connect() as client:
             client.call("SET", "a", "secret")
@@ -170,7 +169,7 @@ def test_page_says_that_http_token_is_not_set(guarded: Node) -> None:
     ],
 )
 def test_impossible_change_is_refused_with_the_reason(
-    cluster: ThrowawayCluster, change: str, status: int, why: str
+    cluster: Cluster, change: str, status: int, why: str
 ) -> None:
     for node in (cluster.wait_for_leader(), cluster.followers()[0]):
         answer = get(node, f"/api/members/{change}", TOKEN, method="POST")
@@ -188,7 +187,7 @@ def samples(node: Node) -> dict[str, Any]:
 
 
 @browser
-def test_page_shows_a_failover(cluster: ThrowawayCluster) -> None:
+def test_page_shows_a_failover(cluster: Cluster) -> None:
     leader = cluster.wait_for_leader()
     follower, other = cluster.followers(leader)
     with leader.connect() as client:
@@ -247,7 +246,7 @@ def test_page_shows_a_migration(tmp_path: Path) -> None:
     http = {"http": {"enabled": True, "token": TOKEN}}
     with (
         running_source(tmp_path / "redis") as source,
-        ThrowawayCluster(parent=tmp_path, settings=CALM | http) as cluster,
+        Cluster(parent=tmp_path, settings=CALM | http) as cluster,
         chromium.Page() as page,
     ):
         with source.connect() as client:
@@ -270,7 +269,7 @@ def test_page_shows_a_migration(tmp_path: Path) -> None:
 
 
 @browser
-def test_command_line_has_history_and_completion(cluster: ThrowawayCluster) -> None:
+def test_command_line_has_history_and_completion(cluster: Cluster) -> None:
     node = cluster.followers()[0]
     line, usage = "document.getElementById('line')", "document.getElementById('usage').textContent"
     with chromium.Page() as page:
@@ -313,7 +312,7 @@ def test_command_line_has_history_and_completion(cluster: ThrowawayCluster) -> N
 
 
 @browser
-def test_tables_scroll_on_a_phone_and_show_it(watched: ThrowawayCluster) -> None:
+def test_tables_scroll_on_a_phone_and_show_it(watched: Cluster) -> None:
     node, lost = watched.wait_for_leader(), watched.followers()[0]
     with chromium.Page(390, 844, phone=True) as page:
         page.open(f"http://127.0.0.1:{node.settings.http_port}/")
@@ -331,7 +330,7 @@ def test_tables_scroll_on_a_phone_and_show_it(watched: ThrowawayCluster) -> None
 
 
 @browser
-def test_leadership_is_transferred_after_a_confirmation(cluster: ThrowawayCluster) -> None:
+def test_leadership_is_transferred_after_a_confirmation(cluster: Cluster) -> None:
     leader = cluster.wait_for_leader()
     cluster.wait_until_level()
     to = cluster.followers(leader)[0]
@@ -355,7 +354,7 @@ def test_leadership_is_transferred_after_a_confirmation(cluster: ThrowawayCluste
 
 
 @browser
-def test_page_removes_a_member_and_adds_it_again(cluster: ThrowawayCluster) -> None:
+def test_page_removes_a_member_and_adds_it_again(cluster: Cluster) -> None:
     """The test uses the page of a follower."""
     cluster.wait_until_level()
     asked, gone = cluster.followers()

@@ -10,8 +10,7 @@ from pathlib import Path
 from prometheus_client.openmetrics.parser import text_string_to_metric_families as parse_openmetrics
 from prometheus_client.parser import text_string_to_metric_families
 
-from ironkv.tools.cluster import ThrowawayCluster, free_ports, wait_for
-from ironkv.tools.nodes import Node
+from ironkv.testing import Cluster, Node, free_ports, wait_for
 from tests.http.conftest import TOKEN, get
 
 
@@ -26,7 +25,7 @@ def stats(node: Node) -> dict[tuple[str, ...], float]:
     }
 
 
-def test_metrics_count_commands_commits_and_journal_writes(watched: ThrowawayCluster) -> None:
+def test_metrics_count_commands_commits_and_journal_writes(watched: Cluster) -> None:
     watched.wait_until_level()  # a follower may still be starting
     leader = watched.wait_for_leader()
     before = stats(leader)
@@ -50,7 +49,7 @@ def test_metrics_count_commands_commits_and_journal_writes(watched: ThrowawayClu
         assert seen["ironkv_raft_term",] == after["ironkv_raft_term",]
 
 
-def test_histogram_buckets_are_constant_and_end_with_inf(watched: ThrowawayCluster) -> None:
+def test_histogram_buckets_are_constant_and_end_with_inf(watched: Cluster) -> None:
     """Prometheus compares each bucket with its own past, so all buckets must exist before the first count."""
     leader = watched.wait_for_leader()
     bounds: list[set[str]] = []
@@ -66,7 +65,7 @@ def test_histogram_buckets_are_constant_and_end_with_inf(watched: ThrowawayClust
     assert leader.process() is not None
 
 
-def test_metrics_count_requests_refused_by_a_rate_limit(watched: ThrowawayCluster) -> None:
+def test_metrics_count_requests_refused_by_a_rate_limit(watched: Cluster) -> None:
     node = watched.wait_for_leader()
     before = stats(node)
     with node.connect() as client:
@@ -83,7 +82,7 @@ def test_metrics_count_requests_refused_by_a_rate_limit(watched: ThrowawayCluste
     assert after["ironkv_rate_limit", "user", "commands"] == 0
 
 
-def test_node_at_maxmemory_is_not_healthy(watched: ThrowawayCluster) -> None:
+def test_node_at_maxmemory_is_not_healthy(watched: Cluster) -> None:
     """Operators must learn of refused writes, and their cause, before clients complain."""
     node = watched.wait_for_leader()
     with node.connect() as client:
@@ -100,13 +99,13 @@ def test_node_at_maxmemory_is_not_healthy(watched: ThrowawayCluster) -> None:
     wait_for(lambda: get(node, "/health").status == 200, "well again")
 
 
-def test_metrics_are_available_as_openmetrics(watched: ThrowawayCluster) -> None:
+def test_metrics_are_available_as_openmetrics(watched: Cluster) -> None:
     answer = get(watched.nodes[0], "/metrics", Accept="application/openmetrics-text; version=1.0.0")
     assert answer.headers["Content-Type"].startswith("application/openmetrics-text")
     assert list(parse_openmetrics(answer.text))
 
 
-def test_status_lists_the_same_nodes_everywhere(watched: ThrowawayCluster) -> None:
+def test_status_lists_the_same_nodes_everywhere(watched: Cluster) -> None:
     leader = watched.wait_for_leader()
     for node in watched.nodes:
         status = get(node, "/status").json
@@ -118,7 +117,7 @@ def test_status_lists_the_same_nodes_everywhere(watched: ThrowawayCluster) -> No
         assert status["failing"] == {"ready": {}, "health": {}}
 
 
-def test_a_cluster_that_serves_is_live_ready_and_healthy(watched: ThrowawayCluster) -> None:
+def test_a_cluster_that_serves_is_live_ready_and_healthy(watched: Cluster) -> None:
     for node in watched.nodes:
         assert get(node, "/livez")[:2] == (200, "ok")
         assert get(node, "/readyz")[:2] == (200, "ok")
@@ -126,7 +125,7 @@ def test_a_cluster_that_serves_is_live_ready_and_healthy(watched: ThrowawayClust
         assert get(node, "/health").json == {"health": "true", "reason": ""}
 
 
-def test_load_balancers_find_the_leader(watched: ThrowawayCluster) -> None:
+def test_load_balancers_find_the_leader(watched: Cluster) -> None:
     leader = watched.wait_for_leader()
     assert get(leader, "/leader")[:2] == (200, "ok")
     for follower in watched.followers(leader):
@@ -135,7 +134,7 @@ def test_load_balancers_find_the_leader(watched: ThrowawayCluster) -> None:
         assert f"[-]role failed: the leader is {leader.id}\n" in answer.text
 
 
-def test_unknown_paths_and_methods_are_refused(watched: ThrowawayCluster) -> None:
+def test_unknown_paths_and_methods_are_refused(watched: Cluster) -> None:
     node = watched.nodes[0]
     assert get(node, "/nothing").status == 404
     assert get(node, "/..%2f..%2fetc/passwd").status == 404
@@ -145,7 +144,7 @@ def test_unknown_paths_and_methods_are_refused(watched: ThrowawayCluster) -> Non
     connection.close()
 
 
-def test_hostile_requests_close_only_their_own_connection(watched: ThrowawayCluster) -> None:
+def test_hostile_requests_close_only_their_own_connection(watched: Cluster) -> None:
     node = watched.nodes[0]
     address = ("127.0.0.1", node.settings.http_port or 0)
     for hostile in (
@@ -167,7 +166,7 @@ def test_hostile_requests_close_only_their_own_connection(watched: ThrowawayClus
 def test_without_a_majority_a_node_is_live_but_not_ready(tmp_path: Path) -> None:
     """A restart would not help, so the liveness probe must not cause one (etcd#14497)."""
     settings = {"http": {"enabled": True, "token": TOKEN}}
-    with ThrowawayCluster(parent=tmp_path, settings=settings) as cluster:
+    with Cluster(parent=tmp_path, settings=settings) as cluster:
         node, *others = cluster.nodes
         for other in others:
             other.kill()
@@ -190,7 +189,7 @@ def test_without_a_majority_a_node_is_live_but_not_ready(tmp_path: Path) -> None
 def test_node_stops_if_its_http_port_is_in_use(tmp_path: Path) -> None:
     (port,) = free_ports(1)
     with socket.create_server(("127.0.0.1", port)):
-        cluster = ThrowawayCluster(1, parent=tmp_path, settings={"http": {"enabled": True, "port": port}})
+        cluster = Cluster(1, parent=tmp_path, settings={"http": {"enabled": True, "port": port}})
         try:
             node = cluster.nodes[0]
             node.start()
@@ -204,7 +203,7 @@ def test_node_stops_if_its_http_port_is_in_use(tmp_path: Path) -> None:
 
 
 def test_restarted_node_can_use_its_http_port_again(tmp_path: Path) -> None:
-    with ThrowawayCluster(1, parent=tmp_path, settings={"http": {"enabled": True}}) as cluster:
+    with Cluster(1, parent=tmp_path, settings={"http": {"enabled": True}}) as cluster:
         node = cluster.nodes[0]
         node.stop()
         node.start()

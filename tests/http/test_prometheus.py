@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from ironkv.tools.cluster import ThrowawayCluster, free_ports, wait_for
+from ironkv.testing import Cluster, free_ports, wait_for
 from tests.http.conftest import TOKEN, get
 
 DEPLOY = Path(__file__).resolve().parents[2] / "deploy"
@@ -28,7 +28,7 @@ def named(text: str) -> set[str]:
     return set(re.findall(r"\bironkv_[a-z_]+", text))
 
 
-def test_every_metric_of_dashboard_and_alerts_exists(watched: ThrowawayCluster) -> None:
+def test_every_metric_of_dashboard_and_alerts_exists(watched: Cluster) -> None:
     leader = watched.wait_for_leader()
     with leader.connect() as client:
         client.pipeline([["SET", "a", "1"], ["NONSENSE"]])
@@ -62,18 +62,18 @@ def test_prometheus_accepts_configuration_and_rules() -> None:
 
 
 @prometheus
-def test_a_real_prometheus_scrapes_all_nodes(watched: ThrowawayCluster, tmp_path: Path) -> None:
+def test_a_real_prometheus_scrapes_all_nodes(watched: Cluster, tmp_path: Path) -> None:
     scrape(watched, RULES.parent / "prometheus.yml", tmp_path)
 
 
 @prometheus
 def test_prometheus_of_the_compose_file_sends_the_token(tmp_path: Path) -> None:
     settings = {"http": {"enabled": True, "token": TOKEN}}
-    with ThrowawayCluster(1, parent=tmp_path, settings=settings) as guarded:
+    with Cluster(1, parent=tmp_path, settings=settings) as guarded:
         scrape(guarded, DEPLOY / "docker" / "monitoring" / "prometheus.yml", tmp_path)
 
 
-def scrape(cluster: ThrowawayCluster, settings: Path, directory: Path) -> None:
+def scrape(cluster: Cluster, settings: Path, directory: Path) -> None:
     """Run Prometheus with these settings, and wait until it has metrics of all nodes.
 
     Only the nodes' addresses and the intervals differ from the settings.

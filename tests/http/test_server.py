@@ -16,7 +16,7 @@ import pytest
 from ironkv.config.settings import HttpSection
 from ironkv.http import server
 from ironkv.http.server import HttpServer
-from ironkv.tools.cluster import free_ports, wait_for
+from ironkv.testing import free_ports, wait_for
 
 
 class Hung:

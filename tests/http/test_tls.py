@@ -13,8 +13,7 @@ from typing import Any
 
 import pytest
 
-from ironkv.tools.cluster import ThrowawayCluster, wait_for
-from ironkv.tools.nodes import Node
+from ironkv.testing import Cluster, Node, wait_for
 from tests.cluster.conftest import CALM
 from tests.http.conftest import TOKEN
 from tests.server.test_tls import Authority
@@ -35,7 +34,7 @@ def test_nodes_verify_each_other_and_reload_certificates(tmp_path: Path) -> None
     files = old.files("node1", "node2", "node3")  # none of them is for 127.0.0.1
     pem = {"cert_file": files.certificate, "key_file": files.key, "ca_cert_file": files.authority}
     settings = {**CALM, "http": {"enabled": True, "token": TOKEN, "tls": True}, "tls": pem}
-    with ThrowawayCluster(parent=tmp_path, settings=settings) as cluster:
+    with Cluster(parent=tmp_path, settings=settings) as cluster:
         node = cluster.nodes[0]
         assert ask(node, "/livez", old) == "ok"
         told = json.loads(ask(node, "/api/cluster", old))
@@ -70,7 +69,7 @@ def test_nodes_verify_each_other_and_reload_certificates(tmp_path: Path) -> None
 
 
 def test_node_with_tls_but_without_certificate_files_stops(tmp_path: Path) -> None:
-    cluster = ThrowawayCluster(1, parent=tmp_path, settings={"http": {"enabled": True, "tls": True}})
+    cluster = Cluster(1, parent=tmp_path, settings={"http": {"enabled": True, "tls": True}})
     try:
         cluster.nodes[0].start()
         wait_for(lambda: cluster.nodes[0].process() is None, "it gives up")

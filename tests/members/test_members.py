@@ -11,22 +11,21 @@ from typing import Any
 import pytest
 
 from ironkv.client.connection import Client, ErrorReply
-from ironkv.tools.cluster import Cluster, ThrowawayCluster, wait_for
-from ironkv.tools.nodes import Node
+from ironkv.testing import Cluster, Node, NodeSet, wait_for
 
 NO_MEMBER = "CLUSTERDOWN this node is not a member of the cluster"
 
 
 @pytest.fixture
-def cluster() -> Iterator[ThrowawayCluster]:
-    with ThrowawayCluster(3) as cluster:
+def cluster() -> Iterator[Cluster]:
+    with Cluster(3) as cluster:
         yield cluster
 
 
 class Writer(threading.Thread):
     """A client that increments a number on the current leader, and records unexpected errors."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: NodeSet) -> None:
         super().__init__(daemon=True)
         self._cluster = cluster
         self._over = threading.Event()
@@ -96,7 +95,7 @@ def order(node: Node, *words: str | int) -> None:
     wait_for(done, f"RAFT {' '.join(map(str, words))} on {node.id}")
 
 
-def test_cluster_grows_from_three_to_five_nodes_and_shrinks_back(cluster: ThrowawayCluster) -> None:
+def test_cluster_grows_from_three_to_five_nodes_and_shrinks_back(cluster: Cluster) -> None:
     """Clients write meanwhile, and any node accepts the changes.
 
     Then all nodes restart with the members from their own logs.
@@ -151,7 +150,7 @@ def test_node_returns_after_all_others_were_replaced() -> None:
     The new nodes received a snapshot, and know the members from it when they restart.
     """
     settings = {"snapshot": {"trailing_log_entries": 1, "trailing_log_bytes": 0}}
-    with ThrowawayCluster(3, settings=settings) as cluster:
+    with Cluster(3, settings=settings) as cluster:
         leader = cluster.wait_for_leader()
         with leader.connect() as client:
             client.pipeline([("SET", f"key{number}", number) for number in range(100)])
@@ -180,7 +179,7 @@ def test_node_returns_after_all_others_were_replaced() -> None:
         assert cluster.write("DBSIZE") == 101
 
 
-def add_node3(cluster: ThrowawayCluster) -> Node:
+def add_node3(cluster: Cluster) -> Node:
     """Add a third node to two founders, and write a key once it votes."""
     leader = cluster.wait_for_leader()
     newcomer = cluster.newcomer("node3", leader)
@@ -193,7 +192,7 @@ def add_node3(cluster: ThrowawayCluster) -> Node:
 
 def test_replaced_founders_do_not_found_a_second_cluster() -> None:
     """They start again with empty directories and their old files, which name no present member."""
-    with ThrowawayCluster(2) as cluster:
+    with Cluster(2) as cluster:
         founders = [*cluster.nodes]
         newcomer = add_node3(cluster)
         for node in founders:
@@ -215,7 +214,7 @@ def test_replaced_founders_do_not_found_a_second_cluster() -> None:
 
 def test_founders_with_lost_disks_found_no_second_cluster_without_contact() -> None:
     """They start empty, with their old settings, while the member that has the data is down."""
-    with ThrowawayCluster(2) as cluster:
+    with Cluster(2) as cluster:
         founders = [*cluster.nodes]
         add_node3(cluster)
         cluster.kill_all()
@@ -230,7 +229,7 @@ def test_founders_with_lost_disks_found_no_second_cluster_without_contact() -> N
             assert says(node).startswith("CLUSTERDOWN")
 
 
-def test_node_removed_while_down_causes_no_election_and_can_return(cluster: ThrowawayCluster) -> None:
+def test_node_removed_while_down_causes_no_election_and_can_return(cluster: Cluster) -> None:
     """The removed node serves nothing. When it is added again, it continues with the data it has."""
     leader = cluster.wait_for_leader()
     sleeper, other = cluster.followers(leader)
@@ -255,7 +254,7 @@ def test_node_removed_while_down_causes_no_election_and_can_return(cluster: Thro
     cluster.wait_until_level()
 
 
-def test_failed_join_is_reported_with_its_reason(cluster: ThrowawayCluster) -> None:
+def test_failed_join_is_reported_with_its_reason(cluster: Cluster) -> None:
     """Service managers retry after status 69, because the contacted node may return, but not after 70."""
     for number, (name, value, complaint, status) in enumerate(
         [
@@ -277,7 +276,7 @@ def test_failed_join_is_reported_with_its_reason(cluster: ThrowawayCluster) -> N
     assert newcomer.exit_status(60.0) == 70, "it will not know the password a moment later"
 
 
-def test_join_waits_for_a_contacted_node_that_is_down(cluster: ThrowawayCluster) -> None:
+def test_join_waits_for_a_contacted_node_that_is_down(cluster: Cluster) -> None:
     """This happens when all machines start at the same time."""
     follower = cluster.followers()[0]
     follower.stop()
@@ -289,7 +288,7 @@ def test_join_waits_for_a_contacted_node_that_is_down(cluster: ThrowawayCluster)
     cluster.wait_until_level()
 
 
-def test_join_with_the_id_of_a_running_member_is_refused(cluster: ThrowawayCluster) -> None:
+def test_join_with_the_id_of_a_running_member_is_refused(cluster: Cluster) -> None:
     """A copied configuration file contains such an id. The other nodes would no longer contact the member."""
     leader = cluster.wait_for_leader()
     twin = cluster.followers(leader)[0]
@@ -303,7 +302,7 @@ def test_join_with_the_id_of_a_running_member_is_refused(cluster: ThrowawayClust
     assert {name: each["port"] for name, each in members(leader).items()} == addresses
 
 
-def test_config_file_may_omit_members_but_not_disable_the_cluster(cluster: ThrowawayCluster) -> None:
+def test_config_file_may_omit_members_but_not_disable_the_cluster(cluster: Cluster) -> None:
     """The log names the members, so the file need not. But a member cannot restart as a single node."""
     follower = cluster.followers()[0]
     newcomer = cluster.newcomer("node4", follower)

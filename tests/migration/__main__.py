@@ -17,7 +17,7 @@ from itertools import islice
 from pathlib import Path
 
 from ironkv.client.connection import info
-from ironkv.tools.cluster import Sections, ThrowawayCluster, wait_for
+from ironkv.testing import Cluster, Sections, wait_for
 from ironkv.tools.ctl.__main__ import main as ctl
 from tests.migration.source_server import PASSWORD, SourceServer, running_source
 from tests.migration.workload import VOLATILE_S, Load, differences, fill, wait_until_replaceable
@@ -43,13 +43,13 @@ def main() -> int:
     with (
         tempfile.TemporaryDirectory(prefix="ironkv-migration-") as directory,
         running_source(Path(directory) / "redis") as source,
-        ThrowawayCluster(parent=Path(directory), settings=settings) as cluster,
+        Cluster(parent=Path(directory), settings=settings) as cluster,
     ):
         return Run(source, cluster, options).go()
 
 
 class Run:
-    def __init__(self, source: SourceServer, cluster: ThrowawayCluster, options: argparse.Namespace) -> None:
+    def __init__(self, source: SourceServer, cluster: Cluster, options: argparse.Namespace) -> None:
         self._source = source
         self._cluster = cluster
         self._options = options

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from ironkv.client.connection import Client, ErrorReply
-from ironkv.tools.cluster import free_ports, wait_for
+from ironkv.testing import free_ports, wait_for
 from tests.redis_programs import REDIS, REDIS_7_0, VALKEY, Installation, Wanted
 
 PASSWORD = "the source's secret"

@@ -19,8 +19,8 @@ from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
 
 from ironkv.client.connection import Argument, Client, info
+from ironkv.testing import Cluster, wait_for
 from ironkv.tools import import_rdb
-from ironkv.tools.cluster import ThrowawayCluster, wait_for
 from ironkv.tools.ctl.__main__ import main as ctl
 from ironkv.tools.ctl.source_fence import Fence
 from tests.migration.random_writes import KINDS, writes
@@ -63,7 +63,7 @@ FORMS = {
 class Migration:
     """A node that follows a source, beside a real replica."""
 
-    def __init__(self, source: SourceServer, replica: SourceServer, cluster: ThrowawayCluster) -> None:
+    def __init__(self, source: SourceServer, replica: SourceServer, cluster: Cluster) -> None:
         self.server, self.cluster = source, cluster
         self.source, self.replica, self.node = (
             source.connect(),
@@ -108,15 +108,13 @@ def password(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ThrowawayCluster]:
-    with ThrowawayCluster(1, parent=tmp_path_factory.mktemp("node")) as running:
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with Cluster(1, parent=tmp_path_factory.mktemp("node")) as running:
         yield running
 
 
 @contextlib.contextmanager
-def migrating(
-    path: Path, cluster: ThrowawayCluster, wanted: Wanted
-) -> Iterator[tuple[Migration, SourceServer]]:
+def migrating(path: Path, cluster: Cluster, wanted: Wanted) -> Iterator[tuple[Migration, SourceServer]]:
     """Yield a migration that has not begun, and the real replica."""
     options = (
         "--appendonly", "yes", "--appendfsync", "no", "--aof-timestamp-enabled", "yes",
@@ -158,7 +156,7 @@ def _check_files(migration: Migration) -> None:
 
 
 @pytest.mark.parametrize("wanted", SERVERS, ids=str)
-def test_forms_that_only_a_replica_gets(tmp_path: Path, cluster: ThrowawayCluster, wanted: Wanted) -> None:
+def test_forms_that_only_a_replica_gets(tmp_path: Path, cluster: Cluster, wanted: Wanted) -> None:
     with migrating(tmp_path, cluster, wanted) as (migration, _):
         migration.follow(migration.server)
         for lines in FORMS.values():
@@ -177,7 +175,7 @@ def test_forms_that_only_a_replica_gets(tmp_path: Path, cluster: ThrowawayCluste
 
 
 @pytest.mark.parametrize("wanted", SERVERS, ids=str)
-def test_random_commands_at_the_source(tmp_path: Path, cluster: ThrowawayCluster, wanted: Wanted) -> None:
+def test_random_commands_at_the_source(tmp_path: Path, cluster: Cluster, wanted: Wanted) -> None:
     # A migration that has stopped cannot run a smaller example, so nothing is shrunk.
     @settings(max_examples=EXAMPLES, phases=[Phase.generate], suppress_health_check=list(HealthCheck))
     @given(st.sampled_from(sorted(KINDS)).flatmap(writes))
@@ -192,7 +190,7 @@ def test_random_commands_at_the_source(tmp_path: Path, cluster: ThrowawayCluster
         _check_files(migration)
 
 
-def test_source_that_is_a_replica_begins_in_its_database(tmp_path: Path, cluster: ThrowawayCluster) -> None:
+def test_source_that_is_a_replica_begins_in_its_database(tmp_path: Path, cluster: Cluster) -> None:
     with migrating(tmp_path, cluster, REDIS) as (migration, replica):
         migration.source.pipeline([["SELECT", 5], ["SET", "before", 1], ["WAIT", 1, 0]])
         migration.follow(replica)
@@ -207,7 +205,7 @@ def test_source_that_is_a_replica_begins_in_its_database(tmp_path: Path, cluster
             Fence(migration.replica).check(force=False)
 
 
-def test_what_is_missing_stops_the_migration_by_name(tmp_path: Path, cluster: ThrowawayCluster) -> None:
+def test_what_is_missing_stops_the_migration_by_name(tmp_path: Path, cluster: Cluster) -> None:
     missing = {
         "ARSET": "ARSET a 0 x",
         "IDMP": "XADD s IDMP producer message * f v",

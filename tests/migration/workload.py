@@ -11,8 +11,7 @@ from typing import Any, Final
 import hiredis
 
 from ironkv.client.connection import Argument, Client, ErrorReply, encode, info
-from ironkv.tools.cluster import TIMEOUT, ThrowawayCluster, wait_for
-from ironkv.tools.nodes import Node
+from ironkv.testing import TIMEOUT, Cluster, Node, wait_for
 from tests.migration.source_server import SourceServer
 
 Command = list[Argument]
@@ -89,7 +88,7 @@ def fill(source: SourceServer, keys: int, soon_s: int) -> float:
     return time.monotonic() + soon_s + 1
 
 
-def wait_until_replaceable(cluster: ThrowawayCluster, timeout_s: float = TIMEOUT) -> Node:
+def wait_until_replaceable(cluster: Cluster, timeout_s: float = TIMEOUT) -> Node:
     """Wait until all nodes have what the leader has now, so that it may die. Return the leader."""
     leader = cluster.wait_for_leader(timeout_s)
     seen = leader.facts()
@@ -107,7 +106,7 @@ def wait_until_replaceable(cluster: ThrowawayCluster, timeout_s: float = TIMEOUT
 class Load:
     """Writer at the source. Once the source refuses a write, it continues at the cluster."""
 
-    def __init__(self, source: SourceServer, cluster: ThrowawayCluster, keys: int, rate: int = 5_000) -> None:
+    def __init__(self, source: SourceServer, cluster: Cluster, keys: int, rate: int = 5_000) -> None:
         self._source = source
         self._cluster = cluster
         self._keys = keys

@@ -13,7 +13,7 @@ import pytest
 from ironkv.config import settings as config
 from ironkv.errors import CommandError
 from ironkv.node.config_rewrite import rewrite, rewritten
-from ironkv.tools.cluster import ThrowawayCluster
+from ironkv.testing import Cluster
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -80,7 +80,7 @@ def test_failed_rewrite_reports_an_error_and_changes_nothing(tmp_path: Path) -> 
 
 
 def test_node_restarts_with_the_rewritten_file(tmp_path: Path) -> None:
-    with ThrowawayCluster(1, parent=tmp_path) as cluster:
+    with Cluster(1, parent=tmp_path) as cluster:
         node = cluster.nodes[0]
         before = node.settings.config.read_text()
         os.chmod(node.settings.config, 0o600)

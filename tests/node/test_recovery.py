@@ -22,7 +22,7 @@ from ironkv.offline.data_dir import OfflineNode
 from ironkv.raft.messages import Role
 from ironkv.snapshots import slot_codec
 from ironkv.snapshots.transfer import OFFER
-from ironkv.tools.cluster import free_ports
+from ironkv.testing import free_ports
 from tests.node.virtual import Client, Cluster, Maker, VirtualNode
 
 ROUNDS = int(os.environ.get("IRONKV_EXAMPLES", "40")) // 10

@@ -14,9 +14,8 @@ from ironkv.errors import Fault
 from ironkv.offline import backup, restore, verify
 from ironkv.offline.backup_file import Reader, Writer
 from ironkv.offline.data_dir import OfflineNode
+from ironkv.testing import Cluster, Node, wait_for
 from ironkv.tools import import_rdb
-from ironkv.tools.cluster import ThrowawayCluster, wait_for
-from ironkv.tools.nodes import Node
 from ironkv.tools.workload import WriteLoad
 
 CALM = {"raft": {"election_timeout_ms": 1_000}}
@@ -54,7 +53,7 @@ def back_up(node: Node, path: Path) -> None:
 
 def test_backup_under_load_is_restored_into_a_new_cluster(tmp_path: Path) -> None:
     file = tmp_path / "monday.backup"
-    with ThrowawayCluster(parent=tmp_path, settings=CALM) as old:
+    with Cluster(parent=tmp_path, settings=CALM) as old:
         with old.connect_to_leader() as client:
             fill(client)
         old.wait_until_level()
@@ -67,7 +66,7 @@ def test_backup_under_load_is_restored_into_a_new_cluster(tmp_path: Path) -> Non
         with old.connect_to_leader() as client:
             expected = holdings(client)
             client.call("SET", "after", "the backup")
-    new = ThrowawayCluster(parent=tmp_path, settings={**CALM, "cluster": {"name": "restored"}})
+    new = Cluster(parent=tmp_path, settings={**CALM, "cluster": {"name": "restored"}})
     into = [word for node in new.nodes for word in ("--into", f"{node.id}={node.data_dir}")]
     assert restore.main([str(file), "--cluster", "restored", *into]) == 0
     try:
@@ -89,7 +88,7 @@ def test_backup_and_journal_restore_a_point_in_time(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     file = tmp_path / "b"
-    with ThrowawayCluster(1, parent=tmp_path) as cluster:
+    with Cluster(1, parent=tmp_path) as cluster:
         node = cluster.nodes[0]
         with node.connect() as client:
             client.call("SET", "counter", 0)
@@ -119,7 +118,7 @@ def test_backup_and_journal_restore_a_point_in_time(
         for at in (str(index - 1), "99999", "2001-01-01T00:00:00Z"):
             assert restore.main([str(file), *words, "--into", f"n={tmp_path / 'r5'}", "--at", at]) == 70
         assert not (tmp_path / "r5").exists()
-    with ThrowawayCluster(1, parent=tmp_path, settings={"cluster": {"name": "foreign"}}) as cluster:
+    with Cluster(1, parent=tmp_path, settings={"cluster": {"name": "foreign"}}) as cluster:
         cluster.nodes[0].terminate()
         cluster.nodes[0].stop()
         words = ["--cluster", "c2", "--journal", str(cluster.nodes[0].data_dir)]
@@ -137,7 +136,7 @@ def counter(path: Path) -> bytes:
 def file(tmp_path: Path) -> Path:
     """Return a small backup."""
     path = tmp_path / "small"
-    with ThrowawayCluster(1, parent=tmp_path) as cluster:
+    with Cluster(1, parent=tmp_path) as cluster:
         with cluster.nodes[0].connect() as client:
             client.call("SET", "a", "b")
         back_up(cluster.nodes[0], path)
@@ -195,7 +194,7 @@ def test_invalid_arguments_and_occupied_directories_are_refused(file: Path, tmp_
 
 
 def test_snapshots_work_after_a_client_abandoned_its_backup(tmp_path: Path) -> None:
-    with ThrowawayCluster(1, parent=tmp_path) as cluster, cluster.nodes[0].connect() as client:
+    with Cluster(1, parent=tmp_path) as cluster, cluster.nodes[0].connect() as client:
         client.call("SET", "a", "b")
         client.call("IRONKV", "BACKUP")
         with pytest.raises(ErrorReply, match="no snapshot 999"):

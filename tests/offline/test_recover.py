@@ -10,12 +10,12 @@ import pytest
 from ironkv.client.connection import ErrorReply
 from ironkv.errors import Fault
 from ironkv.offline import create, recover
-from ironkv.tools.cluster import ThrowawayCluster, wait_for
+from ironkv.testing import Cluster, wait_for
 from tests.offline.conftest import Builder, fill
 
 
 def test_one_of_three_nodes_becomes_a_new_cluster(tmp_path: Path) -> None:
-    with ThrowawayCluster(3) as cluster:
+    with Cluster(3) as cluster:
         leader = cluster.wait_for_leader()
         with leader.connect() as client:
             client.pipeline([("RPUSH", "acknowledged", number) for number in range(500)])

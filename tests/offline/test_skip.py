@@ -16,7 +16,7 @@ from ironkv.offline.data_dir import OfflineNode
 from ironkv.raft.messages import Entry, EntryKind, Persist, WriteId
 from ironkv.replication import entry_codec
 from ironkv.storage.codec import checksum_of
-from ironkv.tools.cluster import ThrowawayCluster, wait_for
+from ironkv.testing import Cluster, wait_for
 from tests.offline.conftest import STAMP_MS, Builder
 
 POISON = msgpack.packb((99, STAMP_MS, [[b"SET", b"of", b"the future"]]))
@@ -142,7 +142,7 @@ def test_damaged_directory_is_an_error_and_not_a_failing_entry(builder: Builder)
 
 def test_cluster_runs_again_after_all_nodes_skip_the_entry(tmp_path: Path) -> None:
     """The test follows docs/operations.md, with the command that the nodes' logs show."""
-    with ThrowawayCluster(parent=tmp_path) as cluster:
+    with Cluster(parent=tmp_path) as cluster:
         cluster.write("SET", "before", "1")
         cluster.wait_until_level()
         cluster.kill_all()  # an orderly stop hands over the leadership, and not all nodes get that entry

@@ -18,7 +18,7 @@ from ironkv.peers import wire
 from ironkv.peers.events import LinkEvents
 from ironkv.peers.links import Links
 from ironkv.raft.messages import Append, Entry, EntryKind, Message, Vote
-from ironkv.tools.cluster import free_ports
+from ironkv.testing import free_ports
 
 TIMEOUT_S = 30.0
 FRAME_MAX = 8 << 20

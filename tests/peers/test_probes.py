@@ -13,7 +13,7 @@ from ironkv.peers.probes import BUSY_LIMIT_S, CpuTimer, Probe
 from ironkv.raft.config import HardState, RaftConfig
 from ironkv.raft.core import RaftCore
 from ironkv.raft.messages import Append, Entry, PreVote
-from ironkv.tools.cluster import free_ports, wait_for
+from ironkv.testing import free_ports, wait_for
 from tests.peers.test_links import End, run, until
 
 

@@ -13,7 +13,7 @@ import pytest
 from ironkv.peers import links as module
 from ironkv.peers import wire
 from ironkv.peers.secret import check_nonce, check_proof, nonce, proof
-from ironkv.tools.cluster import free_ports
+from ironkv.testing import free_ports
 from tests.peers.test_links import TIMEOUT_S, End, run, until
 
 SECRET = b"correct horse battery staple"

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from ironkv.tools.cluster import ThrowawayCluster
+from ironkv.testing import Cluster
 from tests.commands.oracle import Oracle, running_oracle
 
 
@@ -18,6 +18,6 @@ def oracle() -> Iterator[Oracle]:
 
 
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[ThrowawayCluster]:
-    with ThrowawayCluster(parent=tmp_path, settings={"raft": {"election_timeout_ms": 1_000}}) as running:
+def cluster(tmp_path: Path) -> Iterator[Cluster]:
+    with Cluster(parent=tmp_path, settings={"raft": {"election_timeout_ms": 1_000}}) as running:
         yield running

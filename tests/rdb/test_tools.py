@@ -17,8 +17,8 @@ from ironkv.keyspace.keyspace import Keyspace
 from ironkv.keyspace.values import Value
 from ironkv.offline import export_rdb
 from ironkv.rdb import file
+from ironkv.testing import Cluster, wait_for
 from ironkv.tools import import_rdb, import_target
-from ironkv.tools.cluster import ThrowawayCluster, wait_for
 from tests.commands.local import Local
 from tests.commands.oracle import running_oracle
 from tests.commands.wire import meaning
@@ -69,7 +69,7 @@ def test_file_is_imported_into_a_node_and_exported_again(
     local = _many_keys()
     expected = _all_of(local)
     source, target = _written(tmp_path / "in.rdb", local.keyspace), tmp_path / "out.rdb"
-    with ThrowawayCluster(1, parent=tmp_path) as cluster:
+    with Cluster(1, parent=tmp_path) as cluster:
         node = cluster.nodes[0]
         address = ["--host", node.settings.host, "--port", str(node.settings.port), "--json"]
         assert import_rdb.main([str(source), *address]) == 0
@@ -104,7 +104,7 @@ def test_file_is_imported_into_a_node_and_exported_again(
         assert meaning(redis.ask([b"FCALL", b"f", b"0"])) == b"here"
 
 
-def test_import_outlives_the_leader(cluster: ThrowawayCluster, tmp_path: Path) -> None:
+def test_import_outlives_the_leader(cluster: Cluster, tmp_path: Path) -> None:
     keys = 40_000
     path = tmp_path / "in.rdb"
     with path.open("wb") as stream:
@@ -126,7 +126,7 @@ def test_import_outlives_the_leader(cluster: ThrowawayCluster, tmp_path: Path) -
         assert client.call("PEXPIRETIME", "key:9") == LATER_MS + 9
 
 
-def test_redis_cli_fetches_the_state_from_any_node(cluster: ThrowawayCluster, tmp_path: Path) -> None:
+def test_redis_cli_fetches_the_state_from_any_node(cluster: Cluster, tmp_path: Path) -> None:
     program = shutil.which("redis-cli")
     if program is None:
         pytest.skip("*** redis-cli is not installed ***")
@@ -185,7 +185,7 @@ def test_import_needs_the_password_of_the_node(tmp_path: Path, capsys: pytest.Ca
         local.do(command)
     consumer = local.keyspace.database(0).find(b"s").groups[b"g"].consumers[b"c"]  # type: ignore[union-attr]
     consumer.active_ms -= 77_000
-    with ThrowawayCluster(1, parent=tmp_path) as cluster:
+    with Cluster(1, parent=tmp_path) as cluster:
         node = cluster.nodes[0]
         address = [str(_written_as_by_72(tmp_path / "in.rdb", local)), "--port", str(node.settings.port)]
         with node.connect() as client:
@@ -213,7 +213,7 @@ def test_import_through_a_follower_finds_the_leader(
     local.do("MSET a 1 b 2 c 3")
     source = _written(tmp_path / "in.rdb", local.keyspace)
     settings = {"server": {"on_follower_write": mode, "requirepass": "open sesame"}}
-    with ThrowawayCluster(parent=tmp_path, settings=settings) as cluster:
+    with Cluster(parent=tmp_path, settings=settings) as cluster:
         node = cluster.followers()[0]
         there = [str(source), "--host", node.settings.host, "--port", str(node.settings.port), "--json"]
         assert import_rdb.main(there) == 77
@@ -283,7 +283,7 @@ def test_a_damaged_file_is_refused_before_anything_is_sent(
 def test_file_is_imported_into_new_data_directories(tmp_path: Path) -> None:
     local = _many_keys()
     source = _written(tmp_path / "in.rdb", local.keyspace)
-    cluster = ThrowawayCluster(3, parent=tmp_path, settings={"raft": {"election_timeout_ms": 1_000}})
+    cluster = Cluster(3, parent=tmp_path, settings={"raft": {"election_timeout_ms": 1_000}})
     into = [word for node in cluster.nodes for word in ("--into", f"{node.id}={node.data_dir}")]
     assert import_rdb.main([str(source), *into, "--cluster", "ironkv-throwaway", "--quiet"]) == 0
     try:

@@ -13,9 +13,8 @@ import pytest
 
 from ironkv.client.connection import Client, ErrorReply, info
 from ironkv.offline import export_rdb
+from ironkv.testing import Cluster, Node, wait_for
 from ironkv.tools import import_rdb
-from ironkv.tools.cluster import ThrowawayCluster, wait_for
-from ironkv.tools.nodes import Node
 from tests.migration.source_server import PASSWORD, SERVERS, SourceServer, running_source
 from tests.migration.states import differences
 from tests.rdb.keys import MAKERS
@@ -36,7 +35,7 @@ FORMAT = {REDIS: "redis", VALKEY: "valkey"}
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
     """Return a node with keys of all types. No field has a deadline."""
-    with ThrowawayCluster(1, parent=tmp_path_factory.mktemp("node")) as cluster:
+    with Cluster(1, parent=tmp_path_factory.mktemp("node")) as cluster:
         with cluster.connect_to_leader() as client:
             client.call("FUNCTION", "LOAD", LIBRARY)
             for size, database in ((3, 0), (130, 7)):
@@ -106,7 +105,7 @@ def test_stopped_node_is_exported(
 ) -> None:
     ours.pipeline([line.split() for line in FIELDS])
     copy = tmp_path / "copy"
-    with ThrowawayCluster(1, parent=tmp_path) as cluster:
+    with Cluster(1, parent=tmp_path) as cluster:
         path = _fetch(REDIS, node, tmp_path / "fetched")
         assert import_rdb.main([str(path), "-p", str(cluster.wait_for_leader().port), "--quiet"]) == 0
         assert cluster.nodes[0].stop()

@@ -17,8 +17,7 @@ import hiredis
 from ironkv.client.connection import encode
 from ironkv.keyspace.feature_level import LEVEL
 from ironkv.offline.data_dir import OfflineNode
-from ironkv.tools.cluster import ThrowawayCluster, free_ports, wait_for
-from ironkv.tools.nodes import Node
+from ironkv.testing import Cluster, Node, free_ports, wait_for
 from tests.commands.wire import ErrorReply
 from tests.serial import replay
 from tests.serial.grammar import Args
@@ -74,7 +73,7 @@ class Connection:
 class Round:
     """One new cluster with its clients, its faults and its verdict."""
 
-    def __init__(self, seed: int, cluster: ThrowawayCluster) -> None:
+    def __init__(self, seed: int, cluster: Cluster) -> None:
         self._seed, self._cluster = seed, cluster
         self._workload = Workload(Random(seed), ("127.0.0.1", free_ports(1)[0]))
         self._lock = threading.Lock()
@@ -200,5 +199,5 @@ class Round:
 
 def run(seed: int, seconds: float, redis: Path) -> Tally:
     """Run one round on a new cluster. Raises Violation."""
-    with ThrowawayCluster(settings=SETTINGS) as cluster:  # type: ignore[arg-type]
+    with Cluster(settings=SETTINGS) as cluster:  # type: ignore[arg-type]
         return Round(seed, cluster).run(seconds, redis)

@@ -9,7 +9,7 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from ironkv.tools.cluster import wait_for
+from ironkv.testing import wait_for
 from tests.redis_programs import Installation
 
 

@@ -14,15 +14,14 @@ from pathlib import Path
 import pytest
 
 from ironkv.client.connection import Client, encode
-from ironkv.tools.cluster import ThrowawayCluster, wait_for
-from ironkv.tools.nodes import Node
+from ironkv.testing import Cluster, Node, wait_for
 
 MIB = 1 << 20
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ThrowawayCluster]:
-    with ThrowawayCluster(parent=tmp_path_factory.mktemp("hostile")) as running:
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with Cluster(parent=tmp_path_factory.mktemp("hostile")) as running:
         yield running
 
 
@@ -36,7 +35,7 @@ def memory_of(node: Node) -> int:
     return int(found[1]) * 1024
 
 
-def still_well(cluster: ThrowawayCluster) -> None:
+def still_well(cluster: Cluster) -> None:
     for node in cluster.nodes:
         with node.connect(60.0) as client:
             assert client.call("PING") == "PONG"
@@ -44,7 +43,7 @@ def still_well(cluster: ThrowawayCluster) -> None:
     assert cluster.write("GET", "well") == b"1"
 
 
-def test_incomplete_requests_cost_little_memory(cluster: ThrowawayCluster) -> None:
+def test_incomplete_requests_cost_little_memory(cluster: Cluster) -> None:
     leader = cluster.wait_for_leader()
     before = memory_of(leader)
     halves = [
@@ -73,7 +72,7 @@ def test_incomplete_requests_cost_little_memory(cluster: ThrowawayCluster) -> No
     still_well(cluster)
 
 
-def test_random_bytes_on_the_client_port(cluster: ThrowawayCluster) -> None:
+def test_random_bytes_on_the_client_port(cluster: Cluster) -> None:
     chance = random.Random(1)
     leader = cluster.wait_for_leader()
     for _ in range(50):
@@ -84,7 +83,7 @@ def test_random_bytes_on_the_client_port(cluster: ThrowawayCluster) -> None:
     still_well(cluster)
 
 
-def test_random_bytes_on_the_cluster_port(cluster: ThrowawayCluster) -> None:
+def test_random_bytes_on_the_cluster_port(cluster: Cluster) -> None:
     chance = random.Random(2)
     cluster.wait_until_level()
     before = cluster.facts()
@@ -104,7 +103,7 @@ def test_random_bytes_on_the_cluster_port(cluster: ThrowawayCluster) -> None:
         assert (facts.role, facts.term) == (was.role, was.term), "and nobody was unseated"
 
 
-def test_a_client_that_never_reads_costs_little_memory(cluster: ThrowawayCluster) -> None:
+def test_a_client_that_never_reads_costs_little_memory(cluster: Cluster) -> None:
     """The client requests 20 GB with a quarter of a megabyte."""
     value = b"v" * MIB
     cluster.write("SET", "big", value)
@@ -126,7 +125,7 @@ def test_a_client_that_never_reads_costs_little_memory(cluster: ThrowawayCluster
 def test_large_values_from_several_clients_at_once(tmp_path: Path) -> None:
     # Such values block every event loop that handles them for longer than a short election timeout.
     patient = {"raft": {"election_timeout_ms": 3_000, "heartbeat_ms": 300}}
-    with ThrowawayCluster(parent=tmp_path, settings=patient) as cluster:
+    with Cluster(parent=tmp_path, settings=patient) as cluster:
         leader = cluster.wait_for_leader()
         values = {f"large{n}": bytes([n]) * (64 * MIB) for n in range(3)}
         clients: list[Client] = [leader.connect(120.0) for _ in values]
@@ -147,7 +146,7 @@ def test_large_values_from_several_clients_at_once(tmp_path: Path) -> None:
                 client.close()
 
 
-def test_short_lived_connections(cluster: ThrowawayCluster) -> None:
+def test_short_lived_connections(cluster: Cluster) -> None:
     leader = cluster.wait_for_leader()
     for number in range(300):
         sock = socket.create_connection((leader.settings.host, leader.port))

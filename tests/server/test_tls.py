@@ -22,7 +22,7 @@ import trustme
 from ironkv import tls
 from ironkv.client.connection import encode
 from ironkv.peers import links
-from ironkv.tools.cluster import free_ports
+from ironkv.testing import free_ports
 from tests.peers.test_links import TIMEOUT_S, End, run, until
 
 PING = b"PING\r\n"

@@ -17,7 +17,7 @@ from ironkv.snapshots import slot_codec
 from ironkv.storage.directory import DataDirectory
 from ironkv.storage.integrity_check import check_unlocked
 from ironkv.storage.lmdb_env import open_env
-from ironkv.tools.cluster import free_ports, surroundings
+from ironkv.testing import free_ports, surroundings
 from tests.offline.conftest import Builder, fill
 
 PAGE = 4096

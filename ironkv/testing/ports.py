@@ -1,0 +1,54 @@
+"""Free ports for nodes that must find their port again after a restart."""
+
+from __future__ import annotations
+
+import contextlib
+import random
+import socket
+from collections import deque
+
+PORTS_IN_A_BLOCK = 300
+_ports: deque[int] = deque()
+_locks: list[socket.socket] = []
+
+
+def free_ports(count: int) -> list[int]:
+    """Return free ports that this function gives to no other process.
+
+    So a restarted node finds its port still free. The ports are below the range that the system uses for
+    outgoing connections. Raises RuntimeError.
+    """
+    chosen: list[int] = []
+    with contextlib.ExitStack() as held:
+        for _ in range(2 * PORTS_IN_A_BLOCK):
+            if not _ports:
+                _reserve_block()
+            port = _ports.popleft()
+            _ports.append(port)  # reuse the ports in turn, the most recent ones last
+            probe = held.enter_context(socket.socket())
+            with contextlib.suppress(OSError):
+                probe.bind(("127.0.0.1", port))
+                chosen.append(port)
+            if len(chosen) == count:
+                return chosen
+    raise RuntimeError(f"not {count} free ports from {min(_ports)} to {max(_ports)}")
+
+
+def _reserve_block() -> None:
+    """Reserve a block of ports for this process.
+
+    The first port of the block is the lock: it stays bound until this process ends.
+    """
+    blocks = list(range(20_000, 32_000, PORTS_IN_A_BLOCK))
+    random.SystemRandom().shuffle(blocks)
+    for first in blocks:
+        lock = socket.socket()
+        try:
+            lock.bind(("127.0.0.1", first))
+        except OSError:
+            lock.close()
+        else:
+            _locks.append(lock)
+            _ports.extend(range(first + 1, first + PORTS_IN_A_BLOCK))
+            return
+    raise RuntimeError("other processes have reserved all ports from 20000 to 32000")
