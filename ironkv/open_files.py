@@ -20,8 +20,10 @@ PEER_PORT_LEAVES: Final = 32
 HTTP_PORT_LEAVES: Final = PEER_PORT_LEAVES + 112
 CLIENT_PORT_LEAVES: Final = HTTP_PORT_LEAVES + 48
 """Descriptors at the top that the connections of each port must not use."""
-OWN_FILES: Final = CLIENT_PORT_LEAVES + 64
-"""Descriptors that do not count for `maxclients`: also the journal, the ports, the event loops and peers."""
+PERMANENT_FILES: Final = 64
+"""Descriptors of the journal, the ports, the event loops and the links to peers. Three nodes need 47 each."""
+OWN_FILES: Final = CLIENT_PORT_LEAVES + PERMANENT_FILES
+"""Descriptors that do not count for `maxclients`."""
 
 
 def raise_open_files_limit(wanted: int) -> int:
@@ -43,7 +45,8 @@ def raise_open_files_limit(wanted: int) -> int:
 
 def clients_within(limit: int) -> int:
     """Return how many clients a limit on open files allows."""
-    return _without(OWN_FILES, limit)
+    # Unlike the reserves, the permanent files do not shrink with the limit.
+    return max(1, _without(CLIENT_PORT_LEAVES, limit) - PERMANENT_FILES)
 
 
 def descriptor_ceiling(leaves: int) -> int:

@@ -6,7 +6,13 @@ import resource
 
 import pytest
 
-from ironkv.open_files import OWN_FILES, raise_open_files_limit
+from ironkv.open_files import (
+    CLIENT_PORT_LEAVES,
+    OWN_FILES,
+    PERMANENT_FILES,
+    descriptor_ceiling,
+    raise_open_files_limit,
+)
 
 
 @pytest.fixture
@@ -55,6 +61,10 @@ def test_a_system_may_refuse_its_own_hard_limit(limits: list[int], monkeypatch: 
     assert raise_open_files_limit(10_000) == 2048 - OWN_FILES
 
 
-def test_a_low_limit_leaves_half_for_clients(limits: list[int]) -> None:
-    limits[:] = 256, 256
-    assert raise_open_files_limit(10_000) == 128
+@pytest.mark.parametrize(("limit", "allowed"), [(128, 16), (256, 96), (300, 124), (512, 256)])
+def test_client_port_has_descriptors_for_all_allowed_clients(
+    limits: list[int], limit: int, allowed: int
+) -> None:
+    limits[:] = limit, limit
+    assert raise_open_files_limit(10_000) == allowed
+    assert allowed + PERMANENT_FILES == descriptor_ceiling(CLIENT_PORT_LEAVES)
