@@ -10,7 +10,7 @@
     77   the password is missing or wrong
     130  interrupted by Ctrl-C
 
-docs/operations.md has this table for operators.
+docs/reference/exit-statuses.md has this table for operators.
 """
 
 from __future__ import annotations

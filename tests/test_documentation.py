@@ -1,4 +1,4 @@
-"""References in docs/testing.md: the tests and scenarios that it names must exist."""
+"""References in docs/internals/testing.md: the tests and scenarios that it names must exist."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
-TESTING = (ROOT / "docs" / "testing.md").read_text()
+TESTING = (ROOT / "docs" / "internals" / "testing.md").read_text()
 
 
 def test_every_trap_has_a_row() -> None:

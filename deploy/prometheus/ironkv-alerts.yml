@@ -1,4 +1,4 @@
-# Alert rules for IronKV. docs/operations.md#alerts says what to do about each. ironkv-alerts-test.yml tests them.
+# Alert rules for IronKV. docs/guides/monitoring.md#alerts says what to do about each. ironkv-alerts-test.yml tests them.
 groups:
   - name: ironkv
     rules:

@@ -1,7 +1,7 @@
 """COMMAND: the commands of the table, their keys, and their documentation from `command_docs.json`.
 
 An entry of that file has the fields of COMMAND DOCS, in the order of its reply, and three more. `tips` and
-`key_spec_notes` (one note per key specification) are parts of COMMAND INFO. `syntax` is for docs/commands.md.
+`key_spec_notes` (one note per key specification) are parts of COMMAND INFO. `syntax` is for the reference.
 """
 
 from __future__ import annotations

@@ -413,7 +413,7 @@ def find(args: Args) -> Command:
 
 LOGGED_SCRIPT: Final = (
     "the log holds a script ({}), which only older versions of IronKV can apply: see "
-    "'Upgrading from a log with scripts' in docs/operations.md"
+    "'Upgrading from a log with scripts' in docs/guides/upgrade.md"
 )
 
 

@@ -107,7 +107,7 @@ def _cluster_ids(there: Sequence[NodeStatus]) -> Iterator[Finding]:
         yield trouble(
             "cluster",
             f"the nodes form several clusters of the same name: {_shown(ids)}. Clients see different data. Keep the "
-            "cluster that has yours: docs/operations.md, `Two clusters of one name`",
+            "cluster that has yours: docs/guides/members.md, `Two clusters of one name`",
         )
 
 
@@ -318,5 +318,5 @@ def _doors(there: Sequence[NodeStatus]) -> Iterator[Finding]:
             yield warning(
                 "access",
                 f"{node.id}: any host that reaches its cluster port can act as a node. Set cluster.secret_file on all "
-                "nodes, then remove cluster.allow_insecure (docs/security.md)",
+                "nodes, then remove cluster.allow_insecure (docs/guides/security.md)",
             )

@@ -73,7 +73,7 @@ class MembershipRecord:
             if not self._joins:  # with an empty directory, a node with `join` founds no cluster anyway
                 log.warning(
                     "%s cannot be written (%s). If all founders lose their disks, they may found a second "
-                    "cluster: add `join` to this node's settings (docs/operations.md, `Two clusters`)",
+                    "cluster: add `join` to this node's settings (docs/guides/members.md, `Two clusters`)",
                     self.path,
                     error.strerror,
                 )

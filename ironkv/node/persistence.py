@@ -234,7 +234,7 @@ class Persistence:
         where = shlex.quote(str(self.directory.path.absolute()))
         return Fault(
             f"entry {entry.index} cannot be applied: {fault}. If an upgrade does not help and the entry "
-            "stops every node, skip it on all of them (docs/operations.md): "
+            "stops every node, skip it on all of them (docs/guides/repair.md): "
             f"ironkv-skip {where} --index {entry.index} --term {entry.term} --checksum {checksum_of(entry)}"
         )
 

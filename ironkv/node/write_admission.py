@@ -17,7 +17,7 @@ MARGIN_MIN: Final = 48 << 20
 MARGIN_SHARE: Final = 0.075
 """Margin by which writes may exceed `limits.maxmemory`: the larger of these bytes and of this share of it.
 
-It is three quarters of what docs/guarantees.md promises. The rest is for errors of the estimates.
+It is three quarters of what docs/reference/guarantees.md promises. The rest is for errors of the estimates.
 """
 UNNOTICED_MIN: Final = 4 << 20
 """Bytes of writes after which a leader near its limit checks the memory again."""

@@ -523,7 +523,7 @@ class _Link(asyncio.Protocol):
         if hello.version != wire.VERSION:
             raise wire.WireError(
                 f"it speaks peer protocol {hello.version}, this node {wire.VERSION}: these versions cannot "
-                "run in one cluster. Stop all nodes for this upgrade, see docs/operations.md"
+                "run in one cluster. Stop all nodes for this upgrade, see docs/guides/upgrade.md"
             )
         if hello.cluster != links.cluster:
             raise wire.WireError(f"it is of cluster {hello.cluster!r}, this is {links.cluster!r}")

@@ -12,5 +12,5 @@ tool that has to report it. `start_cluster` and the modules it imports need only
     workload          writers that record acknowledged writes, and the check that none is missing
     import_rdb        `ironkv-import`
     ctl               `ironkv-ctl`
-    command_overview  writes docs/commands.md
+    command_overview  writes docs/reference/commands.md
 """

@@ -1,4 +1,4 @@
-"""Text of docs/commands.md: all commands of Redis and Valkey and how IronKV treats them, for `tools/commands`."""
+"""Text of docs/reference/commands.md: all commands of Redis and Valkey and how IronKV treats them, for `tools/commands`."""
 
 from __future__ import annotations
 
@@ -145,7 +145,7 @@ def _shown(row: Command) -> str:
 
 
 def text() -> str:
-    """Return the text of docs/commands.md."""
+    """Return the text of docs/reference/commands.md."""
     differing, absent = _spread(DIFFERING), _spread(ABSENT)
     rows = {_shown(row): row for row in every()}
     unknown = [name for name in differing if name not in rows]

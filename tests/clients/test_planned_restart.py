@@ -15,7 +15,7 @@ from ironkv.tools.nodes import Node, Settings
 
 HOSTS = [f"127.0.0.{number}" for number in (1, 2, 3)]
 PAUSE_MAX_S = 2.0
-"""Tests run beside each other. docs/testing.md has the measured pause."""
+"""Tests run beside each other. docs/internals/testing.md has the measured pause."""
 
 
 @pytest.fixture(scope="module")
@@ -67,7 +67,7 @@ class Counted:
 
 
 def restart_all(cluster: NodeSet, counted: Counted) -> None:
-    """Restart the nodes as docs/operations.md says: each one once the last one is up to date again."""
+    """Restart the nodes as docs/guides/upgrade.md says: each one once the last one is up to date again."""
     for node in cluster.nodes:
         counted.wait_for_more()
         assert node.stop()

@@ -1,4 +1,4 @@
-"""A secret is added to a running cluster as docs/security.md describes, without downtime or lost writes."""
+"""A secret is added to a running cluster (docs/guides/security.md) without downtime or lost writes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The rolling restart procedure of docs/operations.md, run verbatim under load."""
+"""The rolling restart procedure of docs/guides/upgrade.md, run verbatim under load."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ wait_for(lambda: (facts := node.facts()) is not None and facts.all["loading"] ==
 
 
 def procedure() -> str:
-    text = (ROOT / "docs" / "operations.md").read_text()
+    text = (ROOT / "docs" / "guides" / "upgrade.md").read_text()
     (block,) = re.findall(r"## Rolling restart.*?```bash\n(.*?)```", text, re.DOTALL)
     return str(block)
 

@@ -116,7 +116,7 @@ def test_key_args_returns_the_keys_of_a_request() -> None:
 
 
 def test_the_overview_is_current() -> None:
-    document = Path(__file__).parents[2] / "docs" / "commands.md"
+    document = Path(__file__).parents[2] / "docs" / "reference" / "commands.md"
     assert document.read_text() == command_overview.text(), "run tools/commands"
 
 

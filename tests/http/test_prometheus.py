@@ -17,7 +17,7 @@ from tests.http.conftest import TOKEN, get
 
 DEPLOY = Path(__file__).resolve().parents[2] / "deploy"
 RULES = DEPLOY / "prometheus" / "ironkv-alerts.yml"
-OPERATIONS = DEPLOY.parent / "docs" / "operations.md"
+MONITORING = DEPLOY.parent / "docs" / "guides" / "monitoring.md"
 prometheus = pytest.mark.skipif(
     shutil.which("promtool") is None and not os.environ.get("CI"),
     reason="needs prometheus (apt install prometheus)",
@@ -42,7 +42,7 @@ def test_every_metric_of_dashboard_and_alerts_exists(watched: Cluster) -> None:
 
 def test_every_alert_is_documented() -> None:
     alerts = re.findall(r"alert: (\w+)", RULES.read_text())
-    text = OPERATIONS.read_text()
+    text = MONITORING.read_text()
     assert len(alerts) == len(set(alerts)) >= 10
     for alert in alerts:
         assert f"`{alert}`" in text, alert

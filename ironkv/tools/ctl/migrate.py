@@ -309,7 +309,7 @@ def _explain(target: Target, source: str) -> None:
         members = maps(client.call("RAFT", "MEMBERS"))
     addresses = ", ".join(f"{each['host']}:{each['port']}" for each in members)
     output.line(f"clients: replace {source} by {addresses}")
-    output.line("         docs/clients.md says how clients find the leader")
+    output.line("         docs/guides/connect.md says how clients find the leader")
 
 
 # -- abort and release

@@ -1,0 +1,1 @@
+"""Programs that build the documentation. They are not part of the wheel."""

@@ -1,0 +1,111 @@
+"""Input of the site generator: `python -m tools.docs.site FOLDER` collects the pages and the settings.
+
+The Markdown files are written to be read in the repository, so their links may leave docs/. A site generator
+sees one folder only. This program copies everything into one, and adjusts the links.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shutil
+import sys
+import tomllib
+from collections.abc import Iterator
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+DOCS = ROOT / "docs"
+TOP_PAGES = {
+    "ARCHITECTURE.md": "internals/architecture.md",
+    "CONTRIBUTING.md": "internals/contributing.md",
+    "CHANGELOG.md": "reference/changelog.md",
+}
+"""Files at the top of the repository, and their paths in the site."""
+DOWNLOADS = (ROOT / "config", ROOT / "deploy")
+"""Folders with files that an operator needs. The site contains those that a page links to."""
+LINK = re.compile(r"```.*?```|\[((?:[^\[\]]|\[[^\[\]]*\])+)\]\((?!\w+:)([^)#\s]+)(#[^)\s]*)?\)", re.DOTALL)
+"""A block of code, or a relative link with its text, path and anchor."""
+
+Navigation = list["str | dict[str, str | Navigation]"]
+
+
+def pages() -> dict[Path, str]:
+    """Return the path in the site of each file that the site is made of."""
+    own = {path: path.relative_to(DOCS).as_posix() for path in sorted(DOCS.rglob("*")) if path.is_file()}
+    return own | {ROOT / name: page for name, page in TOP_PAGES.items()}
+
+
+def copy_page(source: Path, paths: dict[Path, str], folder: Path) -> None:
+    """Copy a page into the folder. A link to source code becomes plain text, because the site has none."""
+    page = folder / paths[source]
+
+    def adjust(link: re.Match[str]) -> str:
+        text, path, anchor = link.groups("")
+        if not path:
+            return link[0]
+        target = (source.parent / path).resolve()
+        if not target.exists():
+            raise SystemExit(f"{source.relative_to(ROOT)}: the link to {path} is broken")
+        if target.is_dir():
+            target = min(target.glob("*.md"), default=target)
+        if target in paths:
+            copy = folder / paths[target]
+        elif target.is_file() and any(target.is_relative_to(part) for part in DOWNLOADS):
+            copy = folder / "files" / target.relative_to(ROOT)
+            copy.parent.mkdir(parents=True, exist_ok=True)
+            shutil.copyfile(target, copy)
+        else:
+            return text
+        return f"[{text}]({os.path.relpath(copy, page.parent)}{anchor})"
+
+    page.write_text(LINK.sub(adjust, source.read_text()))
+
+
+def listed(navigation: str | Navigation) -> Iterator[str]:
+    """Yield all paths of a navigation."""
+    if isinstance(navigation, str):
+        yield navigation
+        return
+    for entry in navigation:
+        for part in [entry] if isinstance(entry, str) else entry.values():
+            yield from listed(part)
+
+
+def expand(navigation: Navigation, unlisted: list[str]) -> Navigation:
+    """Replace each folder of a navigation by its unlisted pages."""
+    result: Navigation = []
+    for entry in navigation:
+        if isinstance(entry, dict):
+            ((title, part),) = entry.items()
+            result.append({title: part if isinstance(part, str) else expand(part, unlisted)})
+        elif entry.endswith("/"):
+            result += [page for page in unlisted if page.startswith(entry)]
+        else:
+            result.append(entry)
+    return result
+
+
+def collect(folder: Path) -> None:
+    """Write the pages into `folder/pages`, and the settings into `folder/mkdocs.yml`."""
+    paths = pages()
+    shutil.rmtree(folder / "pages", ignore_errors=True)
+    for source, path in paths.items():
+        (folder / "pages" / path).parent.mkdir(parents=True, exist_ok=True)
+        if source.suffix == ".md":
+            copy_page(source, paths, folder / "pages")
+        else:
+            shutil.copyfile(source, folder / "pages" / path)
+
+    settings = tomllib.loads((ROOT / "zensical.toml").read_text())["project"]
+    texts = {path for path in paths.values() if path.endswith(".md")}
+    navigation = expand(settings["nav"], sorted(texts - set(listed(settings["nav"]))))
+    if wrong := texts ^ set(listed(navigation)):
+        raise SystemExit(f"zensical.toml: the navigation and the pages differ in {', '.join(sorted(wrong))}")
+    settings |= {"nav": navigation, "docs_dir": "pages", "site_dir": "html"}
+    (folder / "mkdocs.yml").write_text(json.dumps(settings, indent=2))  # JSON is valid YAML
+
+
+if __name__ == "__main__":
+    collect(Path(sys.argv[1]))
