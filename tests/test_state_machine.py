@@ -335,7 +335,7 @@ def is_logged(item: Any) -> bool:
     """Return whether a leader would log this item."""
     try:
         row = find(item) if type(item) is list else None
-        if row is not None and row.check is not None and len(item) != row.plain_size:
+        if row is not None and row.check is not None and len(item) != row.unchecked_size:
             row.check(item)
     except CommandError:
         return False

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from ironkv.commands import fills
 from ironkv.commands.arguments import INT64_MAX
 from ironkv.commands.lists.lists import FROM_TO, list_at, lmpop, move, parse_lmove, take
 from ironkv.commands.numkeys import numbered_keys, parse_mpop
@@ -42,9 +43,9 @@ def timeout_ms(text: bytes) -> int:
 
 def wait_ms(row: Command, args: Args) -> int | None:
     """Return the timeout of a checked command in milliseconds: 0 waits forever, None does not wait."""
-    if row.name in ("XREAD", "XREADGROUP"):
+    if "stream" in row.acl_categories:
         return parse_read(args).block_ms
-    return timeout_ms(args[1] if row.name in ("BLMPOP", "BZMPOP") else args[-1])
+    return timeout_ms(args[1] if row.timeout_first else args[-1])
 
 
 def same_request(row: Command, args: Args, other_row: Command, other_args: Args) -> bool:
@@ -53,7 +54,7 @@ def same_request(row: Command, args: Args, other_row: Command, other_args: Args)
         return False
     if row.keys == BUT_LAST:
         return True
-    if row.name in ("BLMPOP", "BZMPOP"):  # compare the side and the count
+    if row.timeout_first:  # compare the side and the count
         mine, other = (each[3 + len(row.key_args(each)) :] for each in (args, other_args))
     else:  # compare the destination and the sides
         mine, other = args[2:-1], other_args[2:-1]
@@ -70,13 +71,29 @@ def check_pop(args: Args) -> None:
     timeout_ms(args[-1])
 
 
-@command("BLPOP", -3, Route.WRITE, "write blocking @list", keys=BUT_LAST, check=check_pop, heavy=True)
+@command(
+    "BLPOP",
+    -3,
+    Route.WRITE,
+    "write blocking @list +heavy",
+    keys=BUT_LAST,
+    key_flags="RW access delete",
+    check=check_pop,
+)
 def blpop(db: Database, args: Args, now_ms: int) -> Reply:
     """BLPOP key [key ...] timeout."""
     return _pop_element(db, args, left=True)
 
 
-@command("BRPOP", -3, Route.WRITE, "write blocking @list", keys=BUT_LAST, check=check_pop, heavy=True)
+@command(
+    "BRPOP",
+    -3,
+    Route.WRITE,
+    "write blocking @list +heavy",
+    keys=BUT_LAST,
+    key_flags="RW access delete",
+    check=check_pop,
+)
 def brpop(db: Database, args: Args, now_ms: int) -> Reply:
     """BRPOP key [key ...] timeout."""
     return _pop_element(db, args, left=False)
@@ -96,7 +113,16 @@ def check_blmove(args: Args) -> None:
     timeout_ms(args[5])
 
 
-@command("BLMOVE", 6, Route.WRITE, "write denyoom blocking @list", keys=FROM_TO, check=check_blmove)
+@command(
+    "BLMOVE",
+    6,
+    Route.WRITE,
+    "write denyoom blocking @list +moves_element",
+    keys=FROM_TO,
+    key_specs="1 range 0 1 0: RW access delete; 2 range 0 1 0: RW insert",
+    check=check_blmove,
+    fills=fills.second_key,
+)
 def blmove(db: Database, args: Args, now_ms: int) -> Reply:
     """BLMOVE source destination (LEFT | RIGHT) (LEFT | RIGHT) timeout."""
     return move(db, args[1], args[2], *parse_lmove(args[:5]))
@@ -107,7 +133,16 @@ def check_brpoplpush(args: Args) -> None:
     timeout_ms(args[3])
 
 
-@command("BRPOPLPUSH", 4, Route.WRITE, "write denyoom blocking @list", keys=FROM_TO, check=check_brpoplpush)
+@command(
+    "BRPOPLPUSH",
+    4,
+    Route.WRITE,
+    "write denyoom blocking @list +moves_element",
+    keys=FROM_TO,
+    key_specs="1 range 0 1 0: RW access delete; 2 range 0 1 0: RW insert",
+    check=check_brpoplpush,
+    fills=fills.second_key,
+)
 def brpoplpush(db: Database, args: Args, now_ms: int) -> Reply:
     """BRPOPLPUSH source destination timeout."""
     return move(db, args[1], args[2], False, True)
@@ -129,10 +164,10 @@ def parse_blmpop(args: Args) -> tuple[list[bytes], bool, int]:
     "BLMPOP",
     -5,
     Route.WRITE,
-    "write blocking movablekeys @list",
+    "write blocking movablekeys @list +heavy +timeout_first",
+    key_specs="2 keynum 0 1 1: RW access delete",
     check=parse_blmpop,
     find_keys=lambda args: numbered_keys(1)(args[1:]),
-    heavy=True,
 )
 def blmpop(db: Database, args: Args, now_ms: int) -> Reply:
     """BLMPOP timeout numkeys key [key ...] (LEFT | RIGHT) [COUNT count]."""
@@ -142,13 +177,29 @@ def blmpop(db: Database, args: Args, now_ms: int) -> Reply:
 # -- sorted sets
 
 
-@command("BZPOPMIN", -3, Route.WRITE, "write fast blocking @sortedset", keys=BUT_LAST, check=check_pop)
+@command(
+    "BZPOPMIN",
+    -3,
+    Route.WRITE,
+    "write fast blocking @sortedset",
+    keys=BUT_LAST,
+    key_flags="RW access delete",
+    check=check_pop,
+)
 def bzpopmin(db: Database, args: Args, now_ms: int) -> Reply:
     """BZPOPMIN key [key ...] timeout."""
     return _pop_member(db, args, lowest=True)
 
 
-@command("BZPOPMAX", -3, Route.WRITE, "write fast blocking @sortedset", keys=BUT_LAST, check=check_pop)
+@command(
+    "BZPOPMAX",
+    -3,
+    Route.WRITE,
+    "write fast blocking @sortedset",
+    keys=BUT_LAST,
+    key_flags="RW access delete",
+    check=check_pop,
+)
 def bzpopmax(db: Database, args: Args, now_ms: int) -> Reply:
     """BZPOPMAX key [key ...] timeout."""
     return _pop_member(db, args, lowest=False)
@@ -171,10 +222,10 @@ def parse_bzmpop(args: Args) -> tuple[list[bytes], bool, int]:
     "BZMPOP",
     -5,
     Route.WRITE,
-    "write blocking movablekeys @sortedset",
+    "write blocking movablekeys @sortedset +heavy +timeout_first",
+    key_specs="2 keynum 0 1 1: RW access delete",
     check=parse_bzmpop,
     find_keys=lambda args: numbered_keys(1)(args[1:]),
-    heavy=True,
 )
 def bzmpop(db: Database, args: Args, now_ms: int) -> Reply:
     """BZMPOP timeout numkeys key [key ...] (MIN | MAX) [COUNT count]."""

@@ -14,7 +14,7 @@ from binascii import crc_hqx
 from collections.abc import Callable, Iterator
 from operator import itemgetter, ne
 from time import perf_counter_ns
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from ironkv.commands import command_usage
 from ironkv.commands.arguments import real
@@ -35,13 +35,21 @@ RUN_MIN: Final = 4
 PAIRS: Final = ()
 """Marks a command that takes pairs of keys and values, in place of the numbers of words."""
 NAME: Final = itemgetter(0)
-ANY_KEY: Final = frozenset({b"SET", b"SETEX", b"PSETEX"})
-"""Commands with a fixed number of words whose runs may have different keys."""
 WORDS_MAX: Final = 65
 """Maximum words of a call with pairs. A larger call is applied and timed on its own."""
 
 BulkHandler: TypeAlias = Callable[[Database, list[Args]], list[Reply]]
 """(Database, calls) -> their replies. Raises CommandError only before it has changed anything."""
+
+
+class Bulk(NamedTuple):
+    """How the runs of one command are applied."""
+
+    handler: BulkHandler
+    sizes: tuple[int, ...]
+    """Possible numbers of words, or `PAIRS`."""
+    any_key: bool = False
+    """Whether the calls of a run may have different keys."""
 
 
 def runs(items: list[Any]) -> Iterator[tuple[list[Any], BulkHandler | None]]:
@@ -58,7 +66,7 @@ def runs(items: list[Any]) -> Iterator[tuple[list[Any], BulkHandler | None]]:
         yield items, None
         return
     if _is_one(items):
-        yield items, BULK_HANDLERS[items[0][0]][0]
+        yield items, BULK_HANDLERS[items[0][0]].handler
         return
     begin = at = 0
     while at < len(items):
@@ -66,7 +74,7 @@ def runs(items: list[Any]) -> Iterator[tuple[list[Any], BulkHandler | None]]:
         if end - at >= RUN_MIN:
             if begin < at:
                 yield items[begin:at], None
-            yield items[at:end], BULK_HANDLERS[items[at][0]][0]
+            yield items[at:end], BULK_HANDLERS[items[at][0]].handler
             begin = end
         at = end
     if begin < at:
@@ -74,15 +82,15 @@ def runs(items: list[Any]) -> Iterator[tuple[list[Any], BulkHandler | None]]:
 
 
 def _is_one(items: list[Any]) -> bool:
-    """Return whether the whole batch is one run of a command in `ANY_KEY`.
+    """Return whether the whole batch is one run of a command whose calls may have different keys.
 
     Most batches of a busy store are. The search for the end of each run is then unnecessary.
     """
     first = items[0]
-    if len(items) < RUN_MIN or type(first) is not list or first[0] not in ANY_KEY:
+    if len(items) < RUN_MIN or not BULK_HANDLERS[first[0]].any_key:
         return False
     size = len(first)
-    if size not in BULK_HANDLERS[first[0]][1]:
+    if size not in BULK_HANDLERS[first[0]].sizes:
         return False
     try:
         sizes, names = [*map(len, items)], [*map(NAME, items)]
@@ -96,12 +104,13 @@ def _end(items: list[Any], at: int) -> int:
     first = items[at]
     if type(first) is not list or first[0] not in BULK_HANDLERS:
         return at + 1
-    name, size, sizes = first[0], len(first), BULK_HANDLERS[first[0]][1]
+    name, size = first[0], len(first)
+    _, sizes, any_key = BULK_HANDLERS[name]
     if sizes == PAIRS:
         return _end_of_pairs(items, at)
     if size not in sizes:
         return at + 1
-    key, any_key = first[1], name in ANY_KEY
+    key = first[1]
     for end in range(at + 1, len(items)):
         item = items[end]
         if type(item) is not list or len(item) != size or item[0] != name or not (any_key or item[1] == key):
@@ -251,17 +260,16 @@ def _score_members(db: Database, calls: list[Args]) -> list[Reply]:
     return [1 if each is None else 0 for each in before]
 
 
-BULK_HANDLERS: Final[dict[bytes, tuple[BulkHandler, tuple[int, ...]]]] = {
-    b"LPUSH": (_push_left, (3,)),
-    b"RPUSH": (_push_right, (3,)),
-    b"LPOP": (_pop_left, (2,)),
-    b"RPOP": (_pop_right, (2,)),
-    b"SADD": (_add_members, (3,)),
-    b"HSET": (_set_fields, (4,)),
-    b"ZADD": (_score_members, (4,)),
-    b"SET": (_set_each, (3, 5)),
-    b"SETEX": (_setex_each, (4,)),
-    b"PSETEX": (_setex_each, (4,)),
-    b"MSET": (_set_strings, PAIRS),
+BULK_HANDLERS: Final[dict[bytes, Bulk]] = {
+    b"LPUSH": Bulk(_push_left, (3,)),
+    b"RPUSH": Bulk(_push_right, (3,)),
+    b"LPOP": Bulk(_pop_left, (2,)),
+    b"RPOP": Bulk(_pop_right, (2,)),
+    b"SADD": Bulk(_add_members, (3,)),
+    b"HSET": Bulk(_set_fields, (4,)),
+    b"ZADD": Bulk(_score_members, (4,)),
+    b"SET": Bulk(_set_each, (3, 5), any_key=True),
+    b"SETEX": Bulk(_setex_each, (4,), any_key=True),
+    b"PSETEX": Bulk(_setex_each, (4,), any_key=True),
+    b"MSET": Bulk(_set_strings, PAIRS),
 }
-"""Bulk handler and possible numbers of words, by command name."""

@@ -83,12 +83,12 @@ def named(name: bytes) -> Command | None:
 # -- COMMAND INFO
 
 
-@command("COMMAND", -1, Route.LOCAL, "loading stale @connection")
+@command("COMMAND", -1, Route.LOCAL, "loading stale @connection +describes_node +harmless")
 def command_(session: Session, args: Args) -> Reply:
     return [described(row) for row in commands()]
 
 
-@command("COMMAND|INFO", -2, Route.LOCAL, "loading stale @connection")
+@command("COMMAND|INFO", -2, Route.LOCAL, "loading stale @connection +harmless")
 def command_info(session: Session, args: Args) -> Reply:
     """COMMAND INFO [command-name [command-name ...]]."""
     rows: Iterable[Command | None] = commands() if len(args) == 2 else map(named, args[2:])
@@ -119,7 +119,7 @@ def _subcommands(row: Command) -> list[Command]:
 # -- COMMAND DOCS
 
 
-@command("COMMAND|DOCS", -2, Route.LOCAL, "loading stale @connection")
+@command("COMMAND|DOCS", -2, Route.LOCAL, "loading stale @connection +harmless")
 def command_docs(session: Session, args: Args) -> Reply:
     """COMMAND DOCS [command-name [command-name ...]]: the reply omits unknown names."""
     rows = commands() if len(args) == 2 else [row for row in map(named, args[2:]) if row is not None]
@@ -151,13 +151,13 @@ def _encoded(value: Any) -> Any:
 # -- COMMAND COUNT, LIST
 
 
-@command("COMMAND|COUNT", 2, Route.LOCAL, "loading stale @connection")
+@command("COMMAND|COUNT", 2, Route.LOCAL, "loading stale @connection +harmless")
 def command_count(session: Session, args: Args) -> Reply:
     """COMMAND COUNT: a container and its subcommands count as one."""
     return len(commands())
 
 
-@command("COMMAND|LIST", -2, Route.LOCAL, "loading stale @connection")
+@command("COMMAND|LIST", -2, Route.LOCAL, "loading stale @connection +harmless")
 def command_list(session: Session, args: Args) -> Reply:
     """COMMAND LIST [FILTERBY MODULE module-name | ACLCAT category | PATTERN pattern]."""
     wanted = _filter(args[2:])
@@ -213,6 +213,6 @@ def _keys_of(request: Args) -> list[tuple[bytes, tuple[str, ...]]]:
     return found
 
 
-@command("COMMAND|HELP", 2, Route.LOCAL, "loading stale @connection")
+@command("COMMAND|HELP", 2, Route.LOCAL, "loading stale @connection +harmless")
 def command_help(session: Session, args: Args) -> Reply:
     return HELP

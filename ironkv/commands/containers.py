@@ -10,11 +10,19 @@ from ironkv.resp.quoting import c_text
 from ironkv.resp.replies import Reply, Status
 
 
-def container(name: str, text: str, *, flags: str = "loading stale", route: Route = Route.LOCAL) -> None:
-    """Add a container and its HELP, which has these flags. Its other subcommands must follow."""
+def container(
+    name: str,
+    text: str,
+    *,
+    flags: str = "loading stale",
+    route: Route = Route.LOCAL,
+    traits: str = "",
+    secrets_from: int = 0,
+) -> None:
+    """Add a container with these `traits`, and its HELP with these `flags`. Other subcommands must follow."""
     lines = help_of(name, text)
-    command(name, -2, route)(_not_called)
-    command(f"{name}|HELP", 2, route, flags)(lambda *_: lines)
+    command(name, -2, route, traits, secrets_from=secrets_from)(_not_called)
+    command(f"{name}|HELP", 2, route, f"{flags} +harmless")(lambda *_: lines)
 
 
 def _not_called(*_: Any) -> Reply:

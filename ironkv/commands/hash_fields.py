@@ -179,10 +179,10 @@ def _expire(db: Database, key: bytes, request: ExpireRequest, now_ms: int) -> Re
     "HEXPIRE",
     -6,
     Route.WRITE,
-    "write fast @hash",
+    "write fast @hash +heavy +counts_changes",
     keys=ONE_KEY,
+    key_flags="RW update",
     check=parse_hexpire,
-    heavy=True,
     level=lambda args: parse_hexpire(args).level,
 )
 def hexpire(db: Database, args: Args, now_ms: int) -> Reply:
@@ -194,10 +194,10 @@ def hexpire(db: Database, args: Args, now_ms: int) -> Reply:
     "HPEXPIRE",
     -6,
     Route.WRITE,
-    "write fast @hash",
+    "write fast @hash +heavy +counts_changes",
     keys=ONE_KEY,
+    key_flags="RW update",
     check=parse_hpexpire,
-    heavy=True,
     level=lambda args: parse_hpexpire(args).level,
 )
 def hpexpire(db: Database, args: Args, now_ms: int) -> Reply:
@@ -209,10 +209,10 @@ def hpexpire(db: Database, args: Args, now_ms: int) -> Reply:
     "HEXPIREAT",
     -6,
     Route.WRITE,
-    "write fast @hash",
+    "write fast @hash +heavy +counts_changes",
     keys=ONE_KEY,
+    key_flags="RW update",
     check=parse_hexpireat,
-    heavy=True,
     level=lambda args: parse_hexpireat(args).level,
 )
 def hexpireat(db: Database, args: Args, now_ms: int) -> Reply:
@@ -224,10 +224,10 @@ def hexpireat(db: Database, args: Args, now_ms: int) -> Reply:
     "HPEXPIREAT",
     -6,
     Route.WRITE,
-    "write fast @hash",
+    "write fast @hash +heavy +counts_changes",
     keys=ONE_KEY,
+    key_flags="RW update",
     check=parse_hpexpireat,
-    heavy=True,
     level=lambda args: parse_hpexpireat(args).level,
 )
 def hpexpireat(db: Database, args: Args, now_ms: int) -> Reply:
@@ -240,7 +240,15 @@ def parse_hpersist(args: Args) -> Args:
     return _parse_fields(args)
 
 
-@command("HPERSIST", -5, Route.WRITE, "write fast @hash", keys=ONE_KEY, check=parse_hpersist, heavy=True)
+@command(
+    "HPERSIST",
+    -5,
+    Route.WRITE,
+    "write fast @hash +heavy +counts_changes",
+    keys=ONE_KEY,
+    key_flags="RW update",
+    check=parse_hpersist,
+)
 def hpersist(db: Database, args: Args, now_ms: int) -> Reply:
     """HPERSIST key FIELDS numfields field [field ...]: reply for each field."""
     fields, hash_ = parse_hpersist(args), find_hash(db, args[1])
@@ -281,25 +289,25 @@ def _seconds(milliseconds: int) -> int:
     return (milliseconds + 999) // 1000
 
 
-@command("HTTL", -5, Route.READ, "readonly fast @hash", keys=ONE_KEY, heavy=True)
+@command("HTTL", -5, Route.READ, "readonly fast @hash +heavy", keys=ONE_KEY)
 def httl(db: Database, args: Args, now_ms: int) -> Reply:
     """HTTL key FIELDS numfields field [field ...]: the seconds that each field has left."""
     return _about_deadlines(db, args, lambda deadline_ms: _seconds(deadline_ms - now_ms))
 
 
-@command("HPTTL", -5, Route.READ, "readonly fast @hash", keys=ONE_KEY, heavy=True)
+@command("HPTTL", -5, Route.READ, "readonly fast @hash +heavy", keys=ONE_KEY)
 def hpttl(db: Database, args: Args, now_ms: int) -> Reply:
     """HPTTL key FIELDS numfields field [field ...]: the milliseconds that each field has left."""
     return _about_deadlines(db, args, lambda deadline_ms: deadline_ms - now_ms)
 
 
-@command("HEXPIRETIME", -5, Route.READ, "readonly fast @hash", keys=ONE_KEY, heavy=True)
+@command("HEXPIRETIME", -5, Route.READ, "readonly fast @hash +heavy", keys=ONE_KEY)
 def hexpiretime(db: Database, args: Args, now_ms: int) -> Reply:
     """HEXPIRETIME key FIELDS numfields field [field ...]: the deadlines as Unix times in seconds."""
     return _about_deadlines(db, args, _seconds)
 
 
-@command("HPEXPIRETIME", -5, Route.READ, "readonly fast @hash", keys=ONE_KEY, heavy=True)
+@command("HPEXPIRETIME", -5, Route.READ, "readonly fast @hash +heavy", keys=ONE_KEY)
 def hpexpiretime(db: Database, args: Args, now_ms: int) -> Reply:
     """HPEXPIRETIME key FIELDS numfields field [field ...]: the deadlines as Unix times in milliseconds."""
     return _about_deadlines(db, args, lambda deadline_ms: deadline_ms)
@@ -399,10 +407,10 @@ def parse_hsetex(args: Args) -> SetRequest:
     "HSETEX",
     -6,
     Route.WRITE,
-    "write denyoom fast @hash",
+    "write denyoom fast @hash +heavy +counts_changes",
     keys=ONE_KEY,
+    key_flags="RW update",
     check=parse_hsetex,
-    heavy=True,
     level=lambda args: parse_hsetex(args).level,
 )
 def hsetex(db: Database, args: Args, now_ms: int) -> Reply:
@@ -454,10 +462,9 @@ def parse_hgetex(args: Args) -> GetRequest:
     "HGETEX",
     -5,
     Route.WRITE,
-    "write fast @hash",
+    "write fast @hash +heavy +counts_changes",
     keys=ONE_KEY,
     check=parse_hgetex,
-    heavy=True,
     level=lambda args: parse_hgetex(args).level,
 )
 def hgetex(db: Database, args: Args, now_ms: int) -> Reply:
@@ -499,7 +506,15 @@ def parse_hgetdel(args: Args) -> Args:
     return _parse_fields(args)
 
 
-@command("HGETDEL", -5, Route.WRITE, "write fast @hash", keys=ONE_KEY, check=parse_hgetdel, heavy=True)
+@command(
+    "HGETDEL",
+    -5,
+    Route.WRITE,
+    "write fast @hash +heavy +counts_changes",
+    keys=ONE_KEY,
+    key_flags="RW access delete",
+    check=parse_hgetdel,
+)
 def hgetdel(db: Database, args: Args, now_ms: int) -> Reply:
     """HGETDEL key FIELDS numfields field [field ...]: return the values of fields and delete the fields."""
     fields, hash_ = parse_hgetdel(args), find_hash(db, args[1])

@@ -15,7 +15,7 @@ from ironkv.commands.arguments import (
 from ironkv.commands.deletion import remove_empty
 from ironkv.commands.keys.scan import parse_scan, split_flag
 from ironkv.commands.strings import long_double
-from ironkv.commands.table import ONE_KEY, Args, Route, checks_first, command
+from ironkv.commands.table import ONE_KEY, Args, Route, command
 from ironkv.errors import CommandError, NotInteger, SyntaxFault, WrongType
 from ironkv.keyspace.hashes import Hash
 from ironkv.keyspace.keyspace import Database
@@ -53,7 +53,16 @@ def check_pairs(args: Args) -> None:
         raise CommandError(f"ERR wrong number of arguments for '{args[0].decode().lower()}' command")
 
 
-@command("HSET", -4, Route.WRITE, "write denyoom fast @hash", keys=ONE_KEY, check=check_pairs, plain=4)
+@command(
+    "HSET",
+    -4,
+    Route.WRITE,
+    "write denyoom fast @hash",
+    keys=ONE_KEY,
+    key_flags="RW update",
+    check=check_pairs,
+    unchecked_size=4,
+)
 def hset(db: Database, args: Args, now_ms: int) -> Reply:
     """HSET key field value [field value ...]: reply with the number of new fields."""
     hash_ = find_or_make_hash(db, args[1])
@@ -69,7 +78,14 @@ def hset(db: Database, args: Args, now_ms: int) -> Reply:
 
 
 @command(
-    "HMSET", -4, Route.WRITE, "write denyoom fast @hash", keys=ONE_KEY, check=check_pairs, plain=4, heavy=True
+    "HMSET",
+    -4,
+    Route.WRITE,
+    "write denyoom fast @hash +heavy",
+    keys=ONE_KEY,
+    key_flags="RW update",
+    check=check_pairs,
+    unchecked_size=4,
 )
 def hmset(db: Database, args: Args, now_ms: int) -> Reply:
     """HMSET key field value [field value ...]."""
@@ -77,7 +93,9 @@ def hmset(db: Database, args: Args, now_ms: int) -> Reply:
     return OK
 
 
-@command("HSETNX", 4, Route.WRITE, "write denyoom fast @hash", keys=ONE_KEY)
+@command(
+    "HSETNX", 4, Route.WRITE, "write denyoom fast @hash +counts_changes", keys=ONE_KEY, key_flags="RW insert"
+)
 def hsetnx(db: Database, args: Args, now_ms: int) -> Reply:
     """HSETNX key field value."""
     hash_ = find_or_make_hash(db, args[1])
@@ -88,7 +106,9 @@ def hsetnx(db: Database, args: Args, now_ms: int) -> Reply:
     return 1
 
 
-@command("HDEL", -3, Route.WRITE, "write fast @hash", keys=ONE_KEY, heavy=True)
+@command(
+    "HDEL", -3, Route.WRITE, "write fast @hash +heavy +counts_changes", keys=ONE_KEY, key_flags="RW delete"
+)
 def hdel(db: Database, args: Args, now_ms: int) -> Reply:
     """HDEL key field [field ...]: reply with the number of fields that existed."""
     hash_ = find_hash(db, args[1])
@@ -106,8 +126,9 @@ def parse_amount(args: Args) -> int:
     return integer(args[3])
 
 
-@checks_first
-@command("HINCRBY", 4, Route.WRITE, "write denyoom fast @hash", keys=ONE_KEY, check=parse_amount)
+@command(
+    "HINCRBY", 4, Route.WRITE, "write denyoom fast @hash +checks_first", keys=ONE_KEY, check=parse_amount
+)
 def hincrby(db: Database, args: Args, now_ms: int) -> Reply:
     """HINCRBY key field increment."""
     total = parse_amount(args)
@@ -164,56 +185,56 @@ def hget(db: Database, args: Args, now_ms: int) -> Reply:
     return None if hash_ is None else hash_.get(args[2])
 
 
-@command("HMGET", -3, Route.READ, "readonly fast @hash", keys=ONE_KEY, heavy=True)
+@command("HMGET", -3, Route.READ, "readonly fast @hash +heavy", keys=ONE_KEY)
 def hmget(db: Database, args: Args, now_ms: int) -> Reply:
     """HMGET key field [field ...]."""
     hash_ = find_hash(db, args[1])
     return [None] * (len(args) - 2) if hash_ is None else hash_.get_all(args[2:])
 
 
-@command("HGETALL", 2, Route.READ, "readonly @hash", keys=ONE_KEY, heavy=True)
+@command("HGETALL", 2, Route.READ, "readonly @hash +heavy", keys=ONE_KEY)
 def hgetall(db: Database, args: Args, now_ms: int) -> Reply:
     """HGETALL key."""
     hash_ = find_hash(db, args[1])
     return {} if hash_ is None else hash_.pairs()
 
 
-@command("HKEYS", 2, Route.READ, "readonly @hash", keys=ONE_KEY, heavy=True)
+@command("HKEYS", 2, Route.READ, "readonly @hash +heavy", keys=ONE_KEY)
 def hkeys(db: Database, args: Args, now_ms: int) -> Reply:
     """HKEYS key."""
     hash_ = find_hash(db, args[1])
     return [] if hash_ is None else hash_.fields()
 
 
-@command("HVALS", 2, Route.READ, "readonly @hash", keys=ONE_KEY, heavy=True)
+@command("HVALS", 2, Route.READ, "readonly @hash +heavy", keys=ONE_KEY)
 def hvals(db: Database, args: Args, now_ms: int) -> Reply:
     """HVALS key."""
     hash_ = find_hash(db, args[1])
     return [] if hash_ is None else hash_.values()
 
 
-@command("HEXISTS", 3, Route.READ, "readonly fast @hash", keys=ONE_KEY)
+@command("HEXISTS", 3, Route.READ, "readonly fast @hash", keys=ONE_KEY, key_flags="RO")
 def hexists(db: Database, args: Args, now_ms: int) -> Reply:
     """HEXISTS key field."""
     hash_ = find_hash(db, args[1])
     return 1 if hash_ is not None and args[2] in hash_ else 0
 
 
-@command("HLEN", 2, Route.READ, "readonly fast @hash", keys=ONE_KEY)
+@command("HLEN", 2, Route.READ, "readonly fast @hash", keys=ONE_KEY, key_flags="RO")
 def hlen(db: Database, args: Args, now_ms: int) -> Reply:
     """HLEN key."""
     hash_ = find_hash(db, args[1])
     return 0 if hash_ is None else len(hash_)
 
 
-@command("HSTRLEN", 3, Route.READ, "readonly fast @hash", keys=ONE_KEY)
+@command("HSTRLEN", 3, Route.READ, "readonly fast @hash", keys=ONE_KEY, key_flags="RO")
 def hstrlen(db: Database, args: Args, now_ms: int) -> Reply:
     """HSTRLEN key field."""
     hash_ = find_hash(db, args[1])
     return 0 if hash_ is None else len(hash_.get(args[2]) or b"")
 
 
-@command("HRANDFIELD", -2, Route.READ, "readonly @hash", keys=ONE_KEY, heavy=True)
+@command("HRANDFIELD", -2, Route.READ, "readonly @hash +heavy", keys=ONE_KEY)
 def hrandfield(db: Database, args: Args, now_ms: int) -> Reply:
     """HRANDFIELD key [count [WITHVALUES]]: with a negative count, fields may repeat."""
     if len(args) == 2:
@@ -233,7 +254,7 @@ def hrandfield(db: Database, args: Args, now_ms: int) -> Reply:
     return Pairs(pairs) if len(args) == 4 else [field for field, _ in pairs]
 
 
-@command("HSCAN", -3, Route.READ, "readonly @hash", keys=ONE_KEY, heavy=True)
+@command("HSCAN", -3, Route.READ, "readonly @hash +heavy", keys=ONE_KEY)
 def hscan(db: Database, args: Args, now_ms: int) -> Reply:
     """HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]."""
     start = cursor(args[2])

@@ -1,114 +1,25 @@
 """Key specifications: the positions of a command's keys and their flags, in the form of COMMAND INFO.
 
 https://redis.io/docs/latest/develop/reference/key-specs/
+
+Most rows have `keys` and `key_flags`. A row whose keys differ in their use has `key_specs` instead: full
+specifications, divided by `;`. Each has three parts, as in `2 keynum 0 1 1: RO access`:
+
+- its begin: a position, `WORD@n` (after the first WORD from position n on), or `?`
+- its extent: `range last step limit` relative to the begin, `keynum index first step` (the argument at
+  `index` is the number of keys), or `?`
+- the flags of its keys
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
-from typing import Final, NamedTuple
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
 
-from ironkv.commands.strings.conditions import COMPARING
 from ironkv.commands.table import Args, Command
 from ironkv.errors import CommandError
 from ironkv.resp.replies import Members, Reply, Status
-
-
-def _listed(groups: Mapping[str, str]) -> dict[str, str]:
-    """Invert a table of text -> names: return name -> text."""
-    return {name: text for text, names in groups.items() for name in names.split()}
-
-
-KEY_FLAGS: Final = _listed(
-    {
-        "RW insert": """
-            APPEND HSETNX LINSERT LPUSH LPUSHX PFADD RPUSH RPUSHX SADD XGROUP|CREATE
-            XGROUP|CREATECONSUMER
-        """,
-        "RO access": """
-            BITCOUNT BITFIELD_RO BITPOS DIGEST DUMP EXPIRETIME GEODIST GEOHASH GEOPOS GEORADIUSBYMEMBER_RO
-            GEORADIUS_RO GEOSEARCH GET GETBIT GETRANGE HEXPIRETIME HGET HGETALL HKEYS HMGET HPEXPIRETIME HPTTL
-            HRANDFIELD HSCAN HTTL HVALS
-            LCS LINDEX LPOS LRANGE MGET PEXPIRETIME PTTL SDIFF SINTER SMEMBERS SMISMEMBER SRANDMEMBER
-            SSCAN SUBSTR SUNION TTL XINFO|CONSUMERS XINFO|GROUPS XINFO|STREAM XPENDING XRANGE XREVRANGE
-            ZCOUNT ZLEXCOUNT ZMSCORE ZRANDMEMBER ZRANGE ZRANGEBYLEX ZRANGEBYSCORE ZRANK ZREVRANGE
-            ZREVRANGEBYLEX ZREVRANGEBYSCORE ZREVRANK ZSCAN ZSCORE
-        """,
-        "RW access delete": "BLPOP BRPOP BZPOPMAX BZPOPMIN GETDEL HGETDEL LPOP RPOP SPOP ZPOPMAX ZPOPMIN",
-        "RM access delete": "DELIFEQ",
-        "RW access update": """
-            DECR DECRBY GETEX GETSET HGETEX HINCRBY HINCRBYFLOAT INCR INCRBY INCRBYFLOAT INCREX MOVE SETBIT
-            ZINCRBY
-        """,
-        "RM delete": "DEL UNLINK",
-        "RO": """
-            EXISTS HEXISTS HLEN HSTRLEN LLEN MEMORY|USAGE OBJECT|ENCODING OBJECT|FREQ OBJECT|IDLETIME
-            OBJECT|REFCOUNT SCARD SISMEMBER STRLEN TOUCH TYPE WATCH XLEN ZCARD
-        """,
-        "RW update": """
-            EXPIRE EXPIREAT GEOADD HEXPIRE HEXPIREAT HMSET HPERSIST HPEXPIRE HPEXPIREAT HSET HSETEX LSET
-            PERSIST PEXPIRE PEXPIREAT SETRANGE XACK XADD XCLAIM XGROUP|SETID XSETID ZADD
-        """,
-        "RW delete": """
-            HDEL LREM LTRIM SREM XAUTOCLAIM XDEL XDELEX XGROUP|DELCONSUMER XGROUP|DESTROY XTRIM ZREM
-            ZREMRANGEBYLEX ZREMRANGEBYRANK ZREMRANGEBYSCORE
-        """,
-        "RW update delete": "XACKDEL",
-        "OW update": "MSET PSETEX RESTORE SETEX",
-        "OW insert": "MSETNX SETNX",
-        "RW access": "PFCOUNT PFDEBUG",
-        "not_key": "SPUBLISH SSUBSCRIBE SUNSUBSCRIBE",
-        "RW access update variable_flags": "BITFIELD SET",
-        "RW delete variable_flags": "DELEX",
-    }
-)
-"""Flags of the keys at a row's (first, last, step), by command name."""
-
-IRREGULAR: Final = _listed(
-    {
-        "2 range 0 1 0: OW update; 3 range -1 1 0: RO access": "BITOP",
-        "1 range 0 1 0: RW access delete; 2 range 0 1 0: RW insert": """
-            BLMOVE BRPOPLPUSH LMOVE LMOVEM RPOPLPUSH SMOVE
-        """,
-        "2 keynum 0 1 1: RW access delete": "BLMPOP BZMPOP",
-        "1 range 0 1 0: RO access; 2 range 0 1 0: OW update": "COPY",
-        "2 keynum 0 1 1: RW access update": "EVAL EVALSHA FCALL",
-        "2 keynum 0 1 1: RO access": "EVALSHA_RO EVAL_RO FCALL_RO",
-        "1 range 0 1 0: RO access; STORE@6 range 0 1 0: OW update; STOREDIST@6 range 0 1 0: OW update": """
-            GEORADIUS
-        """,
-        "1 range 0 1 0: RO access; STORE@5 range 0 1 0: OW update; STOREDIST@5 range 0 1 0: OW update": """
-            GEORADIUSBYMEMBER
-        """,
-        "1 range 0 1 0: OW update; 2 range 0 1 0: RO access": "GEOSEARCHSTORE ZRANGESTORE",
-        "1 keynum 0 1 1: RW access delete": "LMPOP ZMPOP",
-        "1 keynum 0 1 2: OW update": "MSETEX",
-        "1 range 0 1 0: RW access insert; 2 range -1 1 0: RO access": "PFMERGE",
-        "1 range 0 1 0: RW access delete; 2 range 0 1 0: OW update": "RENAME",
-        "1 range 0 1 0: RW access delete; 2 range 0 1 0: OW insert": "RENAMENX",
-        "1 range 0 1 0: OW update; 2 range -1 1 0: RO access": "SDIFFSTORE SINTERSTORE SUNIONSTORE",
-        "1 keynum 0 1 1: RO access": "SDIFFCARD SINTERCARD SUNIONCARD ZDIFF ZINTER ZINTERCARD ZUNION",
-        "1 range 0 1 0: RO access; ? ?: RO access; ? ?: OW update": "SORT",
-        "1 range 0 1 0: RO access; ? ?: RO access": "SORT_RO",
-        "STREAMS@1 range -1 1 2: RO access": "XREAD",
-        "STREAMS@4 range -1 1 2: RO access": "XREADGROUP",
-        "1 range 0 1 0: OW update; 2 keynum 0 1 1: RO access": "ZDIFFSTORE ZINTERSTORE ZUNIONSTORE",
-    }
-)
-"""Full specifications, divided by `;`, of commands that (first, last, step) cannot describe. A specification
-has three parts:
-
-- its begin: a position, `WORD@n` (after the first WORD from position n on), or `?`
-- its extent: `range last step limit` relative to the begin, `keynum place first step` (the argument at
-  `place` is the number of keys), or `?`
-- the flags of its keys
-"""
-
-GENERAL_FLAGS: Final = {"write": "RW access update", "readonly": "RO access"}
-"""Key flags of a command that is in neither table: the widest use that its row allows."""
-BOTH: Final = ("RW", "access", "update")
-"""Key flags of a request that reads and writes its key."""
 
 
 class KeySpec(NamedTuple):
@@ -182,20 +93,15 @@ def statuses(words: Iterable[str]) -> Members:
 
 def key_specs(row: Command) -> list[KeySpec]:
     """Return the key specifications of a command."""
-    texts = (
-        [text.strip() for text in IRREGULAR[row.name].split(";")] if row.name in IRREGULAR else _regular(row)
-    )
+    texts = row.key_specs.split("; ") if row.key_specs else _regular(row)
     return [_parse(text) for text in texts]
 
 
 def _regular(row: Command) -> list[str]:
     first, last, step = row.keys
-    flags = KEY_FLAGS.get(row.name) or next(
-        (text for flag, text in GENERAL_FLAGS.items() if flag in row.flags), "RO access"
-    )
     if first:
-        return [f"{first} range {last - first if last > 0 else last} {step} 0: {flags}"]
-    return [f"? ?: {flags}"] if row.find_keys is not None else []
+        return [f"{first} range {last - first if last > 0 else last} {step} 0: {row.key_flags}"]
+    return [f"? ?: {row.key_flags}"] if row.find_keys is not None else []
 
 
 def _parse(text: str) -> KeySpec:
@@ -221,11 +127,4 @@ def keys_and_uses(row: Command, args: Args) -> list[tuple[bytes, tuple[str, ...]
 
 def _flags_now(row: Command, spec: KeySpec, args: Args) -> tuple[str, ...]:
     """Return the key flags of this request. The options of SET, DELEX and BITFIELD decide on them."""
-    if "variable_flags" not in spec.flags:
-        return spec.flags
-    words = {arg.upper() for arg in args[2:]}
-    if row.name == "SET":  # a condition tells something about the value
-        return BOTH if {arg.upper() for arg in args[3:]} & {b"GET", *COMPARING} else ("OW", "update")
-    if row.name == "DELEX":
-        return ("RW", "access", "delete") if len(args) > 2 else ("RM", "delete")
-    return BOTH if words & {b"SET", b"INCRBY"} else ("RO", "access")
+    return spec.flags if row.key_flags_of is None else tuple(row.key_flags_of(args).split())

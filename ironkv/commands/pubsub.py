@@ -44,37 +44,72 @@ def _unsubscribe(session: Session, kind: Kind, names: list[bytes]) -> Reply:
     return confirmations
 
 
-@command("SUBSCRIBE", -2, Route.LOCAL, "pubsub noscript loading stale")
+@command(
+    "SUBSCRIBE",
+    -2,
+    Route.LOCAL,
+    "pubsub noscript loading stale +after_pending +for_subscribers +subscribes +needs_connection",
+)
 def subscribe(session: Session, args: Args) -> Reply:
     """SUBSCRIBE channel [channel ...]."""
     return _subscribe(session, Kind.CHANNEL, args[1:])
 
 
-@command("UNSUBSCRIBE", -1, Route.LOCAL, "pubsub noscript loading stale")
+@command(
+    "UNSUBSCRIBE",
+    -1,
+    Route.LOCAL,
+    "pubsub noscript loading stale +after_pending +for_subscribers +needs_connection",
+)
 def unsubscribe(session: Session, args: Args) -> Reply:
     """UNSUBSCRIBE [channel [channel ...]]."""
     return _unsubscribe(session, Kind.CHANNEL, args[1:])
 
 
-@command("PSUBSCRIBE", -2, Route.LOCAL, "pubsub noscript loading stale")
+@command(
+    "PSUBSCRIBE",
+    -2,
+    Route.LOCAL,
+    "pubsub noscript loading stale "
+    "+after_pending +for_subscribers +subscribes +takes_patterns +needs_connection",
+)
 def psubscribe(session: Session, args: Args) -> Reply:
     """PSUBSCRIBE pattern [pattern ...]."""
     return _subscribe(session, Kind.PATTERN, args[1:])
 
 
-@command("PUNSUBSCRIBE", -1, Route.LOCAL, "pubsub noscript loading stale")
+@command(
+    "PUNSUBSCRIBE",
+    -1,
+    Route.LOCAL,
+    "pubsub noscript loading stale +after_pending +for_subscribers +needs_connection",
+)
 def punsubscribe(session: Session, args: Args) -> Reply:
     """PUNSUBSCRIBE [pattern [pattern ...]]."""
     return _unsubscribe(session, Kind.PATTERN, args[1:])
 
 
-@command("SSUBSCRIBE", -2, Route.LOCAL, "pubsub noscript loading stale", keys=(1, -1, 1))
+@command(
+    "SSUBSCRIBE",
+    -2,
+    Route.LOCAL,
+    "pubsub noscript loading stale +after_pending +for_subscribers +subscribes +needs_connection",
+    keys=(1, -1, 1),
+    key_flags="not_key",
+)
 def ssubscribe(session: Session, args: Args) -> Reply:
     """SSUBSCRIBE shardchannel [shardchannel ...]."""
     return _subscribe(session, Kind.SHARD, args[1:])
 
 
-@command("SUNSUBSCRIBE", -1, Route.LOCAL, "pubsub noscript loading stale", keys=(1, -1, 1))
+@command(
+    "SUNSUBSCRIBE",
+    -1,
+    Route.LOCAL,
+    "pubsub noscript loading stale +after_pending +for_subscribers +needs_connection",
+    keys=(1, -1, 1),
+    key_flags="not_key",
+)
 def sunsubscribe(session: Session, args: Args) -> Reply:
     """SUNSUBSCRIBE [shardchannel [shardchannel ...]]."""
     return _unsubscribe(session, Kind.SHARD, args[1:])
@@ -83,7 +118,7 @@ def sunsubscribe(session: Session, args: Args) -> Reply:
 # -- publishing
 
 
-@command("PUBLISH", 3, Route.LOCAL, "pubsub loading stale fast")
+@command("PUBLISH", 3, Route.LOCAL, "pubsub loading stale fast +publishes +may_replicate +any_node")
 def publish(session: Session, args: Args) -> Reply:
     """PUBLISH channel message: reply with the number of receivers on this node, as in Redis Cluster.
 
@@ -92,7 +127,14 @@ def publish(session: Session, args: Args) -> Reply:
     return session.node.pubsub.publish(args[1], args[2], session)
 
 
-@command("SPUBLISH", 3, Route.LOCAL, "pubsub loading stale fast", keys=(1, 1, 1))
+@command(
+    "SPUBLISH",
+    3,
+    Route.LOCAL,
+    "pubsub loading stale fast +publishes +may_replicate +any_node",
+    keys=(1, 1, 1),
+    key_flags="not_key",
+)
 def spublish(session: Session, args: Args) -> Reply:
     """SPUBLISH shardchannel message: send it to all nodes, because every node holds all slots."""
     return session.node.pubsub.publish_to_shard(args[1], args[2], session)
@@ -116,6 +158,7 @@ SHARDCHANNELS [<pattern>]
 SHARDNUMSUB [<shardchannel> ...]
     Return the number of subscribers for the specified shard level channel(s)
 """,
+    traits="+describes_node",
 )
 
 
@@ -138,7 +181,7 @@ def _numbers(session: Session, kind: Kind, channels: list[bytes]) -> Reply:
     return found
 
 
-@command("PUBSUB|CHANNELS", -2, Route.LOCAL, "pubsub loading stale")
+@command("PUBSUB|CHANNELS", -2, Route.LOCAL, "pubsub loading stale +harmless")
 def pubsub_channels(session: Session, args: Args) -> Reply:
     """PUBSUB CHANNELS [pattern]: list channels with subscribers on this node."""
     return _matching(session, Kind.CHANNEL, args)

@@ -2,22 +2,24 @@
 
 A command is one decorator line and one function:
 
-    @command("SETNX", 3, Route.WRITE, "write denyoom fast @string", keys=ONE_KEY)
+    @command("SETNX", 3, Route.WRITE, "write denyoom fast @string +counts_changes", keys=ONE_KEY)
     def setnx(db: Database, args: Args, now_ms: int) -> Reply: ...
 
 The fields are those of https://redis.io/docs/latest/commands/command/ : `arity` counts the name, and a
 negative one is a minimum. `keys` is (first, last, step), and a negative `last` counts from the end.
+Every fact about a command is a field of its row, or one of its `traits`. No other module lists names.
 The documentation of the commands is in `command_docs.json`, which `command_info` reads.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from enum import Enum
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 from ironkv.commands.command_usage import Usage
+from ironkv.commands.traits import Traits
 from ironkv.errors import CommandError, Fault
 from ironkv.resp.quoting import c_text
 from ironkv.resp.replies import Reply
@@ -45,6 +47,18 @@ Check: TypeAlias = Callable[[Args], Any]
 
 Level: TypeAlias = int | Callable[[Args], int]
 """A feature level (`keyspace.feature_level`), or a function that returns it for a request."""
+
+Key: TypeAlias = tuple[int, bytes]
+"""A key with the index of its database."""
+
+Filled: TypeAlias = dict[Key, int]
+"""Keys that a write fills if it succeeds, each with the number of elements that it certainly adds.
+
+With a higher number, a blocked client's attempt could find nothing, and a later client could overtake it.
+"""
+
+Fills: TypeAlias = Callable[[Args, int, Collection[Key]], Filled]
+"""(request, index of its database, keys that clients wait for) -> the keys that it fills (`fills`)."""
 
 F = TypeVar("F", bound=Handler)
 
@@ -97,30 +111,29 @@ SECOND: Final = (2, 2, 1)
 """The argument after the name of a subcommand."""
 
 
-class Command:
+class Command(Traits):
     """Row of the command table."""
 
     __slots__ = (
         "acl_categories",
-        "adds_data",
         "arity",
         "blocks",
-        "changes_users",
         "check",
-        "checks_first",
         "cost",
         "costs_when",
         "deletes",
-        "ends_entry",
+        "fills",
         "find_keys",
         "flags",
         "grown_keys",
         "grows",
         "handler",
-        "heavy",
         "is_checked",
         "is_simple",
         "key_bytes",
+        "key_flags",
+        "key_flags_of",
+        "key_specs",
         "keys",
         "level",
         "lower_name",
@@ -129,13 +142,12 @@ class Command:
         "name",
         "noop_args_min",
         "noop_check",
-        "plain_size",
         "route",
         "run",
-        "runs_lua",
-        "runs_on_leader",
+        "secrets_from",
         "subcommands",
         "timed",
+        "unchecked_size",
         "usage",
         "wire_name",
     )
@@ -150,11 +162,17 @@ class Command:
         *,
         keys: tuple[int, int, int] = NO_KEYS,
         check: Check | None = None,
-        plain: int = 0,
+        unchecked_size: int = 0,
         find_keys: Callable[[Args], Sequence[bytes]] | None = None,
-        heavy: bool = False,
+        key_flags: str = "",
+        key_flags_of: Callable[[Args], str] | None = None,
+        key_specs: str = "",
+        fills: Fills | None = None,
+        secrets_from: int = 0,
         level: Level = 0,
     ) -> None:
+        words = flags.split()
+        super().__init__(**{word[1:]: True for word in words if word[0] == "+"})
         self.name = name
         """Name in upper case; `CONTAINER|SUB` for a subcommand."""
         self.wire_name = name.partition("|")[0].encode()
@@ -163,8 +181,9 @@ class Command:
         self.minimum = abs(arity)
         self.maximum = arity if arity > 0 else 1 << 62
         self.route = route
-        words = flags.split()
-        self.flags = frozenset(word for word in words if word[0] != "@")
+        self.flags = frozenset(word for word in words if word[0] not in "@+")
+        """Flags of COMMAND INFO."""
+        self.adds_data |= "denyoom" in self.flags
         self.acl_categories = _categories(self.flags, {word[1:] for word in words if word[0] == "@"})
         """ACL categories, without `@`."""
         self.blocks = "blocking" in self.flags and bool(keys[0] or find_keys)
@@ -179,8 +198,16 @@ class Command:
         self.check = check
         self.find_keys = find_keys
         """Finds the keys of commands that (first, last, step) cannot describe."""
-        self.heavy = heavy
-        """Whether run time grows with the arguments or the data. `server.command_stats` times each call."""
+        self.key_flags = key_flags or ("RW access update" if "write" in self.flags else "RO access")
+        """Use of the keys at (first, last, step), for ACL rules. The default is the widest of its kind."""
+        self.key_flags_of = key_flags_of
+        """Returns the key flags of a request, if its options decide on them (`variable_flags`)."""
+        self.key_specs = key_specs
+        """Positions and flags of keys that differ in their use, in the notation of `commands.key_specs`."""
+        self.fills = fills
+        """WRITE: returns the keys where it may add elements for blocked clients."""
+        self.secrets_from = secrets_from
+        """Index of the first argument that no log or MONITOR may show, 0 if there is none."""
         self.subcommands: dict[bytes, Command] = {}
         self.lower_name = name.lower()
         """Name as in error messages and COMMAND INFO: `get`, `client|list`."""
@@ -188,16 +215,10 @@ class Command:
         """WRITE: minimum feature level of the cluster, 0 for any."""
         self.is_checked = bool(check or level)
         """WRITE: whether `verify` checks anything."""
-        self.checks_first = False
-        """WRITE: whether the handler begins with all checks that a script needs."""
         if level and not callable(level):
-            plain = 0
-        self.plain_size = plain or (arity if arity > 0 and not self.is_checked else 0)
+            unchecked_size = 0
+        self.unchecked_size = unchecked_size or (arity if arity > 0 and not self.is_checked else 0)
         """WRITE: number of arguments of a request that needs no check, 0 if there is none."""
-        self.adds_data = "denyoom" in self.flags or name in ("EVAL", "EVALSHA", "FCALL", "SCRIPT|LOAD")
-        """Whether a full disk rejects the command. Scripts count: their writes are not known in advance."""
-        self.changes_users = name in ("ACL|SETUSER", "ACL|DELUSER")
-        """WRITE: whether the reply waits until all reachable nodes have applied it (`server.barriers`)."""
         self.cost: Estimate | None = None
         """Estimates the cost that the size of a request does not bound (`commands.costs`)."""
         self.costs_when: Callable[[Args], bool] | None = None
@@ -210,17 +231,12 @@ class Command:
         """WRITE: those of its keys that may grow."""
         self.key_bytes = 200 if "string" in self.acl_categories else 2_500 if "@stream" in words else 900
         """WRITE: memory in bytes of a key that it creates, without the arguments."""
-        self.ends_entry = name == "IRONKV|FOLLOW"
-        """WRITE: whether it changes rules that hold for a whole entry, so no item may follow it there."""
         self.run: RunHandler | None = None
         """READ: answers a run of such requests at once (`run_of`)."""
         self.noop_check: NoopCheck | None = None
         """WRITE: finds no-op writes (`server.noop_writes`)."""
         self.noop_args_min = 1 << 62
         """Minimum number of arguments of a no-op write, with the name."""
-        self.runs_lua = name.removesuffix("_RO") in ("EVAL", "EVALSHA", "FCALL")
-        self.runs_on_leader = False
-        """WRITE: whether the leader runs the command once, on a draft of the state, and logs the effects."""
 
     def wrong_arity(self) -> WrongArity:
         complaint = f"wrong number of arguments for '{self.lower_name}' command"
@@ -264,7 +280,7 @@ def _categories(flags: frozenset[str], named: set[str]) -> frozenset[str]:
 
 TABLE: Final[dict[bytes, Command]] = {}
 """Commands by name in upper case and in lower case. `find` handles mixed case."""
-row_named: Final = TABLE.get
+command_named: Final = TABLE.get
 """`TABLE.get` for hot paths. Python 3.11 creates a bound method at each call on an imported name."""
 
 
@@ -286,17 +302,21 @@ def command(
     *,
     keys: tuple[int, int, int] = NO_KEYS,
     check: Check | None = None,
-    plain: int = 0,
+    unchecked_size: int = 0,
     find_keys: Callable[[Args], Sequence[bytes]] | None = None,
-    heavy: bool = False,
+    key_flags: str = "",
+    key_flags_of: Callable[[Args], str] | None = None,
+    key_specs: str = "",
+    fills: Fills | None = None,
+    secrets_from: int = 0,
     level: Level = 0,
 ) -> Callable[[F], F]:
     """Add the decorated handler to the table. A container must be added before its subcommands.
 
-    `flags`: flags of COMMAND INFO, and with a leading `@` the ACL categories that no flag implies.
-    `plain`: number of arguments of a request without options, which needs no `check`.
-    `heavy`: whether the run time grows with the arguments or the data, so that each call is timed.
+    `flags`: flags of COMMAND INFO, `@` with each ACL category that no flag implies, and `+` with each trait.
+    `unchecked_size`: number of arguments of a request without options, which needs no `check`.
     `level`: minimum feature level for a write, so that members of an older version never have to apply it.
+    `Command` describes the other fields.
     """
 
     def enter(handler: F) -> F:
@@ -308,9 +328,13 @@ def command(
             handler,
             keys=keys,
             check=check,
-            plain=plain,
+            unchecked_size=unchecked_size,
             find_keys=find_keys,
-            heavy=heavy,
+            key_flags=key_flags,
+            key_flags_of=key_flags_of,
+            key_specs=key_specs,
+            fills=fills,
+            secrets_from=secrets_from,
             level=level,
         )
         container, _, sub = name.encode().partition(b"|")
@@ -381,18 +405,6 @@ def _row(name: str) -> Command:
     return TABLE[container].subcommands[sub] if sub else TABLE[container]
 
 
-def checks_first(handler: F) -> F:
-    """Mark the command of this handler: it begins with all checks that a script needs."""
-    next(row for row in every() if row.handler is handler).checks_first = True
-    return handler
-
-
-def runs_on_leader(handler: F) -> F:
-    """Mark the command of this handler: the leader runs it once, and logs its effects."""
-    next(row for row in every() if row.handler is handler).runs_on_leader = True
-    return handler
-
-
 def find(args: Args) -> Command:
     """Return the row for a request, and check the arity. Raises CommandError with Redis's texts."""
     name = args[0]
@@ -411,12 +423,6 @@ def find(args: Args) -> Command:
     return row
 
 
-LOGGED_SCRIPT: Final = (
-    "the log holds a script ({}), which only older versions of IronKV can apply: see "
-    "'Upgrading from a log with scripts' in docs/guides/upgrade.md"
-)
-
-
 def logged_handler(args: Args) -> Handler:
     """Return the handler of a write from a log entry. Raises Fault if this version cannot apply it.
 
@@ -431,7 +437,7 @@ def logged_handler(args: Args) -> Handler:
         )
         raise Fault(text) from error
     if row.runs_on_leader:
-        raise Fault(LOGGED_SCRIPT.format(row.lower_name))
+        raise Fault(f"the log holds the command {row.name} instead of its effects")
     return row.handler
 
 
@@ -442,7 +448,7 @@ def check_failed(args: Args) -> None:
     """
     try:
         row = find(args)
-        if row.check is not None and len(args) != row.plain_size:
+        if row.check is not None and len(args) != row.unchecked_size:
             row.check(args[:])  # a check may hide passwords in its arguments, as this node's settings say
     except CommandError as error:
         text = f"the log holds a form of {c_text(args[0])} that this version of IronKV does not know"

@@ -15,7 +15,6 @@ from ironkv.commands.table import (
     ALL_KEYS,
     TABLE,
     Args,
-    Command,
     Handler,
     Route,
     check_failed,
@@ -31,13 +30,23 @@ log = logging.getLogger(__name__)
 ABORTED: Final = "EXECABORT Transaction discarded because of"
 
 
-@command("MULTI", 1, Route.LOCAL, "noscript loading stale fast allow_busy @transaction")
+@command(
+    "MULTI",
+    1,
+    Route.LOCAL,
+    "noscript loading stale fast allow_busy @transaction +not_queued +needs_connection",
+)
 def multi(session: Session, args: Args) -> Reply:
     session.begin()
     return OK
 
 
-@command("DISCARD", 1, Route.LOCAL, "noscript loading stale fast allow_busy @transaction")
+@command(
+    "DISCARD",
+    1,
+    Route.LOCAL,
+    "noscript loading stale fast allow_busy @transaction +not_queued +aborts_multi +needs_connection",
+)
 def discard(session: Session, args: Args) -> Reply:
     if session.queued < 0:
         raise CommandError("ERR DISCARD without MULTI")
@@ -45,7 +54,15 @@ def discard(session: Session, args: Args) -> Reply:
     return OK
 
 
-@command("WATCH", -2, Route.LOCAL, "noscript loading stale fast allow_busy @transaction", keys=ALL_KEYS)
+@command(
+    "WATCH",
+    -2,
+    Route.LOCAL,
+    "noscript loading stale fast allow_busy @transaction "
+    "+after_pending +needs_leader +not_queued +needs_current_state +needs_connection",
+    keys=ALL_KEYS,
+    key_flags="RO",
+)
 def watch(session: Session, args: Args) -> Reply:
     """WATCH key [key ...]."""
     if session.queued >= 0:
@@ -54,7 +71,7 @@ def watch(session: Session, args: Args) -> Reply:
     return OK
 
 
-@command("UNWATCH", 1, Route.LOCAL, "noscript loading stale fast allow_busy @transaction")
+@command("UNWATCH", 1, Route.LOCAL, "noscript loading stale fast allow_busy @transaction +needs_connection")
 def unwatch(session: Session, args: Args) -> Reply:
     session.unwatch()
     return OK
@@ -72,9 +89,9 @@ def _without_multi(args: Args) -> None:
     "EXEC",
     1,
     Route.WRITE,
-    "noscript loading stale skip_slowlog @transaction",
+    "noscript loading stale skip_slowlog @transaction "
+    "+heavy +not_queued +needs_current_state +needs_connection",
     check=_without_multi,
-    heavy=True,
 )
 def exec_(db: Database, item: list[Any], now_ms: int) -> Reply:
     """Apply a transaction, whose logged form is [EXEC, expires_at_ms, [item, ...]].
@@ -124,8 +141,3 @@ def attempt(handler: Handler, db: Database, args: Args, now_ms: int) -> Reply:
     except Exception:
         log.exception("%r failed in a transaction", args[0])
         return CommandError("ERR internal error, see the node's log")
-
-
-def is_queued(row: Command) -> bool:
-    """Return whether a command that follows MULTI is queued until EXEC."""
-    return row.name not in ("EXEC", "DISCARD", "MULTI", "WATCH", "QUIT", "RESET")

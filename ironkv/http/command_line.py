@@ -13,27 +13,6 @@ from ironkv.resp.quoting import quoted
 
 LINE_MAX: Final = 32 << 10
 """Maximum bytes of a line."""
-OPEN: Final = frozenset(
-    {
-        "CLUSTER|INFO", "CLUSTER|NODES", "CLUSTER|SLOTS", "COMMAND", "COMMAND|COUNT", "COMMAND|DOCS",
-        "COMMAND|INFO", "COMMAND|LIST", "ECHO", "INFO", "LASTSAVE", "LATENCY|LATEST", "MEMORY|DOCTOR",
-        "MEMORY|STATS", "PING", "PUBSUB|CHANNELS", "RAFT|MEMBERS", "RAFT|STATUS", "ROLE", "SELECT",
-        "SLOWLOG|GET", "SLOWLOG|LEN", "TIME",
-    }
-)  # fmt: skip
-"""Commands without keys that change nothing, and so need no token."""
-LASTING: Final = frozenset(
-    {
-        "AUTH", "CLIENT|REPLY", "DISCARD", "EXEC", "HELLO", "MONITOR", "MULTI", "PSUBSCRIBE", "PUNSUBSCRIBE",
-        "QUIT", "RESET", "SSUBSCRIBE", "SUBSCRIBE", "SUNSUBSCRIBE", "UNSUBSCRIBE", "UNWATCH", "WATCH",
-    }
-)  # fmt: skip
-"""Commands that need a connection that lasts."""
-RAW: Final = frozenset(
-    {"CLIENT|INFO", "CLIENT|LIST", "CLUSTER|INFO", "CLUSTER|NODES", "INFO", "LATENCY|DOCTOR", "LATENCY|GRAPH",
-     "LOLWUT", "MEMORY|DOCTOR", "MEMORY|MALLOC-STATS"}
-)  # fmt: skip
-"""Commands whose reply is a text for people. redis-cli prints it without quotes."""
 
 
 class Unsuitable(Exception):
@@ -51,10 +30,10 @@ def parse(line: str, *, may_write: bool) -> Args:
         row = find(words)
     except CommandError:
         return words  # the node replies with the error
-    if row.name in LASTING:
+    if row.needs_connection:
         raise Unsuitable(f"(error) {row.name.replace('|', ' ')} needs a connection that lasts: use redis-cli")
     reads = row.route is Route.READ and "write" not in row.flags and not row.runs_lua
-    if not (may_write or reads or row.name in OPEN or row.name.endswith("|HELP")):
+    if not (may_write or reads or row.harmless):
         name = row.name.replace("|", " ")
         raise Unsuitable(f"(error) {name} needs the setting http.token: without it, the console only reads")
     return words
@@ -63,7 +42,7 @@ def parse(line: str, *, may_write: bool) -> Args:
 def is_raw(args: Args) -> bool:
     """Return whether redis-cli prints the reply to a command without quotes."""
     try:
-        return find(args).name in RAW
+        return find(args).text_reply
     except CommandError:
         return False
 

@@ -128,11 +128,11 @@ class Stream:
             self._database = integer(args[1])
             if not 0 <= self._database < DATABASES:
                 raise CommandError(f"IronKV has {DATABASES} databases")
-        elif name in (b"MULTI", b"EXEC"):
+        elif name == b"MULTI" or name == b"EXEC":
             if self._in_transaction is (name == b"MULTI"):
                 raise CommandError("it is nested, or has no MULTI")
             self._in_transaction = name == b"MULTI"
-        elif name in (b"PUBLISH", b"SPUBLISH"):
+        elif row.publishes:
             self._messages.append(args)
         elif row.name == "SCRIPT|LOAD":
             sha = hashlib.sha1(args[2], usedforsecurity=False).hexdigest().encode()

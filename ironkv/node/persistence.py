@@ -207,8 +207,6 @@ class Persistence:
                 except Fault as fault:
                     raise self.cannot_apply(entry, fault) from fault
                 self.compaction.advanced(entry.index, len(entry.data))
-            else:
-                machine.check(entry)
             if entry.kind is EntryKind.CONFIG:  # it is in force even if it is not committed
                 self.members.append((entry.index, Configuration.decode(entry.data)))
             # Uncommitted entries are read, too: a damaged one must be found before it is sent to other nodes.

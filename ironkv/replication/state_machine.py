@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from ironkv.commands.registry import WRITE_HANDLERS
 from ironkv.commands.scripting.effects import CHECK
-from ironkv.commands.table import Handler, logged_handler
+from ironkv.commands.table import Handler
 from ironkv.errors import Fault
 from ironkv.keyspace import encoding_limits
 from ironkv.keyspace.keyspace import Keyspace
@@ -20,8 +20,6 @@ from ironkv.replication import entry_codec
 from ironkv.replication.application import Application, no_deferred_replies
 from ironkv.resp.replies import Reply
 
-SCRIPTS: Final = (b"EVAL", b"FCALL", b"FUNCTION", b"IRONKV")
-"""Words in commands that older versions logged, and that no replica may run."""
 PURGE_MAX: Final = 1_000
 """Maximum expired keys freed per entry: enough to keep up, too few to block the event loop."""
 
@@ -71,15 +69,6 @@ class StateMachine:
             self.skip(entry.index)
             if entry.kind is CONFIG:
                 self.membership = entry.index, Configuration.decode(entry.data)
-
-    def check(self, entry: Entry) -> None:
-        """Raise Fault if this version cannot apply an entry that is not committed yet."""
-        if entry.kind is BATCH and any(name in entry.data for name in SCRIPTS):
-            for item in entry_codec.decode(entry.data)[1]:
-                if type(item) is list:
-                    for each in item[2] if item[0] == b"EXEC" else [item]:
-                        if type(each) is list and each[0] not in self.handlers:
-                            logged_handler(each)
 
     def skip(self, index: int) -> None:
         """Advance `applied` past the entry with this index. Raises Fault if it is not the next one."""

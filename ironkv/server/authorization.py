@@ -33,7 +33,6 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 NOAUTH: Final = "NOAUTH Authentication required."
-CHANGES_GUARD: Final = frozenset({"AUTH", "HELLO", "RESET", "SCRIPT|DEBUG"})
 NO_DEBUGGER: Final = (
     "ERR the script was not run, because SCRIPT DEBUG is not supported. Send SCRIPT DEBUG NO to run scripts "
     "without a debugger"
@@ -214,7 +213,7 @@ class Authorizer:
                 taken.append(Refused.because(refusal[0]))
                 continue
             taken.append(args)
-            if row.name in CHANGES_GUARD:
+            if row.changes_guard:
                 break
         return taken
 

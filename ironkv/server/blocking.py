@@ -22,10 +22,9 @@ from ironkv.commands.blocking import same_request, wait_ms
 from ironkv.commands.costs.meter import TooCostly, check_read
 from ironkv.commands.costs.model import FREE, Cost
 from ironkv.commands.reply_future import ReplyFuture
-from ironkv.commands.sorted_sets.sorted_sets import ADD_OPTIONS
 from ironkv.commands.streams.stream_ids import id_text
 from ironkv.commands.streams.stream_reads import ReadRequest, new_entries, parse_read
-from ironkv.commands.table import TABLE, Args, Command, Route
+from ironkv.commands.table import TABLE, Args, Command, Key, Route, command_named
 from ironkv.errors import CommandError, NoRoom, NotAvailable, ReplyError, WrongType
 from ironkv.keyspace.keyspace import Database
 from ironkv.keyspace.slots import slot_of
@@ -41,14 +40,6 @@ if TYPE_CHECKING:
 STEPPED_DOWN: Final = (
     "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)"
 )
-FILLS: Final[dict[bytes, int]] = {
-    b"LPUSH": 1, b"RPUSH": 1, b"LMOVE": 2, b"LMOVEM": 2, b"RPOPLPUSH": 2, b"BLMOVE": 2, b"BRPOPLPUSH": 2,
-    b"ZADD": 1, b"ZINCRBY": 1, b"ZUNIONSTORE": 1, b"ZINTERSTORE": 1, b"ZDIFFSTORE": 1, b"ZRANGESTORE": 1,
-    b"GEOADD": 1, b"GEOSEARCHSTORE": 1, b"XADD": 1, b"RENAME": 2, b"RENAMENX": 2, b"COPY": 2, b"RESTORE": 1,
-}  # fmt: skip
-"""Command -> index of the argument that names the key it fills."""
-_STORING: Final = frozenset((b"SORT", b"GEORADIUS", b"GEORADIUSBYMEMBER"))
-"""Commands whose keys after the first belong to their STORE option."""
 CHECK_MS_MIN: Final = 20
 """Minimum milliseconds between two checks of the pending entries for a waiting XREADGROUP with CLAIM."""
 CHECK_MS_MAX: Final = 3_600_000
@@ -58,8 +49,6 @@ ATTEMPTS_MAX: Final = 1_000
 """Maximum number of waiting clients tried per key at a time."""
 TYPES: Final = {"list": b"list", "sortedset": b"zset", "stream": b"stream"}
 """ACL category of a command -> type of the value that it waits for."""
-
-Key = tuple[int, bytes]
 
 
 class Waiter:
@@ -73,7 +62,7 @@ class Waiter:
         self.database = connection.db_index
         self.keys: list[bytes] = list(row.key_args(args))
         """Keys that the command waits for, without the destination key."""
-        if row.name in FILLS_ONWARD:
+        if row.moves_element:
             del self.keys[1:]
         self.type_name = next(name for category, name in TYPES.items() if category in row.acl_categories)
         """Type of the value that the command waits for."""
@@ -251,7 +240,7 @@ class Blocking:
         """
         if waiter.type_name == b"stream" or isinstance(reply, ReplyError):
             return None
-        moves = waiter.row.name in FILLS_ONWARD
+        moves = waiter.row.moves_element
         key = waiter.keys[0] if moves or type(reply) is not list else reply[0]
         for other in self.queues.get((waiter.database, key), ()):
             if other is waiter:
@@ -267,7 +256,7 @@ class Blocking:
             return False
         values = self._dispatch.node.keyspace.database(waiter.database).values
         earlier = waiter.keys[: waiter.keys.index(filled)]
-        return waiter.row.name in FILLS_ONWARD or any(key in values[slot_of(key)] for key in earlier)
+        return waiter.row.moves_element or any(key in values[slot_of(key)] for key in earlier)
 
     def _first_filled(self, waiter: Waiter) -> bytes | None:
         return next((key for key in waiter.keys if self._available(waiter, key)), None)
@@ -460,31 +449,10 @@ class Blocking:
                 if waiter.type_name != b"stream":
                     maximum -= 1
                 self._attempt(waiter, follows=True)
-                if waiter.row.name in FILLS_ONWARD:
+                if waiter.row.moves_element:
                     onward = waiter.database, waiter.args[2]
                     if onward in self.queues:
                         pending.append((onward, 1))
-
-
-FILLS_ONWARD: Final = frozenset(("BLMOVE", "BRPOPLPUSH"))
-
-
-def _elements(args: Args) -> int:
-    """Return how many elements a command certainly adds, if it succeeds.
-
-    With a higher number, an attempt could find nothing, and a later waiter could overtake it.
-    """
-    match args[0]:
-        case b"LPUSH" | b"RPUSH":
-            return len(args) - 2
-        case b"ZADD":
-            place = 2
-            while args[place].upper() in ADD_OPTIONS:
-                place += 1
-            return len(set(args[place + 1 :: 2]))
-        case b"SWAPDB":
-            return ATTEMPTS_MAX  # any number; no other command can come between the attempts
-    return 1
 
 
 def _note_filled(
@@ -496,31 +464,6 @@ def _note_filled(
             index = args
         elif type(args) is list and args[0] == b"EXEC":
             _note_filled(args[2], index, filled, blocked)
-        elif type(args) is list:
-            for key in _filled_by(args, index, blocked):
-                filled[key] = filled.get(key, 0) + _elements(args)
-
-
-def _number(word: bytes, default: int) -> int:
-    """Return the number of a database, or the default for an argument that the command will reject."""
-    return int(word) if word.isdigit() else default
-
-
-def _filled_by(args: Args, index: int, blocked: Collection[Key]) -> Iterable[Key]:
-    """Return the keys that a command fills if it succeeds, or those of `blocked` that it may fill."""
-    name = args[0]
-    if name == b"SWAPDB":
-        swapped = {_number(word, index) for word in args[1:]}
-        return [key for key in blocked if key[0] in swapped]
-    if name == b"MOVE":
-        return ((_number(args[2], index), args[1]),)
-    if name in _STORING:
-        return [(index, key) for key in TABLE[name].key_args(args)[1:]]
-    place = FILLS.get(name)
-    if place is None:
-        return ()
-    if name == b"COPY":
-        for at in range(3, len(args) - 1):
-            if args[at].upper() == b"DB":
-                index = _number(args[at + 1], index)
-    return ((index, args[place]),)
+        elif type(args) is list and (row := command_named(args[0])) is not None and row.fills is not None:
+            for key, elements in row.fills(args, index, blocked).items():
+                filled[key] = filled.get(key, 0) + elements

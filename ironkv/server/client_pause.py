@@ -5,7 +5,7 @@ Writes also wait during a leadership transfer, as with Redis's FAILOVER.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from ironkv.commands.scripting.fcall import cannot_write
 from ironkv.commands.table import TABLE, WRITE, Args, Command
@@ -14,13 +14,6 @@ if TYPE_CHECKING:
     from ironkv.resp.parser import Request
     from ironkv.server.client_state import ClientState
     from ironkv.server.dispatch import Dispatch
-
-
-MAY_REPLICATE: Final = frozenset({"PFCOUNT", "PUBLISH", "SPUBLISH"})
-"""Commands that also wait while writes are paused, because Redis replicates them.
-
-They are not writes here.
-"""
 
 
 class ClientPause:
@@ -87,7 +80,7 @@ class ClientPause:
         self._dispatch.server.wake()
 
     def up_to_held(self, connection: ClientState, requests: list[Request]) -> list[Request]:
-        """Return the requests before the first `MAY_REPLICATE` command, and put the rest into the backlog.
+        """Return the requests before the first that `may_replicate`, and put the rest into the backlog.
 
         Commands that are queued in a transaction wait with its EXEC.
         """
@@ -95,7 +88,7 @@ class ClientPause:
             row = TABLE.get(args[0]) or TABLE.get(args[0].upper())
             if row is None or row.name == "MULTI":
                 break
-            if row.name in MAY_REPLICATE:
+            if row.may_replicate:
                 if not place:
                     self.wait(connection)
                 connection.backlog.extendleft(reversed(requests[place:]))
@@ -109,7 +102,7 @@ class ClientPause:
         but only because it changes the script cache.
         """
         if row.route is not WRITE:
-            return row.name in MAY_REPLICATE
+            return row.may_replicate
         if row.runs_lua and not self.holding:
             return not cannot_write(self._dispatch.node.keyspace, row, args)
         return self.holding or "write" in row.flags

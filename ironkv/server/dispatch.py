@@ -21,7 +21,7 @@ from ironkv.commands.reply_future import ReplyFuture, WouldBlock
 from ironkv.commands.scripting.eval import asks_to_debug
 from ironkv.commands.scripting.fcall import needs_no_log
 from ironkv.commands.scripting.redis_call import NoContext, PassedOn
-from ironkv.commands.table import READ, WRITE, Args, Command, WrongArity, find, row_named
+from ironkv.commands.table import READ, WRITE, Args, Command, WrongArity, command_named, find
 from ironkv.errors import OUT_OF_MEMORY, CommandError, NotAvailable, ReplyError
 from ironkv.keyspace.keyspace import Database, ExpiryNotLogged
 from ironkv.keyspace.listeners import Listeners
@@ -53,7 +53,6 @@ from ironkv.server.protected_mode import reject_if_unprotected
 from ironkv.server.pubsub import PubSub
 from ironkv.server.rate_limits import RateLimits, Rates
 from ironkv.server.replica import Replica
-from ironkv.server.restricted_modes import SUBSCRIBING
 from ironkv.server.script_runner import ScriptRunner
 from ironkv.server.suspension import Suspensions
 from ironkv.server.ticks import Ticks
@@ -70,16 +69,6 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 TOO_MANY_CLIENTS: Final = b"-ERR max number of clients reached\r\n"
-READS_USERS: Final = frozenset(
-    {"ACL|DRYRUN", "ACL|GETUSER", "ACL|LIST", "ACL|LOG", "ACL|USERS", "ACL|WHOAMI", "AUTH"}
-)
-AFTER_PENDING: Final = SUBSCRIBING | READS_USERS | {
-    "CLIENT|REPLY", "CLIENT|TRACKING", "CONFIG|SET", "DEBUG", "HELLO", "PSYNC", "QUIT", "RESET",
-    "SHUTDOWN", "SYNC", "WAIT", "WAITAOF", "WATCH",
-}  # fmt: skip
-"""Commands that wait for all earlier replies: they change the format of replies or need earlier results."""
-PUBLISHING: Final = frozenset({"PUBLISH", "SPUBLISH"})
-"""Commands that run only after the client's earlier writes, because a subscriber may then read these."""
 
 
 class Dispatch:
@@ -400,7 +389,7 @@ class Dispatch:
         rest = iter(requests)
         row: Command | None = None
         for args in rest:
-            row = row_named(args[0])
+            row = command_named(args[0])
             if row is None or row.subcommands or not row.minimum <= len(args) <= row.maximum:
                 try:
                     row = find(args)
@@ -531,10 +520,10 @@ class Dispatch:
         if self.forwarding is not None and not server.leading and is_for_leader(row, args):
             self.forwarding.forward(connection, row, args, rest)
             return False
-        if connection.pending and row.name in AFTER_PENDING:
+        if connection.pending and row.after_pending:
             _put_back(connection, args, *rest)
             return False
-        if connection.pending and row.name in PUBLISHING:
+        if connection.pending and row.publishes:
             self.proposals.defer_reply(DeferredReply(connection, row, args))
             return True
         if row.name == "WATCH" and not (granted or not server.leading or server.is_current()):
@@ -594,7 +583,7 @@ class Dispatch:
             row.usage.rejected += 1
             self.reply_in_order(connection, no_room)
             return False
-        if row.is_checked and len(args) != row.plain_size:
+        if row.is_checked and len(args) != row.unchecked_size:
             try:
                 row.verify(args, self.node.keyspace)
             except CommandError as error:

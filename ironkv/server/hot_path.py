@@ -155,7 +155,7 @@ def _write(
     pending = connection.pending
     memory = size + WORD_BYTES * len(args) + row.key_bytes if row.adds_data else 0
     if (
-        len(args) == row.plain_size < row.noop_args_min
+        len(args) == row.unchecked_size < row.noop_args_min
         and server.leading
         and server.no_room is None
         and memory <= dispatch.admission.credit

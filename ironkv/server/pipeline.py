@@ -82,7 +82,7 @@ def _write_pipeline(
         or server.no_room is not None
     ):
         return False
-    name, size = requests[0][0], row.plain_size
+    name, size = requests[0][0], row.unchecked_size
     needs_check = not size or [*map(len, requests)].count(size) != len(requests)
     if needs_check and (
         row.blocks or row.subcommands or row.runs_on_leader or not _all_valid(dispatch, row, requests)

@@ -13,15 +13,8 @@ if TYPE_CHECKING:
     from ironkv.server.client_state import ClientState
     from ironkv.server.dispatch import Dispatch
 
-SUBSCRIBING: Final = frozenset(
-    {"SUBSCRIBE", "UNSUBSCRIBE", "PSUBSCRIBE", "PUNSUBSCRIBE", "SSUBSCRIBE", "SUNSUBSCRIBE"}
-)
-OF_SUBSCRIBERS: Final = SUBSCRIBING | {"PING", "QUIT", "RESET"}
-"""Commands that a RESP2 subscriber may send. RESP2 cannot tell other replies from messages."""
 _NOT_BEFORE_USERS: Final = frozenset({"transaction", "pubsub"})
 """ACL categories of commands that change a connection's state, which would outlast the authentication."""
-_OF_ROLES: Final = frozenset({"RAFT|STATUS", "RAFT|MEMBERS"})
-"""Administrative commands that are allowed because INFO and SENTINEL report the same."""
 
 
 def run_subscriber(dispatch: Dispatch, connection: ClientState, requests: list[Request]) -> None:
@@ -33,7 +26,7 @@ def run_subscriber(dispatch: Dispatch, connection: ClientState, requests: list[R
         except CommandError as error:
             connection.answer(error)
             continue
-        if row.name in OF_SUBSCRIBERS:
+        if row.for_subscribers:
             dispatch.answer_local(connection, row, args)
         else:
             if row.name == "EXEC":
@@ -87,7 +80,7 @@ def _reject(connection: ClientState, error: ReplyError) -> None:
 
 def _is_served(connection: ClientState, row: Command) -> bool:
     if connection.transaction is not None:
-        return row.name in ("DISCARD", "QUIT", "RESET")
+        return row.aborts_multi
     return row.name == "MULTI" or _is_for_anybody(row)
 
 
@@ -99,7 +92,7 @@ def _is_for_anybody(row: Command) -> bool:
     """
     if row.route is not LOCAL or "loading" not in row.flags or row.acl_categories & _NOT_BEFORE_USERS:
         return False
-    return "admin" not in row.flags or row.name in _OF_ROLES
+    return "admin" not in row.flags or row.reports_roles
 
 
 def _not_for_subscribers(row: Command) -> CommandError:

@@ -92,6 +92,6 @@ def _is_read(args: Args) -> bool:
     """Return whether a request may have to wait until the state is known to be current."""
     try:
         row = find(args)
-        return row.route is READ or row.name in ("EXEC", "WATCH")
+        return row.route is READ or row.needs_current_state
     except CommandError:
         return False

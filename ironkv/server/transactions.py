@@ -20,7 +20,7 @@ from ironkv.commands.costs.model import Cost
 from ironkv.commands.reply_future import ReplyFuture
 from ironkv.commands.scripting.eval import asks_to_debug
 from ironkv.commands.table import LOCAL, READ, TABLE, WRITE, Args, Command, Route, find
-from ironkv.commands.transactions import ABORTED, attempt, exec_, is_queued
+from ironkv.commands.transactions import ABORTED, attempt, exec_
 from ironkv.errors import OUT_OF_MEMORY, CommandError, NotAvailable, ReplyError
 from ironkv.keyspace.keyspace import Database, ExpiryNotLogged, Keyspace
 from ironkv.keyspace.slots import slot_of
@@ -189,7 +189,7 @@ class Transactions:
             return self._exec(connection, queue, readable)
         if row.name == "MULTI":
             dispatch.reply_in_order(connection, CommandError("ERR MULTI calls can not be nested"))
-        elif not is_queued(row):
+        elif row.not_queued:
             if connection.pending:
                 return False
             dispatch.answer_local(connection, row, args)

@@ -6,7 +6,7 @@ import pytest
 
 from ironkv.commands import registry  # noqa: F401  (importing fills the table)
 from ironkv.commands.command_info import documentation
-from ironkv.commands.key_specs import IRREGULAR, KEY_FLAGS, key_specs, keys_and_uses
+from ironkv.commands.key_specs import key_specs, keys_and_uses
 from ironkv.commands.table import every
 from ironkv.resp.replies import encode
 from tests.commands.compare import NOT_IN_REDIS
@@ -14,7 +14,7 @@ from tests.commands.oracle import Oracle
 from tests.commands.wire import ErrorReply, meaning
 
 ROWS = {row.name: row for row in every()}
-COMPARED = sorted({*IRREGULAR, *KEY_FLAGS} - NOT_IN_REDIS)
+COMPARED = sorted({row.name for row in every() if row.keys[0] or row.find_keys} - NOT_IN_REDIS)
 
 
 @pytest.mark.parametrize("name", COMPARED)
@@ -86,11 +86,3 @@ def test_keys_and_flags_of_requests_are_those_of_redis(oracle: Oracle, line: str
 def test_malformed_requests_have_no_keys(line: str) -> None:
     args = line.encode().split()
     assert keys_and_uses(ROWS[args[0].decode()], args) == []
-
-
-def test_every_command_with_keys_has_key_flags() -> None:
-    for row in ROWS.values():
-        if row.name.startswith("IRONKV|"):
-            continue  # not a command of Redis: its command flags are enough
-        if row.keys[0] or row.find_keys is not None:
-            assert row.name in KEY_FLAGS or row.name in IRREGULAR, f"key_specs does not know {row.name}"

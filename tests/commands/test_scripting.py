@@ -320,4 +320,4 @@ def test_commands_that_scripts_do_not_check_begin_with_their_check(monkeypatch: 
         monkeypatch.setattr(sys.modules[row.handler.__module__], name, check)
         untouched: Any = None
         with pytest.raises(Checked):
-            row.handler(untouched, [b"x"] * max(row.minimum, row.plain_size + 1), 0)
+            row.handler(untouched, [b"x"] * max(row.minimum, row.unchecked_size + 1), 0)

@@ -14,7 +14,6 @@ from ironkv.commands.table import find
 from ironkv.errors import CommandError
 from ironkv.keyspace.migration import READ_ONLY, Phase
 from ironkv.migration.memory import Writes
-from ironkv.raft.messages import Entry, EntryKind
 from ironkv.replication import entry_codec
 from ironkv.replication.state_machine import StateMachine
 from ironkv.snapshots import slot_codec
@@ -35,7 +34,6 @@ class Replica:
         """Apply one entry through its encoded form, and return the replies."""
         data = entry_codec.encode(now_ms, [_logged(item) for item in items])
         index = self.machine.applied + 1
-        self.machine.check(Entry(index, 1, data, EntryKind.BATCH))
         return self.machine.run(index, *entry_codec.decode(data), lambda item: None)
 
     def source(self, kind: Kind, fence: Any, *values: Any, now_ms: int = NOW) -> None:

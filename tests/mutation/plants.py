@@ -64,7 +64,7 @@ PLANTS: Final = (
         "                writes.apply([",
         "                Application(draft, WRITE_HANDLERS, draft.now_ms).apply([",
         (WHOLE,),
-        also=(("commands/table.py", 'ends_entry = name == "IRONKV|FOLLOW"', "ends_entry = False"),),
+        also=(("commands/admin/follow.py", " +ends_entry", ""),),
     ),
     # -- membership
     Plant(

@@ -176,7 +176,7 @@ def test_a_command_above_the_limit_of_effects_is_not_encoded(
     assert client.take()[0].endswith("nothing was done")
 
 
-def test_a_log_with_scripts_of_older_versions_is_refused() -> None:
+def test_a_log_with_scripts_or_unknown_commands_is_refused() -> None:
     for item in (
         [b"EVAL", b"return 1", b"0"],
         [b"IRONKV", b"AS", b"bob", b"EVAL", b"return 1", b"0"],
@@ -185,11 +185,8 @@ def test_a_log_with_scripts_of_older_versions_is_refused() -> None:
         [b"OF-THE-FUTURE", b"a"],
     ):
         entry = Entry(1, 1, EntryKind.BATCH, entry_codec.encode(1, [item]))
-        with pytest.raises(Fault, match=r"upgrade this node|Upgrading from a log with scripts"):
+        with pytest.raises(Fault, match=r"upgrade this node|instead of its effects"):
             StateMachine().apply(entry)
-        if item[0] != b"OF-THE-FUTURE":
-            with pytest.raises(Fault):
-                StateMachine().check(entry)
 
 
 # -- order

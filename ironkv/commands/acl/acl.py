@@ -59,6 +59,8 @@ USERS
 WHOAMI
     Return the current connection username.
 """,
+    traits="+during_migration",
+    secrets_from=2,
 )
 
 
@@ -75,7 +77,13 @@ def check_setuser(args: Args) -> None:
     args[3:] = without_passwords(merged(args[3:]))
 
 
-@command("ACL|SETUSER", -3, Route.WRITE, "admin noscript loading stale", check=check_setuser, heavy=True)
+@command(
+    "ACL|SETUSER",
+    -3,
+    Route.WRITE,
+    "admin noscript loading stale +heavy +changes_users +has_password",
+    check=check_setuser,
+)
 def acl_setuser(db: Database, args: Args, now_ms: int) -> Reply:
     """ACL SETUSER username [rule [rule ...]]."""
     keyspace, name = db.keyspace, args[2]
@@ -91,7 +99,7 @@ def check_deluser(args: Args) -> None:
         raise CommandError("ERR The 'default' user cannot be removed")
 
 
-@command("ACL|DELUSER", -3, Route.WRITE, "admin noscript loading stale", check=check_deluser)
+@command("ACL|DELUSER", -3, Route.WRITE, "admin noscript loading stale +changes_users", check=check_deluser)
 def acl_deluser(db: Database, args: Args, now_ms: int) -> Reply:
     """ACL DELUSER username [username ...]."""
     check_deluser(args)
@@ -105,7 +113,7 @@ def acl_deluser(db: Database, args: Args, now_ms: int) -> Reply:
 # -- inspecting users
 
 
-@command("ACL|GETUSER", 3, Route.LOCAL, "admin noscript loading stale")
+@command("ACL|GETUSER", 3, Route.LOCAL, "admin noscript loading stale +after_pending")
 def acl_getuser(session: Session, args: Args) -> Reply:
     """ACL GETUSER username."""
     user = session.node.accounts.user(args[2])
@@ -125,7 +133,7 @@ def _described(selector: Selector) -> dict[bytes, Any]:
     return {b"commands": b" ".join(selector.command_words()), b"keys": keys, b"channels": channels}
 
 
-@command("ACL|LIST", 2, Route.LOCAL, "admin noscript loading stale")
+@command("ACL|LIST", 2, Route.LOCAL, "admin noscript loading stale +after_pending")
 def acl_list(session: Session, args: Args) -> Reply:
     return [b"user %b %b" % (user.name, rule_of(user)) for user in session.node.accounts.everyone()]
 
@@ -137,12 +145,12 @@ def rule_of(user: User) -> bytes:
     return b" ".join([*user.flags(), *passwords, *user.root.words(), *selectors])
 
 
-@command("ACL|USERS", 2, Route.LOCAL, "admin noscript loading stale")
+@command("ACL|USERS", 2, Route.LOCAL, "admin noscript loading stale +after_pending")
 def acl_users(session: Session, args: Args) -> Reply:
     return [user.name for user in session.node.accounts.everyone()]
 
 
-@command("ACL|WHOAMI", 2, Route.LOCAL, "noscript loading stale")
+@command("ACL|WHOAMI", 2, Route.LOCAL, "noscript loading stale +after_pending")
 def acl_whoami(session: Session, args: Args) -> Reply:
     return session.user
 
@@ -164,7 +172,7 @@ def _all_rows() -> list[Command]:
     return [row for top in commands() for row in (top, *top.subcommands.values())]
 
 
-@command("ACL|DRYRUN", -4, Route.LOCAL, "admin noscript loading stale")
+@command("ACL|DRYRUN", -4, Route.LOCAL, "admin noscript loading stale +after_pending")
 def acl_dryrun(session: Session, args: Args) -> Reply:
     """ACL DRYRUN username command [arg [arg ...]]."""
     user = session.node.accounts.user(args[2])
@@ -198,7 +206,7 @@ def acl_genpass(session: Session, args: Args) -> Reply:
     return secrets.token_hex((digits + 1) // 2)[:digits].encode()
 
 
-@command("ACL|LOG", -2, Route.LOCAL, "admin noscript loading stale")
+@command("ACL|LOG", -2, Route.LOCAL, "admin noscript loading stale +after_pending")
 def acl_log(session: Session, args: Args) -> Reply:
     """ACL LOG [count | RESET]: show or clear the log of this node."""
     log = session.node.accounts.log

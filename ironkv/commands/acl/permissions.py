@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from enum import Enum
 from functools import lru_cache
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from ironkv.commands.acl.rules import matches
 from ironkv.commands.key_specs import key_specs, keys_and_uses
@@ -15,13 +15,8 @@ from ironkv.errors import CommandError
 from ironkv.keyspace.users import READ, WRITE, Selector, User
 from ironkv.resp.quoting import decode_text
 
-if TYPE_CHECKING:
-    pass
-
 USERS_KNOWN: Final = 256
 """Number of cached permissions. A changed user takes a new place."""
-_PUBLISHING: Final = frozenset({"PUBLISH", "SPUBLISH"})
-_SUBSCRIBING: Final = frozenset({"SUBSCRIBE", "SSUBSCRIBE"})
 _CHANGES: Final = frozenset({"insert", "delete", "update"})
 
 
@@ -167,7 +162,7 @@ class Permissions:
             if place is not None:
                 key = max(key, place)
                 continue
-            place = rules.forbidden_channel(channels, patterns=row.name == "PSUBSCRIBE")
+            place = rules.forbidden_channel(channels, patterns=row.takes_patterns)
             if place is None:
                 return None
             channel = max(channel, place)
@@ -182,7 +177,7 @@ class Permissions:
         denial = self.denial(row, args)
         if denial is not None:
             return denial.error(), denial
-        if row.name in ("SORT", "SORT_RO") and not self._may_sort_by_any_key(row, args):
+        if row.reads_by_pattern and not self._may_sort_by_any_key(row, args):
             for option in _names_keys(args):
                 return CommandError(
                     f"ERR {option} option of SORT denied due to insufficient ACL permissions."
@@ -242,9 +237,9 @@ def _uses(flags: Sequence[str]) -> int:
 
 
 def _channels(row: Command, args: Args) -> Sequence[bytes]:
-    if row.name in _PUBLISHING:
+    if row.publishes:
         return args[1:2]
-    if row.name in _SUBSCRIBING or row.name == "PSUBSCRIBE":
+    if row.subscribes:
         return args[1:]
     return ()
 
@@ -259,7 +254,6 @@ def _names_keys(args: Args) -> list[str]:
     return found
 
 
-NOT_PLAIN: Final = frozenset({"SORT", "SORT_RO"})
 Fits = Callable[[bytes], object]
 
 
@@ -305,7 +299,7 @@ class PlainPermissions:
         specs = key_specs(row)
         if row.subcommands or row.find_keys is not None or row.keys != (1, 1, 1) or len(specs) != 1:
             return []
-        if row.name in NOT_PLAIN or "not_key" in specs[0].flags:
+        if row.reads_by_pattern or "not_key" in specs[0].flags:
             return []
         # If the use depends on the arguments, only a pattern for both reading and writing is sufficient.
         uses = READ | WRITE if "variable_flags" in specs[0].flags else self._uses_of(specs[0].flags)

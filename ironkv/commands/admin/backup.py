@@ -8,7 +8,7 @@ from ironkv.commands.table import Args, Route, command
 from ironkv.resp.replies import Reply
 
 
-@command("IRONKV", -2, Route.LOCAL)
+@command("IRONKV", -2, Route.LOCAL, "+during_migration")
 def ironkv(session: Session, args: Args) -> Reply:
     """Raise AssertionError: the table calls the subcommand's handler, never this one."""
     raise AssertionError("a container has no handler")

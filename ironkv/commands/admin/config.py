@@ -69,7 +69,7 @@ def _find(name: str) -> Parameter | None:
     return PARAMETERS.get(ALIASES.get(name.lower(), name.lower()))
 
 
-@command("CONFIG|SET", -4, Route.LOCAL, "admin noscript loading stale")
+@command("CONFIG|SET", -4, Route.LOCAL, "admin noscript loading stale +after_pending")
 def config_set(session: Session, args: Args) -> Reply:
     """Change all the given settings or none: CONFIG SET parameter value [parameter value ...]."""
     wanted = _looked_up(_pairs(args))

@@ -58,7 +58,7 @@ STRINGMATCH-LEN <str> <pattern>
 )
 
 
-@command("DEBUG", -2, Route.LOCAL, "admin noscript loading stale")
+@command("DEBUG", -2, Route.LOCAL, "admin noscript loading stale +after_pending")
 def debug(session: Session, args: Args) -> Reply:
     """Run a DEBUG subcommand.
 

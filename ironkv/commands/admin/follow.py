@@ -26,7 +26,7 @@ from ironkv.commands.admin import (
 )
 from ironkv.commands.arguments import integer
 from ironkv.commands.scripting import effects
-from ironkv.commands.table import Args, Handler, Route, command
+from ironkv.commands.table import TABLE, Args, Handler, Route, command
 from ironkv.errors import CommandError, Fault, SyntaxFault
 from ironkv.keyspace.keyspace import Database, Keyspace
 from ironkv.keyspace.migration import NO_EXPIRY_MS, READ_ONLY, Migration, Phase
@@ -39,8 +39,6 @@ log = logging.getLogger(__name__)
 
 SOURCE: Final = b"SOURCE"
 _HOST_MAX: Final = 255
-_ALLOWED: Final = frozenset({effects.EFFECTS, b"ACL", b"IRONKV", b"SCRIPT"})
-"""Logged commands that do not change keys, and effects. Scripts are refused when they write."""
 
 
 class Kind(IntEnum):
@@ -108,7 +106,14 @@ def check_follow(args: Args) -> None:
         args[-3:] = b"SEALED", args[-2], sealed_password.seal(args[-1])
 
 
-@command("IRONKV|FOLLOW", -4, Route.WRITE, "write admin noscript no_multi", check=check_follow)
+@command(
+    "IRONKV|FOLLOW",
+    -4,
+    Route.WRITE,
+    "write admin noscript no_multi +ends_entry +has_password",
+    check=check_follow,
+    secrets_from=4,
+)
 def follow(db: Database, args: Args, now_ms: int) -> Reply:
     """Take over the data of a Redis server and follow it, or end this.
 
@@ -172,7 +177,9 @@ def read_only(handlers: Mapping[bytes, Handler]) -> Callable[[bytes], Handler | 
     """Return a function that finds the handler of a logged command, or one that refuses a client's write."""
 
     def find(name: bytes) -> Handler | None:
-        return handlers.get(name) if name in _ALLOWED else _refuse
+        row = TABLE.get(name)
+        is_allowed = name == effects.EFFECTS or (row is not None and row.during_migration)
+        return handlers.get(name) if is_allowed else _refuse
 
     return find
 

@@ -21,7 +21,7 @@ _GROUPS: Final = {
 }
 
 
-@command("INFO", -1, Route.LOCAL, "loading stale @dangerous")
+@command("INFO", -1, Route.LOCAL, "loading stale @dangerous +describes_node +harmless +text_reply")
 def info(session: Session, args: Args) -> Reply:
     """Return some or all sections: INFO [section [section ...]].
 
@@ -34,7 +34,7 @@ def info(session: Session, args: Args) -> Reply:
     return Verbatim(info_sections.written(wanted if len(args) > 1 else set(DEFAULT), session.node))
 
 
-@command("ROLE", 1, Route.LOCAL, "noscript loading stale fast @admin @dangerous")
+@command("ROLE", 1, Route.LOCAL, "noscript loading stale fast @admin @dangerous +harmless")
 def role(session: Session, args: Args) -> Reply:
     """Return a leader's followers, or a follower's leader. Offsets are indices of log entries."""
     node = session.node
@@ -53,7 +53,7 @@ def _bulk(value: object) -> bytes:
     return str(value).encode()
 
 
-@command("TIME", 1, Route.LOCAL, "loading stale fast")
+@command("TIME", 1, Route.LOCAL, "loading stale fast +any_node +harmless")
 def time(session: Session, args: Args) -> Reply:
     """Return the Unix time in seconds, and the microseconds of the current second."""
     seconds, microseconds = divmod(session.node.clock_us(), 1_000_000)

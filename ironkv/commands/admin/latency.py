@@ -76,7 +76,7 @@ command names.
 )
 
 
-@command("LATENCY|LATEST", 2, Route.LOCAL, "admin noscript loading stale")
+@command("LATENCY|LATEST", 2, Route.LOCAL, "admin noscript loading stale +harmless")
 def latency_latest(session: Session, args: Args) -> Reply:
     """Return [event, Unix time, milliseconds, all-time maximum] for the newest spike of each event."""
     events = session.node.latencies.events
@@ -101,7 +101,7 @@ def latency_reset(session: Session, args: Args) -> Reply:
     return sum(events.pop(name, None) is not None for name in names)
 
 
-@command("LATENCY|GRAPH", 3, Route.LOCAL, "admin noscript loading stale")
+@command("LATENCY|GRAPH", 3, Route.LOCAL, "admin noscript loading stale +text_reply")
 def latency_graph(session: Session, args: Args) -> Reply:
     """Draw one column per sample: LATENCY GRAPH event. The highest sample fills its column."""
     event = session.node.latencies.events.get(decode_text(args[2]))
@@ -131,7 +131,7 @@ def _age(seconds: int) -> str:
     return f"{max(seconds, 0)}s"
 
 
-@command("LATENCY|DOCTOR", 2, Route.LOCAL, "admin noscript loading stale")
+@command("LATENCY|DOCTOR", 2, Route.LOCAL, "admin noscript loading stale +text_reply")
 def latency_doctor(session: Session, args: Args) -> Reply:
     """Explain the recorded spikes and name what to check."""
     node = session.node

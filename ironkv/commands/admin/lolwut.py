@@ -9,7 +9,7 @@ from ironkv.commands.table import Args, Route, command
 from ironkv.resp.replies import Reply, Verbatim
 
 
-@command("LOLWUT", -1, Route.LOCAL, "readonly fast")
+@command("LOLWUT", -1, Route.LOCAL, "readonly fast +text_reply")
 def lolwut(session: Session, args: Args) -> Reply:
     """Return the version: LOLWUT [VERSION version]."""
     if len(args) > 2 and args[1].upper() == b"VERSION":

@@ -57,7 +57,7 @@ def parse_usage(args: Args) -> int:
     return samples
 
 
-@command("MEMORY|USAGE", -3, Route.READ, "readonly", keys=SECOND, heavy=True)
+@command("MEMORY|USAGE", -3, Route.READ, "readonly +heavy", keys=SECOND, key_flags="RO")
 def memory_usage(db: Database, args: Args, now_ms: int) -> Reply:
     """Estimate the bytes of a key from its first `count` elements: MEMORY USAGE key [SAMPLES count]."""
     samples = parse_usage(args)
@@ -91,7 +91,7 @@ def _items_each(value: Any) -> int:
     return 2 if value.type_name in (b"hash", b"zset") else 1
 
 
-@command("MEMORY|STATS", 2, Route.LOCAL)
+@command("MEMORY|STATS", 2, Route.LOCAL, "+harmless")
 def memory_stats(session: Session, args: Args) -> Reply:
     """Return the fields of Redis that have a meaning in IronKV."""
     node = session.node
@@ -109,7 +109,7 @@ def memory_stats(session: Session, args: Args) -> Reply:
     }
 
 
-@command("MEMORY|DOCTOR", 2, Route.LOCAL)
+@command("MEMORY|DOCTOR", 2, Route.LOCAL, "+harmless +text_reply")
 def memory_doctor(session: Session, args: Args) -> Reply:
     """Report the memory in use, and warn if it is too much."""
     found: dict[str, Any] = dict(info_sections.memory(session.node))
@@ -122,7 +122,7 @@ def memory_doctor(session: Session, args: Args) -> Reply:
     return Verbatim(report.encode() + b"\n")
 
 
-@command("MEMORY|MALLOC-STATS", 2, Route.LOCAL)
+@command("MEMORY|MALLOC-STATS", 2, Route.LOCAL, "+text_reply")
 def memory_malloc_stats(session: Session, args: Args) -> Reply:
     """Return what Redis replies without jemalloc."""
     return b"Stats not supported for the current allocator"

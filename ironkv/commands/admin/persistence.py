@@ -50,7 +50,7 @@ def _begin(session: Session, *, may_wait: bool) -> bytes:
     return b"scheduled"
 
 
-@command("LASTSAVE", 1, Route.LOCAL, "loading stale fast @admin @dangerous")
+@command("LASTSAVE", 1, Route.LOCAL, "loading stale fast @admin @dangerous +describes_node +harmless")
 def lastsave(session: Session, args: Args) -> Reply:
     """Return the Unix time of the newest snapshot in seconds, or that of the node's start without one."""
     saved: int = session.node.snapshot_view()["last_save_s"]

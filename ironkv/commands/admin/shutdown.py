@@ -15,7 +15,7 @@ from ironkv.resp.replies import OK, Reply
 SHUTDOWN_OPTIONS: Final = frozenset((b"NOSAVE", b"SAVE", b"NOW", b"FORCE", b"ABORT"))
 
 
-@command("SHUTDOWN", -1, Route.LOCAL, "admin noscript loading stale no_multi allow_busy")
+@command("SHUTDOWN", -1, Route.LOCAL, "admin noscript loading stale no_multi allow_busy +after_pending")
 def shutdown(session: Session, args: Args) -> Reply:
     """Stop the node: SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [ABORT].
 

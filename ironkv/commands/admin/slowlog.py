@@ -13,7 +13,7 @@ from ironkv.commands.arguments import INT64_MAX
 from ironkv.commands.containers import container
 from ironkv.commands.numkeys import number_between
 from ironkv.commands.session import Session
-from ironkv.commands.table import Args, Route, command
+from ironkv.commands.table import TABLE, Args, Route, command
 from ironkv.errors import CommandError
 from ironkv.resp.replies import OK, Reply
 
@@ -22,8 +22,6 @@ BYTES_MAX: Final = 128
 """Maximum bytes kept of each argument (slowlog.h)."""
 NEVER: Final = 1 << 62
 REDACTED: Final = b"(redacted)"
-_SECRETS: Final = {b"AUTH": 1, b"HELLO": 2, b"ACL": 2, b"MIGRATE": 6}
-"""By command: index of the first argument that must not be shown."""
 _SECRET_SETTINGS: Final = frozenset({b"REQUIREPASS", b"MASTERAUTH", b"MASTERUSER"})
 
 
@@ -77,11 +75,13 @@ def shortened(args: Args) -> list[bytes]:
 
 def without_secrets(args: Args) -> Args:
     """Return a request with its passwords replaced by `(redacted)`."""
-    name = args[0].upper()
-    first = 4 if name == b"IRONKV" and args[1:2] and args[1].upper() == b"FOLLOW" else _SECRETS.get(name)
-    if first is not None:
+    row = TABLE.get(args[0].upper())
+    if row is None:
+        return args
+    sub = row.subcommands.get(args[1].upper(), row) if len(args) > 1 else row
+    if first := sub.secrets_from or row.secrets_from:
         return [*args[:first], *(REDACTED for _ in args[first:])]
-    if name == b"CONFIG" and any(arg.upper() in _SECRET_SETTINGS for arg in args[2::2]):
+    if row.name == "CONFIG" and any(arg.upper() in _SECRET_SETTINGS for arg in args[2::2]):
         return [*args[:2], *(REDACTED if place % 2 else arg for place, arg in enumerate(args[2:]))]
     return args
 
@@ -102,7 +102,7 @@ RESET
 )
 
 
-@command("SLOWLOG|GET", -2, Route.LOCAL, "admin loading stale")
+@command("SLOWLOG|GET", -2, Route.LOCAL, "admin loading stale +harmless")
 def slowlog_get(session: Session, args: Args) -> Reply:
     """Return the newest entries first: SLOWLOG GET [count]."""
     if len(args) > 3:
@@ -119,7 +119,7 @@ def _newest(log: CommandLog, text: bytes) -> Reply:
     ]
 
 
-@command("SLOWLOG|LEN", 2, Route.LOCAL, "admin loading stale")
+@command("SLOWLOG|LEN", 2, Route.LOCAL, "admin loading stale +harmless")
 def slowlog_len(session: Session, args: Args) -> Reply:
     """Return the number of entries."""
     return len(session.node.slow_log.entries)

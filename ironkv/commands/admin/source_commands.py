@@ -52,7 +52,7 @@ def normalized(row: Command, args: Args) -> Args:
     """Return a command that `is_write` or `loads_library` as it is logged. Raises CommandError."""
     args[0] = row.wire_name
     try:
-        if row.check is not None and len(args) != row.plain_size:
+        if row.check is not None and len(args) != row.unchecked_size:
             row.check(args)
     except CommandError:
         form = _FORMS.get(row.wire_name)

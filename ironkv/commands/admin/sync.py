@@ -73,13 +73,13 @@ def _filter(value: bytes) -> bool:
     return bool(words)
 
 
-@command("SYNC", 1, Route.LOCAL, "admin noscript no_async_loading no_multi")
+@command("SYNC", 1, Route.LOCAL, "admin noscript no_async_loading no_multi +after_pending")
 def sync(session: Session, args: Args) -> ReplyFuture:
     """Send the state as an RDB file, then close the connection."""
     return _send(session, full_resync=False)
 
 
-@command("PSYNC", -3, Route.LOCAL, "admin noscript no_async_loading no_multi")
+@command("PSYNC", -3, Route.LOCAL, "admin noscript no_async_loading no_multi +after_pending")
 def psync(session: Session, args: Args) -> ReplyFuture:
     """Send the state like SYNC, after +FULLRESYNC: PSYNC replicationid offset."""
     integer(args[2])

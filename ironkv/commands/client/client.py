@@ -102,7 +102,9 @@ def client_setinfo(session: Session, args: Args) -> Reply:
     return OK
 
 
-@command("CLIENT|REPLY", 3, Route.LOCAL, "noscript loading stale @connection")
+@command(
+    "CLIENT|REPLY", 3, Route.LOCAL, "noscript loading stale @connection +after_pending +needs_connection"
+)
 def client_reply(session: Session, args: Args) -> Reply:
     """CLIENT REPLY ON | OFF | SKIP: only ON has a reply."""
     mode = args[2].upper()

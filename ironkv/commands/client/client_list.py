@@ -23,12 +23,12 @@ TYPES: Final = {b"NORMAL": "normal", b"MASTER": "master", b"REPLICA": "replica",
 # -- showing connections
 
 
-@command("CLIENT|INFO", 2, Route.LOCAL, "noscript loading stale @connection")
+@command("CLIENT|INFO", 2, Route.LOCAL, "noscript loading stale @connection +text_reply")
 def client_info(session: Session, args: Args) -> Reply:
     return _listing([session], session, args)
 
 
-@command("CLIENT|LIST", -2, Route.LOCAL, "admin noscript loading stale @connection")
+@command("CLIENT|LIST", -2, Route.LOCAL, "admin noscript loading stale @connection +text_reply")
 def client_list(session: Session, args: Args) -> Reply:
     """CLIENT LIST [TYPE NORMAL | MASTER | REPLICA | PUBSUB] [ID client-id [client-id ...]]."""
     sessions = session.node.sessions

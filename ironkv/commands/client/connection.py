@@ -53,7 +53,7 @@ def leads(node: NodeView) -> bool:
 # -- testing the connection
 
 
-@command("PING", -1, Route.LOCAL, "fast @connection")
+@command("PING", -1, Route.LOCAL, "fast @connection +for_subscribers +any_node +harmless")
 def ping(session: Session, args: Args) -> Reply:
     """PING [message]."""
     if len(args) > 2:
@@ -63,7 +63,7 @@ def ping(session: Session, args: Args) -> Reply:
     return args[1] if len(args) == 2 else PONG
 
 
-@command("ECHO", 2, Route.LOCAL, "loading stale fast @connection")
+@command("ECHO", 2, Route.LOCAL, "loading stale fast @connection +any_node +harmless")
 def echo(session: Session, args: Args) -> Reply:
     """ECHO message."""
     return args[1]
@@ -72,7 +72,14 @@ def echo(session: Session, args: Args) -> Reply:
 # -- authentication and protocol
 
 
-@command("HELLO", -1, Route.LOCAL, "noscript loading stale fast no_auth allow_busy @connection")
+@command(
+    "HELLO",
+    -1,
+    Route.LOCAL,
+    "noscript loading stale fast no_auth allow_busy @connection "
+    "+after_pending +changes_guard +needs_connection",
+    secrets_from=2,
+)
 def hello(session: Session, args: Args) -> Reply:
     """HELLO [protover [AUTH username password] [SETNAME clientname]]."""
     proto = _protocol(args[1]) if len(args) > 1 else session.proto
@@ -122,7 +129,14 @@ def _greeting(session: Session) -> dict[bytes, Any]:
     }
 
 
-@command("AUTH", -2, Route.LOCAL, "noscript loading stale fast no_auth allow_busy @connection")
+@command(
+    "AUTH",
+    -2,
+    Route.LOCAL,
+    "noscript loading stale fast no_auth allow_busy @connection "
+    "+after_pending +changes_guard +needs_connection",
+    secrets_from=1,
+)
 def auth(session: Session, args: Args) -> Reply:
     """AUTH [username] password."""
     if len(args) > 3:
@@ -156,7 +170,7 @@ def _users_may_be_old(node: NodeView) -> bool:
 # -- database and consistency
 
 
-@command("SELECT", 2, Route.LOCAL, "loading stale fast @connection")
+@command("SELECT", 2, Route.LOCAL, "loading stale fast @connection +any_node +harmless")
 def select(session: Session, args: Args) -> Reply:
     """SELECT index."""
     index = database_index(args[1])
@@ -183,14 +197,26 @@ def readwrite(session: Session, args: Args) -> Reply:
 # -- reset and disconnection
 
 
-@command("RESET", 1, Route.LOCAL, "noscript loading stale fast no_auth allow_busy @connection")
+@command(
+    "RESET",
+    1,
+    Route.LOCAL,
+    "noscript loading stale fast no_auth allow_busy @connection "
+    "+after_pending +changes_guard +for_subscribers +not_queued +aborts_multi +needs_connection",
+)
 def reset(session: Session, args: Args) -> Reply:
     """Restore the state of a new connection, with RESP2."""
     session.reset()
     return _RESET
 
 
-@command("QUIT", -1, Route.LOCAL, "noscript loading stale fast no_auth allow_busy @connection")
+@command(
+    "QUIT",
+    -1,
+    Route.LOCAL,
+    "noscript loading stale fast no_auth allow_busy @connection "
+    "+after_pending +for_subscribers +not_queued +aborts_multi +needs_connection",
+)
 def quit_(session: Session, args: Args) -> Reply:
     session.closing = True
     return OK

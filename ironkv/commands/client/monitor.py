@@ -8,7 +8,7 @@ from ironkv.errors import CommandError
 from ironkv.resp.replies import OK, Reply
 
 
-@command("MONITOR", 1, Route.LOCAL, "admin noscript loading stale")
+@command("MONITOR", 1, Route.LOCAL, "admin noscript loading stale +needs_connection")
 def monitor(session: Session, args: Args) -> Reply:
     """Show the commands of this node's clients as they arrive, without administrative commands."""
     if session.in_exec:

@@ -38,7 +38,7 @@ class TrackingMode(NamedTuple):
     """Prefixes for BCAST. The empty one stands for all keys."""
 
 
-@command("CLIENT|TRACKING", -3, Route.LOCAL, "noscript loading stale @connection")
+@command("CLIENT|TRACKING", -3, Route.LOCAL, "noscript loading stale @connection +after_pending")
 def client_tracking(session: Session, args: Args) -> Reply:
     """CLIENT TRACKING ON | OFF [REDIRECT client-id] [PREFIX prefix [PREFIX prefix ...]] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]."""  # noqa: E501
     wanted = _parsed(session, args[3:])

@@ -126,7 +126,7 @@ def cluster(session: Session, args: Args) -> Reply:
     raise AssertionError("a subcommand answers")
 
 
-@command("CLUSTER|SLOTS", 2, Route.LOCAL, "loading stale")
+@command("CLUSTER|SLOTS", 2, Route.LOCAL, "loading stale +harmless")
 def slots(session: Session, args: Args) -> Reply:
     """Reply with one range, its owner and the reachable replicas; before the first leader, with nothing."""
     master, found = _known(session)
@@ -164,14 +164,14 @@ def shards(session: Session, args: Args) -> Reply:
     return [shard]
 
 
-@command("CLUSTER|NODES", 2, Route.LOCAL, "loading stale")
+@command("CLUSTER|NODES", 2, Route.LOCAL, "loading stale +harmless +text_reply")
 def nodes(session: Session, args: Args) -> Reply:
     """Reply with a line for each node. Ping times are always 0, and the epoch is the Raft term."""
     master, found = _known(session)
     return b"".join(_line(session, peer, master) + b"\n" for peer in found)
 
 
-@command("CLUSTER|INFO", 2, Route.LOCAL, "loading stale")
+@command("CLUSTER|INFO", 2, Route.LOCAL, "loading stale +harmless +text_reply")
 def info(session: Session, args: Args) -> Reply:
     """Reply with the cluster's state. `cluster_state` is `fail` while no leader is known."""
     master, found = _known(session)
@@ -318,7 +318,7 @@ def count_failure_reports(session: Session, args: Args) -> Reply:
     return int(not (peer.online or peer.is_me))
 
 
-@command("CLUSTER|HELP", 2, Route.LOCAL, "loading stale")
+@command("CLUSTER|HELP", 2, Route.LOCAL, "loading stale +harmless")
 def cluster_help(session: Session, args: Args) -> Reply:
     check_enabled(session)
     return HELP

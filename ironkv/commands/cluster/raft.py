@@ -42,7 +42,7 @@ TRANSFER [<id>] [FORCE]
 )
 
 
-@command("RAFT|STATUS", 2, Route.LOCAL, "admin noscript loading stale allow_busy")
+@command("RAFT|STATUS", 2, Route.LOCAL, "admin noscript loading stale allow_busy +reports_roles +harmless")
 def raft_status(session: Session, args: Args) -> Reply:
     """Reply with a map. `leader` is null while none is known, and `members` is the reply of RAFT MEMBERS."""
     view = session.node.raft_view()
@@ -60,7 +60,7 @@ def raft_status(session: Session, args: Args) -> Reply:
     return shown
 
 
-@command("RAFT|MEMBERS", 2, Route.LOCAL, "admin noscript loading stale allow_busy")
+@command("RAFT|MEMBERS", 2, Route.LOCAL, "admin noscript loading stale allow_busy +reports_roles +harmless")
 def raft_members(session: Session, args: Args) -> Reply:
     """Reply with a map for each member.
 

@@ -423,45 +423,39 @@ cost_of("GEORADIUSBYMEMBER", "GEORADIUSBYMEMBER_RO")(_geo(geo_search.parse_geora
 # -- operations on sets and sorted sets
 
 
-def _combining(name: str) -> Estimate:
-    """Return the estimate for a command such as SUNION, ZINTERSTORE or SDIFFCARD."""
-    is_sorted, stores = name[0] == "Z", name.endswith("STORE")
-    step = 400 if is_sorted else 150
-
-    def estimate(sizes: Sizes, args: Args) -> Cost:
-        keys = find(args).key_args(args)[stores:]
-        if not keys:
-            return FREE
-        counts = {key: sizes.count(key) for key in keys}
-        total = sum(map(counts.__getitem__, keys))
-        if "UNION" in name:
-            results, steps = [*counts], total
-        elif "INTER" in name:  # with writes in flight, any set may turn out to be the smallest
-            results = [min(counts, key=counts.__getitem__)]
-            steps = counts[results[0]] * len(keys)
-        else:
-            results, steps = [keys[0]], min(counts[keys[0]] * len(keys), 2 * total)
-        count, work = sum(map(counts.__getitem__, results)), 1_000 * len(keys) + step * steps
-        if work > sizes.work_max:
-            return Cost(work)
-        weights = {key: sizes.weight(key) for key in results}
-        size = sum(weights.values())
-        compared = sum(map(weights.__getitem__, keys)) if "UNION" in name else size * len(keys)
-        combining = Cost(work + compared // 8, 0, WORD_BYTES * count)
-        if not stores:
-            return combining + Cost(0 if name.endswith("CARD") else count * (SCORE_NS if is_sorted else 250))
-        if is_sorted:
-            return combining + _new_zset(count, size)
-        return combining + Cost(700 * count + size, WORD_BYTES * count + size, WORD_BYTES * count + size)
-
-    return estimate
-
-
-for _name in (
+@cost_of(
     "SUNION", "SINTER", "SDIFF", "SUNIONCARD", "SINTERCARD", "SDIFFCARD", "SUNIONSTORE", "SINTERSTORE",
     "SDIFFSTORE", "ZUNION", "ZINTER", "ZDIFF", "ZINTERCARD", "ZUNIONSTORE", "ZINTERSTORE", "ZDIFFSTORE",
-):  # fmt: skip
-    cost_of(_name)(_combining(_name))
+)  # fmt: skip
+def _combining(sizes: Sizes, args: Args) -> Cost:
+    row = find(args)
+    name = row.name
+    is_sorted, stores = name[0] == "Z", name.endswith("STORE")
+    step = 400 if is_sorted else 150
+    keys = row.key_args(args)[stores:]
+    if not keys:
+        return FREE
+    counts = {key: sizes.count(key) for key in keys}
+    total = sum(map(counts.__getitem__, keys))
+    if "UNION" in name:
+        results, steps = [*counts], total
+    elif "INTER" in name:  # with writes in flight, any set may turn out to be the smallest
+        results = [min(counts, key=counts.__getitem__)]
+        steps = counts[results[0]] * len(keys)
+    else:
+        results, steps = [keys[0]], min(counts[keys[0]] * len(keys), 2 * total)
+    count, work = sum(map(counts.__getitem__, results)), 1_000 * len(keys) + step * steps
+    if work > sizes.work_max:
+        return Cost(work)
+    weights = {key: sizes.weight(key) for key in results}
+    size = sum(weights.values())
+    compared = sum(map(weights.__getitem__, keys)) if "UNION" in name else size * len(keys)
+    combining = Cost(work + compared // 8, 0, WORD_BYTES * count)
+    if not stores:
+        return combining + Cost(0 if name.endswith("CARD") else count * (SCORE_NS if is_sorted else 250))
+    if is_sorted:
+        return combining + _new_zset(count, size)
+    return combining + Cost(700 * count + size, WORD_BYTES * count + size, WORD_BYTES * count + size)
 
 
 def _found_bytes(sizes: Sizes, pattern: Pattern, element: bytes) -> int:

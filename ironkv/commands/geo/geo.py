@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from typing import Final
 
+from ironkv.commands import fills
 from ironkv.commands.arguments import real
 from ironkv.commands.sorted_sets.sorted_sets import zadd, zset_at
 from ironkv.commands.table import ONE_KEY, Args, Route, command
@@ -68,7 +69,16 @@ def as_zadd(args: Args) -> Args:
     return [b"ZADD", args[1], *options, *scored]
 
 
-@command("GEOADD", -5, Route.WRITE, "write denyoom @geo", keys=ONE_KEY, check=as_zadd)
+@command(
+    "GEOADD",
+    -5,
+    Route.WRITE,
+    "write denyoom @geo",
+    keys=ONE_KEY,
+    key_flags="RW update",
+    check=as_zadd,
+    fills=fills.first_key,
+)
 def geoadd(db: Database, args: Args, now_ms: int) -> Reply:
     """Add places.
 

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
 from ironkv import portable_math
+from ironkv.commands import fills
 from ironkv.commands.arguments import integer, real
 from ironkv.commands.geo.geo import coordinates, point, shown, unit
 from ironkv.commands.sorted_sets.ranges import store
@@ -261,7 +262,7 @@ def _described(found: Found, search: Search) -> Reply:
 # -- commands
 
 
-@command("GEOSEARCH", -7, Route.READ, "readonly @geo", keys=ONE_KEY, heavy=True)
+@command("GEOSEARCH", -7, Route.READ, "readonly @geo +heavy", keys=ONE_KEY)
 def geosearch(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the places within an area.
 
@@ -276,10 +277,11 @@ def geosearch(db: Database, args: Args, now_ms: int) -> Reply:
     "GEOSEARCHSTORE",
     -8,
     Route.WRITE,
-    "write denyoom @geo",
+    "write denyoom @geo +heavy",
     keys=(1, 2, 1),
+    key_specs="1 range 0 1 0: OW update; 2 range 0 1 0: RO access",
     check=parse_geosearchstore,
-    heavy=True,
+    fills=fills.first_key,
 )
 def geosearchstore(db: Database, args: Args, now_ms: int) -> Reply:
     """Store the places within an area and return their number.
@@ -295,11 +297,12 @@ def geosearchstore(db: Database, args: Args, now_ms: int) -> Reply:
     "GEORADIUS",
     -6,
     Route.WRITE,
-    "write denyoom movablekeys @geo",
+    "write denyoom movablekeys @geo +heavy",
     keys=ONE_KEY,
+    key_specs="1 range 0 1 0: RO access; STORE@6 range 0 1 0: OW update; STOREDIST@6 range 0 1 0: OW update",
     check=parse_georadius,
     find_keys=radius_keys,
-    heavy=True,
+    fills=fills.stored,
 )
 def georadius(db: Database, args: Args, now_ms: int) -> Reply:
     """Return or store the places within a radius.
@@ -310,7 +313,7 @@ def georadius(db: Database, args: Args, now_ms: int) -> Reply:
     return _run(db, zset_at(db, args[1]), parse_georadius(args), b"georadiusstore")
 
 
-@command("GEORADIUS_RO", -6, Route.READ, "readonly @geo", keys=ONE_KEY, heavy=True)
+@command("GEORADIUS_RO", -6, Route.READ, "readonly @geo +heavy", keys=ONE_KEY)
 def georadius_ro(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the places within a radius.
 
@@ -324,11 +327,12 @@ def georadius_ro(db: Database, args: Args, now_ms: int) -> Reply:
     "GEORADIUSBYMEMBER",
     -5,
     Route.WRITE,
-    "write denyoom movablekeys @geo",
+    "write denyoom movablekeys @geo +heavy",
     keys=ONE_KEY,
+    key_specs="1 range 0 1 0: RO access; STORE@5 range 0 1 0: OW update; STOREDIST@5 range 0 1 0: OW update",
     check=parse_georadiusbymember,
     find_keys=radius_keys,
-    heavy=True,
+    fills=fills.stored,
 )
 def georadiusbymember(db: Database, args: Args, now_ms: int) -> Reply:
     """Return or store the places within a radius around a member.
@@ -339,7 +343,7 @@ def georadiusbymember(db: Database, args: Args, now_ms: int) -> Reply:
     return _run(db, zset_at(db, args[1]), parse_georadiusbymember(args), b"georadiusstore")
 
 
-@command("GEORADIUSBYMEMBER_RO", -5, Route.READ, "readonly @geo", keys=ONE_KEY, heavy=True)
+@command("GEORADIUSBYMEMBER_RO", -5, Route.READ, "readonly @geo +heavy", keys=ONE_KEY)
 def georadiusbymember_ro(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the places within a radius around a member.
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from ironkv.commands import fills
 from ironkv.commands.arguments import INT64_MAX, integer
 from ironkv.commands.deletion import delete
 from ironkv.commands.table import ONE_KEY, Args, Route, command
@@ -16,7 +17,7 @@ from ironkv.rdb.corrupt import Corrupt
 from ironkv.resp.replies import OK, Reply
 
 
-@command("DUMP", 2, Route.READ, "readonly @keyspace", keys=ONE_KEY, heavy=True)
+@command("DUMP", 2, Route.READ, "readonly @keyspace +heavy", keys=ONE_KEY)
 def dump(db: Database, args: Args, now_ms: int) -> Reply:
     """Return a value in RDB version 10, which Redis 7.0 and later can restore: DUMP key.
 
@@ -84,10 +85,11 @@ def _invalid_ttl() -> CommandError:
     "RESTORE",
     -4,
     Route.WRITE,
-    "write denyoom @keyspace @dangerous",
+    "write denyoom @keyspace @dangerous +heavy",
     keys=ONE_KEY,
+    key_flags="OW update",
     check=parse_restore,
-    heavy=True,
+    fills=fills.first_key,
 )
 def restore(db: Database, args: Args, now_ms: int) -> Reply:
     """Store a serialized value.

@@ -85,31 +85,65 @@ def allows(conditions: Collection[bytes], current_ms: int | None, deadline_ms: i
     )
 
 
-@command("EXPIRE", -3, Route.WRITE, "write fast @keyspace", keys=ONE_KEY, check=parse_expire)
+@command(
+    "EXPIRE",
+    -3,
+    Route.WRITE,
+    "write fast @keyspace +counts_changes",
+    keys=ONE_KEY,
+    key_flags="RW update",
+    check=parse_expire,
+)
 def expire(db: Database, args: Args, now_ms: int) -> Reply:
     """Set a key's time to live: EXPIRE key seconds [NX | XX | GT | LT]."""
     return _expire(db, args[1], *parse_expire(args), now_ms)
 
 
-@command("PEXPIRE", -3, Route.WRITE, "write fast @keyspace", keys=ONE_KEY, check=parse_pexpire)
+@command(
+    "PEXPIRE",
+    -3,
+    Route.WRITE,
+    "write fast @keyspace +counts_changes",
+    keys=ONE_KEY,
+    key_flags="RW update",
+    check=parse_pexpire,
+)
 def pexpire(db: Database, args: Args, now_ms: int) -> Reply:
     """Set a key's time to live: PEXPIRE key milliseconds [NX | XX | GT | LT]."""
     return _expire(db, args[1], *parse_pexpire(args), now_ms)
 
 
-@command("EXPIREAT", -3, Route.WRITE, "write fast @keyspace", keys=ONE_KEY, check=parse_expireat)
+@command(
+    "EXPIREAT",
+    -3,
+    Route.WRITE,
+    "write fast @keyspace +counts_changes",
+    keys=ONE_KEY,
+    key_flags="RW update",
+    check=parse_expireat,
+)
 def expireat(db: Database, args: Args, now_ms: int) -> Reply:
     """Set a key's deadline: EXPIREAT key unix-time-seconds [NX | XX | GT | LT]."""
     return _expire(db, args[1], *parse_expireat(args), now_ms)
 
 
-@command("PEXPIREAT", -3, Route.WRITE, "write fast @keyspace", keys=ONE_KEY, check=parse_pexpireat)
+@command(
+    "PEXPIREAT",
+    -3,
+    Route.WRITE,
+    "write fast @keyspace +counts_changes",
+    keys=ONE_KEY,
+    key_flags="RW update",
+    check=parse_pexpireat,
+)
 def pexpireat(db: Database, args: Args, now_ms: int) -> Reply:
     """Set a key's deadline: PEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT]."""
     return _expire(db, args[1], *parse_pexpireat(args), now_ms)
 
 
-@command("PERSIST", 2, Route.WRITE, "write fast @keyspace", keys=ONE_KEY)
+@command(
+    "PERSIST", 2, Route.WRITE, "write fast @keyspace +counts_changes", keys=ONE_KEY, key_flags="RW update"
+)
 def persist(db: Database, args: Args, now_ms: int) -> Reply:
     """Remove a key's deadline: PERSIST key."""
     if not db.clear_deadline(args[1]):

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
+from ironkv.commands import fills
 from ironkv.commands.arguments import database_index, int32
 from ironkv.commands.deletion import delete
 from ironkv.commands.table import ALL_KEYS, ONE_KEY, TWO_KEYS, Args, Route, command
@@ -24,7 +25,9 @@ _TYPE_REPLIES: Final = {
 # -- deleting and testing
 
 
-@command("DEL", -2, Route.WRITE, "write @keyspace", keys=ALL_KEYS, heavy=True)
+@command(
+    "DEL", -2, Route.WRITE, "write @keyspace +heavy +counts_changes", keys=ALL_KEYS, key_flags="RM delete"
+)
 def del_(db: Database, args: Args, now_ms: int) -> Reply:
     """Delete keys and return how many existed: DEL key [key ...]."""
     if len(args) == 2:
@@ -32,13 +35,15 @@ def del_(db: Database, args: Args, now_ms: int) -> Reply:
     return sum(delete(db, key) for key in args[1:])
 
 
-@command("UNLINK", -2, Route.WRITE, "write fast @keyspace", keys=ALL_KEYS)
+@command(
+    "UNLINK", -2, Route.WRITE, "write fast @keyspace +counts_changes", keys=ALL_KEYS, key_flags="RM delete"
+)
 def unlink(db: Database, args: Args, now_ms: int) -> Reply:
     """Delete keys: UNLINK key [key ...]. This is DEL, because no other thread frees memory here."""
     return del_(db, args, now_ms)
 
 
-@command("EXISTS", -2, Route.READ, "readonly fast @keyspace", keys=ALL_KEYS, heavy=True)
+@command("EXISTS", -2, Route.READ, "readonly fast @keyspace +heavy", keys=ALL_KEYS, key_flags="RO")
 def exists(db: Database, args: Args, now_ms: int) -> Reply:
     """Count the keys that exist: EXISTS key [key ...]. A key that is given twice counts twice."""
     find = db.find if db.accesses is None else db.peek
@@ -47,7 +52,7 @@ def exists(db: Database, args: Args, now_ms: int) -> Reply:
     return len(args) - 1 - [find(key) for key in args[1:]].count(None)
 
 
-@command("TOUCH", -2, Route.READ, "readonly fast @keyspace", keys=ALL_KEYS, heavy=True)
+@command("TOUCH", -2, Route.READ, "readonly fast @keyspace +heavy", keys=ALL_KEYS, key_flags="RO")
 def touch(db: Database, args: Args, now_ms: int) -> Reply:
     """Record a use of keys, and count those that exist: TOUCH key [key ...].
 
@@ -60,7 +65,7 @@ def touch(db: Database, args: Args, now_ms: int) -> Reply:
     return len(there)
 
 
-@command("TYPE", 2, Route.READ, "readonly fast @keyspace", keys=ONE_KEY)
+@command("TYPE", 2, Route.READ, "readonly fast @keyspace", keys=ONE_KEY, key_flags="RO")
 def type_(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the type of a key's value: TYPE key."""
     value = db.peek(args[1])
@@ -76,7 +81,15 @@ def randomkey(db: Database, args: Args, now_ms: int) -> Reply:
 # -- renaming, copying and moving
 
 
-@command("RENAME", 3, Route.WRITE, "write @keyspace", keys=TWO_KEYS)
+@command(
+    "RENAME",
+    3,
+    Route.WRITE,
+    "write @keyspace",
+    keys=TWO_KEYS,
+    key_specs="1 range 0 1 0: RW access delete; 2 range 0 1 0: OW update",
+    fills=fills.second_key,
+)
 def rename(db: Database, args: Args, now_ms: int) -> Reply:
     """Rename a key: RENAME key newkey."""
     value = db.find(args[1])
@@ -91,7 +104,15 @@ def rename(db: Database, args: Args, now_ms: int) -> Reply:
     return OK
 
 
-@command("RENAMENX", 3, Route.WRITE, "write fast @keyspace", keys=TWO_KEYS)
+@command(
+    "RENAMENX",
+    3,
+    Route.WRITE,
+    "write fast @keyspace +counts_changes",
+    keys=TWO_KEYS,
+    key_specs="1 range 0 1 0: RW access delete; 2 range 0 1 0: OW insert",
+    fills=fills.second_key,
+)
 def renamenx(db: Database, args: Args, now_ms: int) -> Reply:
     """Rename a key unless the new name exists: RENAMENX key newkey."""
     if db.find(args[1]) is None:
@@ -125,7 +146,16 @@ def parse_copy(args: Args) -> CopyOptions:
     return CopyOptions(index, replace)
 
 
-@command("COPY", -3, Route.WRITE, "write denyoom @keyspace", keys=TWO_KEYS, check=parse_copy, heavy=True)
+@command(
+    "COPY",
+    -3,
+    Route.WRITE,
+    "write denyoom @keyspace +heavy",
+    keys=TWO_KEYS,
+    key_specs="1 range 0 1 0: RO access; 2 range 0 1 0: OW update",
+    check=parse_copy,
+    fills=fills.copied,
+)
 def copy(db: Database, args: Args, now_ms: int) -> Reply:
     """Copy a key: COPY source destination [DB destination-db] [REPLACE]."""
     options = parse_copy(args)
@@ -147,7 +177,7 @@ def parse_move(args: Args) -> int:
     return database_index(args[2])
 
 
-@command("MOVE", 3, Route.WRITE, "write fast @keyspace", keys=ONE_KEY, check=parse_move)
+@command("MOVE", 3, Route.WRITE, "write fast @keyspace", keys=ONE_KEY, check=parse_move, fills=fills.moved)
 def move(db: Database, args: Args, now_ms: int) -> Reply:
     """Move a key to another database: MOVE key db."""
     target = db.keyspace.database(parse_move(args))
@@ -197,7 +227,7 @@ def check_flush(args: Args) -> None:
         raise SyntaxFault
 
 
-@command("FLUSHALL", -1, Route.WRITE, "write @keyspace @dangerous", check=check_flush, heavy=True)
+@command("FLUSHALL", -1, Route.WRITE, "write @keyspace @dangerous +heavy", check=check_flush)
 def flushall(db: Database, args: Args, now_ms: int) -> Reply:
     """Delete all keys of all databases: FLUSHALL [ASYNC | SYNC]. Both options do the same here."""
     check_flush(args)
@@ -205,7 +235,7 @@ def flushall(db: Database, args: Args, now_ms: int) -> Reply:
     return OK
 
 
-@command("FLUSHDB", -1, Route.WRITE, "write @keyspace @dangerous", check=check_flush, heavy=True)
+@command("FLUSHDB", -1, Route.WRITE, "write @keyspace @dangerous +heavy", check=check_flush)
 def flushdb(db: Database, args: Args, now_ms: int) -> Reply:
     """Delete all keys of the database: FLUSHDB [ASYNC | SYNC]. Both options do the same here."""
     check_flush(args)
@@ -222,7 +252,14 @@ def parse_swapdb(args: Args) -> tuple[int, int]:
     return one, other
 
 
-@command("SWAPDB", 3, Route.WRITE, "write fast @keyspace @dangerous", check=parse_swapdb, heavy=True)
+@command(
+    "SWAPDB",
+    3,
+    Route.WRITE,
+    "write fast @keyspace @dangerous +heavy",
+    check=parse_swapdb,
+    fills=fills.swapped,
+)
 def swapdb(db: Database, args: Args, now_ms: int) -> Reply:
     """Swap two databases: SWAPDB index1 index2."""
     db.keyspace.swap(*parse_swapdb(args))

@@ -40,7 +40,7 @@ REFCOUNT <key>
 )
 
 
-@command("OBJECT|ENCODING", 3, Route.READ, "readonly @keyspace", keys=SECOND)
+@command("OBJECT|ENCODING", 3, Route.READ, "readonly @keyspace", keys=SECOND, key_flags="RO")
 def object_encoding(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the encoding of a value: OBJECT ENCODING key.
 
@@ -50,13 +50,13 @@ def object_encoding(db: Database, args: Args, now_ms: int) -> Reply:
     return None if value is None else encoding(value)
 
 
-@command("OBJECT|REFCOUNT", 3, Route.READ, "readonly @keyspace", keys=SECOND)
+@command("OBJECT|REFCOUNT", 3, Route.READ, "readonly @keyspace", keys=SECOND, key_flags="RO")
 def object_refcount(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the reference count, which is 1, because keys share no values: OBJECT REFCOUNT key."""
     return None if db.peek(args[2]) is None else 1
 
 
-@command("OBJECT|IDLETIME", 3, Route.READ, "readonly @keyspace", keys=SECOND)
+@command("OBJECT|IDLETIME", 3, Route.READ, "readonly @keyspace", keys=SECOND, key_flags="RO")
 def object_idletime(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the seconds since the last use of a key: OBJECT IDLETIME key.
 
@@ -69,7 +69,7 @@ def object_idletime(db: Database, args: Args, now_ms: int) -> Reply:
     return db.accesses.idle_s(slot_of(args[2]), args[2]) if isinstance(db.accesses, AccessTimes) else 0
 
 
-@command("OBJECT|FREQ", 3, Route.READ, "readonly @keyspace", keys=SECOND)
+@command("OBJECT|FREQ", 3, Route.READ, "readonly @keyspace", keys=SECOND, key_flags="RO")
 def object_freq(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the logarithmic counter of a key's uses: OBJECT FREQ key. It needs an LFU policy."""
     if db.peek(args[2]) is None:

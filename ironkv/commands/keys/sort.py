@@ -10,6 +10,7 @@ from collections.abc import Callable
 from operator import itemgetter
 from typing import Any, Final
 
+from ironkv.commands import fills
 from ironkv.commands.arguments import integer, real
 from ironkv.commands.deletion import delete
 from ironkv.commands.table import ONE_KEY, Args, Route, command
@@ -206,11 +207,12 @@ def _shown(db: Database, elements: list[bytes], sorting: Sorting) -> list[bytes 
     "SORT",
     -2,
     Route.WRITE,
-    "write denyoom movablekeys @set @sortedset @list @dangerous",
+    "write denyoom movablekeys @set @sortedset @list @dangerous +heavy +reads_by_pattern",
     keys=ONE_KEY,
+    key_specs="1 range 0 1 0: RO access; ? ?: RO access; ? ?: OW update",
     check=parse_sort,
     find_keys=sort_keys,
-    heavy=True,
+    fills=fills.stored,
 )
 def sort(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the sorted elements, or store them and return their number.
@@ -235,9 +237,9 @@ def sort(db: Database, args: Args, now_ms: int) -> Reply:
     "SORT_RO",
     -2,
     Route.READ,
-    "readonly movablekeys @set @sortedset @list @dangerous",
+    "readonly movablekeys @set @sortedset @list @dangerous +heavy +reads_by_pattern",
     keys=ONE_KEY,
-    heavy=True,
+    key_specs="1 range 0 1 0: RO access; ? ?: RO access",
 )
 def sort_ro(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the sorted elements.

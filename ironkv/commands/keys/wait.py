@@ -9,7 +9,7 @@ from ironkv.errors import CommandError
 from ironkv.resp.replies import Reply
 
 
-@command("WAIT", 3, Route.LOCAL, "blocking @connection")
+@command("WAIT", 3, Route.LOCAL, "blocking @connection +after_pending +needs_leader")
 def wait(session: Session, args: Args) -> Reply:
     """Return the number of followers that have this connection's writes on disk: WAIT numreplicas timeout.
 
@@ -31,7 +31,7 @@ def _timeout_ms(text: bytes) -> int:
     return timeout_ms
 
 
-@command("WAITAOF", 4, Route.LOCAL, "blocking @connection")
+@command("WAITAOF", 4, Route.LOCAL, "blocking @connection +after_pending +needs_leader")
 def waitaof(session: Session, args: Args) -> Reply:
     """Wait until nodes have this connection's writes on disk: WAITAOF numlocal numreplicas timeout.
 

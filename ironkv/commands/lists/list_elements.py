@@ -9,7 +9,7 @@ from ironkv.commands.arguments import INT64_MAX, integer, signed_count
 from ironkv.commands.deletion import remove_empty
 from ironkv.commands.lists.lists import list_at
 from ironkv.commands.numkeys import amount, number_between
-from ironkv.commands.table import ONE_KEY, Args, Route, checks_first, command
+from ironkv.commands.table import ONE_KEY, Args, Route, command
 from ironkv.errors import CommandError, SyntaxFault
 from ironkv.keyspace.feature_level import AS_REDIS_8
 from ironkv.keyspace.keyspace import Database
@@ -18,14 +18,14 @@ from ironkv.resp.replies import OK, Reply
 # -- reading
 
 
-@command("LLEN", 2, Route.READ, "readonly fast @list", keys=ONE_KEY)
+@command("LLEN", 2, Route.READ, "readonly fast @list", keys=ONE_KEY, key_flags="RO")
 def llen(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the length of a list: LLEN key."""
     items = list_at(db, args[1])
     return 0 if items is None else len(items)
 
 
-@command("LINDEX", 3, Route.READ, "readonly @list", keys=ONE_KEY, heavy=True)
+@command("LINDEX", 3, Route.READ, "readonly @list +heavy", keys=ONE_KEY)
 def lindex(db: Database, args: Args, now_ms: int) -> Reply:
     """Return an element: LINDEX key index."""
     items = list_at(db, args[1])
@@ -55,7 +55,7 @@ def span(start: int, end: int, size: int) -> tuple[int, int]:
     return (start, stop) if start < stop else (0, 0)
 
 
-@command("LRANGE", 4, Route.READ, "readonly @list", keys=ONE_KEY, heavy=True)
+@command("LRANGE", 4, Route.READ, "readonly @list +heavy", keys=ONE_KEY)
 def lrange(db: Database, args: Args, now_ms: int) -> Reply:
     """Return a range of elements: LRANGE key start stop."""
     start, end = integer(args[2]), integer(args[3])
@@ -100,7 +100,7 @@ def parse_lpos(args: Args) -> PositionOptions:
     return PositionOptions(rank, count, maximum)
 
 
-@command("LPOS", -3, Route.READ, "readonly @list", keys=ONE_KEY, heavy=True)
+@command("LPOS", -3, Route.READ, "readonly @list +heavy", keys=ONE_KEY)
 def lpos(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the index of an element: LPOS key element [RANK rank] [COUNT num-matches] [MAXLEN len]."""
     rank, count, maximum = parse_lpos(args)
@@ -125,7 +125,7 @@ def lpos(db: Database, args: Args, now_ms: int) -> Reply:
 # -- changing
 
 
-@command("LSET", 4, Route.WRITE, "write denyoom @list", keys=ONE_KEY, heavy=True)
+@command("LSET", 4, Route.WRITE, "write denyoom @list +heavy", keys=ONE_KEY, key_flags="RW update")
 def lset(db: Database, args: Args, now_ms: int) -> Reply:
     """Replace an element: LSET key index element."""
     items = list_at(db, args[1])
@@ -148,7 +148,15 @@ def parse_linsert(args: Args) -> bool:
     return where == b"AFTER"
 
 
-@command("LINSERT", 5, Route.WRITE, "write denyoom @list", keys=ONE_KEY, check=parse_linsert, heavy=True)
+@command(
+    "LINSERT",
+    5,
+    Route.WRITE,
+    "write denyoom @list +heavy",
+    keys=ONE_KEY,
+    key_flags="RW insert",
+    check=parse_linsert,
+)
 def linsert(db: Database, args: Args, now_ms: int) -> Reply:
     """Insert an element next to another: LINSERT key (BEFORE | AFTER) pivot element."""
     after = parse_linsert(args)
@@ -166,8 +174,15 @@ def parse_lrem(args: Args) -> int:
     return integer(args[2])
 
 
-@checks_first
-@command("LREM", 4, Route.WRITE, "write @list", keys=ONE_KEY, check=parse_lrem, heavy=True)
+@command(
+    "LREM",
+    4,
+    Route.WRITE,
+    "write @list +heavy +counts_changes +checks_first",
+    keys=ONE_KEY,
+    key_flags="RW delete",
+    check=parse_lrem,
+)
 def lrem(db: Database, args: Args, now_ms: int) -> Reply:
     """Remove equal elements and return their number: LREM key count element."""
     count = parse_lrem(args)
@@ -188,7 +203,15 @@ def parse_ltrim(args: Args) -> tuple[int, int]:
     return integer(args[2]), integer(args[3])
 
 
-@command("LTRIM", 4, Route.WRITE, "write @list", keys=ONE_KEY, check=parse_ltrim, heavy=True)
+@command(
+    "LTRIM",
+    4,
+    Route.WRITE,
+    "write @list +heavy +counts_changes",
+    keys=ONE_KEY,
+    key_flags="RW delete",
+    check=parse_ltrim,
+)
 def ltrim(db: Database, args: Args, now_ms: int) -> Reply:
     """Remove all elements outside a range: LTRIM key start stop."""
     start, end = parse_ltrim(args)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
+from ironkv.commands import fills
 from ironkv.commands.arguments import INT64_MAX
 from ironkv.commands.deletion import remove_empty
 from ironkv.commands.numkeys import amount, number_between, numbered_keys, parse_mpop
@@ -28,28 +29,48 @@ def list_at(db: Database, key: bytes) -> List | None:
 # -- pushing
 
 
-@command("LPUSH", -3, Route.WRITE, "write denyoom fast @list", keys=ONE_KEY)
+@command(
+    "LPUSH",
+    -3,
+    Route.WRITE,
+    "write denyoom fast @list",
+    keys=ONE_KEY,
+    key_flags="RW insert",
+    fills=fills.pushed,
+)
 def lpush(db: Database, args: Args, now_ms: int) -> Reply:
     """Add elements at the head and return the new length: LPUSH key element [element ...]."""
     items = list_at(db, args[1])
     return _push(db, args, new_list(db, args[1]) if items is None else items, left=True)
 
 
-@command("RPUSH", -3, Route.WRITE, "write denyoom fast @list", keys=ONE_KEY)
+@command(
+    "RPUSH",
+    -3,
+    Route.WRITE,
+    "write denyoom fast @list",
+    keys=ONE_KEY,
+    key_flags="RW insert",
+    fills=fills.pushed,
+)
 def rpush(db: Database, args: Args, now_ms: int) -> Reply:
     """Add elements at the tail and return the new length: RPUSH key element [element ...]."""
     items = list_at(db, args[1])
     return _push(db, args, new_list(db, args[1]) if items is None else items, left=False)
 
 
-@command("LPUSHX", -3, Route.WRITE, "write denyoom fast @list", keys=ONE_KEY)
+@command(
+    "LPUSHX", -3, Route.WRITE, "write denyoom fast @list +counts_changes", keys=ONE_KEY, key_flags="RW insert"
+)
 def lpushx(db: Database, args: Args, now_ms: int) -> Reply:
     """Add elements at the head if the list exists: LPUSHX key element [element ...]."""
     items = list_at(db, args[1])
     return 0 if items is None else _push(db, args, items, left=True)
 
 
-@command("RPUSHX", -3, Route.WRITE, "write denyoom fast @list", keys=ONE_KEY)
+@command(
+    "RPUSHX", -3, Route.WRITE, "write denyoom fast @list +counts_changes", keys=ONE_KEY, key_flags="RW insert"
+)
 def rpushx(db: Database, args: Args, now_ms: int) -> Reply:
     """Add elements at the tail if the list exists: RPUSHX key element [element ...]."""
     items = list_at(db, args[1])
@@ -85,13 +106,31 @@ def parse_pop(args: Args) -> int | None:
     return amount(args[2]) if len(args) == 3 else None
 
 
-@command("LPOP", -2, Route.WRITE, "write fast @list", keys=ONE_KEY, check=parse_pop, plain=2, heavy=True)
+@command(
+    "LPOP",
+    -2,
+    Route.WRITE,
+    "write fast @list +heavy +counts_changes",
+    keys=ONE_KEY,
+    key_flags="RW access delete",
+    check=parse_pop,
+    unchecked_size=2,
+)
 def lpop(db: Database, args: Args, now_ms: int) -> Reply:
     """Remove elements from the head and return them: LPOP key [count]."""
     return _pop(db, args, left=True)
 
 
-@command("RPOP", -2, Route.WRITE, "write fast @list", keys=ONE_KEY, check=parse_pop, plain=2, heavy=True)
+@command(
+    "RPOP",
+    -2,
+    Route.WRITE,
+    "write fast @list +heavy +counts_changes",
+    keys=ONE_KEY,
+    key_flags="RW access delete",
+    check=parse_pop,
+    unchecked_size=2,
+)
 def rpop(db: Database, args: Args, now_ms: int) -> Reply:
     """Remove elements from the tail and return them: RPOP key [count]."""
     return _pop(db, args, left=False)
@@ -132,10 +171,10 @@ def parse_lmpop(args: Args) -> tuple[list[bytes], bool, int]:
     "LMPOP",
     -4,
     Route.WRITE,
-    "write movablekeys @list",
+    "write movablekeys @list +heavy +counts_changes",
+    key_specs="1 keynum 0 1 1: RW access delete",
     check=parse_lmpop,
     find_keys=numbered_keys(1),
-    heavy=True,
 )
 def lmpop(db: Database, args: Args, now_ms: int) -> Reply:
     """Pop elements from the first list that exists.
@@ -158,7 +197,16 @@ def parse_lmove(args: Args) -> tuple[bool, bool]:
     return ends[0] == b"LEFT", ends[1] == b"LEFT"
 
 
-@command("LMOVE", 5, Route.WRITE, "write denyoom @list", keys=FROM_TO, check=parse_lmove)
+@command(
+    "LMOVE",
+    5,
+    Route.WRITE,
+    "write denyoom @list +counts_changes",
+    keys=FROM_TO,
+    key_specs="1 range 0 1 0: RW access delete; 2 range 0 1 0: RW insert",
+    check=parse_lmove,
+    fills=fills.second_key,
+)
 def lmove(db: Database, args: Args, now_ms: int) -> Reply:
     """Move an element to another list: LMOVE source destination (LEFT | RIGHT) (LEFT | RIGHT)."""
     from_left, to_left = parse_lmove(args)
@@ -190,7 +238,16 @@ def parse_lmovem(args: Args) -> MoveRequest:
     return MoveRequest(*ends, count, selector == b"EXACTLY", order == b"OBO")
 
 
-@command("LMOVEM", -5, Route.WRITE, "write denyoom @list", keys=FROM_TO, check=parse_lmovem, heavy=True)
+@command(
+    "LMOVEM",
+    -5,
+    Route.WRITE,
+    "write denyoom @list +heavy",
+    keys=FROM_TO,
+    key_specs="1 range 0 1 0: RW access delete; 2 range 0 1 0: RW insert",
+    check=parse_lmovem,
+    fills=fills.second_key,
+)
 def lmovem(db: Database, args: Args, now_ms: int) -> Reply:
     """Move elements to another list, and return them in their order there.
 
@@ -218,7 +275,15 @@ def lmovem(db: Database, args: Args, now_ms: int) -> Reply:
     return taken[::-1] if request.to_left else taken
 
 
-@command("RPOPLPUSH", 3, Route.WRITE, "write denyoom @list", keys=FROM_TO)
+@command(
+    "RPOPLPUSH",
+    3,
+    Route.WRITE,
+    "write denyoom @list +counts_changes",
+    keys=FROM_TO,
+    key_specs="1 range 0 1 0: RW access delete; 2 range 0 1 0: RW insert",
+    fills=fills.second_key,
+)
 def rpoplpush(db: Database, args: Args, now_ms: int) -> Reply:
     """Move the last element to the head of another list: RPOPLPUSH source destination."""
     return move(db, args[1], args[2], False, True)

@@ -15,7 +15,7 @@ import logging
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
-from ironkv.commands.table import Handler, logged_handler, row_named
+from ironkv.commands.table import Handler, command_named, logged_handler
 from ironkv.errors import Fault
 from ironkv.keyspace.feature_level import check_supported
 from ironkv.keyspace.keyspace import Database
@@ -33,20 +33,6 @@ FEATURE_LEVEL: Final = b"FEATURE-LEVEL"
 EVICT: Final = b"EVICT"
 EVICT_VOLATILE: Final = b"EVICT-VOLATILE"
 EVICTIONS: Final = (EVICT, EVICT_VOLATILE)
-
-COUNT_CHANGES: Final = frozenset((
-    "SET", "SETNX", "MSETNX", "GETDEL", "GETEX", "DEL", "UNLINK", "RENAMENX", "EXPIRE", "PEXPIRE",
-    "EXPIREAT", "PEXPIREAT", "PERSIST", "LPUSHX", "RPUSHX", "LPOP", "RPOP", "LMPOP", "LMOVE",
-    "RPOPLPUSH", "LREM", "LTRIM", "SADD", "SREM", "SPOP", "SMOVE", "HSETNX", "HDEL", "HSETEX", "HGETEX",
-    "HGETDEL", "HEXPIRE", "HPEXPIRE", "HEXPIREAT", "HPEXPIREAT", "HPERSIST", "ZADD", "ZREM",
-    "ZPOPMIN", "ZPOPMAX", "ZMPOP", "ZREMRANGEBYRANK", "ZREMRANGEBYSCORE", "ZREMRANGEBYLEX", "XADD",
-    "XDEL", "XTRIM", "DELEX", "DELIFEQ", "INCREX", "MSETEX",
-))  # fmt: skip
-"""Commands that often change nothing, and whose changes `Keyspace.changes` counts completely.
-
-If a script calls no other writes, and none of these changes anything, it is a read. Any other write is logged
-whenever it succeeds.
-"""
 
 
 class EffectsFailed(Exception):
@@ -68,7 +54,7 @@ def apply_effects(db: Database, item: list[Any], now_ms: int) -> Reply:
             if each != db.index:
                 db = keyspace.database(each)
             continue
-        row = row_named(each[0])
+        row = command_named(each[0])
         try:
             (handler_of(each) if row is None or row.subcommands else row.handler)(db, each, now_ms)
         except (Fault, MemoryError, RecursionError):
@@ -84,7 +70,7 @@ def apply_effects(db: Database, item: list[Any], now_ms: int) -> Reply:
 
 def handler_of(item: list[Any]) -> Handler:
     """Return the handler of an effect. Raises Fault if this version does not know it."""
-    row = row_named(item[0])
+    row = command_named(item[0])
     if row is not None and not row.subcommands:
         return row.handler
     return HANDLERS.get(item[0]) or logged_handler(item)

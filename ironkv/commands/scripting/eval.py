@@ -21,7 +21,7 @@ from ironkv.commands.scripting import effects, redis_call
 from ironkv.commands.scripting.redis_call import Context, NoCommands, NoContext, ScriptCalls
 from ironkv.commands.scripting.refused_scripts import check_refused
 from ironkv.commands.session import Session
-from ironkv.commands.table import Args, Route, command, runs_on_leader
+from ironkv.commands.table import Args, Route, command
 from ironkv.errors import CommandError
 from ironkv.keyspace.keyspace import Database
 from ironkv.resp.inline import split_words
@@ -182,12 +182,13 @@ def _cached(db: Database, sha: bytes) -> bytes:
     return text
 
 
-@runs_on_leader
 @command(
     "EVAL",
     -3,
     Route.WRITE,
-    "noscript stale skip_monitor no_mandatory_keys movablekeys @scripting",
+    "noscript stale skip_monitor no_mandatory_keys movablekeys @scripting "
+    "+runs_lua +runs_on_leader +adds_data",
+    key_specs="2 keynum 0 1 1: RW access update",
     check=parse_numkeys,
     find_keys=keys_of_script,
 )
@@ -206,12 +207,13 @@ def _keep(db: Database, script: Script, text: bytes, *, loaded: bool) -> None:
     context_of_run().changed(db.index, [effects.SCRIPT, script.sha, text, int(loaded)])
 
 
-@runs_on_leader
 @command(
     "EVALSHA",
     -3,
     Route.WRITE,
-    "noscript stale skip_monitor no_mandatory_keys movablekeys @scripting",
+    "noscript stale skip_monitor no_mandatory_keys movablekeys @scripting "
+    "+runs_lua +runs_on_leader +adds_data",
+    key_specs="2 keynum 0 1 1: RW access update",
     check=parse_numkeys,
     find_keys=keys_of_script,
 )
@@ -225,7 +227,8 @@ def evalsha(db: Database, args: Args, now_ms: int) -> Reply:
     "EVAL_RO",
     -3,
     Route.READ,
-    "readonly noscript stale skip_monitor no_mandatory_keys movablekeys @scripting",
+    "readonly noscript stale skip_monitor no_mandatory_keys movablekeys @scripting +runs_lua",
+    key_specs="2 keynum 0 1 1: RO access",
     find_keys=keys_of_script,
 )
 def eval_ro(db: Database, args: Args, now_ms: int) -> Reply:
@@ -239,7 +242,8 @@ def eval_ro(db: Database, args: Args, now_ms: int) -> Reply:
     "EVALSHA_RO",
     -3,
     Route.READ,
-    "readonly noscript stale skip_monitor no_mandatory_keys movablekeys @scripting",
+    "readonly noscript stale skip_monitor no_mandatory_keys movablekeys @scripting +runs_lua",
+    key_specs="2 keynum 0 1 1: RO access",
     find_keys=keys_of_script,
 )
 def evalsha_ro(db: Database, args: Args, now_ms: int) -> Reply:
@@ -272,11 +276,11 @@ LOAD <script>
     Load a script into the scripts cache without executing it.
 """,
     flags="loading stale @scripting",
+    traits="+during_migration",
 )
 
 
-@runs_on_leader
-@command("SCRIPT|LOAD", 3, Route.WRITE, "noscript stale @scripting", heavy=True)
+@command("SCRIPT|LOAD", 3, Route.WRITE, "noscript stale @scripting +heavy +runs_on_leader +adds_data")
 def script_load(db: Database, args: Args, now_ms: int) -> Reply:
     """SCRIPT LOAD script."""
     script = compile_script(db, args[2])
@@ -285,13 +289,13 @@ def script_load(db: Database, args: Args, now_ms: int) -> Reply:
     return script.sha
 
 
-@command("SCRIPT|EXISTS", -3, Route.READ, "noscript @scripting", heavy=True)
+@command("SCRIPT|EXISTS", -3, Route.READ, "noscript @scripting +heavy")
 def script_exists(db: Database, args: Args, now_ms: int) -> Reply:
     """SCRIPT EXISTS sha1 [sha1 ...]."""
     return [1 if sha.lower() in db.keyspace.scripts else 0 for sha in args[2:]]
 
 
-@command("SCRIPT|SHOW", 3, Route.READ, "noscript @keyspace @read @scripting", heavy=True)
+@command("SCRIPT|SHOW", 3, Route.READ, "noscript @keyspace @read @scripting +heavy")
 def script_show(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the text of a cached script: SCRIPT SHOW sha1."""
     return _cached(db, args[2])
@@ -303,7 +307,7 @@ def check_script_flush(args: Args) -> None:
         raise CommandError("ERR SCRIPT FLUSH only support SYNC|ASYNC option")
 
 
-@command("SCRIPT|FLUSH", -2, Route.WRITE, "noscript @scripting", check=check_script_flush, heavy=True)
+@command("SCRIPT|FLUSH", -2, Route.WRITE, "noscript @scripting +heavy", check=check_script_flush)
 def script_flush(db: Database, args: Args, now_ms: int) -> Reply:
     """SCRIPT FLUSH [ASYNC | SYNC]: both modes do the same."""
     db.keyspace.clear_scripts()
@@ -326,7 +330,7 @@ def asks_to_debug(args: Args) -> bool:
     )
 
 
-@command("SCRIPT|DEBUG", 3, Route.LOCAL, "noscript @scripting")
+@command("SCRIPT|DEBUG", 3, Route.LOCAL, "noscript @scripting +changes_guard")
 def script_debug(session: Session, args: Args) -> Reply:
     """SCRIPT DEBUG (YES | SYNC | NO): only NO is supported, because a debugger would stop the whole node.
 

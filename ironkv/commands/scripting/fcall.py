@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from ironkv.commands.scripting import eval
 from ironkv.commands.scripting.eval import calls_for, context_of_run, parse_numkeys, run_watched, script_of
 from ironkv.commands.scripting.function_libraries import code_of
-from ironkv.commands.table import Args, Command, Route, command, runs_on_leader
+from ironkv.commands.table import Args, Command, Route, command
 from ironkv.errors import CommandError, NotInteger
 from ironkv.keyspace.keyspace import Database, Keyspace
 from ironkv.resp.replies import Reply
@@ -45,12 +45,13 @@ def _call(db: Database, args: Args, now_ms: int, read_only: bool) -> Reply:
     return run_watched(db, code.sha, eval.lua.call, function.name, code.sha, code.source, keys, argv, calls)
 
 
-@runs_on_leader
 @command(
     "FCALL",
     -3,
     Route.WRITE,
-    "noscript stale skip_monitor no_mandatory_keys movablekeys @scripting",
+    "noscript stale skip_monitor no_mandatory_keys movablekeys @scripting "
+    "+runs_lua +runs_on_leader +adds_data",
+    key_specs="2 keynum 0 1 1: RW access update",
     find_keys=keys_of_call,
 )
 def fcall(db: Database, args: Args, now_ms: int) -> Reply:
@@ -62,7 +63,8 @@ def fcall(db: Database, args: Args, now_ms: int) -> Reply:
     "FCALL_RO",
     -3,
     Route.READ,
-    "readonly noscript stale skip_monitor no_mandatory_keys movablekeys @scripting",
+    "readonly noscript stale skip_monitor no_mandatory_keys movablekeys @scripting +runs_lua",
+    key_specs="2 keynum 0 1 1: RO access",
     find_keys=keys_of_call,
 )
 def fcall_ro(db: Database, args: Args, now_ms: int) -> Reply:

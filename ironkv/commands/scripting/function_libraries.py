@@ -19,7 +19,7 @@ from ironkv.commands.scripting import effects, eval
 from ironkv.commands.scripting.eval import KNOWN_SCRIPTS, context_of_run, run_watched
 from ironkv.commands.scripting.redis_call import NoCommands
 from ironkv.commands.session import Session
-from ironkv.commands.table import Args, Route, command, runs_on_leader
+from ironkv.commands.table import Args, Route, command
 from ironkv.errors import CommandError
 from ironkv.keyspace.keyspace import Database
 from ironkv.keyspace.libraries import Function, Libraries, Library
@@ -174,8 +174,9 @@ def parse_load(args: Args) -> bool:
     return len(args) > 3
 
 
-@runs_on_leader
-@command("FUNCTION|LOAD", -3, Route.WRITE, "write denyoom noscript @scripting", check=parse_load)
+@command(
+    "FUNCTION|LOAD", -3, Route.WRITE, "write denyoom noscript @scripting +runs_on_leader", check=parse_load
+)
 def function_load(db: Database, args: Args, now_ms: int) -> Reply:
     """Load a library: FUNCTION LOAD [REPLACE] function-code."""
     libraries, replace = db.keyspace.libraries, parse_load(args)
@@ -201,7 +202,7 @@ def check_flush(args: Args) -> None:
         raise CommandError("ERR FUNCTION FLUSH only supports SYNC|ASYNC option")
 
 
-@command("FUNCTION|FLUSH", -2, Route.WRITE, "write noscript @scripting", check=check_flush, heavy=True)
+@command("FUNCTION|FLUSH", -2, Route.WRITE, "write noscript @scripting +heavy", check=check_flush)
 def function_flush(db: Database, args: Args, now_ms: int) -> Reply:
     """Delete all libraries: FUNCTION FLUSH [ASYNC | SYNC]. Both modes do the same."""
     db.keyspace.own_libraries().clear()
@@ -231,7 +232,7 @@ def parse_list(args: Args) -> ListOptions:
     return ListOptions(pattern, with_code)
 
 
-@command("FUNCTION|LIST", -2, Route.READ, "noscript @scripting", heavy=True)
+@command("FUNCTION|LIST", -2, Route.READ, "noscript @scripting +heavy")
 def function_list(db: Database, args: Args, now_ms: int) -> Reply:
     """List libraries: FUNCTION LIST [LIBRARYNAME library-name-pattern] [WITHCODE]."""
     pattern, with_code = parse_list(args)
@@ -267,7 +268,7 @@ def function_kill(session: Session, args: Args) -> Reply:
     return OK
 
 
-@command("FUNCTION|DUMP", 2, Route.READ, "noscript @scripting", heavy=True)
+@command("FUNCTION|DUMP", 2, Route.READ, "noscript @scripting +heavy")
 def function_dump(db: Database, args: Args, now_ms: int) -> Reply:
     """Dump all libraries in RDB version 10, which Redis 7.0 and later versions can restore."""
     return payload.dump_libraries(library.text for library in db.keyspace.libraries)
@@ -285,9 +286,12 @@ def parse_restore(args: Args) -> bytes:
     return policy
 
 
-@runs_on_leader
 @command(
-    "FUNCTION|RESTORE", -3, Route.WRITE, "write denyoom noscript @scripting", check=parse_restore, heavy=True
+    "FUNCTION|RESTORE",
+    -3,
+    Route.WRITE,
+    "write denyoom noscript @scripting +heavy +runs_on_leader",
+    check=parse_restore,
 )
 def function_restore(db: Database, args: Args, now_ms: int) -> Reply:
     """Restore all libraries or none: FUNCTION RESTORE serialized-value [FLUSH | APPEND | REPLACE]."""

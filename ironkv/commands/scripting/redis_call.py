@@ -22,8 +22,8 @@ from ironkv.commands.costs.meter import TooCostly, WriteMeter, check_read
 from ironkv.commands.costs.model import Cost, Sizes, cost_of_state
 from ironkv.commands.reply_future import WouldBlock
 from ironkv.commands.scripting.call_stats import CallStats
-from ironkv.commands.scripting.effects import COUNT_CHANGES, EFFECTS
-from ironkv.commands.table import READ, TABLE, WRITE, Args, Command, find, row_named
+from ironkv.commands.scripting.effects import EFFECTS
+from ironkv.commands.table import READ, TABLE, WRITE, Args, Command, command_named, find
 from ironkv.errors import CommandError, NotAvailable
 from ironkv.keyspace.keyspace import Database
 from ironkv.keyspace.migration import READ_ONLY
@@ -45,11 +45,6 @@ MEMORY_PER_BYTE: Final = 100
 
 POLL_S: Final = 0.001
 """Seconds from one `Context.poll` to the next. The interpreter also polls, while Lua runs."""
-
-_MAY_REPLICATE: Final = frozenset({"PFCOUNT", "PUBLISH", "SPUBLISH"})
-"""Commands without the flag `write` that a read-only script must not call, either."""
-_DESCRIBING: Final = frozenset({"COMMAND", "INFO", "LASTSAVE", "PUBSUB"})
-"""LOCAL commands that describe the node, and change nothing."""
 
 
 _encode: Final = msgpack.Encoder().encode
@@ -118,7 +113,7 @@ class ScriptEnv(Protocol):
         """Return the number of subscribers of a channel, or of a shard channel, on this node."""
 
     def describe(self, client: Any, row: Command, args: Args) -> Reply:
-        """Run a command of `_DESCRIBING` for a client. Any thread may call this. Raises CommandError."""
+        """Run a command that `describes_node` for a client. Any thread may call this. Raises CommandError."""
 
 
 class Context(Struct):
@@ -284,7 +279,7 @@ class ScriptCalls:
         run = self._context
         self._memory[STATE] = IN_COMMAND
         began = perf_counter()
-        row = None if self._is_checked or began > run.polls_at_s else row_named(args[0])
+        row = None if self._is_checked or began > run.polls_at_s else command_named(args[0])
         try:
             if row is None or not row.is_simple or not row.minimum <= len(args) <= row.maximum:
                 row = None  # a rejected command does not count as a call
@@ -296,7 +291,7 @@ class ScriptCalls:
                     check_read(run.meter.limits, row, self.db, args)
                 handler = row.handler  # Python 3.11 would look for a method of this name at every call
                 return handler(self.db, args, self.now_ms)
-            if row.is_checked and not row.checks_first and len(args) != row.plain_size:
+            if row.is_checked and not row.checks_first and len(args) != row.unchecked_size:
                 row.verify(args, self.db.keyspace)
             args[0] = row.wire_name
             self._may_add = True
@@ -359,7 +354,7 @@ class ScriptCalls:
                 if denial is None:
                     raise error
                 raise CommandError(f"NOPERM ACL failure in script: {str(error).partition(' ')[2]}")
-        if self._read_only and ("write" in row.flags or row.name in _MAY_REPLICATE):
+        if self._read_only and ("write" in row.flags or row.may_replicate):
             raise CommandError("ERR Write commands are not allowed from read-only scripts.")
         if not self._may_add and "denyoom" in row.flags:
             raise CommandError(str(self._context.no_room))
@@ -368,7 +363,7 @@ class ScriptCalls:
         answer = _OF_THE_CONNECTION.get(row.name)
         if answer is not None:
             return answer(self, args)
-        if self._context.env is not None and row.name.partition("|")[0] in _DESCRIBING:
+        if self._context.env is not None and TABLE[row.wire_name].describes_node:
             return self._context.env.describe(self._context.client, row, args)
         raise _not_allowed()
 
@@ -406,7 +401,7 @@ def carry_out_write(run: Context, row: Command, db: Database, args: Args, now_ms
         raise
     finally:
         draft.applying = False
-    if draft.changes != before or row.name not in COUNT_CHANGES:
+    if draft.changes != before or not row.counts_changes:
         run.changed(db.index, draft.logged_form or args)
     return reply
 

@@ -105,20 +105,20 @@ def _filled(members: Iterable[bytes], encoding: bytes = INTSET) -> Set:
 # -- returning the result
 
 
-@command("SINTER", -2, Route.READ, "readonly @set", keys=ALL_KEYS, heavy=True)
+@command("SINTER", -2, Route.READ, "readonly @set +heavy", keys=ALL_KEYS)
 def sinter(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the intersection: SINTER key [key ...]."""
     return Members(_common(_find_sets(db, args[1:])))
 
 
-@command("SUNION", -2, Route.READ, "readonly @set", keys=ALL_KEYS, heavy=True)
+@command("SUNION", -2, Route.READ, "readonly @set +heavy", keys=ALL_KEYS)
 def sunion(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the union: SUNION key [key ...]."""
     sets = _find_sets(db, args[1:])
     return _shown(sets, _all(sets))
 
 
-@command("SDIFF", -2, Route.READ, "readonly @set", keys=ALL_KEYS, heavy=True)
+@command("SDIFF", -2, Route.READ, "readonly @set +heavy", keys=ALL_KEYS)
 def sdiff(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the difference between the first set and the others: SDIFF key [key ...]."""
     sets = _find_sets(db, args[1:])
@@ -144,7 +144,14 @@ def _keys_of_sintercard(args: Args) -> Sequence[bytes]:
     return parse_sintercard(args)[0]
 
 
-@command("SINTERCARD", -3, Route.READ, "readonly movablekeys @set", find_keys=_keys_of_sintercard, heavy=True)
+@command(
+    "SINTERCARD",
+    -3,
+    Route.READ,
+    "readonly movablekeys @set +heavy",
+    key_specs="1 keynum 0 1 1: RO access",
+    find_keys=_keys_of_sintercard,
+)
 def sintercard(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the size of the intersection: SINTERCARD numkeys key [key ...] [LIMIT limit]."""
     keys, limit = parse_sintercard(args)
@@ -163,7 +170,14 @@ def sintercard(db: Database, args: Args, now_ms: int) -> Reply:
     return found
 
 
-@command("SDIFFCARD", -3, Route.READ, "readonly movablekeys @set", find_keys=_keys_of_sintercard, heavy=True)
+@command(
+    "SDIFFCARD",
+    -3,
+    Route.READ,
+    "readonly movablekeys @set +heavy",
+    key_specs="1 keynum 0 1 1: RO access",
+    find_keys=_keys_of_sintercard,
+)
 def sdiffcard(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the size of the difference: SDIFFCARD numkeys key [key ...] [LIMIT limit]."""
     keys, limit = parse_sintercard(args)
@@ -185,7 +199,14 @@ def _keys_of_sunioncard(args: Args) -> Sequence[bytes]:
     return _parse_sunioncard(args)[0]
 
 
-@command("SUNIONCARD", -3, Route.READ, "readonly movablekeys @set", find_keys=_keys_of_sunioncard, heavy=True)
+@command(
+    "SUNIONCARD",
+    -3,
+    Route.READ,
+    "readonly movablekeys @set +heavy",
+    key_specs="1 keynum 0 1 1: RO access",
+    find_keys=_keys_of_sunioncard,
+)
 def sunioncard(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the size of the union: SUNIONCARD numkeys key [key ...] [APPROX] [LIMIT limit].
 
@@ -199,7 +220,14 @@ def sunioncard(db: Database, args: Args, now_ms: int) -> Reply:
 # -- storing the result
 
 
-@command("SINTERSTORE", -3, Route.WRITE, "write denyoom @set", keys=ALL_KEYS, heavy=True)
+@command(
+    "SINTERSTORE",
+    -3,
+    Route.WRITE,
+    "write denyoom @set +heavy",
+    keys=ALL_KEYS,
+    key_specs="1 range 0 1 0: OW update; 2 range -1 1 0: RO access",
+)
 def sinterstore(db: Database, args: Args, now_ms: int) -> Reply:
     """Store the intersection and return its size: SINTERSTORE destination key [key ...]."""
     result = _filled(_common(_find_sets(db, args[2:])), LISTPACK)
@@ -207,13 +235,27 @@ def sinterstore(db: Database, args: Args, now_ms: int) -> Reply:
     return _store(db, args[1], result, b"sinterstore")
 
 
-@command("SUNIONSTORE", -3, Route.WRITE, "write denyoom @set", keys=ALL_KEYS, heavy=True)
+@command(
+    "SUNIONSTORE",
+    -3,
+    Route.WRITE,
+    "write denyoom @set +heavy",
+    keys=ALL_KEYS,
+    key_specs="1 range 0 1 0: OW update; 2 range -1 1 0: RO access",
+)
 def sunionstore(db: Database, args: Args, now_ms: int) -> Reply:
     """Store the union and return its size: SUNIONSTORE destination key [key ...]."""
     return _store(db, args[1], _filled(_all(_find_sets(db, args[2:]))), b"sunionstore")
 
 
-@command("SDIFFSTORE", -3, Route.WRITE, "write denyoom @set", keys=ALL_KEYS, heavy=True)
+@command(
+    "SDIFFSTORE",
+    -3,
+    Route.WRITE,
+    "write denyoom @set +heavy",
+    keys=ALL_KEYS,
+    key_specs="1 range 0 1 0: OW update; 2 range -1 1 0: RO access",
+)
 def sdiffstore(db: Database, args: Args, now_ms: int) -> Reply:
     """Store the difference and return its size: SDIFFSTORE destination key [key ...]."""
     return _store(db, args[1], _difference(_find_sets(db, args[2:])), b"sdiffstore")

@@ -28,7 +28,9 @@ def find_set(db: Database, key: bytes) -> Set | None:
     raise WrongType
 
 
-@command("SADD", -3, Route.WRITE, "write denyoom fast @set", keys=ONE_KEY)
+@command(
+    "SADD", -3, Route.WRITE, "write denyoom fast @set +counts_changes", keys=ONE_KEY, key_flags="RW insert"
+)
 def sadd(db: Database, args: Args, now_ms: int) -> Reply:
     """Add members and return how many are new: SADD key member [member ...]."""
     set_ = find_set(db, args[1])
@@ -62,7 +64,9 @@ def adding_members(db: Database, requests: Sequence[Args]) -> int:
     return len(requests)
 
 
-@command("SREM", -3, Route.WRITE, "write fast @set", keys=ONE_KEY, heavy=True)
+@command(
+    "SREM", -3, Route.WRITE, "write fast @set +heavy +counts_changes", keys=ONE_KEY, key_flags="RW delete"
+)
 def srem(db: Database, args: Args, now_ms: int) -> Reply:
     """Remove members and return how many existed: SREM key member [member ...]."""
     set_ = find_set(db, args[1])
@@ -75,7 +79,14 @@ def srem(db: Database, args: Args, now_ms: int) -> Reply:
     return removed
 
 
-@command("SMOVE", 4, Route.WRITE, "write fast @set", keys=(1, 2, 1))
+@command(
+    "SMOVE",
+    4,
+    Route.WRITE,
+    "write fast @set +counts_changes",
+    keys=(1, 2, 1),
+    key_specs="1 range 0 1 0: RW access delete; 2 range 0 1 0: RW insert",
+)
 def smove(db: Database, args: Args, now_ms: int) -> Reply:
     """Move a member to another set: SMOVE source destination member."""
     _, source, destination, member = args
@@ -106,7 +117,16 @@ def parse_spop(args: Args) -> int | None:
     return integer_between(args[2], 0, INT64_MAX, "ERR value is out of range, must be positive")
 
 
-@command("SPOP", -2, Route.WRITE, "write fast @set", keys=ONE_KEY, check=parse_spop, plain=2, heavy=True)
+@command(
+    "SPOP",
+    -2,
+    Route.WRITE,
+    "write fast @set +heavy +counts_changes",
+    keys=ONE_KEY,
+    key_flags="RW access delete",
+    check=parse_spop,
+    unchecked_size=2,
+)
 def spop(db: Database, args: Args, now_ms: int) -> Reply:
     """Remove random members and return them: SPOP key [count].
 
@@ -137,35 +157,35 @@ def spop(db: Database, args: Args, now_ms: int) -> Reply:
     return popped[0] if count is None else Members(popped)
 
 
-@command("SMEMBERS", 2, Route.READ, "readonly @set", keys=ONE_KEY, heavy=True)
+@command("SMEMBERS", 2, Route.READ, "readonly @set +heavy", keys=ONE_KEY)
 def smembers(db: Database, args: Args, now_ms: int) -> Reply:
     """Return all members: SMEMBERS key."""
     set_ = find_set(db, args[1])
     return Members() if set_ is None else Members(set_.members())
 
 
-@command("SISMEMBER", 3, Route.READ, "readonly fast @set", keys=ONE_KEY)
+@command("SISMEMBER", 3, Route.READ, "readonly fast @set", keys=ONE_KEY, key_flags="RO")
 def sismember(db: Database, args: Args, now_ms: int) -> Reply:
     """Return 1 if a member exists, otherwise 0: SISMEMBER key member."""
     set_ = find_set(db, args[1])
     return 1 if set_ is not None and args[2] in set_ else 0
 
 
-@command("SMISMEMBER", -3, Route.READ, "readonly fast @set", keys=ONE_KEY, heavy=True)
+@command("SMISMEMBER", -3, Route.READ, "readonly fast @set +heavy", keys=ONE_KEY)
 def smismember(db: Database, args: Args, now_ms: int) -> Reply:
     """Return 1 or 0 for each member: SMISMEMBER key member [member ...]."""
     set_ = find_set(db, args[1])
     return [1 if set_ is not None and member in set_ else 0 for member in args[2:]]
 
 
-@command("SCARD", 2, Route.READ, "readonly fast @set", keys=ONE_KEY)
+@command("SCARD", 2, Route.READ, "readonly fast @set", keys=ONE_KEY, key_flags="RO")
 def scard(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the number of members: SCARD key."""
     set_ = find_set(db, args[1])
     return 0 if set_ is None else len(set_)
 
 
-@command("SRANDMEMBER", -2, Route.READ, "readonly @set", keys=ONE_KEY, heavy=True)
+@command("SRANDMEMBER", -2, Route.READ, "readonly @set +heavy", keys=ONE_KEY)
 def srandmember(db: Database, args: Args, now_ms: int) -> Reply:
     """Return random members: SRANDMEMBER key [count]. With a negative count, members may repeat."""
     if len(args) > 3:
@@ -184,7 +204,7 @@ def srandmember(db: Database, args: Args, now_ms: int) -> Reply:
     )
 
 
-@command("SSCAN", -3, Route.READ, "readonly @set", keys=ONE_KEY, heavy=True)
+@command("SSCAN", -3, Route.READ, "readonly @set +heavy", keys=ONE_KEY)
 def sscan(db: Database, args: Args, now_ms: int) -> Reply:
     """Return some members and the next cursor: SSCAN key cursor [MATCH pattern] [COUNT count]."""
     start = cursor(args[2])

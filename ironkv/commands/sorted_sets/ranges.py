@@ -8,6 +8,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from ironkv.commands import fills
 from ironkv.commands.arguments import PLAIN_FLOAT_MAX, integer
 from ironkv.commands.deletion import delete
 from ironkv.commands.lists.list_elements import span
@@ -214,7 +215,7 @@ def _reply(db: Database, key: bytes, query: RangeQuery) -> Reply:
     return found
 
 
-@command("ZRANGE", -4, Route.READ, "readonly @sortedset", keys=ONE_KEY, heavy=True)
+@command("ZRANGE", -4, Route.READ, "readonly @sortedset +heavy", keys=ONE_KEY)
 def zrange(db: Database, args: Args, now_ms: int) -> Reply:
     """Return a range of members.
 
@@ -223,19 +224,19 @@ def zrange(db: Database, args: Args, now_ms: int) -> Reply:
     return _reply(db, args[1], parse_range(args[2:]))
 
 
-@command("ZREVRANGE", -4, Route.READ, "readonly @sortedset", keys=ONE_KEY, heavy=True)
+@command("ZREVRANGE", -4, Route.READ, "readonly @sortedset +heavy", keys=ONE_KEY)
 def zrevrange(db: Database, args: Args, now_ms: int) -> Reply:
     """Return a range of ranks, highest score first: ZREVRANGE key start stop [WITHSCORES]."""
     return _reply(db, args[1], parse_range(args[2:], RANK, True))
 
 
-@command("ZRANGEBYSCORE", -4, Route.READ, "readonly @sortedset", keys=ONE_KEY, heavy=True)
+@command("ZRANGEBYSCORE", -4, Route.READ, "readonly @sortedset +heavy", keys=ONE_KEY)
 def zrangebyscore(db: Database, args: Args, now_ms: int) -> Reply:
     """Return a range of scores: ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]."""
     return _reply(db, args[1], parse_range(args[2:], SCORE, False))
 
 
-@command("ZREVRANGEBYSCORE", -4, Route.READ, "readonly @sortedset", keys=ONE_KEY, heavy=True)
+@command("ZREVRANGEBYSCORE", -4, Route.READ, "readonly @sortedset +heavy", keys=ONE_KEY)
 def zrevrangebyscore(db: Database, args: Args, now_ms: int) -> Reply:
     """Return a range of scores, highest first.
 
@@ -244,13 +245,13 @@ def zrevrangebyscore(db: Database, args: Args, now_ms: int) -> Reply:
     return _reply(db, args[1], parse_range(args[2:], SCORE, True))
 
 
-@command("ZRANGEBYLEX", -4, Route.READ, "readonly @sortedset", keys=ONE_KEY, heavy=True)
+@command("ZRANGEBYLEX", -4, Route.READ, "readonly @sortedset +heavy", keys=ONE_KEY)
 def zrangebylex(db: Database, args: Args, now_ms: int) -> Reply:
     """Return a range of members by their bytes: ZRANGEBYLEX key min max [LIMIT offset count]."""
     return _reply(db, args[1], parse_range(args[2:], LEX, False))
 
 
-@command("ZREVRANGEBYLEX", -4, Route.READ, "readonly @sortedset", keys=ONE_KEY, heavy=True)
+@command("ZREVRANGEBYLEX", -4, Route.READ, "readonly @sortedset +heavy", keys=ONE_KEY)
 def zrevrangebylex(db: Database, args: Args, now_ms: int) -> Reply:
     """Return a range of members by their bytes, last first.
 
@@ -268,10 +269,11 @@ def parse_zrangestore(args: Args) -> RangeQuery:
     "ZRANGESTORE",
     -5,
     Route.WRITE,
-    "write denyoom @sortedset",
+    "write denyoom @sortedset +heavy",
     keys=FROM_TO,
+    key_specs="1 range 0 1 0: OW update; 2 range 0 1 0: RO access",
     check=parse_zrangestore,
-    heavy=True,
+    fills=fills.first_key,
 )
 def zrangestore(db: Database, args: Args, now_ms: int) -> Reply:
     """Store a range and return its size.
@@ -307,10 +309,10 @@ def parse_zremrangebyrank(args: Args) -> Find:
     "ZREMRANGEBYRANK",
     4,
     Route.WRITE,
-    "write @sortedset",
+    "write @sortedset +heavy +counts_changes",
     keys=ONE_KEY,
+    key_flags="RW delete",
     check=parse_zremrangebyrank,
-    heavy=True,
 )
 def zremrangebyrank(db: Database, args: Args, now_ms: int) -> Reply:
     """Remove a range of ranks and return its size: ZREMRANGEBYRANK key start stop."""
@@ -326,10 +328,10 @@ def parse_zremrangebyscore(args: Args) -> Find:
     "ZREMRANGEBYSCORE",
     4,
     Route.WRITE,
-    "write @sortedset",
+    "write @sortedset +heavy +counts_changes",
     keys=ONE_KEY,
+    key_flags="RW delete",
     check=parse_zremrangebyscore,
-    heavy=True,
 )
 def zremrangebyscore(db: Database, args: Args, now_ms: int) -> Reply:
     """Remove a range of scores and return its size: ZREMRANGEBYSCORE key min max."""
@@ -342,7 +344,13 @@ def parse_zremrangebylex(args: Args) -> Find:
 
 
 @command(
-    "ZREMRANGEBYLEX", 4, Route.WRITE, "write @sortedset", keys=ONE_KEY, check=parse_zremrangebylex, heavy=True
+    "ZREMRANGEBYLEX",
+    4,
+    Route.WRITE,
+    "write @sortedset +heavy +counts_changes",
+    keys=ONE_KEY,
+    key_flags="RW delete",
+    check=parse_zremrangebylex,
 )
 def zremrangebylex(db: Database, args: Args, now_ms: int) -> Reply:
     """Remove a range of members by their bytes and return its size: ZREMRANGEBYLEX key min max."""

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable
 from itertools import islice, repeat
 from typing import Any, Final, NamedTuple
 
+from ironkv.commands import fills
 from ironkv.commands.arguments import integer, real
 from ironkv.commands.numkeys import amount, numbered_keys
 from ironkv.commands.sorted_sets.ranges import store
@@ -225,7 +226,14 @@ def _store(db: Database, args: Args, combine: Combine, allowed: frozenset[bytes]
     return store(db, args[1], _in_order(combine(sources, options.aggregate)), args[0].lower())
 
 
-@command("ZUNION", -3, Route.READ, "readonly movablekeys @sortedset", find_keys=numbered_keys(1), heavy=True)
+@command(
+    "ZUNION",
+    -3,
+    Route.READ,
+    "readonly movablekeys @sortedset +heavy",
+    key_specs="1 keynum 0 1 1: RO access",
+    find_keys=numbered_keys(1),
+)
 def zunion(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the union.
 
@@ -235,7 +243,14 @@ def zunion(db: Database, args: Args, now_ms: int) -> Reply:
     return _reply(db, args, _union, COMBINING | SHOWING)
 
 
-@command("ZINTER", -3, Route.READ, "readonly movablekeys @sortedset", find_keys=numbered_keys(1), heavy=True)
+@command(
+    "ZINTER",
+    -3,
+    Route.READ,
+    "readonly movablekeys @sortedset +heavy",
+    key_specs="1 keynum 0 1 1: RO access",
+    find_keys=numbered_keys(1),
+)
 def zinter(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the intersection.
 
@@ -245,14 +260,26 @@ def zinter(db: Database, args: Args, now_ms: int) -> Reply:
     return _reply(db, args, _inter, COMBINING | SHOWING)
 
 
-@command("ZDIFF", -3, Route.READ, "readonly movablekeys @sortedset", find_keys=numbered_keys(1), heavy=True)
+@command(
+    "ZDIFF",
+    -3,
+    Route.READ,
+    "readonly movablekeys @sortedset +heavy",
+    key_specs="1 keynum 0 1 1: RO access",
+    find_keys=numbered_keys(1),
+)
 def zdiff(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the members that only the first set has: ZDIFF numkeys key [key ...] [WITHSCORES]."""
     return _reply(db, args, _diff, SHOWING)
 
 
 @command(
-    "ZINTERCARD", -3, Route.READ, "readonly movablekeys @sortedset", find_keys=numbered_keys(1), heavy=True
+    "ZINTERCARD",
+    -3,
+    Route.READ,
+    "readonly movablekeys @sortedset +heavy",
+    key_specs="1 keynum 0 1 1: RO access",
+    find_keys=numbered_keys(1),
 )
 def zintercard(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the size of the intersection: ZINTERCARD numkeys key [key ...] [LIMIT limit]."""
@@ -271,11 +298,12 @@ def zintercard(db: Database, args: Args, now_ms: int) -> Reply:
     "ZUNIONSTORE",
     -4,
     Route.WRITE,
-    "write denyoom movablekeys @sortedset",
+    "write denyoom movablekeys @sortedset +heavy",
     keys=ONE_KEY,
+    key_specs="1 range 0 1 0: OW update; 2 keynum 0 1 1: RO access",
     check=parse_combining_store,
     find_keys=numbered_keys(2),
-    heavy=True,
+    fills=fills.first_key,
 )
 def zunionstore(db: Database, args: Args, now_ms: int) -> Reply:
     """Store the union and return its size.
@@ -290,11 +318,12 @@ def zunionstore(db: Database, args: Args, now_ms: int) -> Reply:
     "ZINTERSTORE",
     -4,
     Route.WRITE,
-    "write denyoom movablekeys @sortedset",
+    "write denyoom movablekeys @sortedset +heavy",
     keys=ONE_KEY,
+    key_specs="1 range 0 1 0: OW update; 2 keynum 0 1 1: RO access",
     check=parse_combining_store,
     find_keys=numbered_keys(2),
-    heavy=True,
+    fills=fills.first_key,
 )
 def zinterstore(db: Database, args: Args, now_ms: int) -> Reply:
     """Store the intersection and return its size.
@@ -309,11 +338,12 @@ def zinterstore(db: Database, args: Args, now_ms: int) -> Reply:
     "ZDIFFSTORE",
     -4,
     Route.WRITE,
-    "write denyoom movablekeys @sortedset",
+    "write denyoom movablekeys @sortedset +heavy",
     keys=ONE_KEY,
+    key_specs="1 range 0 1 0: OW update; 2 keynum 0 1 1: RO access",
     check=parse_zdiffstore,
     find_keys=numbered_keys(2),
-    heavy=True,
+    fills=fills.first_key,
 )
 def zdiffstore(db: Database, args: Args, now_ms: int) -> Reply:
     """Store the difference and return its size: ZDIFFSTORE destination numkeys key [key ...]."""

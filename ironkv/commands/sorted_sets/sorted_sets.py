@@ -5,13 +5,15 @@ Ranges are in `ranges`, unions, intersections and differences in `set_operations
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Final, NamedTuple
 
+from ironkv.commands import fills
 from ironkv.commands.arguments import INT64_MAX, check_random_count, cursor, real, signed_count
 from ironkv.commands.deletion import remove_empty
 from ironkv.commands.keys.scan import parse_scan
 from ironkv.commands.numkeys import amount, numbered_keys, parse_mpop
-from ironkv.commands.table import ONE_KEY, Args, Route, command
+from ironkv.commands.table import ONE_KEY, Args, Filled, Key, Route, command
 from ironkv.errors import CommandError, SyntaxFault, WrongType
 from ironkv.keyspace.keyspace import Database
 from ironkv.keyspace.zsets import SortedSet
@@ -78,7 +80,24 @@ def parse_zadd(args: Args) -> AddOptions:
     return AddOptions(frozenset(options - {b"CH", b"INCR"}), b"CH" in options, b"INCR" in options, scored)
 
 
-@command("ZADD", -4, Route.WRITE, "write denyoom fast @sortedset", keys=ONE_KEY, check=parse_zadd, plain=4)
+def _filled_by_zadd(args: Args, db_index: int, awaited: Collection[Key]) -> Filled:
+    first = 2
+    while args[first].upper() in ADD_OPTIONS:
+        first += 1
+    return {(db_index, args[1]): len(set(args[first + 1 :: 2]))}
+
+
+@command(
+    "ZADD",
+    -4,
+    Route.WRITE,
+    "write denyoom fast @sortedset +counts_changes",
+    keys=ONE_KEY,
+    key_flags="RW update",
+    check=parse_zadd,
+    unchecked_size=4,
+    fills=_filled_by_zadd,
+)
 def zadd(db: Database, args: Args, now_ms: int) -> Reply:
     """Add members or change their scores.
 
@@ -162,7 +181,15 @@ def parse_zincrby(args: Args) -> float:
     return real(args[2])
 
 
-@command("ZINCRBY", 4, Route.WRITE, "write denyoom fast @sortedset", keys=ONE_KEY, check=parse_zincrby)
+@command(
+    "ZINCRBY",
+    4,
+    Route.WRITE,
+    "write denyoom fast @sortedset",
+    keys=ONE_KEY,
+    check=parse_zincrby,
+    fills=fills.first_key,
+)
 def zincrby(db: Database, args: Args, now_ms: int) -> Reply:
     """Add to a member's score and return the new score: ZINCRBY key increment member."""
     increment = parse_zincrby(args)
@@ -172,7 +199,14 @@ def zincrby(db: Database, args: Args, now_ms: int) -> Reply:
 # -- removing
 
 
-@command("ZREM", -3, Route.WRITE, "write fast @sortedset", keys=ONE_KEY, heavy=True)
+@command(
+    "ZREM",
+    -3,
+    Route.WRITE,
+    "write fast @sortedset +heavy +counts_changes",
+    keys=ONE_KEY,
+    key_flags="RW delete",
+)
 def zrem(db: Database, args: Args, now_ms: int) -> Reply:
     """Remove members and return how many existed: ZREM key member [member ...]."""
     zset = zset_at(db, args[1])
@@ -212,7 +246,14 @@ def parse_zpop(args: Args) -> int | None:
 
 
 @command(
-    "ZPOPMIN", -2, Route.WRITE, "write fast @sortedset", keys=ONE_KEY, check=parse_zpop, plain=2, heavy=True
+    "ZPOPMIN",
+    -2,
+    Route.WRITE,
+    "write fast @sortedset +heavy +counts_changes",
+    keys=ONE_KEY,
+    key_flags="RW access delete",
+    check=parse_zpop,
+    unchecked_size=2,
 )
 def zpopmin(db: Database, args: Args, now_ms: int) -> Reply:
     """Remove the members with the lowest scores and return them: ZPOPMIN key [count]."""
@@ -220,7 +261,14 @@ def zpopmin(db: Database, args: Args, now_ms: int) -> Reply:
 
 
 @command(
-    "ZPOPMAX", -2, Route.WRITE, "write fast @sortedset", keys=ONE_KEY, check=parse_zpop, plain=2, heavy=True
+    "ZPOPMAX",
+    -2,
+    Route.WRITE,
+    "write fast @sortedset +heavy +counts_changes",
+    keys=ONE_KEY,
+    key_flags="RW access delete",
+    check=parse_zpop,
+    unchecked_size=2,
 )
 def zpopmax(db: Database, args: Args, now_ms: int) -> Reply:
     """Remove the members with the highest scores and return them: ZPOPMAX key [count]."""
@@ -246,10 +294,10 @@ def parse_zmpop(args: Args) -> tuple[list[bytes], bool, int]:
     "ZMPOP",
     -4,
     Route.WRITE,
-    "write movablekeys @sortedset",
+    "write movablekeys @sortedset +heavy +counts_changes",
+    key_specs="1 keynum 0 1 1: RW access delete",
     check=parse_zmpop,
     find_keys=numbered_keys(1),
-    heavy=True,
 )
 def zmpop(db: Database, args: Args, now_ms: int) -> Reply:
     """Pop members from the first sorted set that exists.
@@ -267,7 +315,7 @@ def zmpop(db: Database, args: Args, now_ms: int) -> Reply:
 # -- reading
 
 
-@command("ZCARD", 2, Route.READ, "readonly fast @sortedset", keys=ONE_KEY)
+@command("ZCARD", 2, Route.READ, "readonly fast @sortedset", keys=ONE_KEY, key_flags="RO")
 def zcard(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the number of members: ZCARD key."""
     zset = zset_at(db, args[1])
@@ -281,7 +329,7 @@ def zscore(db: Database, args: Args, now_ms: int) -> Reply:
     return None if zset is None else zset.score(args[2])
 
 
-@command("ZMSCORE", -3, Route.READ, "readonly fast @sortedset", keys=ONE_KEY, heavy=True)
+@command("ZMSCORE", -3, Route.READ, "readonly fast @sortedset +heavy", keys=ONE_KEY)
 def zmscore(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the scores of several members: ZMSCORE key member [member ...]."""
     zset = zset_at(db, args[1])
@@ -326,7 +374,7 @@ def parse_zrandmember(args: Args) -> tuple[int, bool]:
     return count, len(args) == 4
 
 
-@command("ZRANDMEMBER", -2, Route.READ, "readonly @sortedset", keys=ONE_KEY, heavy=True)
+@command("ZRANDMEMBER", -2, Route.READ, "readonly @sortedset +heavy", keys=ONE_KEY)
 def zrandmember(db: Database, args: Args, now_ms: int) -> Reply:
     """Return random members: ZRANDMEMBER key [count [WITHSCORES]]."""
     if len(args) == 2:
@@ -342,7 +390,7 @@ def zrandmember(db: Database, args: Args, now_ms: int) -> Reply:
     return Pairs(chosen) if with_scores else [member for member, _ in chosen]
 
 
-@command("ZSCAN", -3, Route.READ, "readonly @sortedset", keys=ONE_KEY, heavy=True)
+@command("ZSCAN", -3, Route.READ, "readonly @sortedset +heavy", keys=ONE_KEY)
 def zscan(db: Database, args: Args, now_ms: int) -> Reply:
     """Return some members and the next cursor: ZSCAN key cursor [MATCH pattern] [COUNT count]."""
     start = cursor(args[2])

@@ -90,7 +90,15 @@ def _with_value(claim: Claim, option: bytes, text: bytes) -> Claim:
     return claim._replace(delivered_ms=number, new_idle_ms=None)
 
 
-@command("XCLAIM", -6, Route.WRITE, "write fast @stream", keys=ONE_KEY, check=parse_xclaim, heavy=True)
+@command(
+    "XCLAIM",
+    -6,
+    Route.WRITE,
+    "write fast @stream +heavy",
+    keys=ONE_KEY,
+    key_flags="RW update",
+    check=parse_xclaim,
+)
 def xclaim(db: Database, args: Args, now_ms: int) -> Reply:
     """Transfer pending entries to a consumer, and return them.
 
@@ -181,7 +189,13 @@ def parse_xautoclaim(args: Args) -> AutoClaim:
 
 
 @command(
-    "XAUTOCLAIM", -6, Route.WRITE, "write fast @stream", keys=ONE_KEY, check=parse_xautoclaim, heavy=True
+    "XAUTOCLAIM",
+    -6,
+    Route.WRITE,
+    "write fast @stream +heavy",
+    keys=ONE_KEY,
+    key_flags="RW delete",
+    check=parse_xautoclaim,
 )
 def xautoclaim(db: Database, args: Args, now_ms: int) -> Reply:
     """Transfer pending entries that have been idle for long enough.

@@ -114,7 +114,15 @@ def _at_most_all(db: Database, stream: Stream, entries_read: int) -> int:
     return entries_read if db.keyspace.feature_level < AS_REDIS_8 else min(entries_read, stream.added)
 
 
-@command("XGROUP|CREATE", -5, Route.WRITE, "write denyoom @stream", keys=SECOND, check=parse_position)
+@command(
+    "XGROUP|CREATE",
+    -5,
+    Route.WRITE,
+    "write denyoom @stream",
+    keys=SECOND,
+    key_flags="RW insert",
+    check=parse_position,
+)
 def xgroup_create(db: Database, args: Args, now_ms: int) -> Reply:
     """Create a group: XGROUP CREATE key group (id | $) [MKSTREAM] [ENTRIESREAD entries-read]."""
     last_id, make, entries_read = parse_position(args)
@@ -131,7 +139,9 @@ def xgroup_create(db: Database, args: Args, now_ms: int) -> Reply:
     return OK
 
 
-@command("XGROUP|SETID", -5, Route.WRITE, "write @stream", keys=SECOND, check=parse_position)
+@command(
+    "XGROUP|SETID", -5, Route.WRITE, "write @stream", keys=SECOND, key_flags="RW update", check=parse_position
+)
 def xgroup_setid(db: Database, args: Args, now_ms: int) -> Reply:
     """Set the position of a group: XGROUP SETID key group (id | $) [ENTRIESREAD entries-read]."""
     last_id, _, entries_read = parse_position(args)
@@ -142,7 +152,7 @@ def xgroup_setid(db: Database, args: Args, now_ms: int) -> Reply:
     return OK
 
 
-@command("XGROUP|DESTROY", 4, Route.WRITE, "write @stream", keys=SECOND, heavy=True)
+@command("XGROUP|DESTROY", 4, Route.WRITE, "write @stream +heavy", keys=SECOND, key_flags="RW delete")
 def xgroup_destroy(db: Database, args: Args, now_ms: int) -> Reply:
     """Remove a group: XGROUP DESTROY key group. Returns 1 if it existed, otherwise 0."""
     if _stream_of(db, args[2]).groups.pop(args[3], None) is None:
@@ -154,7 +164,7 @@ def xgroup_destroy(db: Database, args: Args, now_ms: int) -> Reply:
 # -- XGROUP CREATECONSUMER, DELCONSUMER
 
 
-@command("XGROUP|CREATECONSUMER", 5, Route.WRITE, "write denyoom @stream", keys=SECOND)
+@command("XGROUP|CREATECONSUMER", 5, Route.WRITE, "write denyoom @stream", keys=SECOND, key_flags="RW insert")
 def xgroup_createconsumer(db: Database, args: Args, now_ms: int) -> Reply:
     """Create a consumer: XGROUP CREATECONSUMER key group consumer. Returns 1 if it is new, otherwise 0."""
     _, group = _group_of(db, args[2], args[3])
@@ -165,7 +175,7 @@ def xgroup_createconsumer(db: Database, args: Args, now_ms: int) -> Reply:
     return 1
 
 
-@command("XGROUP|DELCONSUMER", 5, Route.WRITE, "write @stream", keys=SECOND)
+@command("XGROUP|DELCONSUMER", 5, Route.WRITE, "write @stream", keys=SECOND, key_flags="RW delete")
 def xgroup_delconsumer(db: Database, args: Args, now_ms: int) -> Reply:
     """Remove a consumer: XGROUP DELCONSUMER key group consumer. Returns the number of its pending entries."""
     _, group = _group_of(db, args[2], args[3])
@@ -179,7 +189,15 @@ def xgroup_delconsumer(db: Database, args: Args, now_ms: int) -> Reply:
 # -- XACK
 
 
-@command("XACK", -4, Route.WRITE, "write fast @stream", keys=ONE_KEY, check=lambda args: parse_ids(args[3:]))
+@command(
+    "XACK",
+    -4,
+    Route.WRITE,
+    "write fast @stream",
+    keys=ONE_KEY,
+    key_flags="RW update",
+    check=lambda args: parse_ids(args[3:]),
+)
 def xack(db: Database, args: Args, now_ms: int) -> Reply:
     """Acknowledge entries and return how many were pending: XACK key group id [id ...]."""
     ids = parse_ids(args[3:])
@@ -199,6 +217,7 @@ def parse_xackdel(args: Args) -> Deletion:
     Route.WRITE,
     "write fast @stream",
     keys=ONE_KEY,
+    key_flags="RW update delete",
     check=parse_xackdel,
     level=lambda args: parse_xackdel(args).level,
 )
@@ -259,7 +278,7 @@ def _parse_pending(args: Args) -> Wanted | None:
     return Wanted(first, last, max(0, count), idle_ms, args[place + 3] if place + 3 < len(args) else None)
 
 
-@command("XPENDING", -3, Route.READ, "readonly @stream", keys=ONE_KEY, heavy=True)
+@command("XPENDING", -3, Route.READ, "readonly @stream +heavy", keys=ONE_KEY)
 def xpending(db: Database, args: Args, now_ms: int) -> Reply:
     """Return a summary or a list of the pending entries.
 

@@ -33,7 +33,7 @@ NEW: Final = ID_MAX
 """Start that stands for `>`."""
 
 
-@command("XLEN", 2, Route.READ, "readonly fast @stream", keys=ONE_KEY)
+@command("XLEN", 2, Route.READ, "readonly fast @stream", keys=ONE_KEY, key_flags="RO")
 def xlen(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the number of entries: XLEN key."""
     stream = stream_at(db, args[1])
@@ -43,13 +43,13 @@ def xlen(db: Database, args: Args, now_ms: int) -> Reply:
 # -- ranges
 
 
-@command("XRANGE", -4, Route.READ, "readonly @stream", keys=ONE_KEY, heavy=True)
+@command("XRANGE", -4, Route.READ, "readonly @stream +heavy", keys=ONE_KEY)
 def xrange(db: Database, args: Args, now_ms: int) -> Reply:
     """Return a range of entries: XRANGE key start end [COUNT count]."""
     return _range(db, args, parse_start(args[2]), parse_stop(args[3]), backwards=False)
 
 
-@command("XREVRANGE", -4, Route.READ, "readonly @stream", keys=ONE_KEY, heavy=True)
+@command("XREVRANGE", -4, Route.READ, "readonly @stream +heavy", keys=ONE_KEY)
 def xrevrange(db: Database, args: Args, now_ms: int) -> Reply:
     """Return a range of entries, newest first: XREVRANGE key end start [COUNT count]."""
     return _range(db, args, parse_start(args[3]), parse_stop(args[2]), backwards=True)
@@ -193,7 +193,14 @@ def check_timeout(request: ReadRequest, now_ms: int) -> None:
 # -- XREAD
 
 
-@command("XREAD", -4, Route.READ, "readonly blocking movablekeys @stream", find_keys=find_keys, heavy=True)
+@command(
+    "XREAD",
+    -4,
+    Route.READ,
+    "readonly blocking movablekeys @stream +heavy",
+    key_specs="STREAMS@1 range -1 1 2: RO access",
+    find_keys=find_keys,
+)
 def xread(db: Database, args: Args, now_ms: int) -> Reply:
     """Return new entries of several streams.
 
@@ -270,10 +277,10 @@ def _group_start(text: bytes) -> Id:
     "XREADGROUP",
     -7,
     Route.WRITE,
-    "write blocking movablekeys @stream",
+    "write blocking movablekeys @stream +heavy",
+    key_specs="STREAMS@4 range -1 1 2: RO access",
     check=parse_group_read,
     find_keys=find_keys,
-    heavy=True,
 )
 def xreadgroup(db: Database, args: Args, now_ms: int) -> Reply:
     """Return new or pending entries to a consumer of a group.

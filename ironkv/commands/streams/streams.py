@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import Final, NamedTuple
 
+from ironkv.commands import fills
 from ironkv.commands.arguments import INT64_MAX, integer
 from ironkv.commands.numkeys import number_between
 from ironkv.commands.streams.stream_ids import (
@@ -14,7 +15,7 @@ from ironkv.commands.streams.stream_ids import (
     parse_pattern,
     stream_at,
 )
-from ironkv.commands.table import ONE_KEY, Args, Route, checks_first, command
+from ironkv.commands.table import ONE_KEY, Args, Route, command
 from ironkv.errors import CommandError, SyntaxFault
 from ironkv.keyspace import encoding_limits
 from ironkv.keyspace.feature_level import AS_REDIS_8
@@ -159,8 +160,16 @@ def check_xadd(args: Args) -> None:
         raise CommandError("ERR Elements are too large to be stored")
 
 
-@checks_first
-@command("XADD", -5, Route.WRITE, "write denyoom fast @stream", keys=ONE_KEY, check=check_xadd)
+@command(
+    "XADD",
+    -5,
+    Route.WRITE,
+    "write denyoom fast @stream +counts_changes +checks_first",
+    keys=ONE_KEY,
+    key_flags="RW update",
+    check=check_xadd,
+    fills=fills.first_key,
+)
 def xadd(db: Database, args: Args, now_ms: int) -> Reply:
     """Add an entry and return its id.
 
@@ -202,7 +211,15 @@ def _id_after(last: Id, pattern: IdPattern) -> Id:
 # -- removing
 
 
-@command("XDEL", -3, Route.WRITE, "write fast @stream", keys=ONE_KEY, check=lambda args: parse_ids(args[2:]))
+@command(
+    "XDEL",
+    -3,
+    Route.WRITE,
+    "write fast @stream +counts_changes",
+    keys=ONE_KEY,
+    key_flags="RW delete",
+    check=lambda args: parse_ids(args[2:]),
+)
 def xdel(db: Database, args: Args, now_ms: int) -> Reply:
     """Remove entries and return how many existed: XDEL key id [id ...]."""
     ids = parse_ids(args[2:])
@@ -266,6 +283,7 @@ def parse_xdelex(args: Args) -> Deletion:
     Route.WRITE,
     "write fast @stream",
     keys=ONE_KEY,
+    key_flags="RW delete",
     check=parse_xdelex,
     level=lambda args: parse_xdelex(args).level,
 )
@@ -295,8 +313,15 @@ def parse_xtrim(args: Args) -> Cut:
     return cut
 
 
-@checks_first
-@command("XTRIM", -4, Route.WRITE, "write @stream", keys=ONE_KEY, check=parse_xtrim, heavy=True)
+@command(
+    "XTRIM",
+    -4,
+    Route.WRITE,
+    "write @stream +heavy +counts_changes +checks_first",
+    keys=ONE_KEY,
+    key_flags="RW delete",
+    check=parse_xtrim,
+)
 def xtrim(db: Database, args: Args, now_ms: int) -> Reply:
     """Remove old entries and return their number.
 
@@ -344,7 +369,15 @@ def parse_xsetid(args: Args) -> Counters:
     return Counters(last_id, added, max_deleted)
 
 
-@command("XSETID", -3, Route.WRITE, "write denyoom fast @stream", keys=ONE_KEY, check=parse_xsetid)
+@command(
+    "XSETID",
+    -3,
+    Route.WRITE,
+    "write denyoom fast @stream",
+    keys=ONE_KEY,
+    key_flags="RW update",
+    check=parse_xsetid,
+)
 def xsetid(db: Database, args: Args, now_ms: int) -> Reply:
     """Set a stream's counters.
 

@@ -114,7 +114,21 @@ def _field(encoding: bytes, offset: bytes) -> Field:
     return Field(encoding[:1] == b"i", width, at)
 
 
-@command("BITFIELD", -2, Route.WRITE, "write denyoom @bitmap", keys=ONE_KEY, check=parse_bitfield)
+def _key_flags_of_bitfield(args: Args) -> str:
+    writes = any(arg.upper() in (b"SET", b"INCRBY") for arg in args[2:])
+    return "RW access update" if writes else "RO access"
+
+
+@command(
+    "BITFIELD",
+    -2,
+    Route.WRITE,
+    "write denyoom @bitmap",
+    keys=ONE_KEY,
+    key_flags="RW access update variable_flags",
+    key_flags_of=_key_flags_of_bitfield,
+    check=parse_bitfield,
+)
 def bitfield(db: Database, args: Args, now_ms: int) -> Reply:
     """Read and change integers within a string.
 

@@ -86,7 +86,7 @@ def _bits_within(size: int, start: int, end: int, in_bits: bool) -> tuple[int, i
     return (first, last) if in_bits else (8 * first, 8 * last + 7)
 
 
-@command("BITCOUNT", -2, Route.READ, "readonly @bitmap", keys=ONE_KEY, heavy=True)
+@command("BITCOUNT", -2, Route.READ, "readonly @bitmap +heavy", keys=ONE_KEY)
 def bitcount(db: Database, args: Args, now_ms: int) -> Reply:
     """Count the bits that are 1: BITCOUNT key [start end [BYTE | BIT]]."""
     if len(args) not in (2, 4, 5):
@@ -101,7 +101,7 @@ def bitcount(db: Database, args: Args, now_ms: int) -> Reply:
     return bits.count(value, first, last) if first <= last else 0
 
 
-@command("BITPOS", -3, Route.READ, "readonly @bitmap", keys=ONE_KEY, heavy=True)
+@command("BITPOS", -3, Route.READ, "readonly @bitmap +heavy", keys=ONE_KEY)
 def bitpos(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the position of the first 0 or 1, or -1: BITPOS key bit [start [end [BYTE | BIT]]].
 
@@ -139,7 +139,15 @@ def check_bitop(args: Args) -> None:
         raise CommandError(f"ERR BITOP {operation.decode()} must be called with at least two source keys.")
 
 
-@command("BITOP", -4, Route.WRITE, "write denyoom @bitmap", keys=(2, -1, 1), check=check_bitop, heavy=True)
+@command(
+    "BITOP",
+    -4,
+    Route.WRITE,
+    "write denyoom @bitmap +heavy",
+    keys=(2, -1, 1),
+    key_specs="2 range 0 1 0: OW update; 3 range -1 1 0: RO access",
+    check=check_bitop,
+)
 def bitop(db: Database, args: Args, now_ms: int) -> Reply:
     """Store a combination of strings, and return its length.
 

@@ -44,7 +44,7 @@ def holds(option: bytes, operand: bytes, value: bytes) -> bool:
     return (operand == value) is (option in EQUAL)
 
 
-@command("DIGEST", 2, Route.READ, "readonly fast @string", keys=ONE_KEY, heavy=True)
+@command("DIGEST", 2, Route.READ, "readonly fast @string +heavy", keys=ONE_KEY)
 def digest(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the digest of a string in hexadecimal: DIGEST key."""
     value = db.string(args[1])
@@ -81,7 +81,20 @@ def _may_delete(db: Database, args: Args) -> bool:
     return holds(option, operand, value)
 
 
-@command("DELEX", -2, Route.WRITE, "write fast @string", keys=ONE_KEY, check=parse_delex)
+def _key_flags_of_delex(args: Args) -> str:
+    return "RW access delete" if len(args) > 2 else "RM delete"
+
+
+@command(
+    "DELEX",
+    -2,
+    Route.WRITE,
+    "write fast @string +counts_changes",
+    keys=ONE_KEY,
+    key_flags="RW delete variable_flags",
+    key_flags_of=_key_flags_of_delex,
+    check=parse_delex,
+)
 def delex(db: Database, args: Args, now_ms: int) -> Reply:
     """Delete a key if a condition on its value is true, and return 1, otherwise 0.
 
@@ -96,7 +109,14 @@ def deleting_nothing(db: Database, requests: Sequence[Args]) -> int:
     return sum(1 for _ in takewhile(lambda args: not _may_delete(db, args), requests))
 
 
-@command("DELIFEQ", 3, Route.WRITE, "write fast @string", keys=ONE_KEY)
+@command(
+    "DELIFEQ",
+    3,
+    Route.WRITE,
+    "write fast @string +counts_changes",
+    keys=ONE_KEY,
+    key_flags="RM access delete",
+)
 def delifeq(db: Database, args: Args, now_ms: int) -> Reply:
     """Delete a string if it has this value, and return 1, otherwise 0: DELIFEQ key value."""
     return int(db.string(args[1]) == args[2] and delete(db, args[1]))

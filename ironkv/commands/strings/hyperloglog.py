@@ -22,7 +22,7 @@ def _find(db: Database, key: bytes) -> bytes | None:
     raise CommandError("WRONGTYPE Key is not a valid HyperLogLog string value.")
 
 
-@command("PFADD", -2, Route.WRITE, "write denyoom fast @hyperloglog", keys=ONE_KEY)
+@command("PFADD", -2, Route.WRITE, "write denyoom fast @hyperloglog", keys=ONE_KEY, key_flags="RW insert")
 def pfadd(db: Database, args: Args, now_ms: int) -> Reply:
     """Add elements: PFADD key [element [element ...]].
 
@@ -38,7 +38,14 @@ def pfadd(db: Database, args: Args, now_ms: int) -> Reply:
     return 1
 
 
-@command("PFCOUNT", -2, Route.READ, "readonly @hyperloglog", keys=ALL_KEYS, heavy=True)
+@command(
+    "PFCOUNT",
+    -2,
+    Route.READ,
+    "readonly @hyperloglog +heavy +may_replicate",
+    keys=ALL_KEYS,
+    key_flags="RW access",
+)
 def pfcount(db: Database, args: Args, now_ms: int) -> Reply:
     """Estimate the number of different elements in all keys together: PFCOUNT key [key ...]."""
     if len(args) == 2:
@@ -61,7 +68,14 @@ def _merged(db: Database, keys: list[bytes]) -> tuple[bytes, bool]:
     return highest, has_dense
 
 
-@command("PFMERGE", -2, Route.WRITE, "write denyoom @hyperloglog", keys=ALL_KEYS, heavy=True)
+@command(
+    "PFMERGE",
+    -2,
+    Route.WRITE,
+    "write denyoom @hyperloglog +heavy",
+    keys=ALL_KEYS,
+    key_specs="1 range 0 1 0: RW access insert; 2 range -1 1 0: RO access",
+)
 def pfmerge(db: Database, args: Args, now_ms: int) -> Reply:
     """Merge into the destination, including its own elements: PFMERGE destkey [sourcekey [sourcekey ...]]."""
     highest, has_dense = _merged(db, args[1:])

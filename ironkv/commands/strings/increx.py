@@ -167,7 +167,9 @@ def parse_increx(args: Args) -> Increment:
     return Increment(numbers, amount, minimum, maximum, saturate, expiry, only_new, persist, others)
 
 
-@command("INCREX", -2, Route.WRITE, "write denyoom fast @string", keys=ONE_KEY, check=parse_increx)
+@command(
+    "INCREX", -2, Route.WRITE, "write denyoom fast @string +counts_changes", keys=ONE_KEY, check=parse_increx
+)
 def increx(db: Database, args: Args, now_ms: int) -> Reply:
     """Add a number within bounds, and return the new value and what was added.
 

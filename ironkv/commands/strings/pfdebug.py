@@ -20,7 +20,9 @@ See https://redis.io/docs/latest/commands/pfselftest/.
 """
 
 
-@command("PFDEBUG", 3, Route.WRITE, "write denyoom admin @hyperloglog", keys=SECOND, heavy=True)
+@command(
+    "PFDEBUG", 3, Route.WRITE, "write denyoom admin @hyperloglog +heavy", keys=SECOND, key_flags="RW access"
+)
 def pfdebug(db: Database, args: Args, now_ms: int) -> Reply:
     """Show or change the encoding of a HyperLogLog: PFDEBUG subcommand key.
 

@@ -24,7 +24,7 @@ from ironkv.commands.arguments import (
 from ironkv.commands.deletion import delete
 from ironkv.commands.numkeys import number_between
 from ironkv.commands.strings.conditions import COMPARING, EQUAL, holds
-from ironkv.commands.table import ALL_KEYS, ONE_KEY, Args, Route, checks_first, command, noop_when, run_of
+from ironkv.commands.table import ALL_KEYS, ONE_KEY, Args, Route, command, noop_when, run_of
 from ironkv.errors import CommandError, SyntaxFault
 from ironkv.keyspace.keyspace import Database
 from ironkv.keyspace.slots import BRACE, slot_of
@@ -157,8 +157,22 @@ def get(db: Database, args: Args, now_ms: int) -> Reply:
     return value
 
 
-@checks_first
-@command("SET", -3, Route.WRITE, "write denyoom @string", keys=ONE_KEY, check=parse_set, plain=3)
+def _key_flags_of_set(args: Args) -> str:
+    """Return the key flags of a SET. A condition tells something about the value, as GET does."""
+    return "RW access update" if {arg.upper() for arg in args[3:]} & {b"GET", *COMPARING} else "OW update"
+
+
+@command(
+    "SET",
+    -3,
+    Route.WRITE,
+    "write denyoom @string +counts_changes +checks_first",
+    keys=ONE_KEY,
+    key_flags="RW access update variable_flags",
+    key_flags_of=_key_flags_of_set,
+    check=parse_set,
+    unchecked_size=3,
+)
 def set_(db: Database, args: Args, now_ms: int) -> Reply:
     """Set a string.
 
@@ -264,7 +278,9 @@ def getset(db: Database, args: Args, now_ms: int) -> Reply:
     return old
 
 
-@command("GETDEL", 2, Route.WRITE, "write fast @string", keys=ONE_KEY)
+@command(
+    "GETDEL", 2, Route.WRITE, "write fast @string +counts_changes", keys=ONE_KEY, key_flags="RW access delete"
+)
 def getdel(db: Database, args: Args, now_ms: int) -> Reply:
     """Return a string and delete its key: GETDEL key."""
     value = db.string(args[1])
@@ -274,7 +290,7 @@ def getdel(db: Database, args: Args, now_ms: int) -> Reply:
     return value
 
 
-@command("GETEX", -2, Route.WRITE, "write fast @string", keys=ONE_KEY, check=parse_getex)
+@command("GETEX", -2, Route.WRITE, "write fast @string +counts_changes", keys=ONE_KEY, check=parse_getex)
 def getex(db: Database, args: Args, now_ms: int) -> Reply:
     """Return a string and change its deadline: GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]."""
     persist, expiry = parse_getex(args)
@@ -291,14 +307,22 @@ def getex(db: Database, args: Args, now_ms: int) -> Reply:
     return value
 
 
-@command("MGET", -2, Route.READ, "readonly fast @string", keys=ALL_KEYS, heavy=True)
+@command("MGET", -2, Route.READ, "readonly fast @string +heavy", keys=ALL_KEYS)
 def mget(db: Database, args: Args, now_ms: int) -> Reply:
     """Return several strings: MGET key [key ...]. A key of another type counts as missing."""
     find = db.find
     return [value if type(value := find(key)) is bytes else None for key in args[1:]]
 
 
-@command("MSET", -3, Route.WRITE, "write denyoom @string", keys=EVERY_OTHER, check=check_pairs, heavy=True)
+@command(
+    "MSET",
+    -3,
+    Route.WRITE,
+    "write denyoom @string +heavy",
+    keys=EVERY_OTHER,
+    key_flags="OW update",
+    check=check_pairs,
+)
 def mset(db: Database, args: Args, now_ms: int) -> Reply:
     """Set several strings: MSET key value [key value ...]."""
     check_pairs(args)
@@ -326,7 +350,15 @@ def set_pairs(db: Database, pairs: Args) -> None:
     db.keyspace.changes += len(pairs) // 2
 
 
-@command("MSETNX", -3, Route.WRITE, "write denyoom @string", keys=EVERY_OTHER, check=check_pairs, heavy=True)
+@command(
+    "MSETNX",
+    -3,
+    Route.WRITE,
+    "write denyoom @string +heavy +counts_changes",
+    keys=EVERY_OTHER,
+    key_flags="OW insert",
+    check=check_pairs,
+)
 def msetnx(db: Database, args: Args, now_ms: int) -> Reply:
     """Set several strings unless one of the keys exists: MSETNX key value [key value ...]."""
     check_pairs(args)
@@ -362,10 +394,10 @@ def _may_set_all(db: Database, args: Args, now_ms: int) -> bool:
     "MSETEX",
     -4,
     Route.WRITE,
-    "write denyoom movablekeys @string",
+    "write denyoom movablekeys @string +heavy +counts_changes",
+    key_specs="1 keynum 0 1 2: OW update",
     check=parse_msetex,
     find_keys=lambda args: args[2 : _end_of_values(args) : 2],
-    heavy=True,
 )
 def msetex(db: Database, args: Args, now_ms: int) -> Reply:
     """Set several strings with one time to live, and return 1. If the condition is false, return 0.
@@ -393,7 +425,9 @@ def setting_nothing(db: Database, requests: Sequence[Args]) -> int:
     return sum(1 for _ in takewhile(lambda args: not _may_set_all(db, args, now_ms), requests))
 
 
-@command("SETNX", 3, Route.WRITE, "write denyoom fast @string", keys=ONE_KEY)
+@command(
+    "SETNX", 3, Route.WRITE, "write denyoom fast @string +counts_changes", keys=ONE_KEY, key_flags="OW insert"
+)
 def setnx(db: Database, args: Args, now_ms: int) -> Reply:
     """Set a string unless the key exists: SETNX key value."""
     if db.find(args[1]) is not None:
@@ -410,21 +444,25 @@ def finding_keys_taken(db: Database, requests: Sequence[Args]) -> int:
     return sum(1 for _ in taken)
 
 
-@command("SETEX", 4, Route.WRITE, "write denyoom @string", keys=ONE_KEY, check=parse_setex)
+@command(
+    "SETEX", 4, Route.WRITE, "write denyoom @string", keys=ONE_KEY, key_flags="OW update", check=parse_setex
+)
 def setex(db: Database, args: Args, now_ms: int) -> Reply:
     """Set a string with a time to live: SETEX key seconds value."""
     _set_until(db, args[1], args[3], parse_setex(args).at(now_ms))
     return OK
 
 
-@command("PSETEX", 4, Route.WRITE, "write denyoom @string", keys=ONE_KEY, check=parse_psetex)
+@command(
+    "PSETEX", 4, Route.WRITE, "write denyoom @string", keys=ONE_KEY, key_flags="OW update", check=parse_psetex
+)
 def psetex(db: Database, args: Args, now_ms: int) -> Reply:
     """Set a string with a time to live: PSETEX key milliseconds value."""
     _set_until(db, args[1], args[3], parse_psetex(args).at(now_ms))
     return OK
 
 
-@command("APPEND", 3, Route.WRITE, "write denyoom fast @string", keys=ONE_KEY, heavy=True)
+@command("APPEND", 3, Route.WRITE, "write denyoom fast @string +heavy", keys=ONE_KEY, key_flags="RW insert")
 def append(db: Database, args: Args, now_ms: int) -> Reply:
     """Append to a string and return the new length: APPEND key value."""
     key, tail = args[1], args[2]
@@ -437,14 +475,14 @@ def append(db: Database, args: Args, now_ms: int) -> Reply:
     return len(tail)
 
 
-@command("STRLEN", 2, Route.READ, "readonly fast @string", keys=ONE_KEY)
+@command("STRLEN", 2, Route.READ, "readonly fast @string", keys=ONE_KEY, key_flags="RO")
 def strlen(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the length of a string: STRLEN key."""
     return len(db.string(args[1]) or b"")
 
 
-@command("SUBSTR", 4, Route.READ, "readonly @string", keys=ONE_KEY, heavy=True)
-@command("GETRANGE", 4, Route.READ, "readonly @string", keys=ONE_KEY, heavy=True)
+@command("SUBSTR", 4, Route.READ, "readonly @string +heavy", keys=ONE_KEY)
+@command("GETRANGE", 4, Route.READ, "readonly @string +heavy", keys=ONE_KEY)
 def getrange(db: Database, args: Args, now_ms: int) -> Reply:
     """Return a part of a string: GETRANGE key start end.
 
@@ -461,7 +499,15 @@ def getrange(db: Database, args: Args, now_ms: int) -> Reply:
     return value[first : last + 1]
 
 
-@command("SETRANGE", 4, Route.WRITE, "write denyoom @string", keys=ONE_KEY, check=parse_setrange, heavy=True)
+@command(
+    "SETRANGE",
+    4,
+    Route.WRITE,
+    "write denyoom @string +heavy",
+    keys=ONE_KEY,
+    key_flags="RW update",
+    check=parse_setrange,
+)
 def setrange(db: Database, args: Args, now_ms: int) -> Reply:
     """Overwrite a part of a string and return the new length: SETRANGE key offset value.
 

@@ -46,13 +46,9 @@ if TYPE_CHECKING:
     from ironkv.server.dispatch import Dispatch
     from ironkv.server.transactions import TransactionQueue
 
-FOR_LEADER: Final = frozenset({"WAIT", "WAITAOF", "WATCH"})
-"""Local commands that only the leader can answer."""
 CONFIG_SET: Final = "CONFIG|SET"
 SETUSER: Final = "ACL|SETUSER"
 FOLLOW: Final = "IRONKV|FOLLOW"
-MAY_TRAVEL: Final = frozenset({"ECHO", "PING", "PUBLISH", "SELECT", "SPUBLISH", "TIME"})
-"""Local commands that the leader may answer as part of a transaction."""
 NUMBERS: Final = 1 << 62
 ASK_AGAIN_S: Final = 0.02
 
@@ -205,7 +201,7 @@ class Forwarding:
             self._dispatch.transactions.discard(connection)
             self._dispatch.reply_in_order(connection, NULL_ARRAY)
             return True
-        needs_leader = WRITE in queue.routes or any(row.name in FOR_LEADER for row, _ in queue.commands)
+        needs_leader = WRITE in queue.routes or any(row.needs_leader for row, _ in queue.commands)
         if leading or not (watching or needs_leader):
             return False
         connection.transaction = None
@@ -228,7 +224,7 @@ class Forwarding:
                 refusal = _complaint(args)
             if refusal is not None:
                 own[place] = UnloggedCommand(connection, None, refusal)
-            elif row.route is LOCAL and row.name not in MAY_TRAVEL | FOR_LEADER:
+            elif row.route is LOCAL and not (row.any_node or row.needs_leader):
                 own[place] = unlogged_command(connection, row, args)
         return own
 
@@ -533,7 +529,7 @@ class Forwarding:
 
 def is_for_leader(row: Command, args: Args) -> bool:
     """Return whether a local command is for the leader."""
-    return row.name in FOR_LEADER or (row.name == CONFIG_SET and sets_shared(args))
+    return row.needs_leader or (row.name == CONFIG_SET and sets_shared(args))
 
 
 def _goes_along(args: Args) -> bool:
@@ -543,7 +539,7 @@ def _goes_along(args: Args) -> bool:
     except CommandError:
         # The leader reports the error, unless the client may not send the request.
         return type(args[0]) is bytes
-    return row.route is not LOCAL and not row.blocks and row.name not in ("EXEC", SETUSER, FOLLOW)
+    return row.route is not LOCAL and not row.blocks and not row.has_password and row.name != "EXEC"
 
 
 def _complaint(args: Args) -> CommandError | None:

@@ -1,0 +1,96 @@
+"""Traits: the facts about a command that Redis's flags do not express.
+
+A row names its traits among its flags, each with a leading `+`. They become attributes of the `Command`, so
+other code asks `command.after_pending` and never keeps a list of names. COMMAND INFO does not show them.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+
+@dataclass(slots=True, kw_only=True, eq=False, repr=False)
+class Traits:
+    """Yes-or-no facts about a command."""
+
+    # -- execution
+    heavy: bool = False
+    """Whether its run time grows with the arguments or the data, so that each call is timed."""
+    adds_data: bool = False
+    """Whether a full disk rejects it. `denyoom` implies this. Scripts have it: their writes are not known."""
+    ends_entry: bool = False
+    """WRITE: whether it changes rules that hold for a whole entry, so no item may follow it there."""
+    during_migration: bool = False
+    """Container: whether clients may use its writes during a migration, because they change no keys."""
+
+    # -- order and state of a connection
+    after_pending: bool = False
+    """Whether it waits for all earlier replies: it changes the format of replies or needs earlier results."""
+    changes_guard: bool = False
+    """Whether it may change what the client is allowed to run, so later requests are checked anew."""
+    changes_users: bool = False
+    """WRITE: whether the reply waits until all reachable nodes have applied it."""
+    needs_current_state: bool = False
+    """Whether it may have to wait until the state is known to be current, although it is no READ."""
+    reports_roles: bool = False
+    """Whether a loading node serves this administrative command, because INFO reports the same."""
+
+    # -- transactions
+    not_queued: bool = False
+    """Whether it runs at once after MULTI."""
+    aborts_multi: bool = False
+    """Whether it discards an open transaction."""
+
+    # -- forwarding
+    needs_leader: bool = False
+    """LOCAL: whether only the leader can answer it."""
+    any_node: bool = False
+    """LOCAL: whether the leader may answer it in place of the client's node, as part of a transaction."""
+    has_password: bool = False
+    """WRITE: whether it may hold a password, which must be hashed or sealed before it leaves the node."""
+
+    # -- publish and subscribe
+    publishes: bool = False
+    """Whether it sends a message to the channel in its first argument.
+
+    It runs only after the client's earlier writes, because a subscriber may then read these.
+    """
+    subscribes: bool = False
+    """Whether it subscribes to all its arguments."""
+    takes_patterns: bool = False
+    """Whether it subscribes to patterns instead of channels."""
+    for_subscribers: bool = False
+    """Whether a RESP2 subscriber may send it. RESP2 cannot tell other replies from messages."""
+    may_replicate: bool = False
+    """Whether Redis replicates it without the flag `write`. It waits in a pause, and is not `no-writes`."""
+
+    # -- keys and blocking
+    reads_by_pattern: bool = False
+    """Whether its options can make it read keys that it does not name, as SORT's BY and GET do."""
+    moves_element: bool = False
+    """Whether this blocking command waits for its first key only, and then fills its second key."""
+    timeout_first: bool = False
+    """Whether the timeout of this blocking command is its first argument instead of its last."""
+
+    # -- scripts
+    runs_lua: bool = False
+    """Whether it runs a script or a function."""
+    runs_on_leader: bool = False
+    """WRITE: whether the leader runs it once, on a draft of the state, and logs the effects."""
+    checks_first: bool = False
+    """WRITE: whether the handler begins with all checks that a script needs."""
+    counts_changes: bool = False
+    """WRITE: whether it often changes nothing, and `Keyspace.changes` counts all that it does change.
+
+    A script's call of it is logged only after a change. Any other write is logged whenever it succeeds.
+    """
+    describes_node: bool = False
+    """LOCAL: whether scripts may call it and its subcommands, because they only describe the node."""
+
+    # -- the console's command line
+    harmless: bool = False
+    """Whether it has no keys and changes nothing, so that it needs no token."""
+    needs_connection: bool = False
+    """Whether it is useless without a connection that lasts."""
+    text_reply: bool = False
+    """Whether its reply is a text for people, which redis-cli prints without quotes."""
