@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
+import json
 import os
 import resource
+import shutil
 import signal
 import subprocess
 import sys
@@ -19,6 +21,7 @@ from pathlib import Path
 from types import FrameType
 
 ROOT = Path(__file__).resolve().parents[1]
+COVERAGE = ROOT / "build" / "coverage"
 PR_SET_CHILD_SUBREAPER = 36
 GRACE_S = 15
 """Seconds that an interrupted pytest has to unmount disks and to remove network namespaces."""
@@ -126,15 +129,45 @@ def alone() -> list[str]:
     return [str(path.relative_to(ROOT)) for path in files if "mark.alone" in path.read_text()]
 
 
+def whole_suite(pytest: Sequence[str]) -> list[list[str]]:
+    """Return the commands that run all tests."""
+    return [[*pytest, "-n", str(WORKERS), "-m", "not alone"], [*pytest, "-m", "alone", *alone()]]
+
+
+def measure_coverage(runner: Runner, words: list[str]) -> int:
+    """Run all tests, or pytest with `words`, and report the branches that all their processes have taken.
+
+    A failed test is no error here, because time limits may not hold in the slower, traced processes.
+    """
+    coverage = (sys.executable, "-m", "coverage")
+    pytest = (*coverage, "run", *PYTEST[1:])
+    shutil.rmtree(COVERAGE, ignore_errors=True)
+    for command in [[*pytest, *words]] if words else whole_suite(pytest):
+        runner.run(command)
+    for step in (["combine"], ["json", "-o", f"{COVERAGE}/all.json"], ["html", "-d", f"{COVERAGE}/html"]):
+        if status := runner.run([*coverage, *step, "--quiet"]):
+            return status
+    totals = json.loads((COVERAGE / "all.json").read_text())["totals"]
+    summary = ", ".join(
+        f"{100 * totals[covered] / totals[f'num_{kind}']:.1f} % of {totals[f'num_{kind}']:,} {kind}"
+        for covered, kind in (("covered_branches", "branches"), ("covered_lines", "statements"))
+    )
+    (COVERAGE / "summary.txt").write_text(f"{summary}\n")
+    print(f"{summary}; details: build/coverage/html/index.html")
+    return 0
+
+
 def main(words: list[str]) -> int:
     runner = Runner()
     began = time.monotonic()
     match words:
         case []:
-            statuses = [
-                runner.run([*PYTEST, "-n", str(WORKERS), "-m", "not alone"]),
-                runner.run([*PYTEST, "-m", "alone", *alone()]),
-            ]
+            statuses = [runner.run(command) for command in whole_suite(PYTEST)]
+        case ["--coverage", *rest]:
+            statuses = [measure_coverage(runner, rest)]
+        case ["--campaigns"]:
+            print(json.dumps([*NIGHT]))
+            return 0
         case ["--quick", *rest]:
             statuses = [
                 runner.run(
@@ -142,9 +175,12 @@ def main(words: list[str]) -> int:
                     {"IRONKV_EXAMPLES": "10", "HYPOTHESIS_PROFILE": "quick"},
                 )
             ]
-        case ["--nightly"]:
+        case ["--nightly", *names]:
+            if unknown := set(names) - set(NIGHT):
+                sys.exit(f"no campaign is named {unknown.pop()!r}: --campaigns lists them")
             statuses = []
-            for name, command in NIGHT.items():
+            for name in names or NIGHT:
+                command = NIGHT[name]
                 print(f"\n== {name}: {' '.join(command)}", flush=True)
                 statuses.append(runner.run(command, MORE))
         case _:

@@ -17,6 +17,7 @@ PACKAGE = ROOT / "ironkv"
 
 MAY_IMPORT: dict[str, set[str]] = {
     "errors": set(),
+    "version": {"__version__"},
     "histogram": set(),
     "portable_math": set(),
     "packer": set(),

@@ -3,8 +3,8 @@
 ARG BASE=python:3.13-slim-bookworm
 FROM ${BASE} AS build
 WORKDIR /src
-COPY pyproject.toml constraints.txt README.md LICENSE ./
-COPY ironkv ironkv
+# .dockerignore selects the files.
+COPY . .
 RUN python3 -m venv --without-pip /opt/ironkv \
     && pip --python /opt/ironkv/bin/python install --no-cache-dir --constraint constraints.txt .
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from ironkv import __version__, clock
+from ironkv import clock, version
 from ironkv.commands.acl.users import Accounts
 from ironkv.commands.reply_future import ReplyFuture
 from ironkv.commands.table import every
@@ -40,7 +40,7 @@ class View:
         self.keyspace = node.keyspace
         self.accounts = Accounts(self.keyspace, lambda: self.settings.server.requirepass)
         self.config_file = node.settings.config_file
-        self.version = __version__
+        self.version = version.full_version()
         self.run_id = secrets.token_hex(20)
         self.commands_processed = self.connections_received = self.connections_rejected = 0
         self.bytes_in = self.bytes_out = self.clients_evicted = self.query_buffer_disconnections = 0

@@ -9,6 +9,7 @@ import subprocess
 import sys
 import sysconfig
 import tomllib
+import zipfile
 from pathlib import Path
 
 import pytest
@@ -73,7 +74,20 @@ def test_release_has_all_files(release: Path) -> None:
     }
     built = (release.parent / "built").read_text().split()
     assert built[:2] == ["build", "-f"]
-    assert built[3:5] == ["-t", f"registry.example/ironkv:{__version__}"]
+    image = f"registry.example/ironkv:{__version__}"
+    assert built[3:7] == ["-t", f"{image}-{commit_of(release)}", "-t", image]
+
+
+def commit_of(release: Path) -> str:
+    return run("git", "rev-parse", "HEAD", cwd=release)[:7]
+
+
+def test_wheel_that_pip_builds_in_a_checkout_has_the_commit(release: Path, tmp_path: Path) -> None:
+    run(sys.executable, "-m", "pip", "wheel", "--no-deps", "--wheel-dir", tmp_path, ".", cwd=release.parent)
+    (wheel,) = tmp_path.glob("*.whl")
+    with zipfile.ZipFile(wheel) as archive:
+        assert archive.read("ironkv/COMMIT").decode().startswith(commit_of(release))
+    assert (release.parent / "ironkv" / "COMMIT").read_text() == "$Format:%H$\n"
 
 
 @pytest.fixture(scope="module")

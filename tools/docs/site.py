@@ -20,6 +20,7 @@ DOCS = ROOT / "docs"
 TOP_PAGES = {
     "ARCHITECTURE.md": "internals/architecture.md",
     "CONTRIBUTING.md": "internals/contributing.md",
+    "SECURITY.md": "reference/security-policy.md",
     "CHANGELOG.md": "reference/changelog.md",
 }
 """Files at the top of the repository, and their paths in the site."""

@@ -1,0 +1,49 @@
+# A tag vX.Y.Z publishes the files of tools/release and the documentation as a release.
+# It publishes the image, too, if the repository's variable IMAGE names one (registry.example/ironkv). Any other
+# registry than that of GitHub also needs the variable REGISTRY_USER and the secret REGISTRY_TOKEN.
+name: Release
+
+on:
+  push:
+    tags: ["v*"]
+
+permissions:
+  contents: read
+
+jobs:
+  check:
+    uses: ./.github/workflows/ci.yml
+
+  publish:
+    needs: check
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    permissions:
+      contents: write
+      packages: write
+    env:
+      GH_TOKEN: ${{ github.token }}
+      IMAGE: ${{ vars.IMAGE }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - name: Compare the tag with the version
+        run: test "$GITHUB_REF_NAME" = "v$(python3 -c 'import ironkv; print(ironkv.__version__)')"
+      - name: Build
+        run: |
+          tools/release "${IMAGE:---no-image}"
+          tools/site
+          tar -czf "dist/ironkv-docs-${GITHUB_REF_NAME#v}.tar.gz" -C build/site html
+      - name: Publish the image
+        if: ${{ vars.IMAGE != '' }}
+        env:
+          REGISTRY_USER: ${{ vars.REGISTRY_USER || github.actor }}
+          REGISTRY_TOKEN: ${{ secrets.REGISTRY_TOKEN || github.token }}
+        run: |
+          docker login "${IMAGE%%/*}" --username "$REGISTRY_USER" --password-stdin <<<"$REGISTRY_TOKEN"
+          docker push --all-tags "$IMAGE"
+      - name: Publish the files
+        run: |
+          awk -v version="${GITHUB_REF_NAME#v}" '/^## / { inside = $2 == version; next } inside' CHANGELOG.md >build/notes.md
+          gh release create "$GITHUB_REF_NAME" dist/* --verify-tag --title "IronKV ${GITHUB_REF_NAME#v}" --notes-file build/notes.md

@@ -1,0 +1,58 @@
+"""Version and commit of the running code.
+
+A checkout has its commit in `.git`. Every other copy has it in the file `COMMIT` of the package, which is
+filled in by `git archive` (.gitattributes) and by the build of a wheel or a source package (setup.py).
+"""
+
+from __future__ import annotations
+
+import re
+from functools import cache
+from pathlib import Path
+from typing import Final
+
+from ironkv import __version__
+
+PACKAGE: Final = Path(__file__).resolve().parent
+SHORT_DIGITS: Final = 7
+
+
+@cache
+def full_version() -> str:
+    """Return version and commit, such as `0.2.0+3f2a9c1`, or only the version if the commit is unknown.
+
+    The first call decides, so a running node keeps its answer when the files are upgraded.
+    """
+    commit = find_commit(PACKAGE)
+    return f"{__version__}+{commit[:SHORT_DIGITS]}" if commit else __version__
+
+
+def find_commit(package: Path) -> str:
+    """Return the hash of the commit that the package in this directory comes from, or "" if it is unknown."""
+    commit = _text(package / "COMMIT")
+    if not _is_hash(commit):
+        commit = _head(package.parent / ".git")
+    return commit if _is_hash(commit) else ""
+
+
+def _head(git: Path) -> str:
+    """Resolve HEAD from the files (gitrepository-layout(5)), because a server may have no program `git`."""
+    if git.is_file():  # a linked work tree or a submodule
+        git = git.parent / _text(git).removeprefix("gitdir: ")
+    head = _text(git / "HEAD")
+    if not head.startswith("ref: "):
+        return head
+    name, common = head.removeprefix("ref: "), git / _text(git / "commondir")
+    packed = re.search(rf"^(\w+) {re.escape(name)}$", _text(common / "packed-refs"), re.MULTILINE)
+    return _text(common / name) or (packed[1] if packed else "")
+
+
+def _text(path: Path) -> str:
+    try:
+        return path.read_text(errors="replace").strip()
+    except OSError:
+        return ""
+
+
+def _is_hash(text: str) -> bool:
+    return re.fullmatch(r"[0-9a-f]{40,64}", text) is not None

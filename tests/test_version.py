@@ -1,0 +1,60 @@
+"""The commit of the running code is found in each kind of copy. tests/deploy/test_release.py has wheels."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from ironkv import __version__
+from ironkv.version import find_commit
+
+ROOT = Path(__file__).resolve().parents[1]
+
+
+def git(directory: Path, *words: str) -> str:
+    environment = {"PATH": os.environ["PATH"], "GIT_CONFIG_NOSYSTEM": "1"}
+    command = ["git", "-c", "user.name=t", "-c", "user.email=t@example.org", *words]
+    return subprocess.check_output(command, cwd=directory, env=environment, text=True).strip()
+
+
+@pytest.fixture
+def checkout(tmp_path: Path) -> Path:
+    tree = tmp_path / "checkout"
+    (tree / "ironkv").mkdir(parents=True)
+    (tree / "ironkv" / "COMMIT").write_text("$Format:%H$\n")
+    shutil.copy(ROOT / ".gitattributes", tree)
+    git(tree, "init", "--quiet")
+    git(tree, "add", ".")
+    git(tree, "commit", "-qm", "first")
+    return tree
+
+
+def test_checkout(checkout: Path) -> None:
+    for step in ("pack-refs --all", "commit --allow-empty -qm second", "checkout -q --detach HEAD~"):
+        git(checkout, *step.split())
+        assert find_commit(checkout / "ironkv") == git(checkout, "rev-parse", "HEAD"), step
+
+
+def test_linked_work_tree(checkout: Path, tmp_path: Path) -> None:
+    git(checkout, "worktree", "add", "--quiet", "../other")
+    git(tmp_path / "other", "commit", "--allow-empty", "-qm", "second")
+    assert find_commit(tmp_path / "other" / "ironkv") == git(tmp_path / "other", "rev-parse", "HEAD")
+
+
+def test_archive(checkout: Path, tmp_path: Path) -> None:
+    git(checkout, "archive", "--output", "../all.tar", "HEAD")
+    subprocess.run(["tar", "-xf", "all.tar"], cwd=tmp_path, check=True)
+    assert find_commit(tmp_path / "ironkv") == git(checkout, "rev-parse", "HEAD")
+
+
+def test_copy_inside_another_repository_has_no_commit(checkout: Path) -> None:
+    shutil.copytree(checkout / "ironkv", checkout / "vendor" / "ironkv")
+    assert find_commit(checkout / "vendor" / "ironkv") == ""
+
+
+def test_changelog_has_this_version() -> None:
+    assert f"\n## {__version__}" in (ROOT / "CHANGELOG.md").read_text()
