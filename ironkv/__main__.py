@@ -15,11 +15,12 @@ from pathlib import Path
 import lmdb
 import uvloop
 
-from ironkv import exit_status, log_format
+from ironkv import exit_status
 from ironkv.config.settings import ConfigError, Settings, load
 from ironkv.errors import Fault
-from ironkv.open_files import OWN_FILES, raise_open_files_limit
 from ironkv.storage.integrity_check import check_unlocked
+from ironkv.system import log_format
+from ironkv.system.open_files import OWN_FILES, raise_open_files_limit
 
 
 def main() -> None:

@@ -19,48 +19,46 @@ MAY_IMPORT: dict[str, set[str]] = {
     "errors": set(),
     "version": {"__version__"},
     "histogram": set(),
-    "portable_math": set(),
-    "packer": set(),
-    "clock": {"errors"},
-    "open_files": set(),
-    "tls": {"errors", "open_files"},
-    "config": {"__version__", "cgroups", "errors", "exit_status", "tls"},
+    "message_pack": set(),
+    "system": {"errors"},
+    "config": {"__version__", "errors", "exit_status", "system.cgroups", "system.tls"},
     "raft": {"errors"},
     "resp": {"errors"},
-    "keyspace": {"errors", "portable_math", "resp.replies"},
+    "keyspace": {"errors", "message_pack", "resp.replies"},
     "rdb": {"errors", "keyspace"},
-    "scripting": {"errors", "portable_math", "resp.replies"},
-    "commands": {"errors", "histogram", "keyspace", "portable_math", "rdb", "resp", "scripting"},
-    "peers": {"errors", "clock", "open_files", "packer", "raft.messages", "tls"},
-    "storage": {"errors", "histogram", "packer", "raft.configuration", "raft.messages"},
+    "scripting": {"errors", "message_pack", "resp.replies"},
+    "commands": {"errors", "histogram", "keyspace", "message_pack", "rdb", "resp", "scripting"},
+    "peers": {"errors", "message_pack", "raft.messages", "system.clock", "system.open_files", "system.tls"},
+    "storage": {"errors", "histogram", "message_pack", "raft.configuration", "raft.messages"},
     "replication": {
-        "errors", "clock", "commands", "histogram", "keyspace", "packer", "peers", "raft", "resp",
+        "commands", "errors", "histogram", "keyspace", "message_pack", "peers", "raft", "resp",
+        "system.clock",
     },
     "snapshots": {
-        "errors", "keyspace", "packer", "raft.configuration", "raft.messages", "replication.state_machine",
-        "storage",
+        "errors", "keyspace", "message_pack", "raft.configuration", "raft.messages",
+        "replication.state_machine", "storage",
     },
     "server": {
-        "errors", "commands", "histogram", "keyspace", "open_files", "peers", "replication.deferred_reply",
-        "resp", "tls",
+        "commands", "errors", "histogram", "keyspace", "message_pack", "peers", "replication.deferred_reply",
+        "resp", "system.open_files", "system.tls",
     },
-    "migration": {"errors", "commands", "keyspace", "rdb", "resp"},
+    "migration": {"commands", "errors", "keyspace", "rdb", "resp"},
     "exit_status": set(),
-    "process_info": set(),
-    "units": set(),
-    "diagnosis": {"open_files", "storage.disk_space", "tls", "units"},
-    "http": {"errors", "commands", "config", "diagnosis", "keyspace", "open_files", "resp", "tls"},
+    "diagnosis": {"storage.disk_space", "system.open_files", "system.tls"},
+    "http": {
+        "commands", "config", "diagnosis", "errors", "keyspace", "resp", "system.open_files", "system.tls",
+    },
     # These reach a node through its socket, as any client does, or its directory once it is stopped.
-    "client": {"tls"},
+    "client": {"system.tls"},
     "offline": {
-        "errors", "client", "commands", "exit_status", "keyspace", "raft.configuration", "raft.messages",
-        "rdb", "replication.entry_codec", "replication.state_machine", "resp", "snapshots", "storage",
-        "units",
+        "client", "commands", "diagnosis.units", "errors", "exit_status", "keyspace", "message_pack",
+        "raft.configuration", "raft.messages", "rdb", "replication.entry_codec", "replication.state_machine",
+        "resp", "snapshots", "storage",
     },
     "tools": {
-        "__version__", "errors", "client", "commands", "diagnosis", "exit_status", "keyspace", "offline",
-        "process_info", "rdb", "replication.state_machine", "storage.disk_space", "storage.flush", "tls",
-        "units",
+        "__version__", "client", "commands", "diagnosis", "errors", "exit_status", "keyspace", "offline",
+        "rdb", "replication.state_machine", "storage.disk_space", "storage.flush", "system.process_info",
+        "system.tls",
     },
     "testing": {"client", "tools"},
 }  # fmt: skip
@@ -73,8 +71,7 @@ PURE = (
     "resp",
     "errors",
     "histogram",
-    "packer",
-    "portable_math",
+    "message_pack",
     "replication.entry_codec",
     "snapshots.capture",
     "snapshots.slot_codec",
@@ -171,6 +168,14 @@ def test_pure_parts_do_no_io_and_never_await() -> None:
             assert not isinstance(node, ast.Await | ast.AsyncFunctionDef), (
                 f"{path}:{node.lineno}: pure code never awaits"
             )
+
+
+def test_one_module_chooses_the_message_pack_library() -> None:
+    def uses_a_library(path: Path) -> bool:
+        is_imported = any(name.startswith(("msgpack", "msgspec.msgpack")) for name in imports(path))
+        return is_imported or "msgspec.msgpack" in path.read_text()
+
+    assert [name_of(path) for path in modules() if uses_a_library(path)] == ["ironkv.message_pack"]
 
 
 def test_imports_have_no_cycles() -> None:

@@ -9,8 +9,8 @@ import ssl
 from dataclasses import dataclass, replace
 from typing import Final
 
-from ironkv import tls
 from ironkv.client.connection import PASSWORDS, Client, ErrorReply, mapped, maps
+from ironkv.system import tls
 
 DEFAULTS: Final[dict[str, object]] = {
     "host": "127.0.0.1", "port": 6379, "user": "", "password": None, "askpass": False, "tls": False,

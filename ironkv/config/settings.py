@@ -23,7 +23,6 @@ import msgspec
 from msgspec import Meta, Struct, field
 
 from ironkv import __version__
-from ironkv.cgroups import default_maxmemory
 from ironkv.config.validation import (
     DEFAULT,
     IS_SIZE,
@@ -42,7 +41,8 @@ from ironkv.config.validation import (
 )
 from ironkv.errors import IronKVError
 from ironkv.exit_status import flags_among
-from ironkv.tls import is_loopback
+from ironkv.system.cgroups import default_maxmemory
+from ironkv.system.tls import is_loopback
 
 
 class ConfigError(IronKVError):

@@ -8,8 +8,8 @@ from typing import Final
 
 from ironkv.diagnosis.findings import SINCE, Finding, fine, trouble, warning
 from ironkv.diagnosis.node_status import NodeStatus, leader_of, refused_scripts, remark
-from ironkv.tls import is_loopback
-from ironkv.units import size
+from ironkv.diagnosis.units import size
+from ironkv.system.tls import is_loopback
 
 PARAMETERS: Final = (
     "bind", "requirepass", "protected-mode", "cluster.enabled", "cluster.secret", "cluster.secret_file",

@@ -7,9 +7,9 @@ from typing import Final
 
 from ironkv.diagnosis.findings import Finding, fine, trouble, warning
 from ironkv.diagnosis.node_status import NodeStatus
-from ironkv.open_files import clients_within
+from ironkv.diagnosis.units import size
 from ironkv.storage.disk_space import NETWORK
-from ironkv.units import size
+from ironkv.system.open_files import clients_within
 
 PARAMETERS: Final = ("raft.election_timeout_ms", "raft.heartbeat_ms")
 IN_MEMORY: Final = frozenset({"tmpfs", "ramfs", "devtmpfs"})

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from ironkv.units import duration
+from ironkv.diagnosis.units import duration
 
 
 def progress(percent: float, left_s: float) -> str:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 from aiohttp import web
 from aiohttp.typedefs import Handler, Middleware
 
-from ironkv.tls import is_loopback
+from ironkv.system.tls import is_loopback
 
 if TYPE_CHECKING:
     from ironkv.config.settings import HttpSection

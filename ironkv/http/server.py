@@ -20,8 +20,8 @@ from ironkv.http.auth import auth_middleware
 from ironkv.http.console import Console
 from ironkv.http.node_api import Busy
 from ironkv.http.peer_client import PeerClient
-from ironkv.open_files import HTTP_PORT_LEAVES, strangers_allowed
-from ironkv.tls import Port, PortLimits
+from ironkv.system.open_files import HTTP_PORT_LEAVES, strangers_allowed
+from ironkv.system.tls import Port, PortLimits
 
 if TYPE_CHECKING:
     from ironkv.config.settings import HttpSection

@@ -13,7 +13,7 @@ from math import isfinite, nan, pi, sqrt
 from types import ModuleType
 from typing import Final, NamedTuple
 
-from ironkv import portable_math
+from ironkv.keyspace import portable_math
 
 STEPS: Final = 26
 EARTH_RADIUS_M: Final = 6372797.560856

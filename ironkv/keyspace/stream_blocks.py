@@ -21,12 +21,11 @@ from collections.abc import Callable, Iterator, Sequence
 from operator import itemgetter
 from typing import Any, Final, NamedTuple, Self, TypeAlias
 
-from msgpack import Packer, packb, unpackb
-
 from ironkv.keyspace import encoding_limits
 from ironkv.keyspace.feature_level import AS_REDIS_8
 from ironkv.keyspace.lists import entry_size, number_size
 from ironkv.keyspace.overlay import first_of, layered_blocks, layered_list
+from ironkv.message_pack import pack, small_packer, unpack
 
 Id: TypeAlias = int
 Entry: TypeAlias = tuple[Id, list[bytes]]
@@ -74,8 +73,8 @@ _size_of: Final = _WordSizes().__getitem__
 
 _id_of_entry: Final[Callable[[Entry], Id]] = itemgetter(0)
 
-_pack: Final = Packer().pack
-"""Packs small entries. `packb` would allocate a new buffer for each."""
+_pack: Final = small_packer()
+"""Packs small entries. `pack` would allocate a new buffer for each."""
 _PACKED_MAX: Final = 64 << 10
 """Maximum bytes of an entry for `_pack`, which keeps a buffer for the largest."""
 
@@ -170,7 +169,7 @@ class Block:
         return bisect_left(self.sequences, id_ & HALF_MAX, low, bisect_right(self.ms, ms, low))
 
     def entry(self, place: int) -> Entry:
-        values: list[Any] = unpackb(self.packed[place])
+        values: list[Any] = unpack(self.packed[place])
         if values[0] is None:
             del values[0]
             return self.id_at(place), values
@@ -198,7 +197,7 @@ class Block:
             size += 3 * _SMALL if count < 124 else _SMALL + _number_size(count // 2) + _number_size(4 + count)
         size = sum(map(_size_of, words), size)
         self.size += size
-        self.packed.append(_pack(stored) if size <= _PACKED_MAX else packb(stored))
+        self.packed.append(_pack(stored) if size <= _PACKED_MAX else pack(stored))
 
     def drop(self, start: int, stop: int) -> None:
         """Delete the entries from position `start` to before `stop`."""
@@ -235,7 +234,7 @@ class Entries:
         new._length = sum(map(len, blocks))
         for block in filter(None, blocks):
             # The header of an array in MessagePack grows with its length.
-            new.words_max = max(new.words_max, 2 * len(unpackb(max(block.packed))))
+            new.words_max = max(new.words_max, 2 * len(unpack(max(block.packed))))
             new.bytes_max = max(new.bytes_max, max(map(len, block.packed)) + sum(map(len, block.fields)))
         return new
 

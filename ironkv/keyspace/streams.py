@@ -14,8 +14,6 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import ClassVar, Self
 
-from msgpack import packb, unpackb
-
 from ironkv.keyspace.feature_level import AS_REDIS_8
 from ironkv.keyspace.overlay import layered_by_key
 from ironkv.keyspace.stream_blocks import (
@@ -31,6 +29,7 @@ from ironkv.keyspace.stream_blocks import (
     signed,
 )
 from ironkv.keyspace.stream_groups import UNKNOWN, Group, Held
+from ironkv.message_pack import pack, unpack
 
 _BLOCK, _GROUP, _CONSUMER, _PENDING = range(4)
 
@@ -165,18 +164,18 @@ class Stream:
 
     def pieces(self, maximum: int) -> Iterator[list[bytes]]:
         """Yield packed parts: the counters, the blocks, then each group with consumers and pending ids."""
-        yield [packb([*_halves(self.last_id), *_halves(self.max_deleted), self.added])]
+        yield [pack([*_halves(self.last_id), *_halves(self.max_deleted), self.added])]
         blocks = self.entries.blocks
         step = max(1, maximum // 100)
         for at in range(0, len(blocks), step):
-            yield [packb([_BLOCK, *block.parts()]) for block in blocks[at : at + step]]
+            yield [pack([_BLOCK, *block.parts()]) for block in blocks[at : at + step]]
         for name, group in self.groups_in_order():
             yield from _pieces_of(name, group, maximum)
 
     @classmethod
     def from_pieces(cls, encoding: bytes, items: list[bytes]) -> Self:
         new = cls()
-        head, *rest = map(unpackb, items)
+        head, *rest = map(unpack, items)
         new.last_id, new.max_deleted, new.added = id_of(*head[:2]), id_of(*head[2:4]), head[4]
         blocks: list[Block] = []
         pending: dict[bytes, list[Held]] = {}
@@ -205,9 +204,9 @@ def _halves(id_: Id) -> tuple[int, int]:
 def _pieces_of(name: bytes, group: Group, maximum: int) -> Iterator[list[bytes]]:
     consumers = group.in_order()
     yield [
-        packb([_GROUP, name, *_halves(group.last_id), group.entries_read]),
-        *(packb([_CONSUMER, name, each.name, each.seen_ms, each.active_ms]) for each in consumers),
+        pack([_GROUP, name, *_halves(group.last_id), group.entries_read]),
+        *(pack([_CONSUMER, name, each.name, each.seen_ms, each.active_ms]) for each in consumers),
     ]
     held = group.all_held()
     while part := [[*_halves(id_), *rest] for id_, *rest in islice(held, maximum)]:
-        yield [packb([_PENDING, name, part])]
+        yield [pack([_PENDING, name, part])]

@@ -10,10 +10,9 @@ import re
 from collections.abc import Iterator
 from typing import Any, ClassVar, Final, Protocol, Self, TypeAlias, TypeVar
 
-from msgspec import msgpack
-
 from ironkv.keyspace.field_expiry import ExpiringHash
 from ironkv.keyspace.hashes import Hash
+from ironkv.message_pack import pack_fast, unpack_trusted
 
 T = TypeVar("T")
 
@@ -101,5 +100,5 @@ def unshared(items: list[T]) -> list[T]:
 
     Keys that shared their strings would escape `maxmemory`, and need all that memory after a restart.
     """
-    new: list[T] = msgpack.decode(msgpack.encode(items))
+    new: list[T] = unpack_trusted(pack_fast(items))
     return new

@@ -5,11 +5,11 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Final
 
-from ironkv.cgroups import default_maxmemory_clients
 from ironkv.commands.costs.model import UNKNOWN
 from ironkv.config.settings import LIVE
 from ironkv.server.output_limit import OutputLimit
 from ironkv.server.rate_limits import Rates
+from ironkv.system.cgroups import default_maxmemory_clients
 
 if TYPE_CHECKING:
     from ironkv.node.view import View

@@ -34,14 +34,14 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
-from ironkv import tls
 from ironkv.node.script_activity import Run, ScriptActivity
 from ironkv.peers import wire
 from ironkv.peers.events import LinkEvents
 from ironkv.peers.links import Links
 from ironkv.peers.probes import LEADER_LIMIT_S
-from ironkv.process_info import processor_time_s
 from ironkv.storage.flush import flush, sync_directory
+from ironkv.system import tls
+from ironkv.system.process_info import processor_time_s
 
 log = logging.getLogger(__name__)
 

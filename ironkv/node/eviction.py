@@ -21,7 +21,6 @@ from math import ceil
 from sys import getsizeof
 from typing import TYPE_CHECKING, Any, Final
 
-from ironkv import clock
 from ironkv.commands.admin.memory import DEADLINE_BYTES, KEY_BYTES, SAMPLES, footprint
 from ironkv.commands.scripting.effects import EFFECTS, EVICT, EVICT_VOLATILE
 from ironkv.errors import ReplyError
@@ -29,6 +28,7 @@ from ironkv.keyspace.accesses import AccessFrequencies, AccessTimes, Modificatio
 from ironkv.keyspace.keyspace import DATABASES, Database
 from ironkv.keyspace.slots import slot_of
 from ironkv.keyspace.victims import POLICIES, VictimChooser, Victims
+from ironkv.system import clock
 
 if TYPE_CHECKING:
     from ironkv.node.replica import LocalReplica

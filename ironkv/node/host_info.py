@@ -16,9 +16,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from ironkv import clock
-from ironkv.cgroups import memory_limit
 from ironkv.storage.disk_space import mount
+from ironkv.system import clock
+from ironkv.system.cgroups import memory_limit
 
 if TYPE_CHECKING:
     from ironkv.histogram import Histogram

@@ -11,12 +11,12 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from ironkv import tls
 from ironkv.client.connection import ErrorReply, ProtocolFault, mapped, maps
 from ironkv.client.options import Access
 from ironkv.errors import Fault
 from ironkv.node.ports import files
 from ironkv.raft.configuration import Address, Configuration
+from ironkv.system import tls
 
 if TYPE_CHECKING:
     from ironkv.config.settings import Settings

@@ -7,7 +7,7 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
-from ironkv.cgroups import memory_limit
+from ironkv.system.cgroups import memory_limit
 
 UNLIMITED: Final = 1 << 60
 SHARE_OF_MACHINE: Final = 0.25

@@ -14,7 +14,6 @@ import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from ironkv import clock
 from ironkv.commands.admin import sealed_password
 from ironkv.commands.admin.process_memory import process_memory
 from ironkv.commands.scripting import redis_call
@@ -62,6 +61,7 @@ from ironkv.server.forwarding.channel import Channel
 from ironkv.server.hot_path import common_commands
 from ironkv.server.listener import Listener
 from ironkv.server.maintenance import send_moving
+from ironkv.system import clock
 
 if TYPE_CHECKING:
     from ironkv.config.settings import Settings

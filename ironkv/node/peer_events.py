@@ -5,10 +5,10 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Any, Final
 
-from ironkv import clock
 from ironkv.peers import wire
 from ironkv.peers.events import LinkEvents
 from ironkv.snapshots.store import Damaged
+from ironkv.system import clock
 
 if TYPE_CHECKING:
     from ironkv.node.crash_reports import CrashReports

@@ -12,11 +12,11 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol
 
-from ironkv import tls
 from ironkv.errors import CommandError, Fault
 from ironkv.peers.secret import SECRET_MIN
-from ironkv.process_info import port_holder
 from ironkv.server.listener import Listener
+from ironkv.system import tls
+from ironkv.system.process_info import port_holder
 
 if TYPE_CHECKING:
     from ironkv.config.settings import ClusterSection, Settings, TlsSection

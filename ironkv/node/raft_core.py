@@ -5,9 +5,9 @@ from __future__ import annotations
 import random
 from typing import TYPE_CHECKING, Final
 
-from ironkv import clock
 from ironkv.raft.config import HardState, RaftConfig
 from ironkv.raft.core import RaftCore
+from ironkv.system import clock
 
 if TYPE_CHECKING:
     from ironkv.node.peer_events import PeerEvents

@@ -8,8 +8,6 @@ import time
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from ironkv import clock
-from ironkv.clock import ClusterClock
 from ironkv.errors import LOADING, Fault, NotAvailable
 from ironkv.keyspace import feature_level
 from ironkv.raft.configuration import Address
@@ -18,6 +16,8 @@ from ironkv.replication.batch import named_keys
 from ironkv.replication.read_index import mode_of
 from ironkv.replication.replica_acks import ReplicaAckWaiters
 from ironkv.server.replica import Room
+from ironkv.system import clock
+from ironkv.system.clock import ClusterClock
 
 if TYPE_CHECKING:
     from ironkv.config.settings import Settings

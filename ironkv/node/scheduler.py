@@ -13,9 +13,9 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Any, NoReturn, TypeVar
 
-from ironkv import clock
 from ironkv.errors import Fault
 from ironkv.storage.io_thread import IoThread
+from ironkv.system import clock
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")

@@ -8,18 +8,19 @@ from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from ironkv import clock, version
+from ironkv import version
 from ironkv.commands.acl.users import Accounts
 from ironkv.commands.reply_future import ReplyFuture
 from ironkv.commands.table import every
 from ironkv.errors import OUT_OF_MEMORY, CommandError
 from ironkv.node.host_info import fingerprint, host_info
 from ironkv.node.rdb_transfer import RdbTransfer
-from ironkv.open_files import raise_open_files_limit
 from ironkv.replication.replica_acks import Wait
 from ironkv.resp.replies import Reply
 from ironkv.server.client_cron import Throughput, Totals
 from ironkv.snapshots import slot_codec
+from ironkv.system import clock
+from ironkv.system.open_files import raise_open_files_limit
 
 if TYPE_CHECKING:
     from ironkv.commands.admin.latency import Latencies

@@ -17,10 +17,10 @@ from pathlib import Path
 from struct import Struct
 from typing import Any, BinaryIO, Final, Self
 
-import msgpack
 from isal.isal_zlib import crc32
 
 from ironkv.errors import Fault
+from ironkv.message_pack import UnpackError, pack, unpack
 from ironkv.snapshots.store import Manifest, Record
 
 MAGIC: Final = b"IRONKV BACKUP 1\n"
@@ -54,7 +54,7 @@ class Writer:
         )
 
     def _frame(self, content: object) -> None:
-        body: bytes = msgpack.packb(content)
+        body: bytes = pack(content)
         self._sum.update(body)
         self._out.write(_HEAD.pack(len(body), crc32(body)) + body)
 
@@ -98,8 +98,8 @@ class Reader:
         if len(body) < length or crc32(body) != crc:
             raise Fault(f"{self._path} is damaged at byte {at} (checksum)")
         try:
-            content = msgpack.unpackb(body)
-        except (ValueError, msgpack.UnpackException) as error:  # the crc of an empty frame matches zeros
+            content = unpack(body)
+        except (ValueError, UnpackError) as error:  # the crc of an empty frame matches zeros
             raise Fault(f"{self._path} is damaged at byte {at}: {error}") from error
         if type(content) is not dict or "sha256" not in content:
             self._sum.update(body)

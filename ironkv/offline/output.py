@@ -20,11 +20,11 @@ from rich.text import Text
 from ironkv import exit_status
 from ironkv.client.connection import ErrorReply, ProtocolFault
 from ironkv.client.options import Unreachable
+from ironkv.diagnosis.units import size as size
 from ironkv.errors import Fault, IronKVError
 from ironkv.offline.data_dir import InUse
 from ironkv.offline.data_dir import Progress as Report
 from ironkv.resp.quoting import quoted as quoted
-from ironkv.units import size as size
 
 out: Final = Console(highlight=False)
 _errors: Final = Console(stderr=True, highlight=False)

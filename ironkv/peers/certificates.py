@@ -6,8 +6,8 @@ import socket
 from collections.abc import Mapping
 from typing import Any
 
-from ironkv import tls
 from ironkv.peers import wire
+from ironkv.system import tls
 
 
 def check_certificate(certificate: Any, name: str, peers: Mapping[str, tuple[str, int]]) -> None:

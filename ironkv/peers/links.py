@@ -21,15 +21,15 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple, cast
 
-from ironkv import clock
-from ironkv.open_files import PEER_PORT_LEAVES, strangers_allowed
 from ironkv.peers import wire
 from ironkv.peers.certificates import check_certificate, receive_hello
 from ironkv.peers.events import LinkEvents
 from ironkv.peers.probes import Probe
 from ironkv.peers.secret import Sides, check_nonce, check_proof, nonce, proof
 from ironkv.raft.messages import Message
-from ironkv.tls import Port, PortLimits
+from ironkv.system import clock
+from ironkv.system.open_files import PEER_PORT_LEAVES, strangers_allowed
+from ironkv.system.tls import Port, PortLimits
 
 log = logging.getLogger(__name__)
 

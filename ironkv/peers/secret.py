@@ -16,8 +16,7 @@ import hmac
 import secrets
 from typing import Final, TypedDict
 
-import msgpack
-
+from ironkv.message_pack import pack
 from ironkv.peers.wire import Hello, WireError
 
 NONCE_SIZE: Final = 16
@@ -43,7 +42,7 @@ def nonce(secret: bytes) -> bytes:
 
 def proof(secret: bytes, *, dialled: bool, dialler: Hello, acceptor: Hello) -> bytes:
     """Return the proof of the side that dialled, or of the other one."""
-    message = msgpack.packb((b"ironkv peer", dialled, tuple(dialler), tuple(acceptor)))
+    message = pack((b"ironkv peer", dialled, tuple(dialler), tuple(acceptor)))
     return hmac.digest(secret, message, "sha256")
 
 

@@ -33,13 +33,12 @@ from collections.abc import Iterable, Sequence
 from operator import attrgetter
 from typing import Annotated, Any, Final, NamedTuple, TypeAlias, Union, get_type_hints
 
-import msgpack
-import msgspec
 from isal.isal_zlib import crc32
 from msgspec import Meta, Struct, defstruct
 from msgspec.structs import astuple
 
 from ironkv.errors import IronKVError
+from ironkv.message_pack import Mismatch, UnpackError, array_header, pack, pack_fast, unpack, unpacker_of
 from ironkv.raft import messages as raft
 from ironkv.raft.messages import Message
 
@@ -95,8 +94,7 @@ class _RaftFrame(Struct, array_like=True, forbid_unknown_fields=True):
     messages: list[Union[tuple(_CONTENTS)]]  # type: ignore[valid-type]  # noqa: UP007
 
 
-_decode: Final = msgspec.msgpack.Decoder(_RaftFrame).decode
-_encode: Final = msgspec.msgpack.Encoder().encode
+_decode: Final = unpacker_of(_RaftFrame)
 _RAFT: Final = b"\x95\x01"
 """First bytes of a frame with Raft messages: a list of five, and its kind."""
 _SHA: Final = re.compile(rb"[0-9a-f]{40}")
@@ -203,7 +201,7 @@ def plain(messages: Iterable[Message]) -> list[list[Any]]:
 
 def raft_messages(content: list[list[Any]], wall_ms: float, cluster_ms: float, cluster_id: int = 0) -> bytes:
     """Return a frame with the Raft messages of `plain`."""
-    return _enveloped(_encode((1, wall_ms, cluster_ms, cluster_id, content)))
+    return _enveloped(pack_fast((1, wall_ms, cluster_ms, cluster_id, content)))
 
 
 def busy_heartbeat(term: int) -> bytes:
@@ -228,7 +226,7 @@ def membership_reply(number: int, error: str) -> bytes:
 
 def forwarded(packed: Sequence[bytes]) -> bytes:
     """Return a frame with messages that are already packed."""
-    head: bytes = msgpack.Packer().pack_array_header(1 + len(packed))
+    head = array_header(1 + len(packed))
     return _enveloped(b"".join((head, b"\x09", *packed)))
 
 
@@ -241,8 +239,7 @@ def script_crash(sha: bytes, report: bytes) -> bytes:
 
 
 def _frame(body: object) -> bytes:
-    data: bytes = msgpack.packb(body)
-    return _enveloped(data)
+    return _enveloped(pack(body))
 
 
 def _enveloped(data: bytes) -> bytes:
@@ -268,7 +265,7 @@ def parse(
     if body[:2] == _RAFT:
         return _raft_messages(body, sender, to)
     try:
-        kind, *rest = msgpack.unpackb(body, max_map_len=0, max_ext_len=0)
+        kind, *rest = unpack(body, max_map_len=0, max_ext_len=0)
         if kind == 0:
             return _hello(*rest)
         if kind == 2:
@@ -307,7 +304,7 @@ def parse(
             if type(sha) is not bytes or not _SHA.fullmatch(sha) or type(report) is not bytes:
                 raise WireError("a malformed report of a script crash")
             return ScriptCrash(sha, report)
-    except (ValueError, TypeError, IndexError, msgpack.UnpackException) as error:
+    except (ValueError, TypeError, IndexError, UnpackError) as error:
         raise WireError(f"a malformed frame: {error}") from error
     raise WireError(f"a frame of unknown kind {kind!r}")
 
@@ -335,7 +332,7 @@ def _published(shard: Any, channel: Any, message: Any) -> tuple[bool, bytes, byt
 def _raft_messages(body: bytes | memoryview, sender: str, to: str) -> RaftMessages:
     try:
         frame = _decode(body)
-    except (msgspec.MsgspecError, ValueError) as error:
+    except (Mismatch, ValueError) as error:
         raise WireError(f"malformed Raft messages: {error}") from error
     messages: list[Message] = []
     for content in frame.messages:

@@ -12,7 +12,6 @@ from collections.abc import Callable, Iterable, Sequence
 from math import inf
 from typing import Final, Protocol
 
-from ironkv.clock import ClusterClock
 from ironkv.errors import Fault, NotAvailable
 from ironkv.peers.probes import LEADER_LIMIT_S
 from ironkv.raft.config import NotLeader
@@ -22,6 +21,7 @@ from ironkv.raft.messages import BATCH, FOLLOWER, LEADER, Entry, Message, Persis
 from ironkv.replication.proposals import Proposals
 from ironkv.replication.read_index import ReadIndexQueue
 from ironkv.replication.state_machine import StateMachine
+from ironkv.system.clock import ClusterClock
 
 log = logging.getLogger(__name__)
 

@@ -19,17 +19,14 @@ from __future__ import annotations
 
 from typing import Any, Final, TypeAlias
 
-import msgpack
-import msgspec
-
 from ironkv.errors import Fault
+from ironkv.message_pack import Packed, UnpackError, pack_fast, unpack, unpack_trusted
 
 VERSION: Final = 1
 Item: TypeAlias = list[Any] | int
-Encoded: TypeAlias = msgspec.Raw
+Encoded: TypeAlias = Packed
 """An item that is encoded already."""
 
-_encode: Final = msgspec.msgpack.Encoder().encode
 _SIZE_MAX: Final = 2**31 - 1
 _CACHED_MAX: Final = 16 << 20
 """Bytes of an entry above which the log does not keep it in memory (`raft.config`)."""
@@ -37,14 +34,14 @@ _CACHED_MAX: Final = 16 << 20
 
 def encode(stamp_ms: int, items: list[Item | Encoded]) -> bytes:
     """Return the data of an entry."""
-    data = _encode((VERSION, stamp_ms, items))
+    data = pack_fast((VERSION, stamp_ms, items))
     # The encoder leaves up to half of the size unused behind the data, which the log's cache would keep.
     return bytes(memoryview(data)) if len(data) <= _CACHED_MAX else data
 
 
 def decode_item(data: bytes) -> list[Any]:
     """Return a command that this process has encoded."""
-    item: list[Any] = msgspec.msgpack.decode(data)
+    item: list[Any] = unpack_trusted(data)
     return item
 
 
@@ -54,10 +51,10 @@ def decode(data: bytes) -> tuple[int, list[Item]]:
     Raises Fault if the version is unknown or the data is not a batch. Replicas that guessed could diverge.
     """
     try:
-        version, stamp_ms, items = msgpack.unpackb(
+        version, stamp_ms, items = unpack(
             data, max_bin_len=_SIZE_MAX, max_array_len=_SIZE_MAX, max_str_len=0, max_map_len=0, max_ext_len=0
         )
-    except (ValueError, TypeError, msgpack.UnpackException) as error:
+    except (ValueError, TypeError, UnpackError) as error:
         raise Fault(f"an entry cannot be read as a batch of commands: {error}") from error
     if version != VERSION:
         raise Fault(f"an entry has batch format {version}, this ironkv reads {VERSION}: upgrade this node")

@@ -10,9 +10,9 @@ import logging
 from collections.abc import Iterable
 from typing import Protocol
 
-from ironkv import clock
 from ironkv.raft.core import RaftCore
 from ironkv.raft.messages import ReadGrant
+from ironkv.system import clock
 
 log = logging.getLogger(__name__)
 

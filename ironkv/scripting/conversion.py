@@ -11,9 +11,8 @@ from collections.abc import Callable, Sequence
 from itertools import chain
 from typing import Any, Final
 
-from msgpack import unpackb
-
 from ironkv.errors import CommandError, ReplyError
+from ironkv.message_pack import unpack
 from ironkv.resp.replies import (
     BigNumber,
     Digits,
@@ -142,7 +141,7 @@ def error_of(text: bytes) -> CommandError:
 
 def read_written(text: bytes) -> Reply:
     """Decode a reply that the sandbox has encoded."""
-    return unpackb(text, raw=True, ext_hook=lambda kind, data: _SPECIAL[kind](data))
+    return unpack(text, raw=True, ext_hook=lambda kind, data: _SPECIAL[kind](data))
 
 
 def _map(data: bytes) -> dict[Reply, Reply]:

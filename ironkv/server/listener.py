@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import ssl
 
-from ironkv.open_files import CLIENT_PORT_LEAVES
 from ironkv.server.connection import Connection
 from ironkv.server.dispatch import TOO_MANY_CLIENTS, Dispatch
-from ironkv.tls import Port, PortLimits
+from ironkv.system.open_files import CLIENT_PORT_LEAVES
+from ironkv.system.tls import Port, PortLimits
 
 
 class Listener:

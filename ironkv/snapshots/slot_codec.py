@@ -22,8 +22,6 @@ from hashlib import blake2b, sha1
 from itertools import compress, groupby
 from typing import Any, Final
 
-import msgpack
-
 from ironkv.errors import Fault
 from ironkv.keyspace.encoding_limits import EncodingLimits
 from ironkv.keyspace.feature_level import LOWEST, check_supported
@@ -39,7 +37,7 @@ from ironkv.keyspace.streams import Stream
 from ironkv.keyspace.users import User
 from ironkv.keyspace.values import Structure, Value
 from ironkv.keyspace.zsets import SortedSet
-from ironkv.packer import ReusablePacker
+from ironkv.message_pack import ReusablePacker, UnpackError, unpack
 
 PART_BYTES: Final = 256 << 10
 PIECE_ITEMS: Final = 4_096
@@ -173,12 +171,12 @@ def decode_slot(database: Database, slot: int, image: Iterable[bytes]) -> None:
                 raise Fault(f"an image of slot {slot} has a part of unknown kind {kind!r}")
         if unfinished is not None:
             unfinished.restore(database)
-    except (ValueError, TypeError, LookupError, msgpack.UnpackException) as error:
+    except (ValueError, TypeError, LookupError, UnpackError) as error:
         raise Fault(f"an image of slot {slot} cannot be read: {error!r}") from error
 
 
 def _unpack(part: bytes) -> Any:
-    return msgpack.unpackb(part, max_bin_len=_LONGEST, max_array_len=_LONGEST, max_map_len=0, max_ext_len=0)
+    return unpack(part, max_bin_len=_LONGEST, max_array_len=_LONGEST, max_map_len=0, max_ext_len=0)
 
 
 def _load_whole(
@@ -255,7 +253,7 @@ class ItemReader:
                 self._unfinished = database, _Unfinished(*rest)
             else:
                 raise Fault(f"an image has a part of unknown kind {kind!r}")
-        except (ValueError, TypeError, LookupError, msgpack.UnpackException) as error:
+        except (ValueError, TypeError, LookupError, UnpackError) as error:
             raise Fault(f"an image cannot be read: {error!r}") from error
 
     def end(self) -> Iterator[tuple[int, bytes, Value, int | None]]:
@@ -323,12 +321,12 @@ def decode_globals(keyspace: Keyspace, image: bytes) -> None:
             raise Fault(
                 f"the state holds {min(found)!r}, which this version does not know: upgrade this node"
             )
-    except (ValueError, TypeError, LookupError, msgpack.UnpackException) as error:
+    except (ValueError, TypeError, LookupError, UnpackError) as error:
         raise Fault(f"the image of the state outside the slots cannot be read: {error!r}") from error
 
 
 def _unpack_map(image: bytes) -> dict[bytes, Any]:
-    found = msgpack.unpackb(image, max_bin_len=_LONGEST, max_array_len=_LONGEST, max_ext_len=0)
+    found = unpack(image, max_bin_len=_LONGEST, max_array_len=_LONGEST, max_ext_len=0)
     if type(found) is not dict:
         raise TypeError("no map")
     return found

@@ -33,12 +33,12 @@ from struct import Struct
 from typing import Any, Final, NamedTuple, TypeAlias
 
 import lmdb
-import msgpack
 import zstandard
 from isal.isal_zlib import crc32
 
 from ironkv.errors import Fault
 from ironkv.keyspace.keyspace import Keyspace
+from ironkv.message_pack import UnpackError, pack, unpack
 from ironkv.raft.configuration import ALONE, Configuration
 from ironkv.snapshots import slot_codec
 from ironkv.storage.disk_space import is_full, preallocated_bytes
@@ -99,7 +99,7 @@ class Manifest:
         plain = {field.name: getattr(self, field.name) for field in fields(self)}
         index, configuration = self.membership
         plain["membership"] = [index, configuration.encode() if configuration.voters else b""]
-        return _sealed(_INDEX.pack(self.index), flags, msgpack.packb(plain))
+        return _sealed(_INDEX.pack(self.index), flags, pack(plain))
 
     @classmethod
     def unpacked(cls, record: bytes) -> Manifest:
@@ -107,9 +107,9 @@ class Manifest:
         if len(record) < _HEAD.size:
             raise Damaged("a snapshot's manifest is cut short")
         try:
-            plain = msgpack.unpackb(record[_HEAD.size :])
+            plain = unpack(record[_HEAD.size :])
             key = _INDEX.pack(plain["index"])
-        except (ValueError, TypeError, LookupError, struct.error, msgpack.UnpackException) as damage:
+        except (ValueError, TypeError, LookupError, struct.error, UnpackError) as damage:
             raise Damaged(f"a snapshot's manifest cannot be read: {damage!r}") from damage
         _verified(key, record, f"the manifest of snapshot {plain['index']}")
         if "members" in plain:  # format from before members could change
@@ -253,7 +253,7 @@ class SnapshotStore:
         flags = _LAST if chunk.last else 0
         body: bytes = b""
         if chunk.content:
-            body = msgpack.packb(chunk.content)
+            body = pack(chunk.content)
             small = self._compress(body)
             if len(small) < len(body):
                 body, flags = small, flags | _ZSTD
@@ -476,8 +476,8 @@ def open_record(path: Path, key: bytes, record: bytes) -> list[Any]:
         return []
     try:
         plain = zstandard.decompress(body) if flags & _ZSTD else body
-        content: list[Any] = msgpack.unpackb(plain)
-    except (zstandard.ZstdError, ValueError, MemoryError, msgpack.UnpackException) as error:
+        content: list[Any] = unpack(plain)
+    except (zstandard.ZstdError, ValueError, MemoryError, UnpackError) as error:
         raise Damaged(f"{what} cannot be read: {error}") from error
     if type(content) is not list or [*map(type, content)] != [int, bytes] * (len(content) // 2):
         raise Damaged(f"{what} is not valid")

@@ -42,11 +42,10 @@ from time import perf_counter
 from typing import Any, Final, NoReturn
 
 import lmdb
-import msgpack
-import msgspec
 
 from ironkv.errors import Fault, IronKVError
 from ironkv.histogram import Histogram
+from ironkv.message_pack import pack_fast, unpack
 from ironkv.raft.messages import Entry, Persist
 from ironkv.storage import codec
 from ironkv.storage.async_write import AsyncWriter
@@ -60,7 +59,6 @@ from ironkv.storage.wal_format import PAYLOAD_MAX
 
 log = logging.getLogger(__name__)
 
-_encode: Final = msgspec.msgpack.Encoder().encode
 _HARD = b"hard"
 _BASE = b"base"
 _WAL = b"wal"
@@ -171,7 +169,7 @@ class Journal:
         if found.damage is not None and (needs_wal or found.is_ahead):
             self.loss = f"{self._wal.path} {found.damage}"
         for payload in found.payloads:
-            hard, first, records = msgpack.unpackb(payload)
+            hard, first, records = unpack(payload)
             if hard:
                 self.hard, self._tail_hard = codec.decode_hard(hard), hard
             self._tail.update(zip(range(first, first + len(records)), records, strict=True))
@@ -450,7 +448,7 @@ class Journal:
             records.append(record)
         hard = self._hard_of(persist, codec.HARD_WITH_WAL)
         self._unwritten = hard, first, records, chain
-        return _encode((hard, first, records))
+        return pack_fast((hard, first, records))
 
     def _appended(self) -> None:
         hard, index, records, self._chain = self._unwritten

@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from ironkv.process_info import IS_LINUX, PROC, output_of
+from ironkv.system.process_info import IS_LINUX, PROC, output_of
 
 
 @dataclass(frozen=True, slots=True)

@@ -23,7 +23,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from ironkv import exit_status
-from ironkv.process_info import port_holder
+from ironkv.system.process_info import port_holder
 from ironkv.tools import smoke_test
 from ironkv.tools.cluster import NodeSet, Sections, node_file
 from ironkv.tools.nodes import CANDIDATE, FOLLOWER, LEADER, LOADING, LOCKED, Facts, Node, Settings

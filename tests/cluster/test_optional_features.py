@@ -12,9 +12,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from ironkv import process_info
 from ironkv.commands.admin import process_memory
 from ironkv.node import crash_reporter, huge_pages
+from ironkv.system import process_info
 from ironkv.testing import Cluster
 from ironkv.tools import processes
 from ironkv.tools.ctl import disk

@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from ironkv.process_info import command_line, port_holder
+from ironkv.system.process_info import command_line, port_holder
 from ironkv.testing import Cluster, wait_for
 from ironkv.tools import start_cluster
 from ironkv.tools.nodes import Facts

@@ -12,10 +12,10 @@ from typing import Any
 import pytest
 import yaml
 
-from ironkv import cgroups
 from ironkv.config import settings as config
 from ironkv.http.auth import PROBES
 from ironkv.offline import backup
+from ironkv.system import cgroups
 from ironkv.testing import Cluster
 from tests.deploy.chart import CHART, PLAIN, helm, objects, plain
 from tests.deploy.test_deploy import image_environment

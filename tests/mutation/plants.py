@@ -8,7 +8,7 @@ STORIES, CORE, WHOLE = "stories", "core", "whole"
 RAFT: Final = (STORIES, CORE, WHOLE)
 READS: Final = ("tests/node/test_linearizable_reads.py", WHOLE, "tests/server/test_pipelines.py")
 WRITES: Final = (WHOLE, "tests/node/test_overlooked.py", "tests/node/test_proposals.py")
-CLOCK: Final = ("tests/test_clock.py", WHOLE)
+CLOCK: Final = ("tests/system/test_clock.py", WHOLE)
 STATE: Final = ("tests/test_state_machine.py", WHOLE, "tests/test_snapshot_capture.py")
 JOURNAL: Final = ("tests/storage/test_journal.py", WHOLE)
 DAMAGE: Final = ("tests/node/test_damaged_files.py",)
@@ -683,14 +683,14 @@ PLANTS: Final = (
     # -- time
     Plant(
         "a leader takes its own clock for the cluster's",
-        "clock.py",
+        "system/clock.py",
         "self.offset_ms = max(offsets[(len(offsets) - 1) // 2], self._floor)",
         "self.offset_ms = wall - now",
         CLOCK,
     ),
     Plant(
         "a new leader's time may lie behind the old one's",
-        "clock.py",
+        "system/clock.py",
         "self.offset_ms = max(offsets[(len(offsets) - 1) // 2], self._floor)",
         "self.offset_ms = offsets[(len(offsets) - 1) // 2]",
         CLOCK,

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from ironkv import clock
+from ironkv.system import clock
 from tests.node.virtual import Client, Cluster, Maker
 
 

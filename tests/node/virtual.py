@@ -26,9 +26,7 @@ from typing import Any, TypeVar
 import hiredis
 import pytest
 
-from ironkv import clock
 from ironkv.client.connection import encode
-from ironkv.clock import ClusterClock
 from ironkv.commands.client import client, connection  # noqa: F401  (rows the tests send)
 from ironkv.config.settings import Settings, validate
 from ironkv.errors import Fault
@@ -40,6 +38,8 @@ from ironkv.raft.messages import Message, Persist, Role
 from ironkv.server.connection import Connection
 from ironkv.server.script_runner import Budget
 from ironkv.storage.io_thread import Done
+from ironkv.system import clock
+from ironkv.system.clock import ClusterClock
 from tests import versions
 
 STARTED_MS = 1_000_000.0

@@ -158,7 +158,7 @@ def test_the_leader_limits_the_replies_for_clients_of_other_nodes(cluster: Clust
 
 
 def test_the_buffers_are_limited_by_default(make_cluster: Maker, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ironkv.cgroups.memory_limit", lambda: 8 << 20)
+    monkeypatch.setattr("ironkv.system.cgroups.memory_limit", lambda: 8 << 20)
     client = make_cluster(1, maxmemory=0).boot().elect().client()
     send_all(client, encode(["SET", "a", bytes(2_000_000)]))
     assert client.transport.aborted

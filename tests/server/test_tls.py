@@ -19,9 +19,9 @@ from typing import Any
 import pytest
 import trustme
 
-from ironkv import tls
 from ironkv.client.connection import encode
 from ironkv.peers import links
+from ironkv.system import tls
 from ironkv.testing import free_ports
 from tests.peers.test_links import TIMEOUT_S, End, run, until
 

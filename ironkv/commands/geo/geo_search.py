@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
-from ironkv import portable_math
 from ironkv.commands import fills
 from ironkv.commands.arguments import integer, real
 from ironkv.commands.geo.geo import coordinates, point, shown, unit
@@ -13,6 +12,7 @@ from ironkv.commands.sorted_sets.ranges import store
 from ironkv.commands.sorted_sets.sorted_sets import zset_at
 from ironkv.commands.table import ONE_KEY, Args, Route, command
 from ironkv.errors import CommandError, SyntaxFault
+from ironkv.keyspace import portable_math
 from ironkv.keyspace.geohash import Box, Circle, Point, Shape, covering, point_of
 from ironkv.keyspace.keyspace import Database
 from ironkv.keyspace.zsets import SortedSet

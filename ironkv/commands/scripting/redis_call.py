@@ -14,7 +14,7 @@ from operator import length_hint
 from time import perf_counter
 from typing import Any, Final, Protocol, TypeAlias
 
-from msgspec import Struct, field, msgpack
+from msgspec import Struct, field
 
 from ironkv.commands.acl.permissions import Permissions
 from ironkv.commands.arguments import database_index, integer
@@ -27,6 +27,7 @@ from ironkv.commands.table import READ, TABLE, WRITE, Args, Command, command_nam
 from ironkv.errors import CommandError, NotAvailable
 from ironkv.keyspace.keyspace import Database
 from ironkv.keyspace.migration import READ_ONLY
+from ironkv.message_pack import pack_fast
 from ironkv.resp.replies import NULL_ARRAY, OK, PONG, Reply
 
 EFFECTS_BYTES: Final = 128 << 20
@@ -46,8 +47,6 @@ MEMORY_PER_BYTE: Final = 100
 POLL_S: Final = 0.001
 """Seconds from one `Context.poll` to the next. The interpreter also polls, while Lua runs."""
 
-
-_encode: Final = msgpack.Encoder().encode
 
 Item: TypeAlias = Any
 """A command, or the index of the database for the following commands."""
@@ -198,7 +197,7 @@ class Context(Struct):
         is_large = self.has_polled or not self.is_script or perf_counter() > self.polls_at_s
         if is_large:
             self.check_size()
-        item = _encode((EFFECTS, self.effects))
+        item = pack_fast((EFFECTS, self.effects))
         meter = self.meter
         if meter is not None and not is_large:
             bound = Cost(0, meter.memory + MEMORY_PER_BYTE * len(item))

@@ -11,8 +11,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, Final, Protocol
 
-import msgpack
-
+from ironkv.message_pack import UnpackError, pack, unpack
 from ironkv.peers import wire
 from ironkv.server.dispatch import Dispatch
 from ironkv.server.forwarding import messages as forwarding_messages
@@ -47,7 +46,7 @@ class Channel:
         if outgoing is None:
             outgoing = self.outgoing[peer] = deque()
             self._wake()
-        outgoing.append(msgpack.packb(message))
+        outgoing.append(pack(message))
 
     def flush(self) -> None:
         """Send as much as the links take."""
@@ -113,8 +112,8 @@ class Channel:
 
 def _unpacked(data: bytes) -> Any:
     try:
-        return msgpack.unpackb(data, max_map_len=0, max_ext_len=0)
-    except (ValueError, msgpack.UnpackException) as error:
+        return unpack(data, max_map_len=0, max_ext_len=0)
+    except (ValueError, UnpackError) as error:
         raise wire.WireError(f"malformed forwarded message: {error}") from error
 
 

@@ -107,8 +107,8 @@ class World:
             randbits=chance.getrandbits, token_hex=lambda size: f"{chance.getrandbits(8 * size):0{2 * size}x}"
         )
         replaced = {
-            "ironkv.clock.boot_s": lambda: self.steady_ms() / 1000.0,
-            "ironkv.clock.wall_ms": self.wall_ms,
+            "ironkv.system.clock.boot_s": lambda: self.steady_ms() / 1000.0,
+            "ironkv.system.clock.wall_ms": self.wall_ms,
             "ironkv.node.cron.time": times,
             "ironkv.node.node.time": times,
             "ironkv.node.recovery.time": times,

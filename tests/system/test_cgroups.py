@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from ironkv import cgroups
 from ironkv.config import settings
+from ironkv.system import cgroups
 
 GIB = 1 << 30
 

@@ -6,7 +6,7 @@ import resource
 
 import pytest
 
-from ironkv.open_files import (
+from ironkv.system.open_files import (
     CLIENT_PORT_LEAVES,
     OWN_FILES,
     PERMANENT_FILES,

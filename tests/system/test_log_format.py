@@ -6,7 +6,7 @@ import json
 import logging
 import sys
 
-from ironkv.log_format import JsonLines
+from ironkv.system.log_format import JsonLines
 
 
 def test_json_line_has_all_fields() -> None:

@@ -19,7 +19,7 @@ from ipaddress import ip_address
 from typing import Any, Final, NamedTuple
 
 from ironkv.errors import IronKVError
-from ironkv.open_files import descriptor_ceiling
+from ironkv.system.open_files import descriptor_ceiling
 
 log = logging.getLogger(__name__)
 

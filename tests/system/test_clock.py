@@ -8,9 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ironkv import clock
-from ironkv.clock import ClusterClock
 from ironkv.replication.read_index import mode_of
+from ironkv.system import clock
+from ironkv.system.clock import ClusterClock
 
 WALL = 1_800_000_000_000.0
 YEAR = 365 * 24 * 3600 * 1000.0

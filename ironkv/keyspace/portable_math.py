@@ -1,0 +1,91 @@
+"""Portable math: the sine, cosine and arcsine of the GEO commands, with the same bits on every machine.
+
+Results of the C library differ. Their rounding depends on its version, and for the same build on the
+processor: with and without FMA, one sine in two thousand differs. If such results were written, replicas
+would differ. Here all calculations use integers, with some hundred spare bits, and round once. The C library,
+and so Redis, nearly always gives the same result.
+
+All internal numbers are multiplied by `ONE`. Where a calculation starts from a result of the C library, the
+remaining error is too small to affect the rounded result.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Final
+
+BITS: Final = 160
+ONE: Final = 1 << BITS
+SMALL: Final = 2.0**-27
+"""Limit below which sin(x) and similar functions are x: the rest is less than half of the last bit."""
+_PI_BITS: Final = 1_024 + 2 * BITS
+"""Bits of pi, enough to subtract whole turns from the largest float."""
+
+
+def _arctan_of_part(part: int, one: int) -> int:
+    """Return arctan(1 / part), multiplied by `one`."""
+    power, total, number, sign = one // part, 0, 1, 1
+    while power:
+        total += sign * (power // number)
+        power //= part * part
+        number, sign = number + 2, -sign
+    return total
+
+
+def _half_pi() -> int:
+    one = 1 << _PI_BITS + 32
+    return 2 * (4 * _arctan_of_part(5, one) - _arctan_of_part(239, one)) >> 32
+
+
+_HALF_PI: Final = _half_pi()
+_SINE: Final = [ONE // math.factorial(2 * term + 1) for term in range(18, -1, -1)]
+_COSINE: Final = [ONE // math.factorial(2 * term) for term in range(18, -1, -1)]
+"""Coefficients of the two series, the last first, for angles up to an eighth of a turn."""
+
+
+def _scaled(x: float) -> int:
+    above, below = x.as_integer_ratio()
+    return (above << BITS) // below
+
+
+# -- angles
+
+
+def _wave(x: float, ahead: int) -> int:
+    """Return the sine of any finite angle plus `ahead` quarter turns."""
+    turned = max(0, math.frexp(x)[1])
+    above, below = x.as_integer_ratio()
+    quarter = _HALF_PI >> _PI_BITS - BITS - turned
+    quarters, rest = divmod((above << BITS + turned) // below + (quarter >> 1), quarter)
+    angle = rest - (quarter >> 1) >> turned
+    quarters += ahead
+    value, square = 0, angle * angle >> BITS
+    for factor in _COSINE if quarters & 1 else _SINE:
+        value = factor - (value * square >> BITS)
+    if not quarters & 1:
+        value = value * angle >> BITS
+    return -value if quarters & 2 else value
+
+
+def sin(x: float) -> float:
+    return x if abs(x) < SMALL else _wave(x, 0) / ONE
+
+
+def cos(x: float) -> float:
+    return _wave(x, 1) / ONE
+
+
+def _angle_of(sine: int, cosine: int) -> int:
+    """Return the angle of the point (cosine, sine), at any distance."""
+    near = math.atan2(sine / ONE, cosine / ONE)
+    near_sine, near_cosine = _wave(near, 0), _wave(near, 1)
+    across = sine * near_cosine - cosine * near_sine
+    along = cosine * near_cosine + sine * near_sine
+    return _scaled(near) + (across << BITS) // along
+
+
+def asin(x: float) -> float:
+    if abs(x) < SMALL:
+        return x
+    sine = _scaled(x)
+    return _angle_of(sine, math.isqrt(ONE * ONE - sine * sine)) / ONE

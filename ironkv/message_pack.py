@@ -1,0 +1,78 @@
+"""MessagePack: the one module that chooses between the two libraries.
+
+Both write the same bytes for lists, strings and numbers. `msgpack` can limit the sizes of what it reads, so
+it decodes whatever comes from a disk or another node. `msgspec` is faster, can embed encoded values and can
+check types while it decodes, so it serves the paths that every write takes.
+
+The names are the libraries' own functions, because a wrapper would cost a call for each use.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final, TypeAlias, TypeVar
+
+import msgpack
+import msgspec
+
+pack: Final[Callable[[object], bytes]] = msgpack.packb
+unpack: Final[Callable[..., Any]] = msgpack.unpackb
+"""Decodes within the limits of its keywords, such as `max_map_len`. Raises ValueError or UnpackError."""
+UnpackError: Final[type[Exception]] = msgpack.UnpackException
+
+pack_fast: Final = msgspec.msgpack.Encoder().encode
+"""Encodes, and may leave up to half of the size unused behind the data."""
+unpack_trusted: Final = msgspec.msgpack.decode
+"""Decodes what this process has encoded."""
+Packed: TypeAlias = msgspec.Raw
+"""An encoded value, which `pack_fast` embeds as it is."""
+Mismatch: Final = msgspec.MsgspecError
+
+T = TypeVar("T")
+
+BUFFER_KEPT: Final = 4 << 20
+
+
+def unpacker_of(kind: type[T]) -> Callable[[bytes | memoryview], T]:
+    """Return a function that decodes a value of this type. It raises ValueError or Mismatch."""
+    return msgspec.msgpack.Decoder(kind).decode
+
+
+def small_packer() -> Callable[[object], bytes]:
+    """Return a `pack` that keeps its buffer instead of allocating one each time. It is for one thread."""
+    packs: Callable[[object], bytes] = msgpack.Packer().pack
+    return packs
+
+
+def array_header(length: int) -> bytes:
+    """Return the bytes that precede the encoded items of an array."""
+    header: bytes = msgpack.Packer().pack_array_header(length)
+    return header
+
+
+class ReusablePacker:
+    """A packer with a reused buffer that grows to the largest object.
+
+    A buffer above `BUFFER_KEPT` bytes is released. Otherwise, a value of 500 MB would occupy memory until the
+    process ends.
+    """
+
+    __slots__ = ("_default", "_packer")
+
+    def __init__(self, default: Callable[[Any], Any] | None = None) -> None:
+        self._default = default
+        self._begin()
+
+    def _begin(self) -> None:
+        self._packer = msgpack.Packer(default=self._default, autoreset=False)
+
+    def pack(self, whole: object) -> bytes:
+        packer = self._packer
+        packer.pack(whole)
+        # This is a separate call, because copying a large value takes long. Between two calls the node can
+        # report to its peers that it is busy (`peers.probes`).
+        packed: bytes = packer.bytes()
+        packer.reset()
+        if len(packed) > BUFFER_KEPT:
+            self._begin()
+        return packed

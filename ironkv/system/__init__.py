@@ -1,0 +1,12 @@
+"""What talks to the operating system on behalf of several packages.
+
+The modules know nothing of Raft or Redis, and can be read in any order:
+
+- `clock`: the node's steady clock and the cluster's clock. Other code gets its time from here, so that the
+  simulation can replace it.
+- `open_files`: the shares of the file descriptors, so that clients cannot take those of Raft and the disk.
+- `tls`: TLS contexts and listening ports.
+- `cgroups`: the memory that a container or a service manager allows.
+- `process_info`: command lines of processes, and which one listens on a port.
+- `log_format`: log lines as text or JSON.
+"""
