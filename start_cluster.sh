@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Starts, stops and shows the three nodes of config/node*.toml on this machine: ./start_cluster.sh help
 #
-# This script finds or installs a suitable Python, then runs ironkv/tools/start_cluster.py.
+# This script finds or installs a suitable Python, then runs `ironkv cluster`.
 # IRONKV_START_PYTHON is the interpreter to use instead of .venv.
 set -euo pipefail
 
@@ -20,4 +20,5 @@ case ${1:-help} in
 esac
 
 export PYTHONUTF8=1 PYTHONPATH=$root${PYTHONPATH:+:$PYTHONPATH}
-exec "$python" -m ironkv.tools.start_cluster "$@"
+[[ ${1:-help} != help ]] || set -- --help
+exec "$python" -m ironkv.cli cluster "$@"

@@ -42,11 +42,11 @@ if __name__ == "__main__":
     _enter_environment()
 
 from bench import connections  # noqa: E402
+from ironkv.cli.local import smoke_test, start_cluster  # noqa: E402 - available only inside .venv
 from ironkv.client.connection import Client, Reply, encode, info  # noqa: E402
+from ironkv.local.nodes import FOLLOWER, LEADER, Node  # noqa: E402
 from ironkv.testing import Cluster, NodeSet, wait_for  # noqa: E402
-from ironkv.tools import smoke_test, start_cluster  # noqa: E402 - available only inside .venv
-from ironkv.tools.nodes import FOLLOWER, LEADER, Node  # noqa: E402
-from ironkv.tools.workload import WriteLoad  # noqa: E402
+from tests.write_load import WriteLoad  # noqa: E402
 
 CONNECTIONS = 1_000
 
@@ -570,7 +570,7 @@ def main(arguments: Sequence[str]) -> int:
             cluster = running
             if cluster.leader() is None:
                 print("✗ the running cluster has no leader; this is ./start_cluster.sh status:\n")
-                start_cluster.main(["status"])
+                start_cluster.status([])
                 return 1
         print(f"checking {', '.join(f'{node.id} at {node.address}' for node in cluster.nodes)}\n", flush=True)
         on = Subject(cluster, f"ironkv-check:{secrets.token_hex(4)}:")

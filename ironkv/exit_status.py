@@ -1,25 +1,10 @@
-"""Exit statuses of all programs. The same cause has the same status everywhere, as in sysexits.h.
-
-    0    success, or a check that found nothing wrong
-    1    a check found a problem, or the request was refused; the output says which
-    2    `ironkv-ctl doctor` found an error and not only warnings
-    64   wrong usage, or invalid settings
-    66   a file or directory does not exist
-    69   a node does not answer, a port is taken, or a running node uses the directory; this may be temporary
-    70   a fault: the data is damaged or the state is in doubt
-    77   the password is missing or wrong
-    130  interrupted by Ctrl-C
-
-docs/reference/exit-statuses.md has this table for operators.
-"""
+"""Exit statuses of all programs. The same cause has the same status everywhere, as in sysexits.h."""
 
 from __future__ import annotations
 
-import argparse
 import re
-import sys
 from collections.abc import Iterable
-from typing import Final, NoReturn
+from typing import Final
 
 FAILED: Final = 1
 USAGE: Final = 64
@@ -29,16 +14,18 @@ FAULT: Final = 70
 NO_PERMISSION: Final = 77
 INTERRUPTED: Final = 130
 
-
-class ArgumentParser(argparse.ArgumentParser):
-    """Parser that ends the program with status 64 on wrong usage."""
-
-    def error(self, message: str) -> NoReturn:
-        before, colon, words = message.partition("unrecognized arguments: ")
-        if flags := flags_among(words.split()):
-            message = before + colon + " ".join(flags)
-        self.print_usage(sys.stderr)
-        self.exit(USAGE, f"{self.prog}: error: {message}\n")
+MEANINGS: Final = {
+    0: "success, or a check that found nothing wrong",
+    FAILED: "a check found a problem, or the request was refused",
+    2: "`ironkv doctor` found an error, and not only warnings",
+    USAGE: "wrong usage, or invalid settings",
+    NO_INPUT: "a file or a data directory does not exist",
+    UNAVAILABLE: "a node does not answer, or a port or a directory is in use",
+    FAULT: "data is damaged, or the state is in doubt",
+    NO_PERMISSION: "a password is missing or wrong, or a file may not be accessed",
+    INTERRUPTED: "interrupted by Ctrl-C",
+}
+"""What each status means, for `ironkv --help` and the reference."""
 
 
 def flags_among(words: Iterable[str]) -> list[str]:

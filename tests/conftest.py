@@ -30,7 +30,7 @@ fork_server.install()
 hot_path_check.install()
 
 SLOW = (
-    "rdb", "sim", "members", "clients", "cluster", "offline", "chaos", "node", "http", "ctl", "server",
+    "rdb", "sim", "members", "clients", "cluster", "cli", "chaos", "node", "http", "server",
     "storage", "deploy", "scripting",
 )  # fmt: skip
 """Folders with the longest tests. With several workers these tests run first: a long test at the end would

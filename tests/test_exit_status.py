@@ -9,19 +9,17 @@ from pathlib import Path
 
 import pytest
 
+from ironkv.cli.__main__ import main
 from ironkv.exit_status import NO_INPUT, USAGE
 from ironkv.testing import free_ports
-from ironkv.tools.ctl.__main__ import main
 
 
 def test_an_unknown_flag_is_named_without_its_value(capsys: pytest.CaptureFixture[str]) -> None:
     """The value may be a password, and the output of a scheduled job is mailed and stored."""
     for words in (["status", "--pasword", "hidden"], ["status", "--pasword=hidden"]):
-        with pytest.raises(SystemExit) as ended:
-            main(words)
-        assert ended.value.code == USAGE
-        message = capsys.readouterr().err.splitlines()[-1]
-        assert message == "ironkv-ctl: error: unrecognized arguments: --pasword"
+        assert main(words) == USAGE
+        message = "ironkv status: error: unknown option --pasword (see `ironkv status --help`)\n"
+        assert capsys.readouterr().err == message
 
 
 @pytest.mark.parametrize(
@@ -30,7 +28,7 @@ def test_an_unknown_flag_is_named_without_its_value(capsys: pytest.CaptureFixtur
         ["ironkv", "--config", "missing"],
         ["ironkv", "--config", "secret.toml"],
         ["ironkv", "--config", "tls.toml"],
-        ["ironkv.offline.export_rdb", "missing", "x.rdb"],
+        ["ironkv.cli", "export", "missing", "x.rdb"],
     ],
 )
 def test_a_missing_file_has_a_status_of_its_own(flags: list[str], tmp_path: Path) -> None:

@@ -50,17 +50,13 @@ MAY_IMPORT: dict[str, set[str]] = {
     },
     # These reach a node through its socket, as any client does, or its directory once it is stopped.
     "client": {"system.tls"},
-    "offline": {
-        "client", "commands", "diagnosis.units", "errors", "exit_status", "keyspace", "message_pack",
-        "raft.configuration", "raft.messages", "rdb", "replication.entry_codec", "replication.state_machine",
-        "resp", "snapshots", "storage",
+    "cli": {
+        "__main__", "client", "commands", "config", "diagnosis", "errors", "exit_status", "keyspace", "local",
+        "message_pack", "raft.configuration", "raft.messages", "rdb", "replication.entry_codec",
+        "replication.state_machine", "resp", "snapshots", "storage", "system.process_info", "version",
     },
-    "tools": {
-        "__version__", "client", "commands", "diagnosis", "errors", "exit_status", "keyspace", "offline",
-        "rdb", "replication.state_machine", "storage.disk_space", "storage.flush", "system.process_info",
-        "system.tls",
-    },
-    "testing": {"client", "tools"},
+    "local": {"client", "diagnosis.progress", "system.process_info"},
+    "testing": {"client", "local"},
 }  # fmt: skip
 
 # Pure: no I/O, no clock, no awaiting. C code that only computes is allowed.

@@ -59,13 +59,13 @@ services:
     volumes: ["node3:/data", "./cluster.toml:/etc/ironkv/cluster.toml:ro"]
     ports: ["127.0.0.1:6383:6379", "127.0.0.1:8383:8383"]
 
-  # ironkv-ctl on this machine's network, where the announced addresses of the nodes are valid.
+  # The program `ironkv` on this machine's network, where the announced addresses of the nodes are valid.
   ctl:
     image: ironkv
     pull_policy: never
     profiles: [tools]
     network_mode: host
-    entrypoint: ["ironkv-ctl"]
+    entrypoint: ["ironkv"]
     environment:
       IRONKV_PASSWORD: ${IRONKV_PASSWORD:?choose a password for clients}
 

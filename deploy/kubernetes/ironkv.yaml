@@ -62,8 +62,8 @@ spec:
                 - -euc
                 - |
                   file=/backup/ironkv-$(date -u +%Y%m%dT%H%M%SZ).backup
-                  ironkv-backup "$file" --leader --host ironkv.ironkv.svc
-                  ironkv-backup "$file" --verify
+                  ironkv backup "$file" --leader --host ironkv.ironkv.svc
+                  ironkv backup "$file" --verify
                   find /backup -name 'ironkv-*.backup' ! -path "$file" -mtime +14 -delete
               resources:
                 requests:

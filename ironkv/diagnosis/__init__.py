@@ -1,6 +1,6 @@
 """Diagnosis: judges a cluster by the facts that its nodes report, and says what to do.
 
-`ironkv-ctl doctor` and the console show the same findings. This package collects nothing itself.
+`ironkv doctor` and the console show the same findings. This package collects nothing itself.
 
     progress        progress of a node that loads its state, in words
     findings        one finding: its severity and its text

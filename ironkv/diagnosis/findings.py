@@ -10,7 +10,7 @@ SINCE: Final = "{since}"
 
 
 class Level(IntEnum):
-    """Severity of a finding. The highest one is the exit status of `ironkv-ctl doctor`."""
+    """Severity of a finding. The highest one is the exit status of `ironkv doctor`."""
 
     FINE = 0
     WARNING = 1

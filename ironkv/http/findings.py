@@ -1,4 +1,4 @@
-"""Findings for the console: the same as those of `ironkv-ctl doctor`, from the facts of all nodes."""
+"""Findings for the console: the same as those of `ironkv doctor`, from the facts of all nodes."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Host info: limits, memory, disk and clock of this machine, as the operating system reports them.
 
-This module only collects facts. `ironkv-ctl doctor` evaluates them for all nodes. A value that the system
+This module only collects facts. `ironkv doctor` evaluates them for all nodes. A value that the system
 does not report is left out.
 """
 

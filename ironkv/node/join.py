@@ -11,8 +11,8 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from ironkv.client.access import Access
 from ironkv.client.connection import ErrorReply, ProtocolFault, mapped, maps
-from ironkv.client.options import Access
 from ironkv.errors import Fault
 from ironkv.node.ports import files
 from ironkv.raft.configuration import Address, Configuration

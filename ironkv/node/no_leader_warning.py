@@ -35,5 +35,5 @@ class NoLeaderWarning:
             return f"{', '.join(away)} cannot be reached"
         return (
             "the others can be reached, but no leader contacts this one. Was it removed from the cluster? "
-            "Then add it with `ironkv-ctl members add`, or with an empty data directory and cluster.join"
+            "Then add it with `ironkv members add`, or with an empty data directory and cluster.join"
         )

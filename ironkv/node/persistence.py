@@ -233,7 +233,7 @@ class Persistence:
         return Fault(
             f"entry {entry.index} cannot be applied: {fault}. If an upgrade does not help and the entry "
             "stops every node, skip it on all of them (docs/guides/repair.md): "
-            f"ironkv-skip {where} --index {entry.index} --term {entry.term} --checksum {checksum_of(entry)}"
+            f"ironkv skip {where} --index {entry.index} --term {entry.term} --checksum {checksum_of(entry)}"
         )
 
     def _check_members(self) -> None:

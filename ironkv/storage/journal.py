@@ -78,7 +78,7 @@ LOST_WRITES_MAX: Final = 1 << 32
 AFTER_A_LOSS: Final = (
     "This node may have lost acknowledged writes and its vote. Nothing was changed. While the other nodes "
     "are up and healthy, move its data directory away and start it empty: it fetches everything from them. "
-    "Without other nodes, restore a backup, or keep what is left with `ironkv-recover --accept-loss`"
+    "Without other nodes, restore a backup, or keep what is left with `ironkv recover --accept-loss`"
 )
 
 

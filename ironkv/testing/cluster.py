@@ -11,9 +11,9 @@ from types import TracebackType
 from typing import Self
 
 from ironkv.client.connection import PASSWORDS
+from ironkv.local.cluster import NodeSet, Sections, TomlValue, node_file
+from ironkv.local.nodes import Node, Settings
 from ironkv.testing.ports import free_ports
-from ironkv.tools.cluster import NodeSet, Sections, TomlValue, node_file
-from ironkv.tools.nodes import Node, Settings
 
 
 class Cluster(NodeSet):

@@ -111,7 +111,7 @@ class Run:
         for host in members:
             host.stop(grace=30.0)
         directories = [str(host.data_dir) for host in members]
-        tool = [sys.executable, "-m", "ironkv.offline.verify", "--json", *directories]
+        tool = [sys.executable, "-m", "ironkv.cli", "verify", "--json", *directories]
         found = subprocess.run(tool, capture_output=True, text=True, check=False)
         if found.returncode != 0:
             raise Violation(f"the directories do not verify, or differ:\n{found.stdout}{found.stderr}")

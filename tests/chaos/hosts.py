@@ -12,8 +12,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
+from ironkv.local.nodes import Node, Settings
 from ironkv.testing import wait_for
-from ironkv.tools.nodes import Node, Settings
 from tests.chaos.network import Network
 
 FIRST: Final = 3

@@ -10,8 +10,8 @@ from itertools import pairwise
 import pytest
 import redis
 
+from ironkv.local.nodes import Node, Settings
 from ironkv.testing import NodeSet, free_ports, surroundings, wait_for
-from ironkv.tools.nodes import Node, Settings
 
 HOSTS = [f"127.0.0.{number}" for number in (1, 2, 3)]
 PAUSE_MAX_S = 2.0

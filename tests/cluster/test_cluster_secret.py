@@ -5,8 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 from ironkv.testing import Cluster, surroundings, wait_for
-from ironkv.tools.workload import WriteLoad
 from tests.cluster.conftest import CALM
+from tests.write_load import WriteLoad
 
 
 def restart_with(cluster: Cluster, load: WriteLoad, **settings: str) -> None:

@@ -6,7 +6,7 @@ import shutil
 import time
 
 from ironkv.testing import Cluster, wait_for
-from ironkv.tools.workload import WriteLoad
+from tests.write_load import WriteLoad
 
 
 def test_no_acknowledged_write_is_lost_when_all_nodes_are_killed(cluster: Cluster) -> None:

@@ -7,7 +7,7 @@ import signal
 import pytest
 
 from ironkv.testing import Cluster, wait_for
-from ironkv.tools.workload import WriteLoad
+from tests.write_load import WriteLoad
 
 
 def test_writes_continue_after_the_leader_is_killed(cluster: Cluster) -> None:
@@ -80,7 +80,7 @@ def test_sigterm_hands_leadership_over(cluster: Cluster) -> None:
 
 
 def test_leader_stops_cleanly_during_a_transfer_to_a_paused_node(cluster: Cluster) -> None:
-    """A rolling restart sends SIGTERM right after `ironkv-ctl members transfer`."""
+    """A rolling restart sends SIGTERM right after `ironkv members transfer`."""
     leader = cluster.wait_for_leader()
     cluster.wait_until_level()
     asleep, awake = cluster.followers(leader)

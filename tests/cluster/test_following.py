@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from ironkv.client.connection import Client
+from ironkv.local.nodes import FOLLOWER, LEADER
 from ironkv.testing import Cluster, wait_for
-from ironkv.tools.nodes import FOLLOWER, LEADER
 from tests.cluster.conftest import CALM
 
 

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from ironkv.local.processes import Process
 from ironkv.testing import Cluster, wait_for
-from ironkv.tools.processes import Process
 from tests.fork_server import ROOT, ForkedProcess
 
 INTERRUPTED = """

@@ -11,11 +11,11 @@ from pathlib import Path
 import pytest
 
 from ironkv import exit_status
+from ironkv.cli.__main__ import main
+from ironkv.cli.online.migrate import LEADER_S
 from ironkv.client.connection import Client, ErrorReply, info
 from ironkv.keyspace.migration import READ_ONLY
 from ironkv.testing import Cluster, free_ports, wait_for
-from ironkv.tools.ctl.__main__ import main
-from ironkv.tools.ctl.migrate import LEADER_S
 from tests.cluster.conftest import CALM
 from tests.migration.source_server import PASSWORD, SourceServer, running_source
 from tests.migration.workload import VOLATILE_S, Load, differences, fill, wait_until_replaceable
@@ -148,7 +148,7 @@ def test_the_tool_names_a_wrong_address_at_once(
     monkeypatch.setenv("IRONKV_SOURCE_PASSWORD", PASSWORD)
     address = f"redis://127.0.0.1:{source.port}"
     assert main(["--port", str(source.port), "-a", PASSWORD, "migrate", address]) == 1
-    assert "this server is not an IronKV node, but Redis" in capfd.readouterr().err
+    assert "this server is Redis, not an IronKV node" in capfd.readouterr().err
     (free,) = free_ports(1)
     began = time.monotonic()
     assert main(["--port", str(free), "migrate", address]) == exit_status.UNAVAILABLE

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
+from ironkv.cli.online import source_fence
 from ironkv.client.connection import Client, ErrorReply
 from ironkv.testing import Cluster, free_ports, wait_for
-from ironkv.tools.ctl import source_fence
 from tests.cluster.test_migration import SOON_S, check_equality, ctl
 from tests.migration.source_server import PASSWORD, SERVERS, SourceServer, running_source
 from tests.migration.states import differences
@@ -32,11 +32,11 @@ def password(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 class Tool:
-    """`ironkv-ctl migrate --mode scan` in a process of its own."""
+    """`ironkv migrate --mode scan` in a process of its own."""
 
     def __init__(self, cluster: Cluster, source: SourceServer, *words: str) -> None:
         port = str(cluster.wait_for_leader().settings.port)
-        command = [sys.executable, "-m", "ironkv.tools.ctl", "--port", port, "migrate", "--mode", "scan"]
+        command = [sys.executable, "-m", "ironkv.cli", "--port", port, "migrate", "--mode", "scan"]
         self.process = subprocess.Popen(
             [*command, f"redis://127.0.0.1:{source.port}", *words],
             stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
@@ -161,7 +161,7 @@ def test_a_source_without_dump_is_refused_at_once(
 ) -> None:
     with running_source(tmp_path / "redis", "--rename-command", "DUMP", "") as source:
         assert ctl(cluster, "--mode", "scan", "--finish", f"redis://127.0.0.1:{source.port}") == 1
-    assert "use ironkv-import" in capfd.readouterr().err
+    assert "use ironkv import" in capfd.readouterr().err
     assert cluster.write("DBSIZE") == 0
 
 

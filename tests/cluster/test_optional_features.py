@@ -12,13 +12,13 @@ from types import SimpleNamespace
 
 import pytest
 
+from ironkv.cli.online import disk
 from ironkv.commands.admin import process_memory
+from ironkv.local import processes
+from ironkv.local.processes import Process
 from ironkv.node import crash_reporter, huge_pages
 from ironkv.system import process_info
 from ironkv.testing import Cluster
-from ironkv.tools import processes
-from ironkv.tools.ctl import disk
-from ironkv.tools.processes import Process
 from tests.cluster.limited_node import FULL_FLUSHES
 
 CONDA_FORGE = "os.RWF_DSYNC,os.pidfd_open,signal.pidfd_send_signal"

@@ -16,8 +16,8 @@ from redis.backoff import ConstantBackoff
 from redis.retry import Retry
 
 from ironkv.testing import Cluster, Node, wait_for
-from ironkv.tools.workload import WriteLoad
 from tests.cluster.conftest import CALM
+from tests.write_load import WriteLoad
 
 ROOT = Path(__file__).resolve().parents[2]
 SSH = """\
@@ -26,7 +26,7 @@ SSH = """\
 import sys
 from pathlib import Path
 from ironkv.testing import surroundings, wait_for
-from ironkv.tools.nodes import Node, Settings
+from ironkv.local.nodes import Node, Settings
 name, *command = sys.argv[1:]
 assert command == ["systemctl", "restart", f"ironkv@{{name}}"], command
 directory = Path({directory!r})
@@ -44,13 +44,13 @@ def procedure() -> str:
 
 
 def restart_all(cluster: Cluster, programs: Path) -> None:
-    """Run the documented commands, with stand-ins for ssh, sleep and ironkv-ctl."""
+    """Run the documented commands, with stand-ins for ssh, sleep and ironkv."""
     programs.mkdir()
     (programs / "ssh").write_text(SSH.format(python=sys.executable, directory=str(cluster.directory)))
     (programs / "sleep").write_text("#!/bin/sh\nexec /bin/sleep 0.1\n")
     ports = " ".join(f"{node.id}) port={node.port};;" for node in cluster.nodes)
-    ctl = shlex.join([sys.executable, "-m", "ironkv.tools.ctl"])
-    (programs / "ironkv-ctl").write_text(
+    ctl = shlex.join([sys.executable, "-m", "ironkv.cli"])
+    (programs / "ironkv").write_text(
         f'#!/bin/sh\ncase "$3" in {ports} esac\nexec {ctl} "$1" --port "$port"\n'
     )
     for each in programs.iterdir():

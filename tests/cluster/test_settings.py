@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from ironkv.client.connection import Client, ErrorReply
+from ironkv.local.cluster import node_file
 from ironkv.testing import free_ports, surroundings, wait_for
-from ironkv.tools.cluster import node_file
 
 
 def run(

@@ -12,7 +12,7 @@ import pytest
 
 from ironkv.client.connection import ErrorReply
 from ironkv.testing import Cluster, Node, wait_for
-from ironkv.tools.workload import WriteLoad
+from tests.write_load import WriteLoad
 
 BUSY = {
     "raft": {"election_timeout_ms": 1_000},

@@ -16,11 +16,11 @@ from typing import Any
 
 import pytest
 
+from ironkv.cli.local import start_cluster
+from ironkv.local.nodes import Facts
+from ironkv.local.processes import Process, port_is_free
 from ironkv.system.process_info import command_line, port_holder
 from ironkv.testing import Cluster, wait_for
-from ironkv.tools import start_cluster
-from ironkv.tools.nodes import Facts
-from ironkv.tools.processes import Process, port_is_free
 from tests.cluster.conftest import CALM
 from tests.server.test_tls import Authority
 
@@ -334,7 +334,7 @@ def test_comprehensive_check_fails_fast_without_a_leader(script: Script) -> None
 
 
 def test_help_is_shown_and_invalid_arguments_are_rejected(script: Script) -> None:
-    assert "start   [node …]" in script.run("help").stdout
+    assert "Start the stopped nodes" in script.run("help").stdout
     assert script.run().returncode == 0
     assert script.run("strat").returncode == 64
     unknown = script.run("start", "node9")

@@ -12,12 +12,12 @@ import ironkv.commands
 from ironkv.commands.command_info import DOCS_FIELDS, documentation
 from ironkv.commands.table import Command, Route, commands, find
 from ironkv.errors import CommandError
-from ironkv.tools import command_overview
 from tests.commands.compare import NOT_IN_REDIS
 from tests.commands.local import Local
 from tests.commands.oracle import Oracle
 from tests.commands.rows import check_each, rows
 from tests.commands.wire import meaning
+from tools import command_overview
 
 for _module in pkgutil.walk_packages(ironkv.commands.__path__, "ironkv.commands."):
     importlib.import_module(_module.name)

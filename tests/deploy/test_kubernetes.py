@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 import yaml
 
+from ironkv.cli.__main__ import main
 from ironkv.config import settings as config
 from ironkv.http.auth import PROBES
-from ironkv.offline import backup
 from ironkv.system import cgroups
 from ironkv.testing import Cluster
 from tests.deploy.chart import CHART, PLAIN, helm, objects, plain
@@ -250,4 +250,4 @@ def test_command_of_the_backup_job_writes_a_backup(tmp_path: Path) -> None:
         assert done.returncode == 0, done.stderr
         (file,) = tmp_path.glob("*.backup")
     assert kept.exists()
-    assert backup.main([str(file), "--verify"]) == 0
+    assert main(["backup", str(file), "--verify"]) == 0

@@ -7,8 +7,8 @@ import shutil
 from pathlib import Path
 
 from ironkv.client.connection import ErrorReply, maps
+from ironkv.local.nodes import Node, Settings
 from ironkv.testing import NodeSet, free_ports, surroundings, wait_for
-from ironkv.tools.nodes import Node, Settings
 from tests.deploy.test_kubernetes import REQUIRED, objects, one
 
 PASSWORD = "of the clients"

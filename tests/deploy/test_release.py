@@ -107,27 +107,26 @@ def installed(release: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 def test_programs_of_the_wheel_work_without_a_checkout(installed: Path, tmp_path: Path) -> None:
     scripts = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["scripts"]
-    assert {path.name for path in installed.glob("ironkv-*")} == set(scripts)
-    load = (
-        "[each.load() for each in entry_points(group='console_scripts') if each.name.startswith('ironkv-')]"
-    )
+    assert {path.name for path in installed.glob("ironkv*")} == set(scripts)
+    load = "[each.load() for each in entry_points(group='console_scripts') if each.name.startswith('ironkv')]"
     run(installed / "python", "-c", f"from importlib.metadata import entry_points\n{load}", cwd=tmp_path)
-    for name in ("ironkv-server", "ironkv-ctl"):
+    for name in ("ironkv-server", "ironkv"):
         assert run(installed / name, "--version", cwd=tmp_path) == f"ironkv {__version__}\n"
 
 
 def test_local_cluster_works_without_a_checkout(installed: Path, tmp_path: Path) -> None:
-    cluster, config = installed / "ironkv-cluster", tmp_path / "ironkv-cluster" / "config"
+    cluster, config = installed / "ironkv", tmp_path / "ironkv-cluster" / "config"
     refused = subprocess.run(
-        [cluster, "stop"], cwd=tmp_path, env=clean(), capture_output=True, text=True, check=False
+        [cluster, "cluster", "stop"], cwd=tmp_path, env=clean(), capture_output=True, text=True, check=False
     )
     assert refused.returncode == exit_status.NO_INPUT
-    assert "`ironkv-cluster start` creates one" in refused.stderr
+    assert "`ironkv cluster start` creates one" in refused.stderr
     assert not config.exists()
 
     # `start` writes these files. The test then changes the ports, which other programs may use here.
     run(
-        installed / "python", "-c", "from ironkv.tools import start_cluster; start_cluster.create_config()",
+        installed / "python", "-c",
+        "from ironkv.cli.local.start_cluster import create_config; create_config()",
         cwd=tmp_path,
     )  # fmt: skip
     standard = ("6379", "6380", "6381", "6382", "6383", "6384")
@@ -139,8 +138,8 @@ def test_local_cluster_works_without_a_checkout(installed: Path, tmp_path: Path)
         text = re.sub("|".join(standard), lambda match: new[match[0]], file.read_text())
         file.write_text(text.replace("[http]\n", f"[http]\nport = {http_port}\n"))
     try:
-        assert run(cluster, "start", cwd=tmp_path).count("✅ RUNNING") == 3
-        assert "(100 %)" in run(cluster, "test", cwd=tmp_path)
-        run(installed / "ironkv-ctl", "-p", new["6381"], "status", cwd=tmp_path)
+        assert run(cluster, "cluster", "start", cwd=tmp_path).count("✅ RUNNING") == 3
+        assert "(100 %)" in run(cluster, "cluster", "test", cwd=tmp_path)
+        run(installed / "ironkv", "-p", new["6381"], "status", cwd=tmp_path)
     finally:
-        run(cluster, "stop", cwd=tmp_path)
+        run(cluster, "cluster", "stop", cwd=tmp_path)

@@ -16,9 +16,9 @@ from collections.abc import Callable
 from itertools import islice
 from pathlib import Path
 
+from ironkv.cli.__main__ import main as ctl
 from ironkv.client.connection import info
 from ironkv.testing import Cluster, Sections, wait_for
-from ironkv.tools.ctl.__main__ import main as ctl
 from tests.migration.source_server import PASSWORD, SourceServer, running_source
 from tests.migration.workload import VOLATILE_S, Load, differences, fill, wait_until_replaceable
 

@@ -1,4 +1,4 @@
-"""Progress of a transfer, as the leader reports it and `ironkv-ctl` shows it."""
+"""Progress of a transfer, as the leader reports it and `ironkv` shows it."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ import time
 from types import SimpleNamespace
 from typing import Any
 
+from ironkv.cli.online.migrate import summary
 from ironkv.keyspace.migration import Migration, Phase
 from ironkv.node.redis_follower import Follower
-from ironkv.tools.ctl.migrate import summary
 
 
 def progress(**session: Any) -> Any:

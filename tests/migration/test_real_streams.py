@@ -18,11 +18,11 @@ import pytest
 from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
 
+from ironkv.cli.__main__ import main
+from ironkv.cli.__main__ import main as ctl
+from ironkv.cli.online.source_fence import Fence
 from ironkv.client.connection import Argument, Client, info
 from ironkv.testing import Cluster, wait_for
-from ironkv.tools import import_rdb
-from ironkv.tools.ctl.__main__ import main as ctl
-from ironkv.tools.ctl.source_fence import Fence
 from tests.migration.random_writes import KINDS, writes
 from tests.migration.source_server import PASSWORD, SERVERS, SourceServer, running_source
 from tests.migration.states import differences
@@ -98,7 +98,7 @@ class Migration:
     def check_import(self, path: Path, *models: Client) -> None:
         """Import a file into the empty node, and compare it with the source."""
         self._empty_node()
-        assert import_rdb.main([str(path), "-p", str(self.cluster.nodes[0].port), "--quiet"]) == 0
+        assert main(["import", str(path), "-p", str(self.cluster.nodes[0].port), "--quiet"]) == 0
         assert not differences(self.node, self.source, *models)
 
 

@@ -880,7 +880,7 @@ PLANTS: Final = (
     ),
     Plant(
         "the offline tools use a journal that has lost writes",
-        "offline/data_dir.py",
+        "cli/offline/data_dir.py",
         "if self.loss is not None and not accept_loss:",
         "if False:",
         DAMAGE,

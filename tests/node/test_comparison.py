@@ -236,7 +236,7 @@ def test_members_change_while_a_node_fetches_the_state(make_cluster: Maker) -> N
 
 
 def test_last_member_serves_its_own_state(make_cluster: Maker, monkeypatch: pytest.MonkeyPatch) -> None:
-    """`ironkv-recover` leaves such a member after the permanent loss of the others."""
+    """`ironkv recover` leaves such a member after the permanent loss of the others."""
     cluster = founded(make_cluster)
     last = cluster.nodes["node2"]
     monkeypatch.setattr(last.persistence, "on_snapshot_part", lambda *_: None)  # no snapshot arrives

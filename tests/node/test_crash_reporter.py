@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from ironkv.tools.processes import Process
+from ironkv.local.processes import Process
 
 SHA = "5ca1ab1e" * 5
 HANG_S, HANG_CPU_S = 0.5, 0.2

@@ -18,9 +18,9 @@ from typing import NamedTuple
 import lmdb
 import pytest
 
+from ironkv.cli.__main__ import main
+from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.errors import Fault
-from ironkv.offline import compact, dump, export_rdb, recover, verify
-from ironkv.offline.data_dir import OfflineNode
 from ironkv.snapshots import slot_codec
 from ironkv.storage import integrity_check
 from ironkv.storage.wal_format import PAGE
@@ -190,11 +190,11 @@ def check_tools(history: History, files: Files, scratch: Path) -> None:
             digest = slot_codec.digest_of_keyspace(node.state(node.last).keyspace)
             found = Promises(node.journal.term_now, node.journal.voted_for, node.last, digest)
     except (Fault, lmdb.Error):
-        assert verify.main([str(path)]), "verify"
-        assert dump.main([str(path)]), "dump"
-        assert export_rdb.main([str(path), str(scratch / "dump.rdb")]), "export"
-        assert recover.main([str(path), "--into", str(scratch / "new"), "--cluster", "new", "--yes"])
-        compact.main([str(path)])
+        assert main(["verify", str(path)]), "verify"
+        assert main(["dump", str(path)]), "dump"
+        assert main(["export", str(path), str(scratch / "dump.rdb")]), "export"
+        assert main(["recover", str(path), "--into", str(scratch / "new"), "--cluster", "new", "--yes"])
+        main(["compact", str(path)])
         assert start(history) in ("stops", "recovers"), "after compact"
     else:
         assert found == history.promises, "the tools take it for complete"
@@ -261,7 +261,7 @@ def test_earlier_copy_of_the_whole_journal_is_noticed(make_cluster: Maker, endin
 
 def test_compaction_keeps_the_journal_comparable_with_its_mark(make_cluster: Maker) -> None:
     history = live(make_cluster(3, snapshot=TAIL), "killed")
-    assert compact.main([str(history.path)]) == 0
+    assert main(["compact", str(history.path)]) == 0
     assert start(history) == "complete"
     history.restore(files_of(history.path) | {WAL: history.copies[-1][WAL], MARK: history.files[MARK]})
     assert start(history) == "complete"
@@ -271,8 +271,8 @@ def test_operator_can_keep_what_is_left(make_cluster: Maker, tmp_path: Path) -> 
     history = live(make_cluster(1, snapshot=TAIL), "killed")
     history.restore(history.files | {WAL: history.copies[-1][WAL]})
     words = [str(history.path), "--into", str(tmp_path / "new"), "--cluster", "new", "--yes"]
-    assert recover.main(words) != 0
-    assert recover.main([*words, "--accept-loss"]) == 0
+    assert main(["recover", *words]) != 0
+    assert main(["recover", *words, "--accept-loss"]) == 0
     with OfflineNode(tmp_path / "new") as node:
         assert node.last == history.promises.last_index - 3
 

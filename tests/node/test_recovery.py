@@ -13,12 +13,12 @@ from collections.abc import Iterator
 
 import pytest
 
+from ironkv.cli.__main__ import main
+from ironkv.cli.offline.compact import compact
+from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.errors import Fault
 from ironkv.node.node import Node
 from ironkv.node.persistence import RECEIVING, Persistence
-from ironkv.offline import verify
-from ironkv.offline.compact import compact
-from ironkv.offline.data_dir import OfflineNode
 from ironkv.raft.messages import Role
 from ironkv.snapshots import slot_codec
 from ironkv.snapshots.transfer import OFFER
@@ -329,7 +329,7 @@ def test_node_with_an_older_copy_of_its_journal_refuses_to_start(make_cluster: M
             cluster.boot(leader.id)
     with pytest.raises(Fault, match="older copy"), OfflineNode(cluster.path / leader.id) as node:
         compact(node, lambda doing, done: None)
-    assert verify.main([str(cluster.path / leader.id)]) == 1
+    assert main(["verify", str(cluster.path / leader.id)]) == 1
     cluster.snapshot["load_index"] = newest.index
     again = cluster.boot(leader.id).nodes[leader.id]
     assert again.persistence.recovering == (size > 1), "its word counts only once it has heard the others"

@@ -14,7 +14,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ironkv.offline.append_only import AppendOnlyReading, is_append_only
+from ironkv.cli.offline.append_only import AppendOnlyReading, is_append_only
 from ironkv.rdb import append_only, file
 from ironkv.rdb.corrupt import Corrupt
 from ironkv.rdb.reader import Source

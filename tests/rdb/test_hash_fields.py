@@ -7,10 +7,10 @@ from struct import pack
 
 import pytest
 
+from ironkv.cli.online import import_target
 from ironkv.rdb import file, listpack, payload
 from ironkv.rdb.corrupt import Corrupt
 from ironkv.rdb.writer import length, string
-from ironkv.tools import import_target
 from tests.commands.local import Local
 from tests.rdb.test_hostile import sealed
 

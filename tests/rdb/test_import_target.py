@@ -9,14 +9,14 @@ from typing import Any
 
 import pytest
 
+from ironkv.cli.offline.export_rdb import items
+from ironkv.cli.online import import_target
+from ironkv.cli.online.import_target import Cluster, Import, Refused
+from ironkv.client.access import Access, Unreachable
 from ironkv.client.connection import ErrorReply
-from ironkv.client.options import Access, Unreachable
 from ironkv.errors import CommandError
-from ironkv.offline.export_rdb import items
 from ironkv.rdb.file import Item
 from ironkv.resp.replies import Status
-from ironkv.tools import import_target
-from ironkv.tools.import_target import Cluster, Import, Refused
 from tests.commands.local import Local
 from tests.rdb.keys import making, seen
 

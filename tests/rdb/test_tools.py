@@ -1,4 +1,4 @@
-"""`ironkv-import` and `ironkv-export` with real nodes and a real Redis."""
+"""`ironkv import` and `ironkv export` with real nodes and a real Redis."""
 
 from __future__ import annotations
 
@@ -13,12 +13,13 @@ from typing import Any
 
 import pytest
 
+from ironkv.cli.__main__ import main
+from ironkv.cli.offline import export_rdb
+from ironkv.cli.online import import_rdb, import_target
 from ironkv.keyspace.keyspace import Keyspace
 from ironkv.keyspace.values import Value
-from ironkv.offline import export_rdb
 from ironkv.rdb import file
 from ironkv.testing import Cluster, wait_for
-from ironkv.tools import import_rdb, import_target
 from tests.commands.local import Local
 from tests.commands.oracle import running_oracle
 from tests.commands.wire import meaning
@@ -72,29 +73,29 @@ def test_file_is_imported_into_a_node_and_exported_again(
     with Cluster(1, parent=tmp_path) as cluster:
         node = cluster.nodes[0]
         address = ["--host", node.settings.host, "--port", str(node.settings.port), "--json"]
-        assert import_rdb.main([str(source), *address]) == 0
+        assert main(["import", str(source), *address]) == 0
         report = _json(capsys)
         assert (report["written"], report["libraries"]) == (len(expected), 1)
-        assert import_rdb.main([str(source), *address]) == 0
+        assert main(["import", str(source), *address]) == 0
         assert _json(capsys)["there_already"] == len(expected) + 1
         with node.connect() as client:
             client.call("SELECT", 3)
             client.call("SET", "key:1", "other")
             client.call("FUNCTION", "LOAD", "REPLACE", LIBRARY.replace(b"here", b"there"))
-        assert import_rdb.main([str(source), *address]) == 1
+        assert main(["import", str(source), *address]) == 1
         assert _json(capsys)["different"] == 2
-        assert import_rdb.main([str(source), *address, "--replace"]) == 0
+        assert main(["import", str(source), *address, "--replace"]) == 0
         report = _json(capsys)
         assert (report["written"], report["libraries"]) == (1, 1)
         directory = cluster.directory / node.settings.data_dir
-        assert export_rdb.main([str(directory), str(target)]) == 69
+        assert main(["export", str(directory), str(target)]) == 69
         assert "in use" in capsys.readouterr().err
         assert node.stop()
-        assert export_rdb.main([str(directory), str(target), "--json"]) == 0
+        assert main(["export", str(directory), str(target), "--json"]) == 0
         assert _json(capsys)["keys"] == len(expected)
-        assert export_rdb.main([str(directory), str(tmp_path / "certain.rdb"), "--certain", "--json"]) == 0
+        assert main(["export", str(directory), str(tmp_path / "certain.rdb"), "--certain", "--json"]) == 0
         assert _json(capsys)["keys"] <= len(expected)
-        assert export_rdb.main([str(directory), str(target)]) == 1
+        assert main(["export", str(directory), str(target)]) == 1
         assert "--force" in capsys.readouterr().err
     with running_oracle(target.read_bytes()) as redis:
         for (db, key), held in expected.items():
@@ -110,7 +111,7 @@ def test_import_outlives_the_leader(cluster: Cluster, tmp_path: Path) -> None:
     with path.open("wb") as stream:
         file.write(stream, ((0, b"key:%d" % n, b"%d" % n * 20, LATER_MS + n) for n in range(keys)))
     leader = cluster.wait_for_leader()
-    command = [sys.executable, "-m", "ironkv.tools.import_rdb", str(path), "-p", str(leader.port), "--json"]
+    command = [sys.executable, "-m", "ironkv.cli", "import", str(path), "-p", str(leader.port), "--json"]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as importing:
         with leader.connect() as client:
             wait_for(lambda: client.call("DBSIZE") > 2_000, "the first keys are in")  # type: ignore[operator]
@@ -134,7 +135,7 @@ def test_redis_cli_fetches_the_state_from_any_node(cluster: Cluster, tmp_path: P
     expected = _all_of(source)
     leader = cluster.wait_for_leader()
     path = _written(tmp_path / "in.rdb", source.keyspace)
-    assert import_rdb.main([str(path), "-p", str(leader.port), "--quiet"]) == 0
+    assert main(["import", str(path), "-p", str(leader.port), "--quiet"]) == 0
     for node in (leader, cluster.followers()[0]):
         for option, count in (("--rdb", len(expected)), ("--functions-rdb", 0)):
             target = tmp_path / f"{node.id}{option}"
@@ -156,7 +157,7 @@ def test_progress_is_told_in_lines_without_a_terminal(
     with path.open("wb") as stream:
         file.write(stream, ((0, b"key:%d" % n, b"%d" % n * 300, None) for n in range(1_500)))
     into = ["--into", f"node1={tmp_path / 'node1'}"]
-    assert import_rdb.main([str(path), *into]) == 0
+    assert main(["import", str(path), *into]) == 0
     lines = capsys.readouterr().err.splitlines()
     assert lines[-1].startswith("importing: 1,001 keys, ")
     assert lines[-1].endswith(" s left")
@@ -166,9 +167,9 @@ def test_keys_of_missing_types_are_listed(tmp_path: Path, capsys: pytest.Capture
     path = tmp_path / "in.rdb"
     path.write_bytes(whole(KEY + ARRAY, b"0015").getvalue())
     into = ["--into", f"node1={tmp_path / 'node1'}", "--json"]
-    assert import_rdb.main([str(path), *into]) == 1
+    assert main(["import", str(path), *into]) == 1
     assert "b'arr' in database 0 is an array (--skip-unknown" in capsys.readouterr().err
-    assert import_rdb.main([str(path), *into, "--skip-unknown"]) == 0
+    assert main(["import", str(path), *into, "--skip-unknown"]) == 0
     said = capsys.readouterr()
     assert "skipped: key b'arr' in database 0 is an array" in said.err
     assert (json.loads(said.out)["written"], json.loads(said.out)["skipped"]) == (1, 1)
@@ -190,9 +191,9 @@ def test_import_needs_the_password_of_the_node(tmp_path: Path, capsys: pytest.Ca
         address = [str(_written_as_by_72(tmp_path / "in.rdb", local)), "--port", str(node.settings.port)]
         with node.connect() as client:
             client.call("CONFIG", "SET", "requirepass", "secret")
-            assert import_rdb.main([*address, "--host", node.settings.host]) == 77
+            assert main(["import", *address, "--host", node.settings.host]) == 77
             assert "NOAUTH" in capsys.readouterr().err
-            assert import_rdb.main([*address, "--host", node.settings.host, "-a", "secret"]) == 0
+            assert main(["import", *address, "--host", node.settings.host, "-a", "secret"]) == 0
             (seen_of,) = client.call("XINFO", "CONSUMERS", "s", "g")  # type: ignore[misc]
     # Files of Redis 7.2 contain the time of a consumer's last activity, and the import keeps it.
     facts = dict(zip(seen_of[::2], seen_of[1::2], strict=True))
@@ -216,12 +217,12 @@ def test_import_through_a_follower_finds_the_leader(
     with Cluster(parent=tmp_path, settings=settings) as cluster:
         node = cluster.followers()[0]
         there = [str(source), "--host", node.settings.host, "--port", str(node.settings.port), "--json"]
-        assert import_rdb.main(there) == 77
+        assert main(["import", *there]) == 77
         assert "NOAUTH" in capsys.readouterr().err
-        assert import_rdb.main([*there, "-a", "wrong"]) == 77
+        assert main(["import", *there, "-a", "wrong"]) == 77
         assert "WRONGPASS" in capsys.readouterr().err
         monkeypatch.setenv("REDISCLI_AUTH", "open sesame")
-        assert import_rdb.main(there) == 0
+        assert main(["import", *there]) == 0
         assert _json(capsys)["written"] == 3
 
 
@@ -263,10 +264,10 @@ def test_invalid_or_missing_file_is_refused(
 ) -> None:
     path = tmp_path / "bad.rdb"
     path.write_bytes(spoil)
-    assert import_rdb.main([str(path), "--port", "1"]) == 70
+    assert main(["import", str(path), "--port", "1"]) == 70
     assert capsys.readouterr().err.count("\n") == 1
-    assert import_rdb.main([str(tmp_path / "none.rdb")]) == 66
-    assert export_rdb.main([str(tmp_path), str(tmp_path / "x.rdb")]) == 70
+    assert main(["import", str(tmp_path / "none.rdb")]) == 66
+    assert main(["export", str(tmp_path), str(tmp_path / "x.rdb")]) == 70
 
 
 def test_a_damaged_file_is_refused_before_anything_is_sent(
@@ -276,7 +277,7 @@ def test_a_damaged_file_is_refused_before_anything_is_sent(
     data = bytearray(path.read_bytes())
     data[-100] ^= 1
     path.write_bytes(data)
-    assert import_rdb.main([str(path), "--port", "1"]) == 70
+    assert main(["import", str(path), "--port", "1"]) == 70
     assert "checksum" in capsys.readouterr().err
 
 
@@ -285,7 +286,7 @@ def test_file_is_imported_into_new_data_directories(tmp_path: Path) -> None:
     source = _written(tmp_path / "in.rdb", local.keyspace)
     cluster = Cluster(3, parent=tmp_path, settings={"raft": {"election_timeout_ms": 1_000}})
     into = [word for node in cluster.nodes for word in ("--into", f"{node.id}={node.data_dir}")]
-    assert import_rdb.main([str(source), *into, "--cluster", "ironkv-throwaway", "--quiet"]) == 0
+    assert main(["import", str(source), *into, "--cluster", "ironkv-throwaway", "--quiet"]) == 0
     try:
         cluster.start()
         with cluster.connect_to_leader() as client:
@@ -297,6 +298,6 @@ def test_file_is_imported_into_new_data_directories(tmp_path: Path) -> None:
             local.index = 0
             for key in list(local.db.keys())[:40]:
                 assert client.call("DUMP", key) == meaning(local.ask([b"DUMP", key]))
-        assert import_rdb.main([str(source), *into, "--quiet"]) == 1, "the directories are not empty"
+        assert main(["import", str(source), *into, "--quiet"]) == 1, "the directories are not empty"
     finally:
         cluster.close()

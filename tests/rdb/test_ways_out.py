@@ -11,10 +11,9 @@ from typing import Any
 
 import pytest
 
+from ironkv.cli.__main__ import main
 from ironkv.client.connection import Client, ErrorReply, info
-from ironkv.offline import export_rdb
 from ironkv.testing import Cluster, Node, wait_for
-from ironkv.tools import import_rdb
 from tests.migration.source_server import PASSWORD, SERVERS, SourceServer, running_source
 from tests.migration.states import differences
 from tests.rdb.keys import MAKERS
@@ -107,18 +106,18 @@ def test_stopped_node_is_exported(
     copy = tmp_path / "copy"
     with Cluster(1, parent=tmp_path) as cluster:
         path = _fetch(REDIS, node, tmp_path / "fetched")
-        assert import_rdb.main([str(path), "-p", str(cluster.wait_for_leader().port), "--quiet"]) == 0
+        assert main(["import", str(path), "-p", str(cluster.wait_for_leader().port), "--quiet"]) == 0
         assert cluster.nodes[0].stop()
         cluster.nodes[0].data_dir.rename(copy)
     for wanted, name in FORMAT.items():
         (tmp_path / name).mkdir()
-        assert export_rdb.main([str(copy), str(tmp_path / name / "dump.rdb"), "--format", name]) == 0
+        assert main(["export", str(copy), str(tmp_path / name / "dump.rdb"), "--format", name]) == 0
         assert ("use --format valkey" in capsys.readouterr().err) is (wanted is REDIS)
         _check_loads(wanted, tmp_path / name / "dump.rdb", ours)
-    assert export_rdb.main([str(copy), str(tmp_path / "old.rdb"), "--rdb-version", "10"]) == 1
+    assert main(["export", str(copy), str(tmp_path / "old.rdb"), "--rdb-version", "10"]) == 1
     assert "which RDB version 10 cannot hold" in capsys.readouterr().err
     assert not (tmp_path / "old.rdb").exists()
-    dumping = [sys.executable, "-m", "ironkv.offline.dump", str(copy), "--format", "resp"]
+    dumping = [sys.executable, "-m", "ironkv.cli", "dump", str(copy), "--format", "resp"]
     commands = subprocess.run(dumping, capture_output=True, check=True).stdout
     for wanted in SERVERS:
         with running_source(tmp_path / str(wanted), wanted=wanted) as target, target.connect() as theirs:

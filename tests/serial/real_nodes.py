@@ -14,9 +14,9 @@ from typing import Any, Final, NamedTuple
 
 import hiredis
 
+from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.client.connection import encode
 from ironkv.keyspace.feature_level import LEVEL
-from ironkv.offline.data_dir import OfflineNode
 from ironkv.testing import Cluster, Node, free_ports, wait_for
 from tests.commands.wire import ErrorReply
 from tests.serial import replay

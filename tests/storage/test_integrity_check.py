@@ -11,14 +11,14 @@ from pathlib import Path
 
 import pytest
 
+from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.errors import Fault
-from ironkv.offline.data_dir import OfflineNode
 from ironkv.snapshots import slot_codec
 from ironkv.storage.directory import DataDirectory
 from ironkv.storage.integrity_check import check_unlocked
 from ironkv.storage.lmdb_env import open_env
 from ironkv.testing import free_ports, surroundings
-from tests.offline.conftest import Builder, fill
+from tests.cli.conftest import Builder, fill
 
 PAGE = 4096
 

@@ -9,7 +9,7 @@ image:
   pullSecrets: []
 
 # Number of nodes. 3 nodes survive the loss of one, 5 the loss of two. If you raise it, the new nodes join the cluster.
-# Before you lower it, remove the last nodes with `ironkv-ctl members remove` (docs/guides/kubernetes.md).
+# Before you lower it, remove the last nodes with `ironkv members remove` (docs/guides/kubernetes.md).
 replicas: 3
 # The same number as `replicas`, to confirm that the other nodes are no members any more. An upgrade needs this to lower
 # `replicas`.

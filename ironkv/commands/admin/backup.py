@@ -1,4 +1,4 @@
-"""IRONKV BACKUP and IRONKV RECORDS: `ironkv-backup` sends them to a running node. Redis has neither."""
+"""IRONKV BACKUP and IRONKV RECORDS: `ironkv backup` sends them to a running node. Redis has neither."""
 
 from __future__ import annotations
 

@@ -335,7 +335,7 @@ def migration(node: NodeView) -> Fields:
 
 
 def host(node: NodeView) -> Fields:
-    """Yield what the machine provides to this process; `ironkv-ctl doctor` reads it."""
+    """Yield what the machine provides to this process; `ironkv doctor` reads it."""
     for name, value in node.host_view().items():
         yield f"host_{name}", value
 

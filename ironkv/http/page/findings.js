@@ -1,4 +1,4 @@
-// What is wrong with the cluster, in words: the findings of `ironkv-ctl doctor`.
+// What is wrong with the cluster, in words: the findings of `ironkv doctor`.
 
 import { ask } from "/console/api.js";
 import { byId, clock, make } from "/console/dom.js";

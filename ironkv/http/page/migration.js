@@ -6,7 +6,7 @@ function described({ phase, error, link, trouble, keys, total_keys: total, bytes
   if (phase === "stopped") return `stopped: ${error}`;
   if (link === undefined) return "the leader does not answer";
   if (trouble) return `no connection to the source: ${trouble}`;
-  if (phase === "following") return `${count(keys)} keys were transferred, ${lag < 1 ? "under 1 s" : age(lag)} behind the source. Writes go to the source until ironkv-ctl migrate --finish`;
+  if (phase === "following") return `${count(keys)} keys were transferred, ${lag < 1 ? "under 1 s" : age(lag)} behind the source. Writes go to the source until ironkv migrate --finish`;
   const parts = [`${count(keys)}${total ? ` of ${count(total)}` : ""} keys`, bytes(size), `${count(rate)} keys/s`];
   return [...parts, ...(left === null ? [] : [`${age(left)} left`])].join(", ");
 }

@@ -14,8 +14,8 @@ from pathlib import Path
 
 import pytest
 
-from ironkv.offline import compact
-from ironkv.offline.data_dir import OfflineNode
+from ironkv.cli.offline import compact
+from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.snapshots import slot_codec
 from tests.node.test_recovery import TAIL, talk
 from tests.node.virtual import Client, Cluster, VirtualNode, make_time_virtual

@@ -51,10 +51,10 @@ spec:
                 - -euc
                 - |
                   file=/backup/{{ $name }}-$(date -u +%Y%m%dT%H%M%SZ).backup
-                  ironkv-backup "$file" --leader --host {{ $name }}.{{ .Release.Namespace }}.svc
+                  ironkv backup "$file" --leader --host {{ $name }}.{{ .Release.Namespace }}.svc
                   {{- if .Values.tls.enabled }} --tls --cacert /etc/ironkv/tls/ca.crt --cert /etc/ironkv/tls/tls.crt --key /etc/ironkv/tls/tls.key{{ end }}
                   {{- if .Values.backup.verify }}
-                  ironkv-backup "$file" --verify
+                  ironkv backup "$file" --verify
                   {{- end }}
                   find /backup -name '{{ $name }}-*.backup' ! -path "$file" -mtime +{{ .Values.backup.keepDays }} -delete
               resources: {{- toYaml .Values.backup.resources | nindent 16 }}

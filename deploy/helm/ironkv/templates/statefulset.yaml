@@ -4,7 +4,7 @@
 {{- $now := int (dig "spec" "replicas" 0 (lookup "apps/v1" "StatefulSet" .Release.Namespace $name)) -}}
 {{- $replicas := int .Values.replicas -}}
 {{- if and (lt $replicas $now) (ne $replicas (int .Values.shrinkTo)) -}}
-{{- fail (printf "first remove the last %d nodes from the cluster, %s-%d first: `ironkv-ctl members remove`. Otherwise they stay members, and the others could lose their majority. Then add --set shrinkTo=%d" (sub $now $replicas) $name (sub $now 1) $replicas) -}}
+{{- fail (printf "first remove the last %d nodes from the cluster, %s-%d first: `ironkv members remove`. Otherwise they stay members, and the others could lose their majority. Then add --set shrinkTo=%d" (sub $now $replicas) $name (sub $now 1) $replicas) -}}
 {{- end -}}
 apiVersion: apps/v1
 kind: StatefulSet

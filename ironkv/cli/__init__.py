@@ -1,0 +1,17 @@
+"""The program `ironkv`: one command line for everything that an operator does.
+
+    __main__    the entry points
+    parser      the table of subcommands, and the parser that is built from it
+    arguments   argument types and options that several subcommands share
+    failure     the one line and the exit status for an error
+    output      tables, JSON and progress bars
+    serve       runs a node; `ironkv.__main__` does the work
+    completion  completion scripts for shells
+    local/      `ironkv cluster`: nodes on this machine
+    online/     subcommands that talk to a running node
+    offline/    subcommands that read or write data directories
+
+A subcommand is a row of `parser.SUBCOMMANDS` and a module with two functions: `add_arguments(parser)`, and
+`run(options)`, which returns the exit status or raises an error. Only the chosen module is imported, so
+`ironkv --help` is fast, and `ironkv cluster` needs nothing but the standard library.
+"""

@@ -1,0 +1,35 @@
+"""Entry points of `ironkv`, `ironkv-dump` and `ironkv-compact`."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Sequence
+
+from ironkv.cli.parser import parse
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Run a command line, by default that of this process, and return its exit status."""
+    try:
+        options = parse(sys.argv[1:] if arguments is None else arguments)
+    except SystemExit as ended:  # --help, --version, or wrong usage
+        return int(ended.code or 0)
+    from ironkv.cli.failure import guarded  # late, because --help need not wait for its imports
+
+    os.umask(0o077)  # backups, data directories and logs hold values and password hashes
+    return guarded(options.program, lambda: options.run(options))
+
+
+def dump() -> int:
+    """Run `ironkv dump`."""
+    return main(["dump", *sys.argv[1:]])
+
+
+def compact() -> int:
+    """Run `ironkv compact`."""
+    return main(["compact", *sys.argv[1:]])
+
+
+if __name__ == "__main__":
+    sys.exit(main())

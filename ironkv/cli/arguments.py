@@ -1,0 +1,152 @@
+"""Parts of the command line that the subcommands share: the parser class, common options, argument types."""
+
+from __future__ import annotations
+
+import argparse
+import difflib
+import re
+import textwrap
+from collections.abc import Callable, Iterable
+from pathlib import Path
+from typing import Final, NoReturn, TypeAlias
+
+from ironkv import exit_status
+from ironkv.version import full_version
+
+Commands: TypeAlias = "argparse._SubParsersAction[Parser]"
+Run: TypeAlias = Callable[[argparse.Namespace], int]
+
+STANDARD_STREAM: Final = "-"
+"""File name that means standard input or standard output."""
+
+
+class _Formatter(argparse.HelpFormatter):
+    """Help formatter that wraps paragraphs, and keeps those with indented lines as they are."""
+
+    def _fill_text(self, text: str, width: int, indent: str) -> str:
+        return "\n\n".join(
+            each if "\n  " in each else textwrap.fill(each, min(width, 110), break_on_hyphens=False)
+            for each in text.split("\n\n")
+        )
+
+
+class Parser(argparse.ArgumentParser):
+    """Parser with --help and --version, which reports wrong usage in one line and with status 64."""
+
+    def __init__(self, prog: str, description: str = "", epilog: str = "", **_inherited: object) -> None:
+        # A later option may take -h for the host, as in redis-cli: hence "resolve".
+        super().__init__(
+            prog, description=description, epilog=epilog, formatter_class=_Formatter,
+            conflict_handler="resolve", add_help=False, allow_abbrev=False,
+        )  # fmt: skip
+        self.add_argument("-h", "--help", action="help", help="show this help and exit")
+        self.add_argument(
+            "--version",
+            action="version",
+            version=f"ironkv {full_version()}",
+            help="show the version and exit",
+        )
+        self.set_defaults(program=prog)
+
+    def error(self, message: str) -> NoReturn:
+        self.exit(exit_status.USAGE, f"{self.prog}: error: {message} (see `{self.prog} --help`)\n")
+
+
+def add_command(
+    commands: Commands, name: str, summary: str, run: Run | None = None
+) -> argparse.ArgumentParser:
+    """Add a subcommand, and return its parser. `summary` is a sentence without its period."""
+    parser = commands.add_parser(name, help=summary, description=f"{summary}.")
+    if run is not None:
+        parser.set_defaults(run=run)
+    return parser
+
+
+def add_json(parser: argparse.ArgumentParser) -> None:
+    # Without a default: that of a nested subcommand would undo `ironkv members --json add`.
+    parser.add_argument(
+        "--json", action="store_true", default=argparse.SUPPRESS, help="print the result as JSON"
+    )
+
+
+def add_quiet(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("-q", "--quiet", action="store_true", help="do not show progress")
+
+
+def add_directory(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("directory", type=path, metavar="DIR", help="data directory of a stopped node")
+
+
+def suggestion(word: str, known: Iterable[str]) -> str:
+    """Return the end of a message about a misspelled word; empty if no known word is similar."""
+    similar = difflib.get_close_matches(word, known, 1)
+    return f": did you mean {similar[0]!r}?" if similar else ""
+
+
+# Argument types. Their messages follow "argument --port:".
+
+
+def integer(lowest: int, highest: int) -> Callable[[str], int]:
+    """Return the type of a decimal integer from `lowest` to `highest`."""
+
+    def checked(text: str) -> int:
+        if not re.fullmatch("[0-9]{1,19}", text) or not lowest <= int(text) <= highest:
+            limits = f"from {lowest} to {highest}" if highest < 1 << 32 else f"of at least {lowest}"
+            raise argparse.ArgumentTypeError(f"must be an integer {limits}")
+        return int(text)
+
+    return checked
+
+
+port: Final = integer(1, 65535)
+index: Final = integer(0, 1 << 62)
+"""Type of a log index or a term."""
+
+
+def seconds(text: str) -> float:
+    if not re.fullmatch(r"[0-9]{0,6}\.?[0-9]{1,6}", text) or not float(text):
+        raise argparse.ArgumentTypeError("must be a positive number of seconds")
+    return float(text)
+
+
+def name(text: str) -> str:
+    """Check the name of a node, a cluster or a host."""
+    if not text or not text.isprintable() or " " in text:
+        raise argparse.ArgumentTypeError("must be a name without spaces or control characters")
+    return text
+
+
+def path(text: str) -> Path:
+    """Check the name of a file or directory. Path("") would be the working directory."""
+    if not text or "\0" in text:
+        raise argparse.ArgumentTypeError("must be a path")
+    return Path(text)
+
+
+def path_or_stream(text: str) -> Path | None:
+    """Check the name of a file. None stands for `-`, so `./-` still names a file."""
+    return None if text == STANDARD_STREAM else path(text)
+
+
+class NodeDirectories(argparse.Action):
+    """Repeatable option `ID=DIR`, whose value is a dictionary of directories by node id."""
+
+    def __call__(
+        self,
+        parser: argparse.ArgumentParser,
+        options: argparse.Namespace,
+        text: object,
+        flag: str | None = None,
+    ) -> None:
+        nodes: dict[str, Path] = getattr(options, self.dest) or {}
+        node, _, directory = str(text).partition("=")
+        try:
+            node, new = name(node), path(directory)
+        except argparse.ArgumentTypeError:
+            raise argparse.ArgumentError(self, "must have the form ID=DIR") from None
+        here, others = new.resolve(), [each.resolve() for each in nodes.values()]
+        if node in nodes or here in others:
+            raise argparse.ArgumentError(self, "each id and each directory may be given only once")
+        if any(here in other.parents or other in here.parents for other in others):
+            raise argparse.ArgumentError(self, "a directory cannot be inside another one")
+        setattr(options, self.dest, {**nodes, node: new})

@@ -1,0 +1,106 @@
+"""Errors of the subcommands: each becomes one line on stderr, and an exit status."""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+from collections.abc import Callable, Iterator
+from typing import Final
+
+from ironkv import exit_status
+from ironkv.client.access import Unreachable
+from ironkv.client.connection import ErrorReply, ProtocolFault
+from ironkv.errors import IronKVError
+
+_LOGIN: Final = re.compile(r"\b(NOAUTH|WRONGPASS|NOPERM)\b")
+"""Codes of the errors by which a node rejects a login."""
+_is_other_server = re.compile(r"unknown command .(RAFT|IRONKV)").search
+
+
+class Refused(Exception):
+    """A request that was refused or could not be completed. The message gives the reason.
+
+    Without a `status`, the exit status is that of the error's cause, or else 1.
+    """
+
+    def __init__(self, message: str, status: int | None = None) -> None:
+        super().__init__(message)
+        self.status = status
+
+
+class WrongUsage(Refused):
+    """Arguments that contradict each other or lack another one."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(message, exit_status.USAGE)
+
+
+def guarded(program: str, run: Callable[[], int]) -> int:
+    """Run a subcommand and return its exit status. `program` begins the line that reports an error."""
+    try:
+        status = run()
+        sys.stdout.flush()
+        return status
+    except KeyboardInterrupt:
+        return exit_status.INTERRUPTED
+    except Exception as error:
+        if not _is_expected(error) and sys.flags.dev_mode:
+            raise
+        if isinstance(error, BrokenPipeError):  # | head
+            os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+            return 0
+        print(f"{program}: error: {_describe(error)}", file=sys.stderr)
+        return _status_of(error)
+
+
+def _is_of_lmdb(error: BaseException) -> bool:
+    # By name, because `ironkv cluster` runs without installed packages.
+    return type(error).__module__.partition(".")[0] == "lmdb"
+
+
+def _is_expected(error: Exception) -> bool:
+    return isinstance(error, Refused | IronKVError | ErrorReply | ProtocolFault | OSError) or _is_of_lmdb(
+        error
+    )
+
+
+def _describe(error: Exception) -> str:
+    if not _is_expected(error):
+        return f"internal error, please report it: {error!r} (PYTHONDEVMODE=1 shows where it happened)"
+    if _is_of_lmdb(error):
+        return f"a file cannot be read or written: {error}"
+    if isinstance(error, OSError) and error.strerror:
+        return f"{error.filename}: {error.strerror}" if error.filename else error.strerror
+    if _is_other_server(str(error)):
+        return "this server is Redis, not an IronKV node: name a node with -h and -p"
+    return str(error)
+
+
+def _causes(error: BaseException) -> Iterator[BaseException]:
+    """Yield an error's first cause, and then each error that it led to."""
+    if error.__cause__ is not None:
+        yield from _causes(error.__cause__)
+    yield error
+
+
+def _status_of(error: Exception) -> int:
+    if isinstance(error, Refused) and error.status is not None:
+        return error.status
+    if not _is_expected(error):
+        return exit_status.FAULT
+    if _LOGIN.search(str(error)):
+        return exit_status.NO_PERMISSION
+    for cause in _causes(error):
+        match cause:
+            case ErrorReply():
+                return exit_status.FAILED
+            case Unreachable() | ProtocolFault() | ConnectionError() | TimeoutError() | BlockingIOError():
+                return exit_status.UNAVAILABLE
+            case FileNotFoundError() | NotADirectoryError() | IsADirectoryError():
+                return exit_status.NO_INPUT
+            case PermissionError():
+                return exit_status.NO_PERMISSION
+        if isinstance(cause, IronKVError) or _is_of_lmdb(cause):
+            return exit_status.FAULT
+    return exit_status.FAILED

@@ -1,0 +1,154 @@
+"""`ironkv compact`: replace a stopped node's journal by a new snapshot, and return free disk space.
+
+The tool writes both LMDB environments to `compact.new` and flushes them. It opens them again and compares the
+state. Then one rename replaces each old data file, the snapshots first. Between the two renames, a new
+snapshot stands beside the old journal. That is a valid directory: its journal only reaches back further than
+necessary. So an interruption at any point loses nothing. The next run removes `compact.new`.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import shutil
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+import lmdb
+
+from ironkv.cli import arguments, output
+from ironkv.cli.offline.create import verify_parts, write_snapshot
+from ironkv.cli.offline.data_dir import OfflineNode, Progress
+from ironkv.cli.output import as_json, line, size
+from ironkv.errors import IronKVError
+from ironkv.raft.messages import Entry, Persist, WriteId
+from ironkv.snapshots import slot_codec
+from ironkv.storage.flush import sync_directory
+from ironkv.storage.journal import Journal
+
+TEMPORARY: Final = "compact.new"
+DATA: Final = "data.mdb"
+BATCH: Final = 32
+"""Journal entries in one transaction, divided by 32."""
+
+EPILOG = """\
+The state as of the last entry known to be committed becomes a snapshot. Entries after it stay in the journal.
+The node must be stopped. The disk needs space for the new files beside the old ones. The directory is not
+changed until the new files are complete."""
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.description = (
+        "Replace a stopped node's journal by a snapshot, and rewrite both files without free pages."
+    )
+    parser.epilog = EPILOG
+    arguments.add_directory(parser)
+    parser.add_argument("--dry-run", action="store_true", help="show what would be done")
+    arguments.add_json(parser)
+    arguments.add_quiet(parser)
+
+
+def run(options: argparse.Namespace) -> int:
+    path = output.must_exist(options.directory)
+    with OfflineNode(path) as node, output.progress(options.quiet) as report:
+        before, free = sum(_sizes(path).values()), _free(node)
+        kept = max(0, node.last - node.committed)
+        digest = ""
+        if not options.dry_run and node.committed:
+            digest = compact(node, report)
+        after = sum(_sizes(path).values())
+        folded = node.committed
+    if options.json:
+        facts = {"directory": str(path), "folded_up_to": folded, "entries_kept": kept, "digest": digest}
+        as_json({**facts, "bytes_before": before, "free_before": free, "bytes_after": after})
+    elif not folded:
+        line(f"{path}: no entry is known to be committed here, so there is nothing to fold")
+    elif options.dry_run:
+        line(f"{path}: {size(before)}, {size(free)} of it free pages")
+        line(f"would fold the log up to entry {folded:,} into a snapshot, and keep {kept:,} entries")
+    else:
+        line(f"{path}: {size(before)} before, {size(after)} after")
+        line(f"folded up to entry {folded:,}, kept {kept:,} entries; state {digest}")
+    return 0
+
+
+def _sizes(path: Path) -> dict[str, int]:
+    files = [path / part / DATA for part in ("journal", "snapshots")]
+    return {str(file): file.stat().st_size for file in files if file.exists()}
+
+
+def _free(node: OfflineNode) -> int:
+    snapshots = node.snapshots.view()["bytes_free"] if node.snapshots is not None else 0
+    return int(node.journal.view()["bytes_free"]) + snapshots
+
+
+def compact(node: OfflineNode, report: Progress, step: Callable[[str], None] = lambda name: None) -> str:
+    """Compact the directory, and return the state's digest in hexadecimal.
+
+    Tests pass `step`, which is called with the name of each step before it begins.
+    """
+    temporary = node.path / TEMPORARY
+    step("clear")
+    shutil.rmtree(temporary, ignore_errors=True)
+    temporary.mkdir()
+    try:
+        return _compacted(node, temporary, report, step)
+    except (IronKVError, OSError, lmdb.Error):
+        shutil.rmtree(temporary, ignore_errors=True)  # the disk may be full
+        raise
+
+
+def _compacted(node: OfflineNode, temporary: Path, report: Progress, step: Callable[[str], None]) -> str:
+    machine = node.state(progress=report)
+    digest = slot_codec.digest_of_keyspace(machine.keyspace)
+    step("snapshots")
+    term, ahead = _term(node, machine.applied), node.journal.last_index < machine.applied
+    write_snapshot(temporary / "snapshots", machine, term, report, received=ahead)
+    step("journal")
+    _write_journal(temporary / "journal", node, machine.applied)
+    step("verify")
+    verify_parts(temporary, machine.applied, digest, report)
+    for part in ("snapshots", "journal"):
+        step(f"swap {part}")
+        (node.path / part).mkdir(exist_ok=True)
+        os.replace(temporary / part / DATA, node.path / part / DATA)
+        sync_directory(node.path / part)
+        sync_directory(node.path)
+    step("tidy")
+    shutil.rmtree(temporary, ignore_errors=True)
+    return digest.hex()
+
+
+def _term(node: OfflineNode, index: int) -> int:
+    for manifest in node.manifests:
+        if manifest.index == index:
+            return manifest.term
+    return node.journal.term(index) if index else 0
+
+
+def _write_journal(path: Path, node: OfflineNode, index: int) -> None:
+    path.mkdir(parents=True)
+    journal = Journal(path)
+    try:
+        hard = node.journal.hard
+        journal.hard = hard
+        journal.continue_after(*node.journal.position)
+        journal.reset(index, _term(node, index), recovering=hard is None or hard.recovering)
+        batch: list[Entry] = []
+
+        def put() -> None:
+            if batch and hard is not None:
+                mark = WriteId(1, hard.term, batch[-1].index)
+                journal.write(
+                    Persist(mark, hard.term, hard.voted_for, hard.commit, tuple(batch), hard.recovering)
+                )
+                batch.clear()
+
+        for entry in node.entries(index + 1):
+            batch.append(entry)
+            if len(batch) >= 32 * BATCH:
+                put()
+        put()
+    finally:
+        journal.close()

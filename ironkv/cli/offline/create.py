@@ -1,0 +1,195 @@
+"""Data directories for a new cluster: complete, or rejected by every node and tool.
+
+The snapshot and the journal are written first, then read again and compared. The identity file comes last.
+Nodes and tools reject a directory without one. So an unfinished directory, left by a crash or a full disk, is
+never taken for an empty node.
+"""
+
+from __future__ import annotations
+
+import secrets
+import shutil
+from collections.abc import Iterable
+from dataclasses import replace
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Final
+
+import lmdb
+
+from ironkv.cli.offline.data_dir import Progress
+from ironkv.commands.scripting import redis_call
+from ironkv.commands.scripting.function_libraries import function_load
+from ironkv.commands.scripting.redis_call import Context
+from ironkv.errors import Fault, IronKVError
+from ironkv.keyspace.keyspace import Keyspace
+from ironkv.raft.configuration import ALONE, Configuration
+from ironkv.replication.state_machine import StateMachine
+from ironkv.snapshots import slot_codec
+from ironkv.snapshots.capture import Capture
+from ironkv.snapshots.chunks import Chunker, Digests, extras
+from ironkv.snapshots.store import Chunk, Manifest, SnapshotStore
+from ironkv.storage.directory import locked, release, write_identity
+from ironkv.storage.journal import Journal
+
+BATCH: Final = 32
+"""Snapshot chunks in one transaction."""
+
+
+def must_be_empty(nodes: dict[str, Path]) -> None:
+    """Raise FileExistsError if a directory is not empty."""
+    for path in nodes.values():
+        if path.exists() and any(path.iterdir()):
+            unfinished = "" if (path / "identity").exists() else " (unfinished? remove it)"
+            raise FileExistsError(f"{path} is not empty{unfinished}")
+
+
+def founders(nodes: dict[str, Path]) -> Configuration:
+    """Return the members of the new cluster. A single node gets an empty configuration."""
+    return Configuration(frozenset(nodes)) if len(nodes) > 1 else ALONE
+
+
+def parent_of(nodes: dict[str, Path]) -> Path:
+    """Return the directory for temporary files: the parent of the first data directory, made if missing."""
+    parent = next(iter(nodes.values())).absolute().parent
+    parent.mkdir(parents=True, exist_ok=True)
+    return parent
+
+
+def build(
+    machine: StateMachine,
+    term: int,
+    nodes: dict[str, Path],
+    cluster: str,
+    report: Progress,
+    members: Configuration,
+) -> Manifest:
+    """Make the directories of a new cluster whose state is that of `machine`. Raises OSError, Fault."""
+    must_be_empty(nodes)
+    with TemporaryDirectory(prefix="ironkv-", dir=parent_of(nodes)) as scratch:
+        source = Path(scratch) / "snapshots"
+        manifest = write_snapshot(source, machine, term, report)
+        lay_out(nodes, cluster, members, source, manifest, report)
+    return manifest
+
+
+def lay_out(
+    nodes: dict[str, Path],
+    cluster: str,
+    members: Configuration,
+    source: Path,
+    manifest: Manifest,
+    report: Progress,
+) -> None:
+    """Make the directories from the snapshot in the LMDB environment `source`.
+
+    If one fails, all of them are removed. Raises Fault, OSError, lmdb.Error.
+    """
+    held: list[int] = []
+    begun: list[Path] = []
+    try:
+        for path in nodes.values():
+            path.mkdir(parents=True, exist_ok=True)
+            held += locked(path, make=True)
+            begun.append(path)
+            (path / "snapshots").mkdir()  # from here on the directory is not empty
+        for path in begun:
+            _write_parts(path, members, source, manifest)
+            verify_parts(path, manifest.index, manifest.digest, report)
+        for name, path in nodes.items():
+            write_identity(path, name, cluster, members, secrets.randbits(62))
+    except (IronKVError, OSError, lmdb.Error):
+        for path in begun:
+            shutil.rmtree(path, ignore_errors=True)
+        raise
+    finally:
+        release(held)
+
+
+def _write_parts(path: Path, members: Configuration, source: Path, manifest: Manifest) -> None:
+    """Write the snapshot, and an empty journal that continues it."""
+    old, new = SnapshotStore(source, readonly=True), SnapshotStore(path / "snapshots")
+    try:
+        for group, index in old.plan(manifest):
+            new.put_records(old.records(group, index))
+        new.finish(replace(manifest, membership=(0, members)))
+    finally:
+        old.close()
+        new.close()
+    journal = Journal(path / "journal")
+    try:
+        # All members begin with the same committed entries, and none has voted: they are not recovering.
+        journal.reset(manifest.index, manifest.term, recovering=False)
+    finally:
+        journal.close()
+
+
+def load_libraries(machine: StateMachine, texts: Iterable[bytes]) -> None:
+    """Load function libraries, as the leader of a cluster does. Raises CommandError."""
+    redis_call.context = Context()
+    try:
+        for text in texts:
+            function_load(machine.keyspace.database(0), [b"FUNCTION", b"LOAD", text], 0)
+    finally:
+        redis_call.context = None
+
+
+def write_snapshot(
+    path: Path, machine: StateMachine, term: int, report: Progress, *, received: bool = False
+) -> Manifest:
+    """Write the machine's whole state as the only snapshot of a new environment in `path`. Raises Fault."""
+    path.mkdir(parents=True)
+    snapshots = SnapshotStore(path)
+    try:
+        for database in machine.keyspace.used():
+            database.mark_all()
+        imaging = Capture(machine.keyspace)
+        cutter, digests = Chunker(), Digests()
+        batch: list[Chunk] = []
+        written = 0
+        for group, piece in imaging.walk():
+            if (chunk := cutter.take(group, piece)) is None:
+                continue
+            digests.add(chunk)
+            batch.append(chunk)
+            if len(batch) >= BATCH:
+                written += snapshots.put(machine.applied, batch)
+                batch = []
+                report("writing the snapshot", imaging.progress)
+        batch.append(extras(imaging.extras))
+        written += snapshots.put(machine.applied, batch)
+        stamp_ms = machine.keyspace.stamp_ms
+        held = {group: digest for group, digest in digests.by_group.items() if digest}
+        digest = slot_codec.digest_of_state(held, imaging.extras, stamp_ms)
+        manifest = Manifest(
+            machine.applied, term, machine.applied, stamp_ms, digest, machine.membership,
+            stamp_ms, keys=imaging.keys, bytes_written=written,
+        )  # fmt: skip
+        snapshots.finish(manifest, received=received)
+        return manifest
+    finally:
+        snapshots.close()
+
+
+def verify_parts(path: Path, index: int, digest: bytes, report: Progress) -> None:
+    """Open the new snapshot and journal in `path`, and compare them with the expected state. Raises Fault."""
+    snapshots, journal = (
+        SnapshotStore(path / "snapshots", readonly=True),
+        Journal(path / "journal", readonly=True),
+    )
+    try:
+        keyspace = Keyspace()
+        newest = snapshots.newest
+        if newest is None or newest.index != index:
+            raise Fault(f"{path}: the new snapshot is missing; nothing was changed")
+        for done in snapshots.load(newest, keyspace):
+            report("verifying", done)
+        if slot_codec.digest_of_keyspace(keyspace) != digest:
+            raise Fault(f"{path}: the new snapshot holds another state; nothing was changed")
+        if journal.first_index != index + 1:
+            raise Fault(f"{path}: the new journal begins at entry {journal.first_index}; nothing was changed")
+        for _ in journal.replay():
+            pass
+    finally:
+        snapshots.close()
+        journal.close()

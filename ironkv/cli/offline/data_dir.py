@@ -1,0 +1,170 @@
+"""Data directory of a stopped node, opened read-only and locked.
+
+Only a tool that asks for a writable journal changes it. The lock keeps a node from starting meanwhile.
+
+Every committed entry is visible here, but only a running cluster knows which entries are committed. The
+journal holds a commit hint, which the node updates every few writes. Entries after the hint may or may not
+have been acknowledged. The tools mark them as unsure.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any, Self
+
+from ironkv.errors import Fault
+from ironkv.raft.messages import Entry
+from ironkv.replication.state_machine import StateMachine
+from ironkv.snapshots.journal_check import find_mismatch
+from ironkv.snapshots.store import Manifest, SnapshotStore
+from ironkv.storage.directory import READABLE, first_of, locked, release
+from ironkv.storage.integrity_check import check_files
+from ironkv.storage.journal import AFTER_A_LOSS, Journal
+
+Progress = Callable[[str, float], None]
+
+
+def _silent(doing: str, done: float) -> None:
+    pass
+
+
+class OfflineNode:
+    """Data directory of a stopped node: journal, snapshots and identity.
+
+    The constructor raises Fault if the path is not a data directory, is damaged, or is in use by a node.
+    With `accept_loss`, a journal that has lost its last writes is opened all the same (`loss`).
+    """
+
+    def __init__(self, path: Path, *, writable: bool = False, accept_loss: bool = False) -> None:
+        self.path = path
+        if not (path / "identity").is_file():
+            raise Fault(f"{path} is no data directory of an IronKV node: it has no identity file")
+        self.identity = _identity(path / "identity")
+        self.first = first_of(self.identity)
+        """Members of the cluster when the directory was created."""
+        self._locks = _taken(path)
+        try:
+            check_files(path)
+            self.journal = Journal(path / "journal", readonly=not writable, accept_loss=True)
+            there = (path / "snapshots" / "data.mdb").exists()
+            self.snapshots = SnapshotStore(path / "snapshots", readonly=True) if there else None
+        except BaseException:
+            release(self._locks)
+            raise
+        mismatch = find_mismatch(self.journal, self.snapshots) if self.snapshots is not None else None
+        self.loss = mismatch or self.journal.loss
+        """Reason why the directory may lack acknowledged writes, or None."""
+        if self.loss is not None and not accept_loss:
+            self.close()
+            raise Fault(f"{self.loss}. {AFTER_A_LOSS}")
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        self.journal.close()
+        if self.snapshots is not None:
+            self.snapshots.close()
+        release(self._locks)
+
+    @property
+    def manifests(self) -> list[Manifest]:
+        """Manifests of all complete snapshots, oldest first."""
+        return self.snapshots.manifests if self.snapshots is not None else []
+
+    @property
+    def committed(self) -> int:
+        """Last index known to be committed. A restarted node applies entries up to here by itself."""
+        newest = self.manifests[-1].index if self.manifests else 0
+        return max(newest, min(self.journal.commit, self.journal.last_index))
+
+    @property
+    def last(self) -> int:
+        """Index of the last entry, committed or not."""
+        return max(self.committed, self.journal.last_index)
+
+    @property
+    def last_term(self) -> int:
+        """Term of the last entry. §5.4.1: the log with the higher last term is newer, even if shorter."""
+        newest = self.manifests[-1].term if self.manifests else 0
+        last = self.journal.term(self.journal.last_index) if self.journal.last_index else 0
+        return max(newest, last)
+
+    @property
+    def reach(self) -> tuple[int, int]:
+        """First and last index at which the state can be rebuilt."""
+        joined = [manifest.index for manifest in self.manifests if self._joins(manifest)]
+        if not joined or self.journal.first_index == 1:  # replay can begin with an empty state
+            return self.journal.first_index - 1, self.last
+        return min(joined), self.last
+
+    def _joins(self, manifest: Manifest) -> bool:
+        """Return True if the journal continues the snapshot without a gap."""
+        return self.journal.first_index <= manifest.index + 1
+
+    def entries(self, first: int = 0, last: int = 1 << 62) -> Iterator[Entry]:
+        """Yield the journal's entries from `first` to `last`, each verified as it is read."""
+        for entry in self.journal.replay(first):
+            if entry.index > last:
+                return
+            yield entry
+
+    def state(self, index: int | None = None, progress: Progress = _silent) -> StateMachine:
+        """Return the state machine as of entry `index` (default: `committed`). Raises Fault."""
+        index = self.committed if index is None else index
+        machine = StateMachine()
+        machine.membership = 0, self.first
+        begin = self._snapshot_before(index)
+        if begin is not None:
+            assert self.snapshots is not None
+            for done in self.snapshots.load(begin, machine.keyspace):
+                progress("loading the snapshot", done)
+            machine.applied = begin.index
+            if begin.membership[0]:
+                machine.membership = begin.membership
+        first = machine.applied + 1
+        for entry in self.entries(first, index):
+            machine.apply(entry)
+            progress("replaying the journal", (entry.index + 1 - first) / max(index + 1 - first, 1))
+        if machine.applied != index:
+            raise Fault(f"{self.path} ends at entry {machine.applied}: entry {index} does not exist")
+        return machine
+
+    def _snapshot_before(self, index: int) -> Manifest | None:
+        found = [
+            each
+            for each in self.manifests
+            if each.index == index or (each.index < index and self._joins(each))
+        ]
+        if found:
+            return found[-1]
+        if self.journal.first_index > 1:
+            first, last = self.reach
+            raise Fault(f"{self.path} can show entries {first} to {last}: entry {index} is out of reach")
+        return None
+
+
+def _identity(file: Path) -> dict[str, Any]:
+    try:
+        found = json.loads(file.read_bytes())
+    except (OSError, ValueError) as error:
+        raise Fault(f"{file} cannot be read: {error}") from error
+    if not isinstance(found, dict) or "node" not in found:
+        raise Fault(f"{file} is not an identity file of an IronKV node")
+    if found.get("format") not in READABLE:
+        raise Fault(f"{file} has format {found.get('format')!r}, this ironkv reads {READABLE[-1]}")
+    return found
+
+
+def _taken(path: Path) -> list[int]:
+    try:
+        return locked(path, make=False)
+    except BlockingIOError as error:
+        raise Fault(f"{path} is in use: stop its node first") from error
+    except OSError as error:
+        raise Fault(f"{path}: {error.strerror}") from error

@@ -1,0 +1,406 @@
+"""`ironkv dump`: show the contents of a stopped node's directory, now or at an earlier journal index."""
+
+from __future__ import annotations
+
+import argparse
+import csv
+import heapq
+import json
+import sys
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from datetime import UTC, datetime
+from itertools import islice
+from typing import Any
+
+from ironkv.cli import arguments, output
+from ironkv.cli.offline import key_listing
+from ironkv.cli.offline.data_dir import OfflineNode
+from ironkv.cli.offline.key_listing import Key
+from ironkv.cli.output import as_json, out, quoted, shown, styled, table
+from ironkv.client.connection import encode
+from ironkv.commands.admin.slowlog import without_secrets
+from ironkv.commands.scripting.effects import EFFECTS, as_redis_commands
+from ironkv.keyspace.keyspace import DATABASES
+from ironkv.raft.configuration import Configuration
+from ironkv.raft.messages import Entry, EntryKind
+from ironkv.replication import entry_codec
+from ironkv.replication.state_machine import StateMachine
+
+BIGGEST = 10
+VALUE_SHOWN = 200
+"""Maximum bytes or elements of a value that are shown without --full."""
+
+EPILOG = """\
+examples:
+  ironkv dump data/node1                        overview: node, journal, snapshots, keys
+  ironkv dump data/node1 --log --from 1000      commands from entry 1000 on, one per line
+  ironkv dump data/node1 --keys 'user:*'        keys with type, size and expiry time
+  ironkv dump data/node1 --key user:7 --at 900  the key as of entry 900
+  ironkv dump data/node1 --format resp | redis-cli -p 6390 --pipe
+                                                copy everything into another Redis or IronKV
+
+The node must be stopped. The tool changes nothing. `?` marks entries that may not have been committed: only
+the running cluster knows. By default the state is that of the last entry known to be committed (see --at)."""
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.epilog = EPILOG
+    arguments.add_directory(parser)
+    parser.add_argument(
+        "--accept-loss", action="store_true", help="show a journal that has lost its last writes"
+    )
+    what = parser.add_mutually_exclusive_group()
+    what.add_argument("--log", action="store_true", help="the journal's entries, one command per line")
+    what.add_argument("--keys", metavar="PATTERN", help="the keys that match a glob pattern")
+    what.add_argument("--key", metavar="KEY", help="one key: type, encoding, expiry time, value")
+    parser.add_argument(
+        "--from", type=arguments.index, default=0, dest="first", metavar="I", help="first entry of --log"
+    )
+    parser.add_argument(
+        "--to", type=arguments.index, default=1 << 62, dest="last", metavar="J", help="last entry of --log"
+    )
+    parser.add_argument("--at", type=arguments.index, metavar="INDEX", help="the state as of this entry")
+    parser.add_argument(
+        "--db", type=arguments.integer(0, DATABASES - 1), metavar="N", help="only this database"
+    )
+    parser.add_argument("--full", action="store_true", help="show whole values")
+    parser.add_argument(
+        "--format",
+        choices=("table", "json", "resp", "csv"),
+        default="table",
+        help="output format (default: table)",
+    )
+    parser.add_argument(
+        "--json", action="store_const", const="json", dest="format", help="the same as --format json"
+    )
+    arguments.add_quiet(parser)
+
+
+def run(options: argparse.Namespace) -> int:
+    with OfflineNode(output.must_exist(options.directory), accept_loss=options.accept_loss) as node:
+        if options.log:
+            _log(node, options)
+        else:
+            _state(node, options)
+    return 0
+
+
+# -- the log
+
+
+def _log(node: OfflineNode, options: argparse.Namespace) -> None:
+    writer = csv.writer(sys.stdout) if options.format == "csv" else None
+    for entry in node.entries(options.first, options.last):
+        sure = entry.index <= node.committed
+        stamp_ms, lines = lines_of(entry)
+        for database, words in lines:
+            if options.db is not None and database not in (options.db, None):
+                continue
+            if options.format == "json":
+                record = {
+                    "index": entry.index, "term": entry.term, "stamp_ms": stamp_ms, "committed": sure,
+                    "db": database, "command": [shown(word) for word in words],
+                }  # fmt: skip
+                print(json.dumps(record))
+            elif options.format == "resp":
+                if words and words[0] not in (b"NOOP", b"TICK", b"MEMBERS"):
+                    sys.stdout.buffer.write(encode([b"SELECT", b"%d" % (database or 0)]) + encode(words))
+            elif writer is not None:
+                writer.writerow([entry.index, entry.term, stamp_ms, int(sure), database, *map(shown, words)])
+            else:
+                text = " ".join([words[0].decode("ascii", "replace"), *map(quoted, words[1:])])
+                mark = " " if sure else "?"
+                print(f"{entry.index}{mark} t{entry.term} {_time(stamp_ms)} {_db(database)} {text}")
+
+
+def lines_of(entry: Entry) -> tuple[int, list[tuple[int | None, list[bytes]]]]:
+    """Return (stamp_ms, [(database, command)]).
+
+    An entry without commands gives one pseudo-command: MEMBERS, NOOP or TICK.
+    """
+    if entry.kind is EntryKind.CONFIG:
+        return 0, [(None, [b"MEMBERS", entry.data])]
+    if entry.kind is not EntryKind.BATCH:
+        return 0, [(None, [b"NOOP", entry.data] if entry.data else [b"NOOP"])]
+    stamp_ms, items = entry_codec.decode(entry.data)
+    return stamp_ms, list(_commands(items)) or [(None, [b"TICK"])]
+
+
+def _commands(items: Iterable[Any]) -> Iterator[tuple[int | None, list[bytes]]]:
+    database = 0
+    for item in items:
+        if isinstance(item, int):
+            database = item
+        elif item[0] == EFFECTS and len(item) == 2:
+            effects = list(as_redis_commands(item[1]))
+            is_one = sum(type(each) is list for each in effects) == 1
+            if not is_one:
+                yield database, [b"MULTI"]
+            yield from _commands([database, *effects])
+            if not is_one:
+                yield database, [b"EXEC"]
+        elif item[0] == b"EXEC" and len(item) == 3 and isinstance(item[2], list):
+            yield database, [b"MULTI"]
+            yield from _commands([database, *item[2]])
+            yield database, [b"EXEC"]
+        elif item[0] == b"IRONKV":
+            yield database, without_secrets(item)
+        else:
+            yield database, item
+
+
+def _db(database: int | None) -> str:
+    return "-" if database is None else f"db{database}"
+
+
+def _time(ms: int) -> str:
+    if not ms:
+        return "-"
+    return datetime.fromtimestamp(ms / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%S.%f")[:-3] + "Z"
+
+
+# -- the state
+
+
+def _state(node: OfflineNode, options: argparse.Namespace) -> None:
+    with output.progress(options.quiet) as report:
+        machine = node.state(options.at, report)
+    pattern = b"*" if options.keys is None else options.keys.encode("utf-8", "surrogateescape")
+    if options.key is not None:
+        name = options.key.encode("utf-8", "surrogateescape")
+        found = [key for key in key_listing.keys(machine.keyspace, options.db) if key.name == name]
+        if not found:
+            raise FileNotFoundError(f"no key {shown(name)} at entry {machine.applied}")
+        _values(found, options)
+    elif options.format == "resp":
+        if options.at is None and machine.applied < node.last:
+            print(
+                f"warning: the entries after {machine.applied} are not known to be committed, so the last "
+                f"writes may be missing. --at {node.last} includes them",
+                file=sys.stderr,
+            )
+        if options.keys is None and options.db is None:
+            for library in machine.keyspace.libraries:
+                sys.stdout.buffer.write(encode([b"FUNCTION", b"LOAD", b"REPLACE", library.text]))
+        _as_commands(key_listing.keys(machine.keyspace, options.db, pattern))
+    elif options.keys is not None or options.format == "csv":
+        _keys(key_listing.keys(machine.keyspace, options.db, pattern), options)
+    else:
+        _overview(node, machine, options)
+
+
+def _as_commands(keys: Iterable[Key]) -> None:
+    write, database = sys.stdout.buffer.write, None
+    for key in keys:
+        if key.database != database:
+            database = key.database
+            write(encode([b"SELECT", b"%d" % database]))
+        for command in key_listing.commands(key):
+            write(encode(command))
+    sys.stdout.buffer.flush()
+
+
+def _row(key: Key) -> dict[str, Any]:
+    return {
+        "db": key.database,
+        "key": shown(key.name),
+        "type": key.type,
+        "encoding": key.encoding,
+        "elements": key.elements,
+        "bytes": key.bytes,
+        "deadline_ms": key.deadline_ms,
+    }
+
+
+def _keys(keys: Iterable[Key], options: argparse.Namespace) -> None:
+    if options.format == "json":
+        for key in keys:
+            print(json.dumps(_row(key)))
+    elif options.format == "csv":
+        writer = csv.writer(sys.stdout)
+        writer.writerow(["db", "key", "type", "encoding", "elements", "bytes", "deadline_ms"])
+        writer.writerows(_row(key).values() for key in keys)
+    else:
+        rows = table("", "db", "key", "type", "encoding", ">elements", ">bytes", "dies")
+        for key in keys:
+            row = _row(key)
+            output.row(
+                rows, str(key.database), row["key"], key.type, key.encoding, f"{key.elements:,}",
+                f"{key.bytes:,}", _time(key.deadline_ms or 0),
+            )  # fmt: skip
+        output.report(rows)
+
+
+def _values(keys: Sequence[Key], options: argparse.Namespace) -> None:
+    if options.format == "json":
+        as_json(
+            [{**_row(key), "value": key_listing.plain(key.value), **_field_deadlines(key)} for key in keys]
+        )
+        return
+    if options.format == "resp":
+        _as_commands(keys)
+        return
+    if options.format == "csv":
+        writer = csv.writer(sys.stdout)
+        writer.writerows(parts for key in keys for parts in _parts(key_listing.plain(key.value), 0))
+        return
+    for key in keys:
+        where = f"  db{key.database}  {key.type} ({key.encoding})"
+        out.print(styled(shown(key.name), where, "bold"), soft_wrap=True)
+        unit = "bytes" if type(key.value) is bytes else "elements"
+        expires = f", expires {_time(key.deadline_ms)}" if key.deadline_ms else ""
+        out.print(f"{key.elements:,} {unit}{expires}")
+        _value(key_listing.plain(key.value), 0 if options.full else VALUE_SHOWN)
+        for field, deadline_ms in _field_deadlines(key).get("field_deadlines_ms", {}).items():
+            print(f"  {field} expires {_time(deadline_ms)}")
+
+
+def _field_deadlines(key: Key) -> dict[str, dict[str, int]]:
+    """Return the deadlines of a hash's fields as an entry for JSON, or nothing if there are none."""
+    found = key.value.deadlines_by_field() if key.type == "hash" else {}
+    return {"field_deadlines_ms": {shown(field): at for field, at in found.items()}} if found else {}
+
+
+def _value(value: Any, maximum: int) -> None:
+    if isinstance(value, bytes):
+        print(shown(value, maximum))
+        return
+    for parts in islice(_parts(value, maximum), maximum or None):
+        print("  " + "  ".join(parts))
+    if maximum and len(value) > maximum:
+        print(f"  … and {len(value) - maximum:,} more (--full shows them)")
+
+
+def _parts(value: Any, maximum: int) -> Iterator[list[str]]:
+    """Yield the cells of one line per element: the element, or its name and its value."""
+    if isinstance(value, bytes):
+        yield [shown(value, maximum)]
+        return
+    for item in value.items() if isinstance(value, dict) else value:
+        flat: list[Any] = []
+        for part in item if isinstance(item, tuple) else (item,):
+            flat.extend(part if isinstance(part, list | tuple) else (part,))
+        yield [shown(part, maximum) if isinstance(part, bytes) else str(part) for part in flat]
+
+
+# -- the whole
+
+
+def _overview(node: OfflineNode, machine: StateMachine, options: argparse.Namespace) -> None:
+    facts = overview(node, machine)
+    if options.format == "json":
+        as_json(facts)
+        return
+    for name in ("node", "journal"):
+        rows = table(name, "", "")
+        for key, value in facts[name].items():
+            output.row(rows, key, output.size(value) if key.startswith("bytes") else str(value))
+        out.print(rows, "")
+    rows = table("snapshots", ">index", ">term", "taken", ">keys", ">written", "digest")
+    for each in facts["snapshots"]:
+        output.row(
+            rows,
+            f"{each['index']:,}", str(each["term"]), _time(each["taken_ms"]), f"{each['keys']:,}",
+            output.size(each["bytes_written"]), each["digest"],
+        )  # fmt: skip
+    out.print(rows, "")
+    state = facts["state"]
+    where = f" at entry {state['index']:,}, {_time(state['stamp_ms'])}: {state['keys']:,} keys"
+    out.print(styled("state", where, "bold"))
+    out.print(f"{state['with_deadline']:,} with a deadline, {state['dead']:,} expired but not purged yet\n")
+    rows = table("keys by type", "db", "type", ">keys", ">elements", ">bytes")
+    for each in state["types"]:
+        output.row(
+            rows,
+            str(each["db"]),
+            each["type"],
+            f"{each['keys']:,}",
+            f"{each['elements']:,}",
+            output.size(each["bytes"]),
+        )
+    out.print(rows, "")
+    rows = table("biggest keys", "db", "key", "type", ">elements", ">bytes")
+    for each in state["biggest"]:
+        output.row(
+            rows,
+            str(each["db"]),
+            each["key"],
+            each["type"],
+            f"{each['elements']:,}",
+            output.size(each["bytes"]),
+        )
+    out.print(rows)
+
+
+def _members(configuration: Configuration) -> str:
+    """Return the members as text, with learners and leaving members marked."""
+    leaving = configuration.outgoing - configuration.voters
+    shown = [*sorted(configuration.voters), *(f"{each} (learner)" for each in sorted(configuration.learners))]
+    return ", ".join([*shown, *(f"{each} (leaving)" for each in sorted(leaving))]) or "alone"
+
+
+def overview(node: OfflineNode, machine: StateMachine) -> dict[str, Any]:
+    """Return facts about node, journal, snapshots and state, ready for JSON."""
+    journal = node.journal
+    view = journal.view()
+    hard = journal.hard
+    return {
+        "node": {
+            "node": node.identity.get("node"),
+            "cluster": node.identity.get("cluster"),
+            "members": _members(machine.membership[1]),
+            "term": journal.term_now,
+            "voted for": journal.voted_for or "nobody",
+            "fresh": "yes: it does not vote yet" if hard is not None and hard.recovering else "no",
+        },
+        "journal": {
+            "first entry": journal.first_index,
+            "last entry": journal.last_index,
+            "of term": node.last_term,
+            "certainly committed up to": node.committed,
+            "state can be shown at": f"{node.reach[0]} to {node.reach[1]}",
+            "bytes": int(view["bytes_used"]),
+            "bytes free in it": int(view["bytes_free"]),
+            "bytes of snapshots": node.snapshots.view()["bytes_used"] if node.snapshots else 0,
+            "bytes free in these": node.snapshots.view()["bytes_free"] if node.snapshots else 0,
+        },
+        "snapshots": [
+            {
+                "index": each.index, "term": each.term, "taken_ms": each.taken_ms, "keys": each.keys,
+                "bytes_written": each.bytes_written, "digest": each.digest.hex(),
+            }
+            for each in node.manifests
+        ],
+        "state": _census(machine),
+    }  # fmt: skip
+
+
+def _census(machine: StateMachine) -> dict[str, Any]:
+    counts: Counter[tuple[int, str]] = Counter()
+    elements: Counter[tuple[int, str]] = Counter()
+    sizes: Counter[tuple[int, str]] = Counter()
+    biggest: list[tuple[int, int, dict[str, Any]]] = []
+    mortal = 0
+    for number, key in enumerate(key_listing.keys(machine.keyspace)):
+        kind, weight = (key.database, key.type), key.bytes
+        counts[kind] += 1
+        elements[kind] += key.elements
+        sizes[kind] += weight
+        mortal += key.deadline_ms is not None
+        if len(biggest) < BIGGEST:
+            heapq.heappush(biggest, (weight, number, _row(key)))
+        elif weight > biggest[0][0]:
+            heapq.heapreplace(biggest, (weight, number, _row(key)))
+    return {
+        "index": machine.applied,
+        "stamp_ms": machine.keyspace.stamp_ms,
+        "keys": counts.total(),
+        "with_deadline": mortal,
+        "dead": sum(map(len, machine.keyspace.used())) - counts.total(),
+        "types": [
+            {"db": db, "type": kind, "keys": count, "elements": elements[db, kind], "bytes": sizes[db, kind]}
+            for (db, kind), count in sorted(counts.items())
+        ],
+        "biggest": [row for _, _, row in sorted(biggest, key=lambda each: each[:2], reverse=True)],
+    }

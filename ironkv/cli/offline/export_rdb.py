@@ -1,0 +1,122 @@
+"""`ironkv export DIR dump.rdb`: write the state in a stopped node's data directory as an RDB file.
+
+A node records its commit index only now and then. So by default the tool exports all entries of the
+directory. These include every write that the node has acknowledged. The last ones may be writes with unknown
+outcome.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import sys
+import time
+from collections.abc import Iterator
+
+from ironkv.cli import arguments, output
+from ironkv.cli.failure import Refused
+from ironkv.cli.offline import key_listing
+from ironkv.cli.offline.data_dir import OfflineNode
+from ironkv.keyspace.keyspace import Keyspace
+from ironkv.rdb import file
+from ironkv.rdb.file import Item
+from ironkv.rdb.values import FORMATS, VERSION, VERSION_FIELDS, VERSION_MAX, VERSION_VALKEY
+from ironkv.storage.directory import replacing
+
+
+def items(keyspace: Keyspace) -> Iterator[Item]:
+    """Yield every key that has not expired at the state's own time."""
+    for key in key_listing.keys(keyspace):
+        yield Item(key.database, key.name, key.value, key.deadline_ms)
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.description = "Write the data of a stopped node as an RDB file that Redis or Valkey can load."
+    parser.epilog = "The directory is not changed. Export from the last leader: a follower may lack writes."
+    arguments.add_directory(parser)
+    parser.add_argument("file", type=arguments.path, metavar="FILE", help="file to write, such as dump.rdb")
+    upto = parser.add_mutually_exclusive_group()
+    upto.add_argument(
+        "--at", type=arguments.index, metavar="INDEX", help="the state as of this entry of the log"
+    )
+    upto.add_argument(
+        "--certain",
+        action="store_true",
+        help="export only entries known to be committed: the last writes may be missing",
+    )
+    parser.add_argument("--force", action="store_true", help="replace the file if it exists")
+    target = parser.add_mutually_exclusive_group()
+    target.add_argument(
+        "--format",
+        choices=FORMATS,
+        default="redis",
+        help="redis: RDB version 10, which Redis 7.0 and later and Valkey load, or 12 for Redis 7.4 and "
+        "later if hash fields have deadlines; valkey: version 80, with these deadlines, for Valkey 9.0 "
+        "and later (default: %(default)s)",
+    )
+    target.add_argument(
+        "--rdb-version",
+        type=int,
+        choices=(*range(VERSION, VERSION_MAX + 1), VERSION_VALKEY),
+        help="exactly this version. 11 is for Redis 7.2 and later, and Valkey, and adds the last active "
+        "time of stream consumers",
+    )
+    arguments.add_json(parser)
+    arguments.add_quiet(parser)
+
+
+def _index(node: OfflineNode, options: argparse.Namespace) -> int:
+    if options.certain:
+        return node.committed
+    return node.last if options.at is None else int(options.at)
+
+
+def _version(keyspace: Keyspace, options: argparse.Namespace) -> int:
+    """Return the RDB version of the file, and warn if fewer servers can load it. Raises Refused."""
+    version: int = options.rdb_version or FORMATS[options.format]
+    if version >= VERSION_FIELDS or not keyspace.has_field_deadlines():
+        return version
+    if options.rdb_version:
+        raise Refused(
+            f"hash fields have deadlines, which RDB version {version} cannot hold: use --format redis for "
+            "Redis 7.4 and later, or --format valkey for Valkey 9.0 and later"
+        )
+    print(
+        "warning: hash fields have deadlines, so only Redis 7.4 and later can load the file. For Valkey 9.0 "
+        "and later, use --format valkey",
+        file=sys.stderr,
+    )
+    return VERSION_FIELDS
+
+
+def run(options: argparse.Namespace) -> int:
+    """Export the state, and return the exit status. Raises Fault, Refused, OSError."""
+    began = time.monotonic()
+    if options.file.exists() and not options.force:
+        raise FileExistsError(f"{options.file} exists already (--force replaces it)")
+    with OfflineNode(output.must_exist(options.directory)) as node:
+        with output.progress(options.quiet) as report:
+            machine = node.state(_index(node, options), report)
+        aux = {"redis-ver": "7.2.0", "redis-bits": "64", "ctime": str(int(time.time()))}
+        aux |= {"ironkv-node": str(node.identity["node"]), "ironkv-index": str(machine.applied)}
+        libraries = [library.text for library in machine.keyspace.libraries]
+        version = _version(machine.keyspace, options)
+        with replacing(options.file) as stream:
+            count = file.write(stream, items(machine.keyspace), aux=aux, libraries=libraries, version=version)
+    seconds = time.monotonic() - began
+    if options.json:
+        size = options.file.stat().st_size
+        print(
+            json.dumps(
+                {
+                    "keys": count,
+                    "index": machine.applied,
+                    "bytes": size,
+                    "rdb_version": version,
+                    "seconds": round(seconds, 3),
+                }
+            )
+        )
+    else:
+        print(f"{count:,} keys as of entry {machine.applied:,} written to {options.file} in {seconds:.1f} s")
+    return 0

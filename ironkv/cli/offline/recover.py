@@ -1,0 +1,110 @@
+"""`ironkv recover`: make a new single-node cluster from one directory after permanent loss of the quorum."""
+
+from __future__ import annotations
+
+import argparse
+from pathlib import Path
+
+from ironkv.cli import arguments, output
+from ironkv.cli.failure import WrongUsage
+from ironkv.cli.offline.create import build
+from ironkv.cli.offline.data_dir import OfflineNode
+from ironkv.cli.output import as_json, line
+from ironkv.errors import Fault
+from ironkv.raft.configuration import Configuration
+
+EPILOG = """\
+examples:
+  ironkv recover data/node3 --into data/node3-new --cluster shop2 --dry-run     show what it would hold
+  ironkv recover data/node3 --into data/node3-new --cluster shop2
+
+Use this tool only when a majority of the nodes is lost permanently. If a majority can be brought back, bring
+it back: then nothing is lost. Of the remaining nodes, choose the one with the highest term in its last entry.
+If several have this term, choose the highest index (`ironkv dump DIR`). A longer log of an older term lacks
+the newer entries. Entries that only the lost nodes held are lost. Entries of this directory that were never
+acknowledged become committed.
+
+A directory whose journal has lost its last writes is refused. If there is no better one, `--accept-loss`
+uses the entries before the damage.
+
+The old directory is not changed. The new cluster needs another name, so that no node of the old cluster can
+join it. Set `cluster.name`, leave only this node in `cluster.nodes`, and start it. Then add new nodes with
+`--join`."""
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.description = (
+        "Create a new cluster of one node from one directory of a cluster that has lost its majority."
+    )
+    parser.epilog = EPILOG
+    arguments.add_directory(parser)
+    parser.add_argument(
+        "--into", type=arguments.path, required=True, metavar="NEW", help="data directory to create"
+    )
+    parser.add_argument(
+        "--cluster", type=arguments.name, required=True, metavar="NAME", help="name of the new cluster"
+    )
+    parser.add_argument(
+        "--accept-loss", action="store_true", help="use a journal that has lost its last writes"
+    )
+    parser.add_argument("-y", "--yes", action="store_true", help="do not ask for confirmation")
+    parser.add_argument("--dry-run", action="store_true", help="show what would be done")
+    arguments.add_json(parser)
+    arguments.add_quiet(parser)
+
+
+def run(options: argparse.Namespace) -> int:
+    if options.json and not (options.yes or options.dry_run):
+        raise WrongUsage("--json cannot ask for confirmation: add --yes or --dry-run")
+    into: Path = options.into
+    if into.exists():
+        raise FileExistsError(f"{into} exists already")
+    node = OfflineNode(output.must_exist(options.directory), accept_loss=options.accept_loss)
+    with node, output.progress(options.quiet) as report:
+        name, old = str(node.identity["node"]), node.identity.get("cluster")
+        if old == options.cluster:
+            raise Fault(
+                f"the old cluster is named {old!r} too, and its nodes could join: choose another name"
+            )
+        if not node.last:
+            raise Fault(f"{options.directory} holds no entries")
+        hard = node.journal.hard
+        if hard is not None and hard.recovering:
+            raise Fault(f"{options.directory} is recovering and lacks entries: use another node's directory")
+        machine = node.state(node.last, report)
+        members = sorted(machine.membership[1].everybody - {name})
+        facts = {
+            "node": name, "cluster": options.cluster, "was": old, "left behind": members,
+            "last entry": node.last, "of term": node.last_term, "unsure entries": node.last - node.committed,
+            "keys": sum(len(database) for database in machine.keyspace.used()),
+        }  # fmt: skip
+        if node.loss is not None:
+            facts["accepted loss"] = node.loss
+        _print(options, facts)
+        if options.dry_run or not (options.yes or _agreed(options.cluster)):
+            return 0 if options.dry_run else 1
+        alone = Configuration(frozenset({name}))
+        manifest = build(machine, node.last_term, {name: into}, options.cluster, report, alone)
+    if options.json:
+        as_json({**facts, "directory": str(into), "digest": manifest.digest.hex()})
+    else:
+        line(f"cluster {options.cluster}: {name} in {into}; state {manifest.digest.hex()}")
+    return 0
+
+
+def _print(options: argparse.Namespace, facts: dict[str, object]) -> None:
+    if options.json:
+        if options.dry_run:
+            as_json(facts)
+        return
+    for name, value in facts.items():
+        line(f"{name:>15}  {', '.join(value) if isinstance(value, list) else value}")
+    line("Entries that only the other nodes hold are lost. Unsure entries become committed.")
+
+
+def _agreed(cluster: str) -> bool:
+    """Return True if the user confirms by typing the new name."""
+    try:
+        return input(f"Type the new cluster's name ({cluster}) to go on: ").strip() == cluster
+    except EOFError:
+        return False

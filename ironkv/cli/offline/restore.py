@@ -1,0 +1,170 @@
+"""`ironkv restore`: make data directories for a new cluster from a backup and, if given, a later journal."""
+
+from __future__ import annotations
+
+import argparse
+from dataclasses import replace
+from datetime import datetime
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from ironkv.cli import arguments, output
+from ironkv.cli.failure import WrongUsage
+from ironkv.cli.offline.backup_file import Reader
+from ironkv.cli.offline.create import founders, lay_out, must_be_empty, parent_of, write_snapshot
+from ironkv.cli.offline.data_dir import OfflineNode, Progress
+from ironkv.cli.output import as_json, line
+from ironkv.errors import Fault
+from ironkv.raft.messages import Entry, EntryKind
+from ironkv.replication import entry_codec
+from ironkv.replication.state_machine import StateMachine
+from ironkv.snapshots.store import Manifest, SnapshotStore
+
+EPILOG = """\
+examples:
+  ironkv restore monday.backup --cluster shop2 --into node1=data/node1 --into node2=data/node2 ...
+  ironkv restore monday.backup --cluster shop2 --into a=data/a --journal old/a --at 2026-11-23T10:15:00Z
+
+The new cluster needs another name, so that no node of the old cluster can join it. Set `cluster.name` and the
+nodes' ids accordingly. A single --into makes a node that runs alone. --journal names the data directory of a
+stopped node. Its entries after the backup that are known to be committed are added, up to --at (an entry or a
+time)."""
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.epilog = EPILOG
+    parser.add_argument("file", type=arguments.path, metavar="FILE", help="file of `ironkv backup`")
+    parser.add_argument(
+        "--into", action=arguments.NodeDirectories, required=True, metavar="ID=DIR",
+        help="a node and the data directory to create; repeat it for each node",
+    )  # fmt: skip
+    parser.add_argument(
+        "--cluster", type=arguments.name, required=True, metavar="NAME", help="name of the new cluster"
+    )
+    parser.add_argument(
+        "--same-name", action="store_true", help="allow the old cluster's name for the new one"
+    )
+    parser.add_argument(
+        "--journal", type=arguments.path, metavar="DIR", help="a stopped node with entries after the backup"
+    )
+    parser.add_argument(
+        "--at", metavar="INDEX|TIME", help="with --journal: the last entry or time to restore"
+    )
+    arguments.add_json(parser)
+    arguments.add_quiet(parser)
+
+
+def run(options: argparse.Namespace) -> int:
+    if options.at is not None and not options.journal:
+        raise WrongUsage("--at needs --journal: a backup holds the state as of one entry only")
+    nodes: dict[str, Path] = options.into
+    must_be_empty(nodes)
+    with Reader(output.must_exist(options.file)) as reader, output.progress(options.quiet) as report:
+        header = reader.header
+        if header.cluster == options.cluster and not options.same_name:
+            raise Fault(
+                f"the backup is of a cluster named {options.cluster!r} too, and its nodes could join: choose "
+                "another name (or --same-name if the old cluster is gone)"
+            )
+        with TemporaryDirectory(prefix="ironkv-restore-", dir=parent_of(nodes)) as scratch:
+            source = Path(scratch) / "snapshots"
+            manifest = _unpack(reader, source)
+            if options.journal:
+                manifest, source = _wind_on(source, manifest, header.cluster, options, Path(scratch), report)
+            lay_out(nodes, options.cluster, founders(nodes), source, manifest, report)
+    if options.json:
+        directories = {name: str(path) for name, path in nodes.items()}
+        as_json({"index": manifest.index, "digest": manifest.digest.hex(), "directories": directories})
+    else:
+        names = ", ".join(f"{name} in {path}" for name, path in nodes.items())
+        line(f"cluster {options.cluster}: {names}; entry {manifest.index:,}, {manifest.keys:,} keys")
+        line(f"state {manifest.digest.hex()}")
+    return 0
+
+
+def _unpack(reader: Reader, path: Path) -> Manifest:
+    """Write the backup's snapshot to a new LMDB environment in `path`."""
+    path.mkdir()
+    snapshots = SnapshotStore(path)
+    try:
+        for records in reader.records():
+            snapshots.put_records(records)
+        manifest = replace(reader.header.manifest, base=reader.header.manifest.index)
+        snapshots.finish(manifest)
+        return manifest
+    finally:
+        snapshots.close()
+
+
+def _load(path: Path, manifest: Manifest, report: Progress) -> StateMachine:
+    snapshots = SnapshotStore(path, readonly=True)
+    try:
+        machine = StateMachine()
+        for done in snapshots.load(manifest, machine.keyspace):
+            report("loading the backup", done)
+        machine.applied = manifest.index
+        return machine
+    finally:
+        snapshots.close()
+
+
+def _wind_on(
+    source: Path,
+    manifest: Manifest,
+    cluster: str,
+    options: argparse.Namespace,
+    scratch: Path,
+    report: Progress,
+) -> tuple[Manifest, Path]:
+    """Apply later entries from a stopped node's journal, up to an index or a time.
+
+    Returns the manifest and the path of the new snapshot. Raises Fault.
+    """
+    machine = _load(source, manifest, report)
+    term = manifest.term
+    with OfflineNode(output.must_exist(options.journal)) as node:
+        if node.identity.get("cluster") != cluster:
+            raise Fault(
+                f"{options.journal} is of cluster {node.identity.get('cluster')!r}, the backup of {cluster!r}"
+            )
+        if node.journal.first_index > manifest.index + 1:
+            raise Fault(
+                f"{options.journal} begins at entry {node.journal.first_index}, the backup ends at "
+                f"{manifest.index}: entries are missing between them"
+            )
+        if node.journal.last_index >= manifest.index and node.journal.term(manifest.index) != manifest.term:
+            raise Fault(f"{options.journal} and the backup have different entries {manifest.index}")
+        index, until_ms = _limit(options.at)
+        if index < manifest.index or until_ms < manifest.stamp_ms:
+            raise Fault(f"--at {options.at} is before the backup: use an older backup")
+        if node.committed < index < 1 << 62:
+            raise Fault(
+                f"{options.journal} is committed only up to {node.committed}: {index} is out of reach"
+            )
+        for entry in node.entries(manifest.index + 1, min(index, node.committed)):
+            if _stamp(entry) > until_ms:
+                break
+            machine.apply(entry)
+            term = entry.term
+    path = scratch / "later"
+    return write_snapshot(path, machine, term, report), path
+
+
+def _stamp(entry: Entry) -> int:
+    return entry_codec.decode(entry.data)[0] if entry.kind is EntryKind.BATCH else 0
+
+
+def _limit(at: str | None) -> tuple[int, int]:
+    """Return (last index, last timestamp in ms).
+
+    A number below 10^11 is an index. A larger number is a time in ms.
+    """
+    unlimited = 1 << 62
+    if at is None:
+        return unlimited, unlimited
+    if at.isdecimal() and at.isascii():
+        return (int(at), unlimited) if int(at) < 10**11 else (unlimited, int(at))
+    try:
+        return unlimited, int(datetime.fromisoformat(at).timestamp() * 1000)
+    except ValueError as error:
+        raise Fault(f"--at {at}: must be an entry or a time such as 2026-11-23T10:15:00Z") from error

@@ -1,0 +1,220 @@
+"""`ironkv verify`: check the data directories of stopped nodes, and compare them with each other."""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from rich.text import Text
+
+from ironkv.cli import arguments, output
+from ironkv.cli.offline.data_dir import OfflineNode, Progress
+from ironkv.cli.offline.skip import skipped_checksum
+from ironkv.cli.output import as_json, out, styled
+from ironkv.errors import Fault
+from ironkv.keyspace.keyspace import Keyspace
+from ironkv.snapshots import slot_codec
+
+EPILOG = """\
+examples:
+  ironkv verify data/node1                          check checksums, order, snapshots and state
+  ironkv verify data/node1 data/node2 data/node3    also check that the three agree
+
+The tool reads every record. It compares several directories of one cluster up to the last entry that all of
+them know to be committed. It reports the first entry that differs. The nodes must be stopped. The tool
+changes nothing. The exit status is 1 if it finds damage or a difference."""
+
+
+@dataclass(slots=True)
+class Findings:
+    """Result of checking one directory: its problems and its contents."""
+
+    directory: str
+    problems: list[str] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
+    cluster: str = ""
+    node: str = ""
+    committed: int = 0
+    last: int = 0
+    digest: str = ""
+    """Digest of the state at `committed`, in hexadecimal."""
+    checked_entries: int = 0
+    checked_snapshots: int = 0
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.epilog = EPILOG
+    parser.add_argument(
+        "directories", type=arguments.path, nargs="+", metavar="DIR", help="data directory of a stopped node"
+    )
+    arguments.add_json(parser)
+    arguments.add_quiet(parser)
+
+
+def run(options: argparse.Namespace) -> int:
+    directories: list[Path] = options.directories
+    found: list[Findings] = []
+    differences: list[str] = []
+    with output.progress(options.quiet) as report:
+        for directory in directories:
+            found.append(check(output.must_exist(directory), report))
+        if len(found) > 1 and not any(each.problems for each in found):
+            differences = compare(directories, found, report)
+    well = not differences and not any(each.problems for each in found)
+    if options.json:
+        plain = [{name: getattr(each, name) for name in Findings.__slots__} for each in found]
+        as_json({"well": well, "directories": plain, "disagreements": differences})
+    else:
+        _print(found, differences)
+    return 0 if well else 1
+
+
+def _print(found: Sequence[Findings], differences: Sequence[str]) -> None:
+    for each in found:
+        verdict = ("DAMAGED", "red") if each.problems else ("well", "green")
+        of = f"  node {each.node}, cluster {each.cluster}, {each.checked_entries:,} entries, "
+        upto = f"{each.checked_snapshots} snapshots, committed up to {each.committed:,} of {each.last:,}"
+        out.print(Text.assemble(f"{each.directory}: ", verdict, of + upto), soft_wrap=True)
+        if each.digest:
+            out.print(f"  state at {each.committed:,}: {each.digest}")
+        for problem in each.problems:
+            out.print(styled("  problem:", f" {problem}", "red"), soft_wrap=True)
+        for note in each.notes:
+            out.print(f"  note: {note}", soft_wrap=True, markup=False)
+    if len(found) > 1:
+        for difference in differences:
+            out.print(styled("they differ:", f" {difference}", "red"), soft_wrap=True)
+        if not differences and not any(each.problems for each in found):
+            common = min(each.committed for each in found)
+            out.print(styled("they agree", f" up to entry {common:,}", "green"))
+
+
+def check(directory: Path, report: Progress) -> Findings:
+    """Read and check the whole directory. Raises Fault only if it is in use or is not a data directory."""
+    found = Findings(str(directory))
+    try:
+        node = OfflineNode(directory, accept_loss=True)
+    except Fault as fault:
+        if "in use" in str(fault) or "no data directory" in str(fault):
+            raise
+        found.problems.append(str(fault))
+        return found
+    with node:
+        found.cluster, found.node = str(node.identity.get("cluster")), str(node.identity["node"])
+        found.committed, found.last = node.committed, node.last
+        _check_journal(node, found, report)
+        _check_snapshots(node, found, report)
+        if not found.problems:
+            try:
+                machine = node.state(progress=report)
+                found.digest = slot_codec.digest_of_keyspace(machine.keyspace).hex()
+            except Fault as fault:
+                found.problems.append(str(fault))
+    return found
+
+
+def _check_journal(node: OfflineNode, found: Findings, report: Progress) -> None:
+    journal = node.journal
+    newest = node.manifests[-1] if node.manifests else None
+    if journal.first_index > (newest.index if newest else 0) + 1:
+        end = f"the newest snapshot ends at {newest.index}" if newest else "there is no snapshot"
+        found.problems.append(
+            f"{node.path / 'journal'} begins at entry {journal.first_index}, and {end}: "
+            "the entries between are missing"
+        )
+    term = journal.term(journal.first_index - 1)
+    count = max(journal.last_index + 1 - journal.first_index, 1)
+    try:
+        for entry in journal.replay():
+            found.checked_entries += 1
+            if entry.term < term:
+                found.problems.append(
+                    f"entry {entry.index} has term {entry.term}, but the entry before it has term {term}"
+                )
+            if (skipped := skipped_checksum(entry)) is not None:
+                found.notes.append(f"entry {entry.index} was skipped by ironkv skip (checksum {skipped})")
+            term = entry.term
+            report(f"journal of {found.node}", found.checked_entries / count)
+    except Fault as fault:
+        found.problems.append(str(fault))
+    if journal.hard is None:
+        found.notes.append("no term or vote is recorded: the node never took part in a cluster")
+    elif journal.hard.recovering:
+        found.notes.append(
+            "recovering: the node began with an empty directory and has not caught up; it does not vote yet"
+        )
+    if journal.last_index > node.committed:
+        found.notes.append(f"entries after {node.committed} may not have been committed")
+    if node.loss is not None:
+        found.problems.append(node.loss)
+    elif newest is not None and journal.last_index < newest.index:
+        found.notes.append(
+            "the journal ends before the snapshot: at the next start it begins again after the snapshot"
+        )
+
+
+def _check_snapshots(node: OfflineNode, found: Findings, report: Progress) -> None:
+    for manifest in node.manifests:
+        assert node.snapshots is not None
+        keyspace = Keyspace()
+        try:
+            for done in node.snapshots.load(manifest, keyspace):
+                report(f"snapshot {manifest.index} of {found.node}", done)
+            if slot_codec.digest_of_keyspace(keyspace) != manifest.digest:
+                found.problems.append(f"snapshot {manifest.index}: its state does not match its digest")
+            found.checked_snapshots += 1
+        except Fault as fault:
+            found.problems.append(str(fault))
+    if node.snapshots is not None:
+        above = node.manifests[-1].index if node.manifests else -1
+        try:
+            left = sum(1 for index in node.snapshots.image_indexes() if index > above)
+        except Fault as fault:
+            found.problems.append(str(fault))
+            return
+        if left:
+            found.notes.append(f"{left} images of an unfinished snapshot: the next snapshot removes them")
+
+
+# -- several directories
+
+
+def compare(directories: Sequence[Path], found: Sequence[Findings], report: Progress) -> list[str]:
+    """Return the first difference of each directory from the first one."""
+    clusters = {each.cluster for each in found}
+    if len(clusters) > 1:
+        return [f"they are of different clusters: {', '.join(sorted(clusters))}"]
+    differences: list[str] = []
+    first, *others = directories
+    with OfflineNode(first) as one:
+        for directory in others:
+            with OfflineNode(directory) as other:
+                difference = _first_difference(one, other, report)
+                if difference is not None:
+                    differences.append(f"{first} and {directory}: {difference}")
+    return differences
+
+
+def _first_difference(one: OfflineNode, other: OfflineNode, report: Progress) -> str | None:
+    common = min(one.committed, other.committed)
+    low = max(one.journal.first_index, other.journal.first_index)
+    for mine, its in zip(one.entries(low, common), other.entries(low, common), strict=False):
+        if (mine.index, mine.term, mine.kind, mine.data) != (its.index, its.term, its.kind, its.data):
+            return f"entry {mine.index} differs (terms {mine.term} and {its.term})"
+    # The entries that both journals hold are equal. Entries that one node holds only within a snapshot can be
+    # compared only by the resulting state.
+    for index in {common, max(one.reach[0], other.reach[0])}:
+        if index <= common and max(one.reach[0], other.reach[0]) <= index:
+            states = [node.state(index, report) for node in (one, other)]
+            if _digest(states[0]) != _digest(states[1]):
+                return (
+                    f"their states at entry {index} differ, although all entries in both journals are equal"
+                )
+    return None
+
+
+def _digest(machine: Any) -> bytes:
+    return slot_codec.digest_of_keyspace(machine.keyspace)

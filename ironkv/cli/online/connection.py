@@ -1,0 +1,144 @@
+"""Options that name a node and a login: address, password and TLS, as in redis-cli."""
+
+from __future__ import annotations
+
+import argparse
+import errno
+import getpass
+import os
+import re
+import ssl
+from typing import Final, NamedTuple
+from urllib.parse import unquote, urlsplit
+
+from ironkv import exit_status
+from ironkv.cli import arguments
+from ironkv.cli.failure import Refused, WrongUsage
+from ironkv.client.access import Access
+from ironkv.client.connection import PASSWORDS
+
+DEFAULTS: Final[dict[str, object]] = {
+    "host": "127.0.0.1", "port": 6379, "user": "", "password": None, "askpass": False, "tls": False,
+    "sni": "", "cacert": None, "cacertdir": None, "insecure": False, "cert": None, "key": None,
+}  # fmt: skip
+URL_FORM: Final = "redis://[USER:PASSWORD@]HOST[:PORT]"
+
+
+class Url(NamedTuple):
+    """Parts of a `redis://` URL, without their percent-encoding."""
+
+    host: str
+    port: int
+    user: str
+    password: str | None
+    tls: bool
+    database: int | None
+
+
+def host(text: str) -> str:
+    """Check a host name or an IP address."""
+    try:
+        arguments.name(text).encode("idna")
+    except (argparse.ArgumentTypeError, UnicodeError):
+        raise argparse.ArgumentTypeError("must be a host name or an IP address") from None
+    if "/" in text or text.count(":") == 1:
+        raise argparse.ArgumentTypeError("must be a host alone: -p takes the port, and -u a URL")
+    return text
+
+
+def url(text: str) -> Url:
+    """Parse a URL. The message of the error does not repeat it, because it may hold a password."""
+    wrong = argparse.ArgumentTypeError(f"must have the form {URL_FORM}, or rediss://... for TLS")
+    try:
+        parts = urlsplit(text)
+        name, port = host(parts.hostname or ""), 6379 if parts.port is None else parts.port
+    except (ValueError, argparse.ArgumentTypeError):
+        raise wrong from None
+    scheme = re.fullmatch("(?:redis|valkey)(s?)", parts.scheme)
+    database = re.fullmatch("/?|/([0-9]{1,9})/?", parts.path)
+    if scheme is None or database is None or not port:
+        raise wrong
+    password = None if parts.password is None else unquote(parts.password)
+    number = None if database[1] is None else int(database[1])
+    return Url(name, port, unquote(parts.username or ""), password, bool(scheme[1]), number)
+
+
+class _SetFromUrl(argparse.Action):
+    """Option -u. As in redis-cli, later options override its parts, and it overrides earlier ones."""
+
+    def __call__(
+        self,
+        parser: argparse.ArgumentParser,
+        options: argparse.Namespace,
+        given: object,
+        flag: str | None = None,
+    ) -> None:
+        assert isinstance(given, Url)
+        options.url, options.host, options.port = given, given.host, given.port
+        if given.password is not None:
+            options.user, options.password = given.user, given.password
+        elif given.user:  # redis://PASSWORD@HOST
+            options.password = given.user
+        if given.tls:
+            options.tls = True
+
+
+def add_options(parser: argparse.ArgumentParser) -> None:
+    """Add the connection options to a parser. They have no defaults, so its parent may have them, too."""
+    option = parser.add_argument_group("connection", argument_default=argparse.SUPPRESS).add_argument
+    option("-h", "--host", type=host, help="address of any node of the cluster (default: 127.0.0.1)")
+    option("-p", "--port", type=arguments.port, help="its client port (default: 6379)")
+    option("-u", "--url", type=url, action=_SetFromUrl, help=f"{URL_FORM}, or rediss://... for TLS")
+    option("--user", help="user to authenticate as (default: default)")
+    option("-a", "--password", "--pass", help=f"password of the user; prefer {' or '.join(PASSWORDS)}")
+    option("--askpass", action="store_true", help="prompt for the password")
+    option("--tls", action="store_true", help="use TLS")
+    option("--sni", type=host, metavar="NAME", help="name to expect in the certificates (default: the host)")
+    option("--cacert", metavar="FILE", help="trusted certificate authorities (default: those of the system)")
+    option("--cacertdir", metavar="DIR", help="directory of trusted certificate authorities")
+    option("--insecure", action="store_true", help="accept any certificate")
+    option("--cert", metavar="FILE", help="client certificate")
+    option("--key", metavar="FILE", help="private key of the client certificate")
+
+
+def access(options: argparse.Namespace) -> Access:
+    """Return the access that the parsed options describe. Raises Refused, OSError."""
+    given = argparse.Namespace(**{**DEFAULTS, **vars(options)})
+    password = given.password
+    if password is None:
+        password = next((os.environ[name] for name in PASSWORDS if os.environ.get(name)), None)
+    if given.askpass:
+        try:
+            password = getpass.getpass("Password: ")
+        except EOFError:
+            raise Refused("no password was entered", exit_status.NO_PERMISSION) from None
+    context = None
+    if given.tls:
+        context = tls_context(given.cacert, given.cacertdir)
+        if given.insecure:
+            context.verify_mode = ssl.CERT_NONE
+        if given.cert:
+            _must_exist(given.cert, given.key)
+            try:
+                context.load_cert_chain(given.cert, given.key)
+            except ssl.SSLError:
+                raise WrongUsage("--cert and --key must be a certificate and its key in PEM format") from None
+    return Access(given.host, given.port, given.user, password, context, given.sni)
+
+
+def tls_context(cacert: str | None, cacertdir: str | None = None) -> ssl.SSLContext:
+    """Return a context that trusts these authorities, or those of the system. Raises Refused, OSError."""
+    _must_exist(cacert, cacertdir)
+    try:
+        context = ssl.create_default_context(cafile=cacert, capath=cacertdir)
+    except ssl.SSLError:
+        raise WrongUsage(f"--cacert: {cacert} holds no certificate in PEM format") from None
+    context.check_hostname = False  # `Access` checks it: a certificate may be for the node's id
+    return context
+
+
+def _must_exist(*files: str | None) -> None:
+    """Raise FileNotFoundError with the file's name, which the errors of the ssl module lack."""
+    for file in files:
+        if file and not os.path.exists(file):
+            raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), file)

@@ -1,0 +1,64 @@
+"""`ironkv doctor`: finds problems of a cluster, its machines and a disk."""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Sequence
+from typing import Final
+
+from rich.markup import escape
+
+from ironkv.cli import arguments, output
+from ironkv.cli.online import disk
+from ironkv.cli.online.connection import access, add_options
+from ironkv.cli.online.node_status import read_status
+from ironkv.client.access import Unreachable
+from ironkv.diagnosis import cluster_checks, host_checks
+from ironkv.diagnosis.findings import Finding, Level, trouble
+
+MARKS: Final = {
+    Level.FINE: "[green]✓[/green]",
+    Level.WARNING: "[yellow]![/yellow]",
+    Level.TROUBLE: "[red]✗[/red]",
+}
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.epilog = (
+        "The exit status is 0 without findings, 1 if there are only warnings, and 2 if there is an error."
+    )
+    parser.add_argument(
+        "--data-dir", type=arguments.path, metavar="DIR", help="also measure the disk of this local directory"
+    )
+    arguments.add_json(parser)
+    add_options(parser)
+
+
+def run(options: argparse.Namespace) -> int:
+    """Run all checks, print the findings and return the highest level."""
+    way = access(options)
+    found: list[Finding] = []
+    try:
+        nodes = read_status(
+            way, "default", "host", parameters=(*cluster_checks.PARAMETERS, *host_checks.PARAMETERS)
+        )
+    except Unreachable as error:
+        found.append(trouble("reach", f"the node does not answer: {error}"))
+    else:
+        found += [*cluster_checks.judge(nodes), *host_checks.judge(nodes)]
+    if options.data_dir is not None:
+        found += disk.judge(output.must_exist(options.data_dir))
+    _print(found, options.json)
+    return max(finding.level for finding in found)
+
+
+def _print(found: Sequence[Finding], as_json: bool) -> None:
+    if as_json:
+        output.as_json(
+            [{**each._asdict(), "level": each.level.name.lower(), "text": each.shown()} for each in found]
+        )
+        return
+    for each in found:
+        output.out.print(
+            f"{MARKS[each.level]} [bold]{each.subject}[/bold]: {escape(each.shown())}", soft_wrap=True
+        )

@@ -1,0 +1,262 @@
+"""`ironkv import dump.rdb`: imports a file of Redis or Valkey into a running cluster.
+
+The file may also be an append-only file or directory. The import sends one RESTORE per key, in pipelines, and
+splits large values into parts. It holds one batch in memory at a time, but append-only files completely. It
+understands the replies of all modes of `server.on_follower_write`, and continues after a change of leader
+(`import_target`). After an interruption, the same command continues.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import json
+import sys
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Final, TypeAlias
+
+from rich.console import Console
+from rich.progress import BarColumn, Progress, TaskID, TaskProgressColumn, TextColumn, TimeRemainingColumn
+
+from ironkv.cli import arguments
+from ironkv.cli.failure import Refused
+from ironkv.cli.offline.append_only import AppendOnlyReading, is_append_only
+from ironkv.cli.offline.create import build, founders, load_libraries
+from ironkv.cli.online.connection import access, add_options
+from ironkv.cli.online.import_target import BATCH_KEYS, Cluster, Import
+from ironkv.errors import CommandError
+from ironkv.rdb import file
+from ironkv.rdb.corrupt import Corrupt, Unsupported
+from ironkv.replication.state_machine import StateMachine
+
+LINE_S: Final = 10.0
+"""Seconds between two lines about the progress, if stderr is not a terminal."""
+SHOWN_MAX: Final = 100
+"""Maximum skipped keys that are listed. All are counted."""
+
+Contents: TypeAlias = file.Reading | AppendOnlyReading
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.description = (
+        "Load an RDB file or an append-only file of Redis (up to 8.10) or Valkey (up to 9.1) into a running "
+        "cluster, or into new data directories."
+    )
+    parser.epilog = (
+        "The import finds the leader, also if it changes. After an interruption, the same command continues. "
+        "The exit status is 0 if all keys are in the cluster, and 1 if some exist with other values."
+    )
+    parser.add_argument(
+        "file",
+        metavar="FILE",
+        help="RDB file, append-only file or directory; - for an RDB file on standard input",
+    )
+    parser.add_argument(
+        "--into",
+        action=arguments.NodeDirectories,
+        metavar="ID=DIR",
+        help="create a new node's data directory instead; repeat it for each node of a new cluster",
+    )
+    parser.add_argument(
+        "--cluster",
+        type=arguments.name,
+        default="ironkv",
+        metavar="NAME",
+        help="with --into: name of the new cluster (default: %(default)s)",
+    )
+    parser.add_argument("--replace", action="store_true", help="overwrite existing keys")
+    parser.add_argument(
+        "--skip-unknown",
+        action="store_true",
+        help="skip keys of types that IronKV does not have (arrays, modules), and list them",
+    )
+    arguments.add_json(parser)
+    arguments.add_quiet(parser)
+    add_options(parser)
+
+
+class Skipped:
+    """Keys that were skipped because IronKV does not have their type."""
+
+    def __init__(self) -> None:
+        self.count = 0
+
+    def add(self, key: file.UnsupportedKey) -> None:
+        """Count a key, and name it on stderr unless there were many."""
+        self.count += 1
+        if self.count <= SHOWN_MAX:
+            print(f"skipped: key {key.key!r} in database {key.db} is {key.what}", file=sys.stderr)
+        elif self.count == SHOWN_MAX + 1:
+            print("skipped: more keys, which are only counted", file=sys.stderr)
+
+
+class ProgressView:
+    """Progress on stderr: a bar on a terminal, otherwise a line every few seconds."""
+
+    def __init__(self, bars: Progress, task: TaskID, quiet: bool) -> None:
+        self._bars, self._task, self._quiet = bars, task, quiet
+        self._began = self._shown = time.monotonic()
+
+    def show(self, doing: str, keys: int, share: float | None) -> None:
+        """Show the number of keys that are in, and the completed share from 0 to 1, or None if unknown."""
+        self._bars.update(self._task, description=doing, keys=keys, completed=share or 0.0)
+        now = time.monotonic()
+        if self._quiet or not self._bars.disable or now - self._shown < LINE_S:
+            return
+        self._shown = now
+        left = f", {share:.0%}, {(now - self._began) * (1 / share - 1):.0f} s left" if share else ""
+        print(f"{doing}: {keys:,} keys{left}", file=sys.stderr)
+
+
+@contextlib.contextmanager
+def _progress(quiet: bool) -> Iterator[ProgressView]:
+    columns = (
+        TextColumn("{task.description}: {task.fields[keys]:,} keys"),
+        BarColumn(),
+        TaskProgressColumn(),
+        TimeRemainingColumn(),
+    )
+    console = Console(stderr=True)
+    hidden = quiet or not console.is_terminal
+    with Progress(*columns, console=console, transient=True, disable=hidden) as bars:
+        yield ProgressView(bars, bars.add_task("importing", total=1.0, keys=0), quiet)
+
+
+@contextlib.contextmanager
+def _opened(options: argparse.Namespace, skipped: Skipped, view: ProgressView) -> Iterator[Contents]:
+    """Check the checksum of a file, then open it. Standard input is not checked. Raises Corrupt, OSError."""
+    on_unsupported = skipped.add if options.skip_unknown else None
+    if options.file == "-":
+        yield file.read(sys.stdin.buffer, on_unsupported)
+        return
+    path = Path(options.file)
+    if is_append_only(path):
+        yield AppendOnlyReading(path, on_unsupported, lambda doing, share: view.show(doing, 0, share))
+        return
+    with path.open("rb") as stream:
+        file.verify(stream)
+        stream.seek(0)
+        yield file.read(stream, on_unsupported)
+
+
+def _items(
+    options: argparse.Namespace, contents: Contents, view: ProgressView, keys: Callable[[], int]
+) -> Iterator[file.Item]:
+    """Yield the keys and show the progress. `keys` returns how many are in."""
+    size = 0 if options.file == "-" else Path(options.file).stat().st_size
+    for number, item in enumerate(contents):
+        yield item
+        if number % BATCH_KEYS == 0:
+            share: float | None
+            if isinstance(contents, AppendOnlyReading):
+                share = number / max(contents.keys, 1)
+            else:
+                share = contents.offset / size if size else None
+            view.show("importing", keys(), share)
+
+
+def _into_cluster(options: argparse.Namespace) -> int:
+    began = time.monotonic()
+    cluster, skipped = Cluster(access(options)), Skipped()
+    todo = Import(cluster, replace=options.replace)
+    try:
+        with (
+            _progress(options.quiet or options.json) as view,
+            _opened(options, skipped, view) as contents,
+        ):
+            for item in _items(options, contents, view, lambda: todo.keys):
+                todo.add(item)
+            todo.flush()
+            todo.load(contents.libraries)
+    except (KeyboardInterrupt, Refused):
+        if todo.keys:
+            print(f"{todo.keys:,} keys are in the cluster. The same command continues", file=sys.stderr)
+        raise
+    finally:
+        cluster.close()
+    _report(todo, contents, skipped, time.monotonic() - began, as_json=options.json)
+    return 1 if todo.different else 0
+
+
+def _into_directories(options: argparse.Namespace) -> int:
+    """Create the data directories of a new cluster that contains the file's keys."""
+    began = time.monotonic()
+    nodes: dict[str, Path] = options.into
+    machine, expired, skipped = StateMachine(), 0, Skipped()
+    machine.keyspace.advance(time.time_ns() // 1_000_000)
+    with _progress(options.quiet or options.json) as view, _opened(options, skipped, view) as contents:
+        for item in _items(options, contents, view, lambda: sum(map(len, machine.keyspace.used()))):
+            if item.deadline_ms is not None and item.deadline_ms <= machine.keyspace.stamp_ms:
+                expired += 1
+            else:
+                machine.keyspace.database(item.db).restore(item.key, item.value, item.deadline_ms)
+    try:
+        load_libraries(machine, contents.libraries)
+    except CommandError as error:
+        raise Refused(f"a function library cannot be loaded: {error}") from None
+    machine.skip(1)
+    manifest = build(machine, 1, nodes, options.cluster, lambda doing, done: None, founders(nodes))
+    seconds = round(time.monotonic() - began, 3)
+    if options.json:
+        counts = {"written": manifest.keys, "expired": expired, "skipped": skipped.count}
+        print(json.dumps(counts | {"passed_over": _passed_over(contents), "seconds": seconds}))
+    else:
+        print(f"{manifest.keys:,} keys in {', '.join(map(str, nodes.values()))}, in {seconds:.1f} s")
+        for each in _passed_over(contents):
+            print(f"skipped: {each}")
+    return 0
+
+
+def _passed_over(contents: Contents) -> list[str]:
+    """Describe what the file has and the cluster lacks, other than whole keys."""
+    found = [*(f"data of the module {name}" for name in contents.modules), *sorted(contents.dropped)]
+    if isinstance(contents, AppendOnlyReading) and contents.incomplete_bytes:
+        found.append(f"an incomplete command of {contents.incomplete_bytes} bytes at the end")
+    return found
+
+
+def _report(done: Import, contents: Contents, skipped: Skipped, seconds: float, *, as_json: bool) -> None:
+    passed_over = _passed_over(contents)
+    if as_json:
+        document = {
+            "written": done.written,
+            "libraries": done.libraries,
+            "there_already": done.there_already,
+            "different": done.different,
+            "expired": done.expired,
+            "empty": contents.empty_keys,
+            "skipped": skipped.count,
+            "passed_over": passed_over,
+            "bytes": contents.offset,
+            "seconds": round(seconds, 3),
+            "redis_version": contents.aux.get(b"redis-ver", b"").decode(errors="replace"),
+        }
+        print(json.dumps(document))
+        return
+    libraries = f" and {done.libraries} function libraries" if done.libraries else ""
+    print(f"{done.written:,} keys{libraries} written in {seconds:.1f} s")
+    what = "keys or libraries" if contents.libraries else "keys"
+    if done.there_already:
+        print(f"{done.there_already:,} {what} were there already, as in the file")
+    if done.expired:
+        print(f"{done.expired:,} keys had expired")
+    if contents.empty_keys:
+        print(f"{contents.empty_keys:,} keys without elements were skipped, as in Redis")
+    if skipped.count:
+        print(f"{skipped.count:,} keys were skipped, because IronKV does not have their type")
+    if done.different:
+        print(f"{done.different:,} {what} exist with other values: not changed (--replace overwrites them)")
+    for each in passed_over:
+        print(f"skipped: {each}")
+
+
+def run(options: argparse.Namespace) -> int:
+    """Run the import and return the exit status. Raises Refused, Corrupt, OSError."""
+    try:
+        return _into_directories(options) if options.into else _into_cluster(options)
+    except Unsupported as error:
+        raise Refused(f"{error} (--skip-unknown imports the other keys)") from None
+    except ValueError as error:
+        raise Corrupt(str(error)) from error

@@ -1,0 +1,147 @@
+"""`ironkv members`: lists and changes the members of the cluster, and transfers leadership."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from rich.markup import escape
+
+from ironkv.cli import arguments, output
+from ironkv.cli.arguments import add_command
+from ironkv.cli.online import connection
+from ironkv.cli.online.connection import access, add_options
+from ironkv.cli.online.node_status import call_leader, read_status
+from ironkv.client.access import Access, Unreachable
+from ironkv.client.connection import ErrorReply
+from ironkv.diagnosis.node_status import leader_of
+from ironkv.diagnosis.progress import progress_of
+from ironkv.local.cluster import NeverHappened, wait_for
+
+TIMEOUT_S = 30.0
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.description = "List the members of the cluster, or change them."
+    changes = parser.add_subparsers(title="changes", metavar="CHANGE", parser_class=arguments.Parser)
+    adding = add_command(changes, "add", "Add a node, which votes once it has caught up", add)
+    removing = add_command(changes, "remove", "Remove a node from the cluster at once", remove)
+    promoting = add_command(changes, "promote", "Make a learner a voter", promote)
+    transferring = add_command(
+        changes, "transfer", "Transfer leadership and wait for the new leader", transfer
+    )
+    for each in (adding, removing, promoting):
+        each.add_argument("id", type=arguments.name, metavar="ID", help="id of the node")
+    adding.add_argument("node_host", type=connection.host, metavar="HOST", help="its address")
+    adding.add_argument("node_port", type=arguments.port, metavar="PORT", help="its client port")
+    adding.add_argument(
+        "cluster_port", type=arguments.port, metavar="CLUSTER_PORT", help="its port for the other nodes"
+    )
+    removing.add_argument("-y", "--yes", action="store_true", help="do not ask for confirmation")
+    transferring.add_argument(
+        "id",
+        nargs="?",
+        type=arguments.name,
+        metavar="ID",
+        help="the new leader (default: the most up-to-date follower)",
+    )
+    for each in (parser, adding, removing, promoting, transferring):
+        arguments.add_json(each)
+        add_options(each)
+
+
+def run(options: argparse.Namespace) -> int:
+    """Show the members as the leader lists them, because only the leader knows the followers' progress."""
+    nodes = read_status(access(options), "persistence", "raft", "server")
+    leader = leader_of(nodes)
+    members = (leader or next(node for node in nodes if not node.why)).members
+    loading = {node.id: progress for node in nodes if (progress := progress_of(node.info))}
+    shown = [{**each, "loading": loading.get(str(each["id"]))} for each in members]
+    if options.json:
+        output.as_json(shown)
+    else:
+        output.report(_table(shown))
+    return 0
+
+
+def _table(members: Sequence[Mapping[str, Any]]) -> Any:
+    table = output.table(
+        "", "node", "address", ">cluster port", "vote", "role", "state", ">on its disk", ">heard"
+    )
+    table.title = None
+    for each in members:
+        heard = "" if each["lag_ms"] is None else f"{int(each['lag_ms']):,} ms ago"
+        table.add_row(
+            escape(str(each["id"])), escape(f"{each['host']}:{each['port']}"),
+            str(each["cluster_port"]), str(each["vote"]), str(each["role"]),
+            each["loading"] or ("online" if each["online"] else "[red]offline[/red]"),
+            "" if each["match"] is None else f"{int(each['match']):,}", heard,
+        )  # fmt: skip
+    return table
+
+
+def add(options: argparse.Namespace) -> int:
+    """Add a node as a learner, or change the address of a member."""
+    call_leader(
+        access(options), "RAFT", "ADD", options.id, options.node_host, options.node_port, options.cluster_port
+    )
+    name = escape(options.id)
+    output.out.print(
+        f"{name} is a member now. A new member gets its vote when it has caught up", soft_wrap=True
+    )
+    return 0
+
+
+def promote(options: argparse.Namespace) -> int:
+    call_leader(access(options), "RAFT", "PROMOTE", options.id)
+    output.out.print(f"{escape(options.id)} has a vote")
+    return 0
+
+
+def remove(options: argparse.Namespace) -> int:
+    if not options.yes and not _sure(f"Remove {options.id} from the cluster? It loses its vote at once."):
+        return 1
+    call_leader(access(options), "RAFT", "REMOVE", options.id)
+    output.out.print(
+        f"{escape(options.id)} is removed from the cluster. Stop it, and keep its data until you are sure"
+    )
+    return 0
+
+
+def _sure(question: str) -> bool:
+    if not sys.stdin.isatty():
+        raise OSError("cannot ask for confirmation without a terminal: use --yes")
+    return input(f"{question} [y/N] ").strip().lower() in ("y", "yes")
+
+
+def transfer(options: argparse.Namespace) -> int:
+    """Transfer leadership and wait for the new leader."""
+    way = access(options)
+    before = _leader(way)
+    if before is not None and before == options.id:
+        output.out.print(f"{escape(before)} is already the leader")
+        return 0
+    call_leader(way, "RAFT", "TRANSFER", *([options.id] if options.id else []))
+
+    def led() -> str | None:
+        leader = _leader(way)
+        return leader if leader is not None and leader != before else None
+
+    try:
+        now = wait_for(led, "another leader", TIMEOUT_S, 0.05)
+    except NeverHappened:
+        output.out.print(f"[red]{escape(str(before))} is still the leader: the transfer failed[/red]")
+        return 1
+    output.out.print(f"{escape(now)} leads")
+    return 0 if options.id in (None, now) else 1
+
+
+def _leader(way: Access) -> str | None:
+    """Return the id of the leader that the node reports; None without one or without an answer."""
+    try:
+        leader = way.to_leader()
+    except (Unreachable, ErrorReply):
+        return None
+    return None if leader is None else leader.name

@@ -1,0 +1,356 @@
+"""`ironkv migrate`: takes over the data of a running Redis server.
+
+The cluster does the work (`ironkv.migration`). This tool starts it, shows the progress, and makes the switch:
+
+1. The source delays all writes (CLIENT PAUSE).
+2. The cluster receives the rest of the stream.
+3. The source refuses all writes (`min-replicas-to-write`), so two servers never accept writes.
+4. The cluster stops following, and accepts writes.
+
+A step that fails before the last one is undone.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import time
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any, Final
+from urllib.parse import quote
+
+from ironkv.cli import output
+from ironkv.cli.failure import WrongUsage
+from ironkv.cli.online import connection, scan_source
+from ironkv.cli.online.connection import access, add_options
+from ironkv.cli.online.import_target import Cluster
+from ironkv.cli.online.source_fence import Fence, release
+from ironkv.client.access import Access, StillLoading, Unreachable
+from ironkv.client.connection import Argument, Client, ErrorReply, info, maps
+
+PASSWORD: Final = "IRONKV_SOURCE_PASSWORD"
+CATCH_UP_S: Final = 30.0
+"""Maximum seconds in which writes are paused while the cluster receives the rest."""
+NEAR_BYTES: Final = 1 << 20
+"""Maximum distance in the stream at which the switch begins."""
+LEADER_S: Final = 30.0
+TRY_AGAIN: Final = ("NOTLEADER", "MOVED", "READONLY", "CLUSTERDOWN", "UNKNOWN", "LOADING", "TRYAGAIN")
+SHOW_EVERY_S: Final = 2.0
+
+EPILOG = """\
+examples:
+  ironkv migrate -p 7000 redis://10.0.0.5:6379    copy the data, and keep following the source
+  ironkv migrate -p 7000 --finish                 move the writes to the cluster
+
+The connection options name a node of the IronKV cluster, which must be empty."""
+
+Status = Mapping[str, str]
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.epilog = EPILOG
+    parser.add_argument(
+        "source", nargs="?", type=connection.url, metavar="SOURCE",
+        help=f"the Redis server, as {connection.URL_FORM} or rediss://...; {PASSWORD} may hold the password",
+    )  # fmt: skip
+    steps = parser.add_mutually_exclusive_group()
+    steps.add_argument(
+        "--finish", action="store_true", help="stop writes at the source, and make this cluster writable"
+    )
+    steps.add_argument("--abort", action="store_true", help="delete what has arrived, and stop following")
+    steps.add_argument(
+        "--release-source", action="store_true", help="let the source accept writes again after --finish"
+    )
+    parser.add_argument(
+        "--mode", choices=("replica", "scan"), default="replica",
+        help="scan copies the keys one by one, for a managed service that refuses PSYNC (default: replica)",
+    )  # fmt: skip
+    parser.add_argument(
+        "--force", action="store_true", help="with --finish: continue if the source cannot refuse writes"
+    )
+    add_options(parser)
+
+
+def run(options: argparse.Namespace) -> int:
+    """Run the step that the options name. Raises OSError, ErrorReply."""
+    target = Target(access(options))
+    if options.abort:
+        return _abort(target)
+    if options.release_source:
+        return _release(_source(options))
+    if options.mode == "scan":
+        return _scan(target, options)
+    if options.finish:
+        return _finish(target, options)
+    return _begin(target, options)
+
+
+# -- source and cluster
+
+
+def _source(options: argparse.Namespace, status: Status | None = None) -> Access:
+    """Return access to the source: as given, or as the cluster knows it. Raises Refused, OSError."""
+    url: connection.Url | None = options.source
+    if url is None and status is not None:
+        user, tls = status.get("migration_user", ""), status.get("migration_tls") == "1"
+        url = connection.url(f"redis{'s' * tls}://{quote(user)}@{status['migration_source']}")
+    if url is None:
+        raise WrongUsage(f"name the source: {connection.URL_FORM}")
+    if url.database is not None:
+        raise WrongUsage("the source must not name a database: all databases are taken over")
+    context = connection.tls_context(getattr(options, "cacert", None)) if url.tls else None
+    return Access(url.host, url.port, url.user, url.password or os.environ.get(PASSWORD), context)
+
+
+class Target:
+    """The cluster. It finds the leader through any member that it has seen."""
+
+    def __init__(self, way: Access) -> None:
+        self._ways = [way]
+
+    def leader(self) -> Access:
+        """Wait for a leader and return access to it. Raises OSError."""
+        give_up, why = time.monotonic() + LEADER_S, "there is no leader"
+        while time.monotonic() < give_up:
+            for way in self._ways:
+                leader = None
+                try:
+                    if leader := way.to_leader():
+                        self._learn(leader)
+                        return leader
+                except StillLoading as error:
+                    why = str(error)
+                except Unreachable as error:
+                    if leader is None and len(self._ways) == 1:
+                        raise  # the address or the password is wrong
+                    why = str(error)
+                except ErrorReply as error:
+                    if error.code not in TRY_AGAIN:
+                        raise
+                    why = str(error)
+            time.sleep(0.05)
+        raise OSError(f"no leader for {LEADER_S:.0f} s: {why}")
+
+    def _learn(self, leader: Access) -> None:
+        if len(self._ways) == 1:
+            with leader.connect() as client:
+                members = maps(client.call("RAFT", "MEMBERS"))
+            self._ways += [
+                replace(leader, host=each["host"], port=each["port"], name=each["id"]) for each in members
+            ]
+
+    def call(self, *command: Argument) -> Any:
+        """Run a command that is safe to repeat on the leader. Raises OSError, ErrorReply."""
+        give_up = time.monotonic() + LEADER_S
+        while True:
+            try:
+                with self.leader().connect() as client:
+                    return client.call(*command)
+            except ErrorReply as error:
+                if error.code not in TRY_AGAIN or time.monotonic() > give_up:
+                    raise
+            except OSError:
+                if len(self._ways) == 1 or time.monotonic() > give_up:
+                    raise  # no node has been reached at all, or none for a long time
+            time.sleep(0.05)
+
+    def status(self) -> Status:
+        return info(self.call("INFO", "migration"))
+
+
+# -- begin
+
+
+def _check_source(source: Access) -> Status:
+    """Return INFO of the source. Raises OSError if it has only a part of the keys."""
+    with source.connect() as client:
+        fields = info(client.call("INFO"))
+        if (
+            fields.get("cluster_enabled") == "1"
+            and info(client.call("CLUSTER", "INFO"))["cluster_size"] != "1"
+        ):
+            raise OSError(
+                "the source is one of several shards of a Redis Cluster: IronKV cannot merge shards"
+            )
+    return fields
+
+
+def _begin(target: Target, options: argparse.Namespace) -> int:
+    """Start the migration, and show it until the cluster follows the source."""
+    source = _source(options)
+    fields = _check_source(source)
+    if "ironkv_version" in fields:
+        raise OSError("the source is an IronKV node: ironkv backup copies its data")
+    if source.password is not None and info(target.call("INFO", "host")).get("host_cluster_secret") == "none":
+        output.line("without cluster.secret, the journals will hold the source's password as it is")
+    words: list[Argument] = [source.host, source.port]
+    if source.context is not None:
+        words.append("TLS")
+    if source.password is not None:
+        words += "AUTH", source.user, source.password
+    target.call("IRONKV", "FOLLOW", *words)
+    output.line(f"taking over {_product(fields)} at {source.host}:{source.port}")
+    shown_at = 0.0
+    while True:
+        status = target.status()
+        state = status.get("migration_state")
+        if state == "none":
+            raise OSError("the migration was ended")
+        if state == "stopped":
+            raise OSError(f"the migration has stopped: {status['migration_error']}. See --abort")
+        if state == "following" and status.get("migration_link") == "up":
+            break
+        if time.monotonic() - shown_at >= SHOW_EVERY_S:
+            shown_at = time.monotonic()
+            output.line(_progress(status))
+        time.sleep(0.1)
+    output.line(f"{int(status['migration_keys']):,} keys are here, and the cluster follows the source.")
+    given = vars(options)
+    address = "".join(f" --{name} {given[name]}" for name in ("host", "port") if name in given)
+    output.line(f"Reads work here. To move the writes: ironkv migrate{address} --finish")
+    return 0
+
+
+def _product(fields: Status) -> str:
+    """Return name and version of the source."""
+    if "valkey_version" in fields:
+        return f"Valkey {fields['valkey_version']}"
+    return f"Redis {fields.get('redis_version', '')}"
+
+
+def summary(status: Status) -> str:
+    """Describe a migration for the cluster's status, from the leader's INFO; empty without one."""
+    state, source = status.get("migration_state", "none"), status.get("migration_source")
+    if state == "none":
+        return ""
+    if state == "stopped":
+        return f"the migration from {source} has stopped: {status.get('migration_error')}"
+    if state == "following" and status.get("migration_link") == "up":
+        return f"following Redis at {source}, {status.get('migration_lag_seconds')} s behind"
+    return f"taking over Redis at {source}: {_progress(status)}"
+
+
+def _progress(status: Status) -> str:
+    if trouble := status.get("migration_trouble"):
+        return f"no connection to the source: {trouble}"
+    if status.get("migration_bytes", "0") == "0":
+        return "waiting until the source sends its keys"
+    keys, total = int(status["migration_keys"]), int(status.get("migration_total_keys", 0))
+    of = f" of {total:,}" if total else ""
+    size = output.size(int(status.get("migration_bytes", 0)))
+    rate = int(status.get("migration_keys_per_second", 0))
+    left = int(status.get("migration_seconds_left", -1))
+    return f"{keys:,}{of} keys, {size}, {rate:,} keys/s" + (f", {left} s left" if left >= 0 else "")
+
+
+def _scan(target: Target, options: argparse.Namespace) -> int:
+    """Take over the data of a source that refuses PSYNC."""
+    if target.status().get("migration_state") != "none":
+        raise OSError("the cluster follows a server already: see --abort")
+    source = _source(options)
+    _check_source(source)
+    cluster = Cluster(target.leader())
+    try:
+        fence = scan_source.take_over(source, cluster, at_once=options.finish, force=options.force)
+    finally:
+        cluster.close()
+    address = f"{source.host}:{source.port}"
+    _explain(target, address)
+    fence.explain(address)
+    return 0
+
+
+# -- finish
+
+
+def _finish(target: Target, options: argparse.Namespace) -> int:
+    """Make the switch."""
+    status = target.status()
+    if status.get("migration_state") != "following":
+        raise OSError(f"nothing to finish: the state of the migration is {status.get('migration_state')!r}")
+    with _source(options, status).connect() as source:
+        if not _same_server(source, status):
+            raise OSError("the cluster follows another server than this source")
+        fence = Fence(source)
+        fence.check(force=options.force)
+        _wait_until_near(target, source)
+        began = time.monotonic()
+        with fence.raised():
+            _wait_until_equal(target, source)
+        # From here on nothing is undone: the outcome of the next command may be unknown.
+        target.call("IRONKV", "FOLLOW", "NO", "ONE")
+        took = time.monotonic() - began
+        fence.reject_delayed()
+    output.line(f"this cluster accepts writes. No server accepted writes for {took:.2f} s")
+    _explain(target, status["migration_source"])
+    fence.explain(status["migration_source"])
+    return 0
+
+
+def _same_server(source: Client, status: Status) -> bool:
+    fields = info(source.call("INFO", "replication"))
+    return status.get("migration_replid") in (fields.get("master_replid"), fields.get("master_replid2"))
+
+
+def _offset(source: Client) -> int:
+    return int(info(source.call("INFO", "replication"))["master_repl_offset"])
+
+
+def _wait_until_near(target: Target, source: Client) -> None:
+    """Wait until little of the stream is missing, so that the pause is short. Raises OSError."""
+    give_up = time.monotonic() + CATCH_UP_S
+    while _offset(source) - int(target.status().get("migration_offset", 0)) > NEAR_BYTES:
+        if time.monotonic() > give_up:
+            raise OSError("the cluster is too far behind the source. Try again later")
+        time.sleep(0.1)
+
+
+def _wait_until_equal(target: Target, source: Client) -> None:
+    """Wait until the cluster has everything that the source has accepted. Raises OSError."""
+    wanted = _offset(source)
+    give_up = time.monotonic() + CATCH_UP_S
+    while time.monotonic() < give_up:
+        with target.leader().connect() as client:
+            while time.monotonic() < give_up:
+                status = info(client.call("INFO", "migration"))
+                if status.get("migration_state") != "following":
+                    raise OSError(f"the migration has stopped: {status.get('migration_error', '')}")
+                if int(status["migration_offset"]) >= wanted:
+                    return
+                if "migration_link" not in status:
+                    break  # another node leads now
+                time.sleep(0.002)
+    raise OSError(f"the cluster did not catch up within {CATCH_UP_S:.0f} s")
+
+
+def _explain(target: Target, source: str) -> None:
+    """Print what to change in the clients."""
+    with target.leader().connect() as client:
+        members = maps(client.call("RAFT", "MEMBERS"))
+    addresses = ", ".join(f"{each['host']}:{each['port']}" for each in members)
+    output.line(f"clients: replace {source} by {addresses}")
+    output.line("         docs/guides/connect.md says how clients find the leader")
+
+
+# -- abort and release
+
+
+def _abort(target: Target) -> int:
+    """Delete what has arrived, and stop following."""
+    if target.status().get("migration_state") != "none":
+        target.call("IRONKV", "FOLLOW", "NO", "ONE", "DISCARD")
+    elif target.call("EXISTS", scan_source.MARK):
+        target.call("FLUSHALL")
+    else:
+        raise OSError("there is no migration to abort")
+    output.line("the migration is aborted, and the cluster is empty. The source was not changed")
+    return 0
+
+
+def _release(source: Access) -> int:
+    """Let the source accept writes again."""
+    with source.connect() as client:
+        release(client)
+    output.line(f"{source.host}:{source.port} accepts writes again")
+    return 0

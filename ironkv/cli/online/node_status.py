@@ -1,0 +1,108 @@
+"""State of all nodes of a cluster, queried at the same time."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from typing import Any, Final
+
+from ironkv.client.access import Access, StillLoading, Unreachable
+from ironkv.client.connection import (
+    Argument,
+    Client,
+    ErrorReply,
+    ProtocolFault,
+    info,
+    info_of_loading,
+    mapped,
+    maps,
+)
+from ironkv.diagnosis.node_status import NodeStatus
+
+ANSWER_S: Final = 3.0
+
+
+def read_status(access: Access, *sections: str, parameters: Sequence[str] = ()) -> list[NodeStatus]:
+    """Query a node and all members that it lists, and return them sorted by id.
+
+    `sections` are those of INFO, by default its default ones; `parameters` are for CONFIG GET.
+    Raises Unreachable if the first node does not answer.
+    """
+    first = _ask(access, "", access.host, access.port, sections, parameters)
+    if first.why:
+        raise Unreachable(first.why)
+    others = [member for member in first.members if member["id"] != first.id]
+    with ThreadPoolExecutor(max(len(others), 1)) as pool:
+        rest = pool.map(lambda o: _ask(access, o["id"], o["host"], o["port"], sections, parameters), others)
+        return sorted([first, *rest], key=lambda each: each.id)
+
+
+def _ask(
+    access: Access, node_id: str, host: str, port: int, sections: Sequence[str], parameters: Sequence[str]
+) -> NodeStatus:
+    try:
+        with access.connect(host, port, node_id, ANSWER_S) as client:
+            client.pipeline([["PING"]])  # the first round trip takes longer. A loading node replies LOADING
+            sent_us = _now_us()
+            fields = info(client.call("INFO", *sections))
+            back_us = _now_us()
+            members = maps(client.call("RAFT", "MEMBERS"))
+            config = _config(client, parameters)
+    except StillLoading:
+        return _ask_loading(replace(access, password=None), node_id, host, port)
+    except Unreachable as error:
+        return NodeStatus(node_id, host, port, why=str(error))
+    except (OSError, ErrorReply, ProtocolFault) as error:
+        return NodeStatus(
+            node_id, host, port, why=f"{host}:{port}: {getattr(error, 'strerror', None) or error}"
+        )
+    middle, half = (sent_us + back_us) // 2, (back_us - sent_us) // 2
+    return NodeStatus(
+        fields.get("ironkv_node_id", node_id), host, port, fields, members, "", config, middle, half
+    )
+
+
+def _ask_loading(access: Access, node_id: str, host: str, port: int) -> NodeStatus:
+    try:
+        with access.connect(host, port, node_id, ANSWER_S) as client:
+            fields = info_of_loading(client)
+            members = maps(client.call("RAFT", "MEMBERS")) if "ironkv_node_id" in fields else []
+    except (OSError, ProtocolFault) as error:
+        return NodeStatus(node_id, host, port, why=str(error))
+    return NodeStatus(fields.get("ironkv_node_id", node_id), host, port, fields, members)
+
+
+def _config(client: Client, parameters: Sequence[str]) -> dict[str, str]:
+    try:
+        return mapped(client.call("CONFIG", "GET", *parameters)) if parameters else {}
+    except ErrorReply:  # NOPERM: the checks use what the user may read
+        return {}
+
+
+def _now_us() -> int:
+    return time.time_ns() // 1000
+
+
+def call_leader(access: Access, *command: Argument, timeout: float = 60.0) -> Any:
+    """Run a command on this node, or on the leader if the node says NOTLEADER.
+
+    Raises ErrorReply, Unreachable.
+    """
+    try:
+        with access.connect(timeout=timeout) as client:
+            return client.call(*command)
+    except ErrorReply as error:
+        if error.code != "NOTLEADER":
+            raise
+        leader = access.to_leader()
+        if leader is None:
+            raise
+    with leader.connect(timeout=timeout) as client:
+        return client.call(*command)
+
+
+def fields(text: str) -> dict[str, str]:
+    """Parse an INFO field with several values: `a=1,b=2`."""
+    return dict(pair.split("=", 1) for pair in text.split(",") if "=" in pair)

@@ -1,0 +1,337 @@
+"""`ironkv migrate --mode scan`: copies from a Redis server that refuses PSYNC, as managed services do.
+
+The tool itself copies every key by DUMP and RESTORE. Keyspace events name the keys that change meanwhile, and
+it copies those again. Every step can be repeated, so a lost event connection, another leader or an
+interruption costs only time. After each scan, it deletes the keys that the source does not have.
+
+This is weaker than replication: until the switch, the keys in the cluster come from different moments, and
+nothing keeps other clients from writing to it. FLUSHALL, FLUSHDB and SWAPDB cause no event. The tool sees
+from INFO how often the source has run them, and begins again after each. Reading and acknowledging in a
+consumer group cause none either, so the switch copies all streams with groups once more.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import select
+import sys
+import time
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, Final
+
+from ironkv.cli import output
+from ironkv.cli.online.import_target import Cluster
+from ironkv.cli.online.source_fence import Fence
+from ironkv.client.access import Access, Unreachable
+from ironkv.client.connection import Client, ErrorReply, ProtocolFault, info, mapped
+from ironkv.keyspace.keyspace import DATABASES
+from ironkv.keyspace.streams import Stream
+from ironkv.rdb import payload, streams
+from ironkv.rdb.corrupt import Corrupt
+
+MARK: Final = b"ironkv:migration"
+"""Key that names the source, so that another run may continue. The switch deletes it."""
+BATCH_KEYS: Final = 500
+BATCH_BYTES: Final = 4 << 20
+NEAR_KEYS: Final = 1_000
+"""Maximum changed keys at which the switch begins."""
+CATCH_UP_S: Final = 30.0
+"""Maximum seconds in which writes are paused while the last changed keys are copied."""
+TIMEOUT_S: Final = 60.0
+RETRY_S: Final = 1.0
+GIVE_UP_S: Final = 300.0
+"""Maximum seconds without a connection to the source."""
+SHOW_EVERY_S: Final = 2.0
+_UNSEEN: Final = ("cmdstat_flushall", "cmdstat_flushdb", "cmdstat_swapdb")
+
+
+class Restart(Exception):
+    """Changes at the source that the tool may have missed, so that it must copy all keys again."""
+
+
+class Changes:
+    """Keys that have changed at the source, from its keyspace events."""
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+        self._keys: dict[tuple[int, bytes], None] = {}
+        client.call("PSUBSCRIBE", "__keyspace@*__:*")
+
+    def __len__(self) -> int:
+        return len(self._keys)
+
+    def receive(self) -> None:
+        """Receive the events of all earlier changes. The source sends them before its reply to PING.
+
+        Call this often, because the source drops a subscriber that does not read.
+        """
+        self._client.send(["PING"])
+        while True:
+            message: Any = self._client.read()
+            if message[0] != b"pmessage":
+                return
+            place, _, key = message[2].partition(b"__:")
+            self._keys[int(place.rpartition(b"@")[2]), key] = None
+
+    def add(self, keys: Iterable[tuple[int, bytes]]) -> None:
+        """Count these keys as changed. Each has its database first."""
+        self._keys |= dict.fromkeys(keys)
+
+    def take(self) -> dict[int, list[bytes]]:
+        """Return and forget the changed keys by database."""
+        found: dict[int, list[bytes]] = {}
+        for database, key in self._keys:
+            found.setdefault(database, []).append(key)
+        self._keys.clear()
+        return found
+
+
+class Copy:
+    """One attempt to copy a source into a cluster."""
+
+    def __init__(self, source: Client, changes: Changes, cluster: Cluster) -> None:
+        self._source = source
+        self._changes = changes
+        self._cluster = cluster
+        self._at_once = 10
+        """Number of keys to copy at once. It depends on their size."""
+        self._with_groups: set[tuple[int, bytes]] = set()
+        """Database and key of each stream that had consumer groups when it was copied."""
+        version = info(source.call("INFO", "server")).get("redis_version", "0")
+        self._has_deadlines = int(version.partition(".")[0]) >= 7
+
+    def copy_all(self) -> None:
+        """Copy all keys, and delete those that only the cluster has. An earlier attempt has copied them."""
+        counts, done, shown_at = _databases(self._source.call("INFO", "keyspace")), 0, -SHOW_EVERY_S
+        if max(counts, default=0) >= DATABASES:
+            raise OSError(f"the source uses database {max(counts)}, IronKV has {DATABASES} databases")
+        for database in counts:
+            for keys in self._scan(lambda *words: self._source.call(*words), database):
+                self._copy(database, keys)
+                done += len(keys)
+                if time.monotonic() - shown_at >= SHOW_EVERY_S:
+                    shown_at = time.monotonic()
+                    output.line(f"{done:,} of {sum(counts.values()):,} keys")
+        for database in range(DATABASES):
+
+            def scan(*words: bytes, database: int = database) -> Any:
+                return _write(self._cluster, database, [[*words]])[0]
+
+            for keys in self._scan(scan, database):
+                there = self._source.pipeline([["EXISTS", key] for key in keys])
+                only_here = [key for key, found in zip(keys, there, strict=True) if found == 0]
+                self._copy(database, [key for key in only_here if (database, key) != (0, MARK)])
+
+    def _scan(self, call: Callable[..., Any], database: int) -> Iterator[list[bytes]]:
+        cursor = b"0"
+        while True:
+            self._source.call("SELECT", database)
+            cursor, keys = call(b"SCAN", cursor, b"COUNT", b"%d" % BATCH_KEYS)
+            yield keys
+            self._changes.receive()
+            if cursor == b"0":
+                return
+
+    def catch_up(self, *, to_the_end: bool = False) -> None:
+        """Copy changed keys until few are left, or none. Raises OSError if the source changes too fast."""
+        give_up = time.monotonic() + CATCH_UP_S
+        self._changes.receive()
+        if to_the_end:
+            self._changes.add(self._with_groups)
+        while len(self._changes):
+            for database, keys in self._changes.take().items():
+                self._source.call("SELECT", database)
+                self._copy(database, keys)
+            self._changes.receive()
+            if not to_the_end and len(self._changes) <= NEAR_KEYS:
+                return
+            if time.monotonic() > give_up:
+                raise OSError("the source changes faster than the tool can copy. Try again at a quiet time")
+
+    def copy_functions(self) -> None:
+        with contextlib.suppress(ErrorReply):  # Redis 6 has none
+            libraries = self._source.call("FUNCTION", "DUMP")
+            _write(self._cluster, 0, [[b"FUNCTION", b"RESTORE", libraries, b"FLUSH"]])
+
+    def _copy(self, database: int, keys: list[bytes]) -> None:
+        """Copy keys as they are now, or delete them. The source must have selected `database`."""
+        at = 0
+        while at < len(keys):
+            part = keys[at : at + self._at_once]
+            at += len(part)
+            now_ms = 0 if self._has_deadlines else time.time_ns() // 1_000_000
+            name = "PEXPIRETIME" if self._has_deadlines else "PTTL"
+            replies: list[Any] = self._source.pipeline(
+                [[each, key] for key in part for each in ("DUMP", name)]
+            )
+            commands, size = [], 0
+            for key, value, time_ms in zip(part, replies[::2], replies[1::2], strict=True):
+                if isinstance(value, ErrorReply) or isinstance(time_ms, ErrorReply):
+                    raise OSError(f"the source refuses to copy key {key!r}: {value}")
+                if value is None or time_ms == -2:
+                    commands.append([b"DEL", key])
+                    continue
+                deadline_ms = now_ms + time_ms if time_ms >= 0 else 0
+                if _has_groups(value):
+                    self._with_groups.add((database, key))
+                value = payload.with_deadlines_in_range(value)
+                commands.append([b"RESTORE", key, b"%d" % deadline_ms, value, b"REPLACE", b"ABSTTL"])
+                size += len(value)
+            _write(self._cluster, database, commands)
+            self._at_once = (
+                min(2 * self._at_once, BATCH_KEYS) if size < BATCH_BYTES else self._at_once // 2 or 1
+            )
+
+
+def _has_groups(dumped: bytes) -> bool:
+    """Return whether a payload is a stream with consumer groups."""
+    if dumped[0] not in streams.KINDS:
+        return False
+    with contextlib.suppress(Corrupt):  # RESTORE reports it
+        value = payload.load(dumped)
+        return isinstance(value, Stream) and bool(value.groups)
+    return False
+
+
+def take_over(source: Access, cluster: Cluster, *, at_once: bool, force: bool) -> Fence:
+    """Take over the data, and make the switch at once, or when the user presses Enter. Raises OSError."""
+    output.line("--mode scan is weaker than replication. Until the switch, the keys here are of different")
+    output.line("moments, and nothing keeps other clients from writing to this cluster")
+    give_up = time.monotonic()
+    while True:
+        try:
+            return _attempt(source, cluster, at_once=at_once, force=force)
+        except Unreachable:
+            if time.monotonic() > give_up:
+                raise
+        except (Restart, ConnectionError, TimeoutError, ProtocolFault) as error:
+            output.line(f"{error}: all keys are copied again")
+            give_up = time.monotonic() + GIVE_UP_S
+        time.sleep(RETRY_S)
+
+
+def _attempt(access: Access, cluster: Cluster, *, at_once: bool, force: bool) -> Fence:
+    with access.connect(timeout=TIMEOUT_S) as source, access.connect(timeout=TIMEOUT_S) as events:
+        _check_dump(source)
+        _claim(cluster, f"{access.host}:{access.port}".encode())
+        fence = Fence(source)
+        fence.check(force=force)
+        with _publishing(source) as is_certain:
+            changes = Changes(events)
+            if not is_certain:
+                _probe(source, changes)
+            unseen = _unseen(source)
+            copy = Copy(source, changes, cluster)
+            copy.copy_all()
+            copy.catch_up()
+            output.line("all keys are here, and the cluster follows the source")
+            if not at_once:
+                output.line("Reads work here. To move the writes, press Enter")
+                while not _enter_pressed():
+                    copy.catch_up()
+            copy.copy_functions()
+            copy.catch_up()
+            began = time.monotonic()
+            with fence.raised():
+                copy.catch_up(to_the_end=True)
+                if _unseen(source) != unseen:
+                    raise Restart("the source has run FLUSHALL, FLUSHDB or SWAPDB")
+            _write(cluster, 0, [[b"DEL", MARK]])
+            # From here on, nothing may be copied again: clients write to the cluster.
+            took = time.monotonic() - began
+            with contextlib.suppress(OSError, ErrorReply):
+                fence.reject_delayed()
+            output.line(f"this cluster accepts writes. No server accepted writes for {took:.2f} s")
+            return fence
+
+
+def _check_dump(source: Client) -> None:
+    """Raise OSError if the source refuses to send the values of keys."""
+    try:
+        source.call("DUMP", MARK)
+    except ErrorReply as error:
+        raise OSError(
+            f"the source refuses DUMP, which --mode scan needs ({error}). Let the service write an RDB file, "
+            "and use ironkv import"
+        ) from None
+
+
+def _claim(cluster: Cluster, address: bytes) -> None:
+    """Mark an empty cluster as the target, or continue. Raises OSError if it is in use."""
+    keyspace, mark = cluster.run(0, [[b"INFO", b"keyspace"], [b"GET", MARK]])
+    if mark != address and _databases(keyspace):
+        raise OSError("the cluster is in use: only an empty cluster can take over a Redis server")
+    _write(cluster, 0, [[b"SET", MARK, address]])
+
+
+def _write(cluster: Cluster, database: int, commands: list[list[Any]]) -> list[Any]:
+    """Run commands and return their replies. Raises OSError if one fails."""
+    replies = cluster.run(database, commands)
+    for command, reply in zip(commands, replies, strict=True):
+        if isinstance(reply, ErrorReply):
+            raise OSError(f"{command[0].decode()} {command[1]!r} in database {database}: {reply}")
+    return replies
+
+
+@contextlib.contextmanager
+def _publishing(source: Client) -> Iterator[bool]:
+    """Let the source publish keyspace events during the block. Yield whether it certainly does."""
+    name, before = "notify-keyspace-events", None
+    with contextlib.suppress(ErrorReply):
+        before = mapped(source.call("CONFIG", "GET", name)).get(name)
+    if before is None or ("K" in before and "A" in before):
+        yield before is not None
+        return
+    try:
+        source.call("CONFIG", "SET", name, f"{before}KA")
+    except ErrorReply as error:
+        raise OSError(f"{_NO_EVENTS} ({error})") from None
+    try:
+        yield True
+    finally:
+        with contextlib.suppress(OSError, ErrorReply):
+            source.call("CONFIG", "SET", name, before)
+
+
+_NO_EVENTS: Final = "the source must publish keyspace events: set notify-keyspace-events to KA there"
+
+
+def _probe(source: Client, changes: Changes) -> None:
+    """Check that the source publishes events for all types, if its settings are hidden. Raises OSError."""
+    writes: list[list[Any]] = [
+        ["SET", 1], ["RPUSH", 1], ["SADD", 1], ["HSET", 1, 1], ["ZADD", 1, 1], ["XADD", "*", 1, 1],
+    ]  # fmt: skip
+    keys = [MARK + b":" + each[0].encode() for each in writes]
+    filled = [[each[0], key, *each[1:]] for each, key in zip(writes, keys, strict=True)]
+    for commands in (filled, [["DEL", *keys]]):
+        source.call("SELECT", 0)
+        failed = [reply for reply in source.pipeline(commands) if isinstance(reply, ErrorReply)]
+        changes.receive()
+        if failed or {*keys} - {*changes.take().get(0, ())}:
+            source.call("DEL", *keys)
+            raise OSError(f"{_NO_EVENTS} {failed[0] if failed else ''}".strip())
+
+
+def _unseen(source: Client) -> list[str]:
+    """Return how often the source has run the commands that change keys without an event."""
+    stats = info(source.call("INFO", "commandstats"))
+    return [stats.get(name, "").partition(",")[0] for name in _UNSEEN]
+
+
+def _databases(keyspace: Any) -> dict[int, int]:
+    """Return the number of keys by database, from INFO keyspace."""
+    fields = info(keyspace)
+    return {
+        int(name[2:]): int(value.partition(",")[0].removeprefix("keys="))
+        for name, value in fields.items()
+        if name.startswith("db")
+    }
+
+
+def _enter_pressed() -> bool:
+    """Wait a moment, and return whether the user has pressed Enter."""
+    if select.select([sys.stdin], [], [], 0.2)[0]:
+        if sys.stdin.readline():
+            return True
+        time.sleep(0.2)  # it is closed
+    return False

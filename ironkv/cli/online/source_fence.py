@@ -1,0 +1,119 @@
+"""Fence around the source of a migration: it delays writes during the switch, and refuses them afterwards.
+
+`min-replicas-to-write` is raised so high that the source refuses all writes with NOREPLICAS. CONFIG REWRITE
+makes this survive a restart of the source.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Iterator
+from typing import Final
+
+from ironkv.cli import output
+from ironkv.client.connection import Client, ErrorReply, info, mapped
+
+FENCE: Final = 1_000_000_000
+"""Added to `min-replicas-to-write`, so that the source refuses all writes and the old value is not lost."""
+FOREVER_MS: Final = 10 * 365 * 86_400_000
+PAUSE_MS: Final = 60_000
+
+
+class Fence:
+    """What a source can do against writes, and the commands for it."""
+
+    def __init__(self, source: Client) -> None:
+        """Try the commands with the values that the source has, so that nothing changes."""
+        self._source = source
+        self.may_pause = self.may_refuse = self.is_durable = False
+        with contextlib.suppress(ErrorReply):
+            source.call("CLIENT", "PAUSE", 1, "WRITE")
+            self.may_pause = True
+        with contextlib.suppress(ErrorReply):
+            before = mapped(source.call("CONFIG", "GET", "min-replicas-*"))
+            source.call("CONFIG", "SET", "min-replicas-to-write", before["min-replicas-to-write"])
+            self.may_refuse = before["min-replicas-max-lag"] != "0"  # 0 switches the limit off
+            source.call("CONFIG", "REWRITE")
+            self.is_durable = self.may_refuse
+
+    def check(self, *, force: bool) -> None:
+        """Print what the source cannot do. Raises OSError if it can do nothing, unless forced."""
+        if not force and info(self._source.pipeline([["INFO", "replication"]])[0]).get("role") == "slave":
+            raise OSError(
+                "the source is a replica, so its primary would accept writes after the switch. Use --force, "
+                "and stop all clients of the primary before the switch"
+            )
+        if not (self.may_pause or self.may_refuse or force):
+            raise OSError(
+                "the source supports neither CLIENT PAUSE … WRITE nor CONFIG SET min-replicas-to-write, so "
+                "it would accept writes after the switch. Use --force, and stop all clients before the switch"
+            )
+        if not self.may_refuse:
+            output.line("the source cannot refuse writes: it will delay them until --release-source")
+        if not self.is_durable:
+            output.line("the source cannot save its settings: it will accept writes again after a restart")
+
+    @contextlib.contextmanager
+    def raised(self) -> Iterator[None]:
+        """Delay writes during the block, and refuse them from its end on. Undo both if the block fails.
+
+        Raises OSError if the block took so long that the source has accepted writes again.
+        """
+        began = time.monotonic()
+        try:
+            if self.may_pause:
+                self._source.call("CLIENT", "PAUSE", PAUSE_MS if self.may_refuse else FOREVER_MS, "WRITE")
+            elif self.may_refuse:
+                self._refuse()
+            yield
+            if self.may_pause and self.may_refuse:
+                self._refuse()
+                if time.monotonic() - began > PAUSE_MS / 1000:
+                    raise OSError("the switch took longer than the source delays writes. Try again")
+        except BaseException:
+            if self.may_pause or self.may_refuse:
+                try:
+                    release(self._source)
+                    output.line("nothing was changed: the source accepts writes again")
+                except OSError:
+                    output.line("the source may refuse writes now: see --release-source")
+            raise
+
+    def reject_delayed(self) -> None:
+        """Let the source refuse the writes that it has delayed."""
+        if self.may_pause and self.may_refuse:
+            self._source.call("CLIENT", "UNPAUSE")
+
+    def explain(self, address: str) -> None:
+        """Print until when the source does not accept writes."""
+        if self.may_pause or self.may_refuse:
+            does = "refuses" if self.may_refuse else "delays"
+            output.line(
+                f"source:  it {does} writes until {'' if self.is_durable else 'it restarts, or until '}"
+            )
+            output.line(f"         ironkv migrate --release-source redis://{address}")
+        if not self.is_durable:
+            output.line("source:  stop it, or keep its clients away: writes to it would be lost")
+
+    def _refuse(self) -> None:
+        value = _min_replicas(self._source)
+        if value < FENCE:
+            self._source.call("CONFIG", "SET", "min-replicas-to-write", value + FENCE)
+        if self.is_durable:
+            self._source.call("CONFIG", "REWRITE")
+
+
+def release(source: Client) -> None:
+    """Let a source accept writes again."""
+    with contextlib.suppress(ErrorReply):
+        value = _min_replicas(source)
+        if value >= FENCE:
+            source.call("CONFIG", "SET", "min-replicas-to-write", value - FENCE)
+            source.call("CONFIG", "REWRITE")
+    with contextlib.suppress(ErrorReply):
+        source.call("CLIENT", "UNPAUSE")
+
+
+def _min_replicas(source: Client) -> int:
+    return int(mapped(source.call("CONFIG", "GET", "min-replicas-to-write"))["min-replicas-to-write"])

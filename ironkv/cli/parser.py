@@ -1,0 +1,138 @@
+"""The table of subcommands, and the parser of the command line."""
+
+from __future__ import annotations
+
+import argparse
+import importlib
+import re
+from collections.abc import Collection, Sequence
+from types import ModuleType
+from typing import Final, NamedTuple
+
+from ironkv import exit_status
+from ironkv.cli.arguments import Parser, add_command, suggestion
+
+
+class Subcommand(NamedTuple):
+    """A row of the table."""
+
+    name: str
+    module: str
+    """Module below `ironkv.cli` that has the functions `add_arguments` and `run`."""
+    summary: str
+    parses_itself: bool = False
+    """True if the module's `run` takes the unparsed words, as `options.words`."""
+
+    def load(self) -> ModuleType:
+        return importlib.import_module(f"ironkv.cli.{self.module}")
+
+
+GROUPS: Final = {
+    "Run": (
+        Subcommand("serve", "serve", "Run one node", parses_itself=True),
+        Subcommand("cluster", "local.start_cluster", "Start, stop and check a cluster on this machine"),
+    ),
+    "Manage a running cluster": (
+        Subcommand("status", "online.status", "Show the nodes, their roles and their lag"),
+        Subcommand("doctor", "online.doctor", "Find problems and say how to solve them"),
+        Subcommand("members", "online.members", "List, add or remove nodes, or transfer leadership"),
+        Subcommand("snapshot", "online.snapshot", "Take a snapshot now"),
+    ),
+    "Move data": (
+        Subcommand("backup", "online.backup", "Back up a running node to a file, or verify such a file"),
+        Subcommand(
+            "restore", "offline.restore", "Create the data directories of a new cluster from a backup"
+        ),
+        Subcommand("import", "online.import_rdb", "Load an RDB or append-only file of Redis or Valkey"),
+        Subcommand("export", "offline.export_rdb", "Write a stopped node's data as an RDB file"),
+        Subcommand("migrate", "online.migrate", "Take over the data of a running Redis server"),
+    ),
+    "Inspect and repair a stopped node": (
+        Subcommand("dump", "offline.dump", "Show the keys and the log in a data directory"),
+        Subcommand("verify", "offline.verify", "Check data directories and compare them"),
+        Subcommand("compact", "offline.compact", "Shrink a data directory"),
+        Subcommand(
+            "recover", "offline.recover", "Create a new cluster after a majority of the nodes is lost"
+        ),
+        Subcommand("skip", "offline.skip", "Find and skip a log entry that stops every node"),
+    ),
+    "Shell": (Subcommand("completion", "completion", "Print a completion script for a shell"),),
+}
+SUBCOMMANDS: Final = {each.name: each for group in GROUPS.values() for each in group}
+
+DESCRIPTION: Final = "A replicated, durable key-value store that any Redis client can use."
+EPILOG: Final = """\
+Commands that talk to a node accept -h HOST, -p PORT and -u redis://... as redis-cli does. --json prints \
+the result as JSON, and - in place of a file means standard input or output. `ironkv COMMAND --help` \
+describes a command.
+
+exit status:
+""" + "\n".join(f"  {status:<5}{meaning}" for status, meaning in exit_status.MEANINGS.items())
+
+
+class _Program(Parser):
+    """Parser of the whole program, whose help lists the subcommands in groups."""
+
+    def format_help(self) -> str:
+        formatter = self.formatter_class(prog=self.prog)
+        formatter.add_text(f"usage: {self.prog} COMMAND [OPTION ...]\n  or:  {self.prog} --help | --version")
+        formatter.add_text(self.description)
+        for title, group in GROUPS.items():
+            formatter.add_text("\n".join([f"{title}:", *(f"  {e.name:<12}{e.summary}" for e in group)]))
+        formatter.add_text(self.epilog)
+        return formatter.format_help()
+
+
+def build_parser(only: Collection[str] = SUBCOMMANDS) -> argparse.ArgumentParser:
+    """Return the parser of `ironkv`, by default with the arguments and help texts of all subcommands.
+
+    Subcommands that are not in `only` are listed without their arguments, which saves their imports.
+    """
+    parser = _Program(prog="ironkv", description=DESCRIPTION, epilog=EPILOG)
+    commands = parser.add_subparsers(title="commands", metavar="COMMAND", parser_class=Parser)
+    for each in SUBCOMMANDS.values():
+        command = add_command(commands, each.name, each.summary)
+        if each.name in only:
+            module = each.load()
+            command.set_defaults(run=module.run)
+            module.add_arguments(command)
+    return parser
+
+
+def parse(words: Sequence[str]) -> argparse.Namespace:
+    """Return the options of a command line. `options.run(options)` executes it.
+
+    Raises SystemExit after --help, --version, or the message about wrong usage.
+    """
+    words = _command_first([*words])
+    chosen = SUBCOMMANDS.get(words[0])
+    if chosen is None:
+        parser = build_parser(only=())
+        if words[0].startswith("-"):
+            parser.parse_args(words[:1])  # --help and --version end here
+        parser.error(f"unknown command {words[0]!r}{suggestion(words[0], SUBCOMMANDS)}")
+    if chosen.parses_itself:
+        return argparse.Namespace(program=f"ironkv {chosen.name}", run=chosen.load().run, words=words[1:])
+    if words[-1] == "-h":  # without a host it asks for help, as in redis-cli
+        words[-1] = "--help"
+    options, unknown = build_parser(only=[chosen.name]).parse_known_args(words)
+    if unknown:
+        # Values are left out: one may be a password, and the output of a scheduled job is mailed and stored.
+        flags = exit_status.flags_among(unknown)
+        what = f"unknown option {' '.join(flags)}" if flags else "too many arguments"
+        Parser(prog=options.program).error(what)
+    vars(options).setdefault("json", False)
+    return options
+
+
+def _command_first(words: list[str]) -> list[str]:
+    """Move the subcommand to the front: users of redis-cli write `ironkv -p 7000 status`."""
+    if words[:1] in ([], ["help"]):
+        return [*words[1:], "--help"]
+    if words[0].startswith("-"):
+        for index, word in enumerate(words):
+            if word in SUBCOMMANDS and not re.fullmatch(
+                "-[ahpu]|--(host|user|pass(word)?)", words[index - 1]
+            ):
+                return [word, *words[:index], *words[index + 1 :]]
+    return words

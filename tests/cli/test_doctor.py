@@ -1,0 +1,215 @@
+"""Findings of `ironkv doctor` from simulated facts, and a real measurement of a disk."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from ironkv.cli.online import disk
+from ironkv.diagnosis import cluster_checks, host_checks
+from ironkv.diagnosis.findings import Finding, Level
+from ironkv.diagnosis.node_status import NodeStatus
+
+GIB = 1 << 30
+INFO = {
+    "ironkv_version": "0.2.0+3f2a9c1", "raft_role": "follower", "raft_leader": "node1", "raft_term": "3",
+    "connected_clients": "10", "maxclients": "10000", "used_memory_rss": str(GIB),
+    "total_system_memory": str(8 * GIB), "ironkv_snapshot_bytes": str(GIB),
+    "host_clock_usec": "1000000000", "host_clock_source": "tsc", "host_clock_may_stop": "0",
+    "host_cores": "4", "host_open_files": "20000", "host_disk_reserve": str(64 << 20),
+    "host_cluster_secret": "1a2b", "host_http_token": "none", "raft_feature_level": "2",
+    "raft_cluster_id": "3c",
+    "host_memory_swapped": "0", "host_overcommit_memory": "1", "host_thp": "always",
+    "host_thp_defrag": "madvise", "host_somaxconn": "4096", "host_disk_filesystem": "ext4",
+    "host_disk_options": "rw,relatime", "host_disk_total": str(100 * GIB), "host_disk_free": str(50 * GIB),
+    "host_journal_writes": "1000", "host_journal_p50_usec": "900", "host_journal_p99_usec": "3000",
+    "host_loop_late_p99_usec": "900",
+}  # fmt: skip
+CONFIG = {
+    "bind": "0.0.0.0", "requirepass": "***", "protected-mode": "yes", "cluster.enabled": "yes",
+    "cluster.secret_file": "/etc/ironkv/secret", "cluster.allow_insecure": "no", "tls-cluster": "no",
+    "raft.election_timeout_ms": "300", "raft.reads": "lease", "maxmemory": str(GIB),
+    "server.on_follower_write": "forward", "cluster.compare_every_s": "300",
+    "node.start_command": "systemctl start ironkv@{id}",
+}  # fmt: skip
+IDS = ("node1", "node2", "node3")
+
+
+def cluster(**of_node2: str) -> list[NodeStatus]:
+    """Return three healthy nodes, of which the second has these facts instead."""
+    members = [{"id": name, "online": 1} for name in IDS]
+    well = [
+        NodeStatus(
+            name, "127.0.0.1", 6379, dict(INFO), members, config=CONFIG, received_us=10**9, uncertain_us=500
+        )
+        for name in IDS
+    ]
+    well[0] = replace(well[0], info={**INFO, "raft_role": "leader"})
+    info = {**INFO, **{k: v for k, v in of_node2.items() if k in INFO or k.startswith("host_")}}
+    config = {**CONFIG, **{k: v for k, v in of_node2.items() if k in CONFIG}}
+    well[1] = replace(well[1], info=info, config=config)
+    return well
+
+
+def judged(nodes: list[NodeStatus]) -> Iterator[Finding]:
+    yield from cluster_checks.judge(nodes)
+    yield from host_checks.judge(nodes)
+
+
+def wrong(nodes: list[NodeStatus]) -> list[Finding]:
+    return [finding for finding in judged(nodes) if finding.level is not Level.FINE]
+
+
+def test_healthy_cluster_has_no_findings() -> None:
+    assert wrong(cluster()) == []
+    subjects = [finding.subject for finding in judged(cluster())]
+    assert subjects == ["reach", "leader", "links", "versions", "clocks", *host_checks.CHECKS]
+
+
+@pytest.mark.parametrize(
+    ("facts", "level", "subject", "said"),
+    [
+        ({"ironkv_version": "0.2.0+77b01de"}, Level.WARNING, "versions", "0.2.0+77b01de on node2"),
+        (
+            {"raft.election_timeout_ms": "2000"},
+            Level.TROUBLE,
+            "leases",
+            "2000 on node2; 300 on node1, node3",
+        ),
+        (
+            {"server.on_follower_write": "reject"},
+            Level.WARNING,
+            "settings",
+            "forward on node1, node3; reject on node2",
+        ),
+        ({"cluster.compare_every_s": "0"}, Level.WARNING, "settings", "compare_every_s differs"),
+        ({"raft_cluster_id": "7f"}, Level.TROUBLE, "cluster", "3c on node1, node3; 7f on node2"),
+        ({"raft_feature_level": "1"}, Level.WARNING, "versions", "1 on node2; 2 on node1, node3"),
+        (
+            {"host_cluster_secret": "9999"},
+            Level.TROUBLE,
+            "secrets",
+            "cluster.secret is not the same on node1, node3 and on node2",
+        ),
+        ({"host_http_token": "77aa"}, Level.TROUBLE, "secrets", "http.token is not the same"),
+        (
+            {"host_disk_free": str(100 << 20), "host_disk_reserve": str(1 << 20)},
+            Level.WARNING,
+            "disk room",
+            "100",
+        ),
+        ({"host_clock_usec": str(10**9 + 60_000_000)}, Level.WARNING, "clocks", "60.0 s ahead"),
+        ({"host_clock_usec": str(10**9 - 5_000_000)}, Level.WARNING, "clocks", "5.0 s behind"),
+        ({"host_clock_may_stop": "1"}, Level.WARNING, "leases", "stale reads"),
+        ({"connected_clients": "9500"}, Level.WARNING, "clients", "9,500 of 10,000"),
+        ({"requirepass": "", "protected-mode": "no"}, Level.TROUBLE, "access", "no password"),
+        ({"requirepass": ""}, Level.WARNING, "access", "rejects clients"),
+        ({"cluster.allow_insecure": "yes"}, Level.WARNING, "access", "can act as a node"),
+        ({"host_open_files": "1024"}, Level.WARNING, "limits", "no more than 768 clients"),
+        ({"host_address_space": str(GIB)}, Level.WARNING, "limits", "ulimit -v"),
+        ({"host_memory_limit": str(GIB + GIB // 20)}, Level.TROUBLE, "memory", "kills it"),
+        ({"maxmemory": "0"}, Level.WARNING, "memory", "1.00 GiB on node1, node3; none on node2"),
+        ({"host_memory_swapped": str(GIB)}, Level.WARNING, "memory", "1.00 GiB of node2"),
+        ({"host_disk_filesystem": "tmpfs"}, Level.TROUBLE, "disk", "in memory"),
+        ({"host_disk_filesystem": "nfs4"}, Level.TROUBLE, "disk", "network file system"),
+        ({"host_disk_filesystem": "overlay"}, Level.WARNING, "disk", "Use a volume"),
+        ({"host_disk_options": "rw,nobarrier"}, Level.TROUBLE, "disk", "power cut"),
+        ({"host_journal_p50_usec": "15"}, Level.WARNING, "disk speed", "a drive that lies"),
+        ({"host_journal_p99_usec": "90000"}, Level.WARNING, "disk speed", "90 ms"),
+        ({"host_journal_p99_usec": "400000"}, Level.TROUBLE, "disk speed", "election timeout"),
+        ({"host_disk_free": str(100 << 20)}, Level.TROUBLE, "disk room", "rejects commands"),
+        ({"host_disk_free": str(GIB)}, Level.WARNING, "disk room", "next snapshot"),
+        ({"host_disk_free": str(5 * GIB)}, Level.WARNING, "disk room", "5 % of the disk"),
+        ({"host_overcommit_memory": "2"}, Level.WARNING, "kernel", "overcommit"),
+        ({"host_thp_defrag": "always"}, Level.WARNING, "kernel", "huge pages"),
+        ({"host_somaxconn": "128"}, Level.WARNING, "kernel", "somaxconn"),
+        ({"host_loop_late_p99_usec": "150000"}, Level.WARNING, "loop", "150 ms"),
+    ],
+)
+def test_one_fact_makes_one_finding(facts: dict[str, str], level: Level, subject: str, said: str) -> None:
+    (finding,) = wrong(cluster(**facts))
+    assert (finding.level, finding.subject) == (level, subject)
+    assert said in finding.text
+    assert "node2" in finding.text
+
+
+def test_refused_scripts_are_found() -> None:
+    nodes = cluster()
+    nodes[2] = replace(nodes[2], info={**INFO, "ironkv_refused_scripts": "2"})
+    (finding,) = wrong(nodes)
+    assert (finding.level, finding.subject) == (Level.WARNING, "scripts")
+    assert "ended a node: 2." in finding.text
+
+
+def test_slower_reads_of_a_virtual_machine_are_explained() -> None:
+    facts = {"host_clock_may_stop": "1", "host_clock_source": "kvm-clock", "raft.reads": "auto"}
+    (finding,) = (each for each in judged(cluster(**facts)) if each.subject == "leases")
+    assert finding.level is Level.FINE
+    assert "node2: as leader it asks a majority" in finding.text
+    assert "kvm-clock" in finding.text
+
+
+def test_lost_nodes_broken_links_and_missing_leaders_are_found() -> None:
+    nodes = cluster()
+    away = NodeStatus("node3", "127.0.0.1", 6383, why="127.0.0.1:6383: Connection refused")
+    gone = [{"id": name, "online": name != "node3"} for name in IDS]
+    gone[2]["offline_since"] = 1_700_000_000
+    left = [replace(node, members=gone) for node in nodes[:2]]
+    (lost,) = wrong([*left, away])
+    assert (lost.level, lost.since) == (Level.TROUBLE, 1_700_000_000)
+    assert lost.text == (
+        "node3 is down since {since}. If one more fails, writes stop. "
+        "Start it with: systemctl start ironkv@node3"
+    )
+    assert re.search(r"since 2023-11-1\d \d\d:\d\d:20\.", lost.shown())
+    (hidden,) = wrong([*nodes[:2], away])
+    assert hidden.level is Level.WARNING
+    assert "node3 runs, but does not answer" in hidden.text
+    cut = [{"id": name, "online": name != "node3"} for name in IDS]
+    found = wrong([nodes[0], replace(nodes[1], members=cut), nodes[2]])
+    assert [finding.subject for finding in found] == ["links"]
+    assert "node2 has no connection to node3" in found[0].text
+    deposed = replace(nodes[0], info=INFO)
+    assert "no node leads" in wrong([deposed, *nodes[1:]])[0].text
+    alone = [{"id": name, "online": name == "node2"} for name in IDS]
+    found = wrong([replace(nodes[0], why="gone", info={}), replace(nodes[1], members=alone), away])
+    assert "Nothing can be written: only 1 of 3 nodes is up" in found[0].text
+
+
+def test_writes_do_not_need_a_learner() -> None:
+    members = [{"id": name, "online": 1, "vote": "voter"} for name in IDS]
+    members.append({"id": "node4", "online": 0, "vote": "learner", "offline_since": 1_700_000_000})
+    nodes = [replace(node, members=members) for node in cluster()]
+    (lost,) = wrong([*nodes, NodeStatus("node4", "127.0.0.1", 6385, why="Connection refused")])
+    assert "node4 is down since {since}. It has no vote yet, so writes do not need it. Start" in lost.text
+
+
+def test_loading_node_is_a_warning_with_its_progress() -> None:
+    nodes = cluster()
+    loading = {"loading": "1", "loading_loaded_perc": "61.70", "loading_eta_seconds": "8"}
+    nodes[2] = replace(nodes[2], info={**INFO, **loading}, members=[{"id": "node1", "online": 0}], config={})
+    (finding,) = wrong(nodes)
+    assert (finding.level, finding.subject) == (Level.WARNING, "state")
+    assert finding.text == "node3: loading, 62 %, 8 s left"
+    (first, *_) = wrong([replace(node, info={**INFO, **loading}) for node in nodes])
+    assert first.text == "no node leads, so nothing can be written. Nodes are still loading"
+
+
+def test_doctor_works_without_permission_to_read_settings() -> None:
+    bare: list[Any] = [replace(node, config={}) for node in cluster()]
+    assert wrong(bare) == []
+
+
+def test_disk_latency_is_measured(tmp_path: Path) -> None:
+    took = disk.measure(tmp_path)
+    assert 0 < took.median <= took.p99 <= took.worst
+    assert list(tmp_path.iterdir()) == []
+    assert any(finding.subject == "this disk" for finding in disk.judge(tmp_path))
+    shared = Path("/dev/shm")
+    if shared.is_dir():
+        assert any(f.level is Level.TROUBLE and "in memory" in f.text for f in disk.judge(shared))
