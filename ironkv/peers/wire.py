@@ -18,7 +18,8 @@
             [7, number, argument, …]               membership request to the leader (replication.membership)
             [8, number, error]                     reply to it; "" after success
             [9, message, …]                        forwarded requests and replies (server.forwarding)
-            [10, last, bytes]                      part of one such message, in order; `last` a boolean
+            [10, last, bytes, number, offset]      part of one such message, in order; `last` a boolean. Nodes
+                                                   below `POSITION_LEVEL` know neither `number` nor `offset`
             [11, sha, report]                      a script ended the sender's process (node.crash_reporter)
     message = [type number, the fields of its class in order, without `sender` and `to`]
 
@@ -47,6 +48,8 @@ VERSION: Final = 9
 
 A node with another version may not know all kinds of frames, and is rejected at hello.
 """
+POSITION_LEVEL: Final = 2
+"""Lowest feature level of a peer that accepts the position of a fragment."""
 HEAD: Final = struct.Struct(">II")
 HELLO_MAX: Final = 512
 """Maximum bytes of a frame before the peer has said hello."""
@@ -102,6 +105,10 @@ _SHA: Final = re.compile(rb"[0-9a-f]{40}")
 
 class WireError(IronKVError):
     """Error: the peer sent bytes that no correct node sends. The connection must be closed."""
+
+
+class FragmentsLost(WireError):
+    """Error: a fragment does not continue its message. The closed connection tells its sender so."""
 
 
 class Hello(NamedTuple):
@@ -165,6 +172,8 @@ class Fragment(NamedTuple):
 
     last: bool
     data: bytes
+    position: tuple[int, ...] = ()
+    """(Sender's number of the message, offset of `data` in it). Empty below `POSITION_LEVEL`."""
 
 
 class ScriptCrash(NamedTuple):
@@ -230,8 +239,8 @@ def forwarded(packed: Sequence[bytes]) -> bytes:
     return _enveloped(b"".join((head, b"\x09", *packed)))
 
 
-def fragment(last: bool, data: bytes | memoryview) -> bytes:
-    return _frame((10, last, data))
+def fragment(last: bool, data: bytes | memoryview, position: tuple[int, ...] = ()) -> bytes:
+    return _frame((10, last, data, *position))
 
 
 def script_crash(sha: bytes, report: bytes) -> bytes:
@@ -295,10 +304,14 @@ def parse(
         if kind == 9:
             return Forwarded(rest)
         if kind == 10:
-            last, data = rest
-            if type(last) is not bool or type(data) is not bytes:
+            last, data, *position = rest
+            if (
+                type(last) is not bool
+                or type(data) is not bytes
+                or [*map(type, position)] not in ([], [int, int])
+            ):
                 raise WireError("a malformed fragment")
-            return Fragment(last, data)
+            return Fragment(last, data, tuple(position))
         if kind == 11:
             sha, report = rest
             if type(sha) is not bytes or not _SHA.fullmatch(sha) or type(report) is not bytes:

@@ -8,7 +8,8 @@ clients' requests, and the replies that sessions may send ahead of their clients
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from itertools import count
 from typing import Any, Final, Protocol
 
 from ironkv.message_pack import UnpackError, pack, unpack
@@ -22,6 +23,9 @@ FRAME_BYTES: Final = 256 << 10
 
 class Transport(Protocol):
     """What the channel needs of the connections between nodes."""
+
+    feature_levels: dict[str, int]
+    """Highest feature level that each peer supports."""
 
     def forward(self, peer: str, frame: bytes) -> bool:
         """Send a frame. False if the peer is not connected, or if much waits to be sent to it."""
@@ -40,6 +44,9 @@ class Channel:
         """Frames that the links have not taken yet, by node."""
         self._pieces: dict[str, list[bytes] | None] = {}
         """Fragments of the current message of each node; None if one of them was dropped."""
+        self._expected: dict[str, tuple[int, ...]] = {}
+        """Position of the fragment that continues the current message of each node."""
+        self._numbers = count()
 
     def send(self, peer: str, message: list[Any]) -> None:
         outgoing = self.outgoing.get(peer)
@@ -52,7 +59,9 @@ class Channel:
         """Send as much as the links take."""
         while self.outgoing:
             peer, messages = self.outgoing.popitem()
-            self.frames.setdefault(peer, deque()).extend(_frames(messages))
+            has_positions = self._transport.feature_levels.get(peer, 0) >= wire.POSITION_LEVEL
+            numbers = self._numbers if has_positions else None
+            self.frames.setdefault(peer, deque()).extend(_frames(messages, numbers))
         for peer, frames in [*self.frames.items()]:
             while frames and self._transport.forward(peer, frames[0]):
                 frames.popleft()
@@ -75,6 +84,8 @@ class Channel:
         if isinstance(frame, wire.Forwarded):
             messages = frame.messages
         else:
+            if frame.position:
+                self._check_position(peer, frame)
             pieces = self._pieces.setdefault(peer, [])
             if pieces is not None and is_wanted:
                 pieces.append(frame.data)
@@ -95,14 +106,29 @@ class Channel:
             except (TypeError, ValueError, IndexError) as error:
                 raise wire.WireError(f"malformed forwarded message: {error}") from error
 
+    def _check_position(self, peer: str, fragment: wire.Fragment) -> None:
+        """Raise FragmentsLost unless a fragment begins a message, or continues the current one.
+
+        Two nodes have two connections. If one of them breaks, either side drops its part of a message,
+        while the other connection still delivers.
+        """
+        (number, offset), expected = fragment.position, self._expected.get(peer)
+        if fragment.position != expected:
+            self.forget_fragments(peer)
+            if offset:
+                raise wire.FragmentsLost("the beginning of its forwarded message was lost with a connection")
+        self._expected[peer] = number, offset + len(fragment.data)
+
     def forget_fragments(self, peer: str) -> None:
-        """Take a peer's next fragment for the first one of a message."""
+        """Drop the incomplete message of a peer."""
         self._pieces.pop(peer, None)
+        self._expected.pop(peer, None)
 
     def lost(self, peer: str) -> None:
         """Drop all messages and sessions of a peer after its connection broke."""
-        for waiting in (self.outgoing, self.frames, self._pieces):
-            waiting.pop(peer, None)
+        self.outgoing.pop(peer, None)
+        self.frames.pop(peer, None)
+        self.forget_fragments(peer)
         dispatch = self._dispatch
         dispatch.forwarded.lost(peer)
         dispatch.barriers.lost(peer)
@@ -117,8 +143,8 @@ def _unpacked(data: bytes) -> Any:
         raise wire.WireError(f"malformed forwarded message: {error}") from error
 
 
-def _frames(messages: deque[bytes]) -> list[bytes]:
-    """Return frames that hold these messages, in order."""
+def _frames(messages: deque[bytes], numbers: Iterator[int] | None) -> list[bytes]:
+    """Return frames that hold these messages, in order. Without `numbers`, fragments have no position."""
     frames: list[bytes] = []
     some: list[bytes] = []
     size = 0
@@ -127,7 +153,7 @@ def _frames(messages: deque[bytes]) -> list[bytes]:
             if some:
                 frames.append(wire.forwarded(some))
                 some, size = [], 0
-            frames += _pieces(message)
+            frames += _pieces(message, None if numbers is None else next(numbers))
             continue
         some.append(message)
         size += len(message)
@@ -139,9 +165,12 @@ def _frames(messages: deque[bytes]) -> list[bytes]:
     return frames
 
 
-def _pieces(message: bytes) -> list[bytes]:
-    view = memoryview(message)
-    starts = range(0, len(view), FRAME_BYTES)
+def _pieces(message: bytes, number: int | None) -> list[bytes]:
     return [
-        wire.fragment(low + FRAME_BYTES >= len(view), bytes(view[low : low + FRAME_BYTES])) for low in starts
+        wire.fragment(
+            low + FRAME_BYTES >= len(message),
+            message[low : low + FRAME_BYTES],
+            () if number is None else (number, low),
+        )
+        for low in range(0, len(message), FRAME_BYTES)
     ]

@@ -111,9 +111,10 @@ class Streams:
             if receiver.process is not None and receiver.name not in stream.noticed:
                 try:
                     receiver.process.peer_events.on_forwarded(sender.name, mail)
-                except wire.WireError:
+                except wire.WireError as error:
                     # The loss of another connection with this peer has dropped fragments. A link ends then.
-                    if not isinstance(mail, wire.Fragment):
+                    is_old = isinstance(mail, wire.Fragment) and not mail.position
+                    if not (is_old or isinstance(error, wire.FragmentsLost)):
                         raise
                     self._break(stream)
 
