@@ -196,6 +196,7 @@ class JournalSection(Struct):
 class SnapshotSection(Struct):
     after_journal_bytes: Annotated[Size, Meta(ge=1 << 20, le=1 << 40)] = 128 << 20
     after_entries: Annotated[int, Meta(ge=1_000, le=1 << 40)] = 1_000_000
+    after_work_ms: Annotated[int, Meta(ge=100, le=1 << 40)] = 30_000
     interval_s: Natural = 3_600
     retain: Annotated[int, Meta(ge=1, le=16)] = 1
     trailing_log_bytes: Annotated[Size, Meta(ge=0, le=1 << 40)] = 64 << 20
@@ -282,6 +283,7 @@ LIVE: Final = frozenset(
         "limits.busy_reply_threshold",
         "snapshot.after_journal_bytes",
         "snapshot.after_entries",
+        "snapshot.after_work_ms",
         "snapshot.interval_s",
         "snapshot.trailing_log_bytes",
         "snapshot.trailing_log_entries",

@@ -202,11 +202,12 @@ class Persistence:
         count = journal.last_index + 1 - first
         for entry in journal.replay(first):
             if entry.index <= known:
+                began = self._env.steady_ms()
                 try:
                     machine.apply(entry)
                 except Fault as fault:
                     raise self.cannot_apply(entry, fault) from fault
-                self.compaction.advanced(entry.index, len(entry.data))
+                self.compaction.advanced(entry.index, len(entry.data), self._env.steady_ms() - began)
             if entry.kind is EntryKind.CONFIG:  # it is in force even if it is not committed
                 self.members.append((entry.index, Configuration.decode(entry.data)))
             # Uncommitted entries are read, too: a damaged one must be found before it is sent to other nodes.

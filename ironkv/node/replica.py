@@ -324,8 +324,8 @@ class LocalReplica:
 
     # -- changes that the driver reports
 
-    def applied(self, index: int, size: int) -> None:
-        self.persistence.compaction.advanced(index, size)
+    def applied(self, index: int, size: int, took_ms: float) -> None:
+        self.persistence.compaction.advanced(index, size, took_ms)
         if self.state_machine.suspect_index:
             self.comparison.on_suspect_state()
         if self.keyspace.feature_level < feature_level.LEVEL:

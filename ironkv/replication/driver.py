@@ -69,8 +69,8 @@ class DriverEnv(Protocol):
     def members_changed(self) -> None:
         """Handle another configuration in force (`RaftCore.configuration`), or one that was applied."""
 
-    def applied(self, index: int, size: int) -> None:
-        """Handle applied entries: the last one has `index`, and all together have `size` bytes."""
+    def applied(self, index: int, size: int, took_ms: float) -> None:
+        """Handle applied entries up to `index`, which together have `size` bytes and took `took_ms`."""
 
     def cannot_apply(self, entry: Entry, fault: Fault) -> Fault:
         """Return the fault with advice for the operator about the entry."""
@@ -499,8 +499,8 @@ class Driver:
         self._is_applying = False
         if self.leading:
             self._advance_clock(began)
-        self._env.applied(entries[-1].index, size)
         ended = self._env.steady_ms()
+        self._env.applied(entries[-1].index, size, ended - began)
         meter.applies.add(int(1000 * (ended - began)))
         # The leader applies the same entries, and its machine may need twice as long.
         self._progress_at = max(self._progress_at, ended + (ended - began))

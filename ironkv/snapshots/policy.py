@@ -1,10 +1,11 @@
 """Snapshot policy: decides when to take a snapshot, and how much of the journal to keep.
 
-A snapshot is due once the journal has grown by a number of bytes or entries since the last one. It is also
-due if the last one is old and anything has changed. The journal is then trimmed up to the newest snapshot,
-except for a tail. From this tail, a follower that was briefly disconnected catches up, which is cheaper than
-a transfer of the whole state. The journal also keeps entries that a follower will need soon. Otherwise a
-follower that receives a snapshot while clients write would need the next one immediately, and so on.
+A snapshot is due once the journal has grown by a number of bytes or entries since the last one, or once
+applying them has taken long, because a restart repeats that work. It is also due if the last one is old and
+anything has changed. The journal is then trimmed up to the newest snapshot, except for a tail. From this
+tail, a follower that was briefly disconnected catches up, which is cheaper than a transfer of the whole
+state. The journal also keeps entries that a follower will need soon. Otherwise a follower that receives a
+snapshot while clients write would need the next one immediately, and so on.
 """
 
 from __future__ import annotations
@@ -23,6 +24,8 @@ if TYPE_CHECKING:
 
 MARK_BYTES: Final = 1 << 20
 """Approximate bytes between two recorded log positions."""
+SNAPSHOT_MS_PER_BYTE: Final = 1e-4
+"""Approximate processor time in ms for each compressed byte of a snapshot."""
 RETRY_MS: Final = 60_000.0
 """Delay in ms before the next snapshot after a failed one."""
 SHORT_RETRY_MS: Final = 2_000.0
@@ -38,10 +41,11 @@ A follower that lags more receives less than is written. The journal would then 
 
 
 class LogPosition(msgspec.Struct, frozen=True):
-    """Position in the log: the applied entry, and the bytes of all entries up to it."""
+    """Position in the log: the applied entry, and the bytes and apply time of all entries up to it."""
 
     index: int
     bytes: int
+    work_ms: float = 0.0
 
 
 class SnapshotPolicy:
@@ -66,9 +70,9 @@ class SnapshotPolicy:
         self.snapshot_index, self._size = index, size
         self._marks.clear()
 
-    def advanced(self, index: int, size: int) -> None:
-        """Record that entries up to `index` were applied. The new ones have `size` bytes."""
-        self.applied = LogPosition(index, self.applied.bytes + size)
+    def advanced(self, index: int, size: int, took_ms: float = 0.0) -> None:
+        """Record that entries up to `index` were applied. The new ones, of `size` bytes, took `took_ms`."""
+        self.applied = LogPosition(index, self.applied.bytes + size, self.applied.work_ms + took_ms)
         if not self._marks or self.applied.bytes - self._marks[-1].bytes >= MARK_BYTES:
             self._marks.append(self.applied)
             longest = max(self._settings.trailing_log_bytes, SPARED * self._enough)
@@ -84,10 +88,21 @@ class SnapshotPolicy:
         """
         return max(self._settings.after_journal_bytes, self._size)
 
+    def _share_since(self, position: LogPosition) -> float:
+        """Return the bytes or the work since a position, as a share of what makes a snapshot due.
+
+        As with the bytes, the work must at least equal that of a snapshot.
+        """
+        enough_ms = max(self._settings.after_work_ms, self._size * SNAPSHOT_MS_PER_BYTE)
+        applied = self.applied
+        return max(
+            (applied.bytes - position.bytes) / self._enough, (applied.work_ms - position.work_ms) / enough_ms
+        )
+
     @property
     def behind(self) -> bool:
         """Whether the next snapshot is already due while one is being taken."""
-        return self.applied.bytes - self._begun.bytes >= self._enough
+        return self._share_since(self._begun) >= 1
 
     @property
     def entries_since(self) -> int:
@@ -108,15 +123,14 @@ class SnapshotPolicy:
             return True
         if short_of_room:
             return now - self._last_at >= SHORT_RETRY_MS
-        grown = self.applied.bytes - self._last.bytes
         old = settings.interval_s and now - self._last_at >= settings.interval_s * 1000.0
-        return grown >= self._enough or entries >= settings.after_entries or bool(old)
+        return self._share_since(self._last) >= 1 or entries >= settings.after_entries or bool(old)
 
     def is_near(self, now: float, within_ms: float) -> bool:
         """Return whether a snapshot will soon be due: at half of the growth, or within `within_ms`."""
-        settings, grown = self._settings, self.applied.bytes - self._last.bytes
+        settings, share = self._settings, self._share_since(self._last)
         old = settings.interval_s and now + within_ms - self._last_at >= settings.interval_s * 1000.0
-        return 2 * grown >= self._enough or 2 * self.entries_since >= settings.after_entries or bool(old)
+        return 2 * share >= 1 or 2 * self.entries_since >= settings.after_entries or bool(old)
 
     def begun(self, now: float) -> None:
         """Record that a snapshot of the applied state has begun."""

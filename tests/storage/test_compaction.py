@@ -54,3 +54,17 @@ def test_a_failed_snapshot_is_repeated_soon_if_a_follower_waits() -> None:
     assert policy.due(2_000, wanted=True)
     assert not policy.due(59_999)
     assert policy.due(60_000)
+
+
+def test_work_of_applying_makes_a_snapshot_due_unless_the_snapshot_is_more_work() -> None:
+    policy = SnapshotPolicy(SnapshotSection(), 0.0)
+    policy.advanced(1, 40, 29_000.0)
+    assert not policy.due(1.0)
+    policy.advanced(2, 40, 1_000.0)
+    assert policy.due(1.0)
+    policy.begun(1.0)
+    policy.finished(Manifest(2, 1, 0, 5, b""), 1_000_000_000, 2.0)
+    policy.advanced(3, 40, 99_000.0)
+    assert not policy.due(3.0)
+    policy.advanced(4, 40, 2_000.0)
+    assert policy.due(3.0)

@@ -416,6 +416,7 @@ PARAMETERS: Final[dict[str, Parameter]] = {
     "limits.max_read_work_ms": Changeable("limits.max_read_work_ms"),
     "limits.max_proposal_bytes": Memory("limits.max_proposal_bytes"),
     "snapshot.after_entries": Changeable("snapshot.after_entries"),
+    "snapshot.after_work_ms": Changeable("snapshot.after_work_ms"),
     "snapshot.interval_s": Changeable("snapshot.interval_s"),
     "snapshot.after_journal_bytes": Memory("snapshot.after_journal_bytes"),
     "snapshot.trailing_log_bytes": Memory("snapshot.trailing_log_bytes"),

@@ -511,8 +511,8 @@ class Process(OpenNode):
         if core.role is Role.LEADER:
             self.computer.cluster.checks.elected(self.computer)
 
-    def applied(self, index: int, size: int) -> None:
-        LocalReplica.applied(self.replica, index, size)
+    def applied(self, index: int, size: int, took_ms: float) -> None:
+        LocalReplica.applied(self.replica, index, size, took_ms)
         self._creep = 0.0
         must(index == self.state_machine.applied, "the machine and the driver disagree")
         self.computer.cluster.checks.members(self.computer)
