@@ -343,7 +343,7 @@ def is_logged(item: Any) -> bool:
 
 
 def days_of_expiry(machine: StateMachine) -> list[dict[int, set[bytes]]]:
-    return [database.expiry_index.pages for database in machine.keyspace.used()]
+    return [database.expiry_index.parts for database in machine.keyspace.used()]
 
 
 def encodings(machine: StateMachine) -> list[bytes]:

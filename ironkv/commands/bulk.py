@@ -16,7 +16,6 @@ from operator import itemgetter, ne
 from time import perf_counter_ns
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from ironkv.commands import command_usage
 from ironkv.commands.arguments import real
 from ironkv.commands.hashes import find_or_make_hash
 from ironkv.commands.lists.lists import list_at, new_list
@@ -137,7 +136,7 @@ def _set_strings(db: Database, calls: list[Args]) -> list[Reply]:
     for args in calls:
         pairs += args[1:]
     set_pairs(db, pairs)
-    if command_usage.ours:  # MSET is a heavy command, so its calls are timed (`server.command_stats`)
+    if not db.keyspace.for_others:  # MSET is a heavy command, so its calls are timed
         TABLE[b"MSET"].usage.took(perf_counter_ns() - began, len(calls))
     return [OK] * len(calls)
 
@@ -147,10 +146,10 @@ def _set_each(db: Database, calls: list[Args]) -> list[Reply]:
         return _set_each_until(db, [(key, value, expiring(*until)) for _, key, value, *until in calls])
     all_values, all_deadlines, write_seen = db.values, db.deadlines, db.write_seen
     accesses = db.accesses
-    if accesses is not None and accesses.skips_run(len(calls), others=not command_usage.ours):
+    if accesses is not None and accesses.skips_run(len(calls), others=db.keyspace.for_others):
         accesses = None
     uses, now_ms = (None, 0) if accesses is None else (accesses.direct(), accesses.now_ms)
-    none_expires = not db.expiry_index.pages
+    none_expires = not db.expiry_index.parts
     for _, key, value in calls:
         slot = slot_of(key) if BRACE in key else crc_hqx(key, 0) & 0x3FFF
         if write_seen[slot] and (none_expires or not all_deadlines[slot]):

@@ -4,9 +4,6 @@ from __future__ import annotations
 
 from ironkv.histogram import SMALL, Histogram, bucket_of
 
-ours = True
-"""Whether the running command is from a client of this node. Only such calls count."""
-
 
 class Usage(Histogram):
     """Histogram of microseconds per call, with counters."""

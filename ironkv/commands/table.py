@@ -34,7 +34,10 @@ Args: TypeAlias = list[bytes]
 """A request as the client sent it, with the name first. Handlers must not change it, because it is logged."""
 
 Handler: TypeAlias = Callable[..., Reply]
-"""(Database, Args, now_ms) -> Reply for READ and WRITE, (Session, Args) -> Reply for LOCAL."""
+"""(Database, Args, now_ms) -> Reply for READ and WRITE, (Session, Args) -> Reply for LOCAL.
+
+A command that `runs_on_leader` or `runs_lua` also takes the keyword `context` (`scripting.redis_call`).
+"""
 
 RunHandler: TypeAlias = Callable[[Any, Sequence[bytes], list[bytes], int], bool]
 """(Database, keys, output, protocol) -> True if it answered for all keys, False if for none."""

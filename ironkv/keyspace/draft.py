@@ -49,7 +49,7 @@ class _NoExpiryIndex:
 
     __slots__ = ()
 
-    pages: ClassVar = {0: None}
+    parts: ClassVar = {0: None}
     """Not empty, because keys may have deadlines."""
 
     def add(self, key: bytes, deadline_ms: int) -> None:
@@ -203,7 +203,7 @@ class Draft(Keyspace):
         self.encoding_limits = below.encoding_limits
         self.feature_level, self.outdated_members = below.feature_level, below.outdated_members
         self.users = below.users.copy()
-        self.applying = self.scripted = False
+        self.applying = self.for_others = self.scripted = False
         self.before_write = self.listener = self.on_users = self.before_replace = None
 
     def close(self) -> None:

@@ -4,16 +4,16 @@ A key is expired as soon as its deadline is at or before the state's timestamp. 
 without the index. The index only finds expired keys to free their memory, and tells the leader when a tick is
 worth logging.
 
-A *day* is a bucket of about one second. A day is opened when it has passed completely, so no more keys are
+A *bucket* holds the deadlines of about one second. It is opened when it has passed, so no more keys are
 added to it. Its keys are then removed part by part (a key's part is a hash of it), and in key order within a
 part. The order, and how many keys a purge removes, depend only on the state. So every replica removes the
-same keys at the same entry, even one restored from a snapshot while a day was being removed. Hence a key that
-was deleted or got another deadline must not count against a purge's limit. It leaves its day at once, and the
-purge skips its place in the opened queue.
+same keys at the same entry, even one restored from a snapshot while a bucket was being removed. Hence a key
+that was deleted or got another deadline must not count against a purge's limit. It leaves its bucket at once,
+and the purge skips its place in the opened queue.
 
-Parts exist for the day on which everything expires, such as midnight. Sorting a million keys takes a third of
-a second, in which no heartbeat would be sent. A crowded day is therefore divided into parts, which are sorted
-one by one. The division does not affect the order, so replicas need not agree on it.
+Parts exist for the bucket in which everything expires, such as midnight. Sorting a million keys takes a third
+of a second, in which no heartbeat would be sent. A crowded bucket is therefore divided into parts, which are
+sorted one by one. The division does not affect the order, so replicas need not agree on it.
 """
 
 from __future__ import annotations
@@ -24,17 +24,17 @@ from typing import Final
 
 BUCKET_BITS: Final = 10
 BUCKET_MS: Final = 1 << BUCKET_BITS
-"""Width of a day: 1,024 ms."""
+"""Width of a bucket: 1,024 ms."""
 PART_BITS: Final = 6
 LAST_PART: Final = (1 << PART_BITS) - 1
 CROWD = 4_096
-"""Maximum keys of a day that is not divided into parts."""
+"""Maximum keys of a bucket that is not divided into parts."""
 FEW: Final = 64
-"""Numbers of dropped pages that the heap may always hold."""
+"""Numbers of dropped parts that the heap may always hold."""
 
 
 def part_of(key: bytes) -> int:
-    """Return the part of its day that a key belongs to, 0 to 63."""
+    """Return the part of its bucket that a key belongs to, 0 to 63."""
     return crc_hqx(key, 0) >> 16 - PART_BITS
 
 
@@ -43,138 +43,138 @@ def _part_and_key(key: bytes) -> tuple[int, bytes]:
 
 
 class ExpiryIndex:
-    """Keys by the day on which they expire."""
+    """Keys by the bucket in which they expire."""
 
-    __slots__ = ("_crowded", "_opened", "_order", "_queue", "pages")
+    __slots__ = ("_crowded", "_opened", "_order", "_queue", "parts")
 
     def __init__(self) -> None:
-        self.pages: dict[int, set[bytes]] = {}
-        """Pages of keys, by `day << PART_BITS | part`. A day that is not crowded has one page, at part 0.
+        self.parts: dict[int, set[bytes]] = {}
+        """Keys by `bucket << PART_BITS | part`. A bucket that is not crowded has only part 0.
 
         There are none if no key has a deadline. Hot code tests this first, because the deadlines of the key's
         slot are rarely in the processor's caches.
         """
         self._order: list[int] = []
-        """Heap of the numbers in `pages`, and of some dropped pages (see `_tear_out`).
+        """Heap of the numbers in `parts`, and of some dropped parts (see `_drop`).
 
-        The page of a crowded day may be empty.
+        The part of a crowded bucket may be empty.
         """
         self._crowded: set[int] = set()
-        """Days that are divided into parts."""
+        """Buckets that are divided into parts."""
         self._opened: int | None = None
-        """Number of the page with the keys in `_queue`.
+        """Number of the part with the keys in `_queue`.
 
-        The queue holds the last key first, and still contains keys that have left the page since.
+        The queue holds the last key first, and still contains keys that have left the part since.
         """
         self._queue: list[bytes] = []
 
     def add(self, key: bytes, deadline_ms: int) -> None:
-        day = deadline_ms >> BUCKET_BITS
-        number = day << PART_BITS | (part_of(key) if day in self._crowded else 0)
-        page = self.pages.get(number)
-        if page is None:
-            self.pages[number] = {key}
+        bucket = deadline_ms >> BUCKET_BITS
+        number = bucket << PART_BITS | (part_of(key) if bucket in self._crowded else 0)
+        part = self.parts.get(number)
+        if part is None:
+            self.parts[number] = {key}
             self._put_in_order(number)
             return
-        page.add(key)
-        if len(page) > CROWD and day not in self._crowded:
-            self._divide(day)
+        part.add(key)
+        if len(part) > CROWD and bucket not in self._crowded:
+            self._divide(bucket)
 
     def discard(self, key: bytes, deadline_ms: int) -> None:
-        """Remove the key, which expires on the day of `deadline_ms`."""
-        day = deadline_ms >> BUCKET_BITS
-        number = day << PART_BITS | (part_of(key) if day in self._crowded else 0)
-        page = self.pages.get(number)
-        if page is not None:
-            page.discard(key)
-            if not page:
-                self._tear_out(number)
+        """Remove the key, which is in the bucket of `deadline_ms`."""
+        bucket = deadline_ms >> BUCKET_BITS
+        number = bucket << PART_BITS | (part_of(key) if bucket in self._crowded else 0)
+        part = self.parts.get(number)
+        if part is not None:
+            part.discard(key)
+            if not part:
+                self._drop(number)
 
     def due_from_ms(self) -> int | None:
-        """Return the time at which the earliest day with keys has passed, or None without keys."""
+        """Return the time at which the earliest bucket with keys has passed, or None without keys."""
         self._skip_empty()
         order = self._order
         return ((order[0] >> PART_BITS) + 1) << BUCKET_BITS if order else None
 
     def due(self, stamp_ms: int, maximum: int) -> list[bytes]:
-        """Remove and return up to `maximum` keys of days that have passed at `stamp_ms`.
+        """Remove and return up to `maximum` keys of buckets that have passed at `stamp_ms`.
 
-        They are sorted by day, part and key.
+        They are sorted by bucket, part and key.
         """
         taken: list[bytes] = []
-        today = stamp_ms >> BUCKET_BITS
+        current = stamp_ms >> BUCKET_BITS
         while len(taken) < maximum:
             self._skip_empty()
-            if not self._order or self._order[0] >> PART_BITS >= today:
+            if not self._order or self._order[0] >> PART_BITS >= current:
                 break
-            page = self.pages[self._order[0]]
-            queue = self._open_first(page)
+            part = self.parts[self._order[0]]
+            queue = self._open_first(part)
             while queue and len(taken) < maximum:
                 key = queue.pop()
-                if key in page:
-                    page.remove(key)
+                if key in part:
+                    part.remove(key)
                     taken.append(key)
-            if not page:
+            if not part:
                 self._close_first()
         return taken
 
     def _put_in_order(self, number: int) -> None:
-        """Add a new page to the heap.
+        """Add a new part to the heap.
 
-        The heap is rebuilt when most of its numbers belong to dropped pages.
+        The heap is rebuilt when most of its numbers belong to dropped parts.
         """
         heappush(self._order, number)
-        if len(self._order) > 2 * len(self.pages) + FEW:
-            self._order = list(self.pages)
+        if len(self._order) > 2 * len(self.parts) + FEW:
+            self._order = list(self.parts)
             heapify(self._order)
 
-    def _tear_out(self, number: int) -> None:
-        """Drop a page that has become empty. Its number stays in the heap.
+    def _drop(self, number: int) -> None:
+        """Drop a part that has become empty. Its number stays in the heap.
 
-        Otherwise a key that gets a new deadline with every use would leave a page for every move, perhaps for
+        Otherwise a key that gets a new deadline with every use would leave a set for every move, perhaps for
         years.
         """
-        if number >> PART_BITS in self._crowded:  # all its pages stay until the day is closed
+        if number >> PART_BITS in self._crowded:  # all its parts stay until the bucket is closed
             return
-        del self.pages[number]
+        del self.parts[number]
         if self._opened == number:
             self._opened, self._queue = None, []
 
     def _skip_empty(self) -> None:
-        """Remove numbers from the top of the heap until the first one has a page with keys."""
-        order, pages = self._order, self.pages
-        while order and not pages.get(order[0]):
+        """Remove numbers from the top of the heap until the first one has a part with keys."""
+        order, parts = self._order, self.parts
+        while order and not parts.get(order[0]):
             self._close_first()
 
-    def _divide(self, day: int) -> None:
-        """Divide the day into parts from now on.
+    def _divide(self, bucket: int) -> None:
+        """Divide the bucket into parts from now on.
 
-        All pages are created, because closing the last one closes the day.
+        All parts are created, because closing the last one closes the bucket.
         """
-        self._crowded.add(day)
-        first = day << PART_BITS
-        keys = self.pages[first]
+        self._crowded.add(bucket)
+        first = bucket << PART_BITS
+        keys = self.parts[first]
         for number in range(first, first + LAST_PART + 1):
-            self.pages[number] = set()
+            self.parts[number] = set()
             if number != first:
                 heappush(self._order, number)
         for key in keys:
-            self.pages[first | part_of(key)].add(key)
+            self.parts[first | part_of(key)].add(key)
 
-    def _open_first(self, page: set[bytes]) -> list[bytes]:
-        """Return the sorted queue of the earliest page."""
+    def _open_first(self, part: set[bytes]) -> list[bytes]:
+        """Return the sorted queue of the earliest part."""
         number = self._order[0]
         if self._opened != number or not self._queue:
             in_parts = number >> PART_BITS in self._crowded
             self._opened = number
-            self._queue = sorted(page, key=None if in_parts else _part_and_key, reverse=True)
+            self._queue = sorted(part, key=None if in_parts else _part_and_key, reverse=True)
         return self._queue
 
     def _close_first(self) -> None:
         number = heappop(self._order)
-        self.pages.pop(number, None)
+        self.parts.pop(number, None)
         self._opened = None
         self._queue = []
         if number & LAST_PART == LAST_PART:
-            # The pages before it are closed already, so the day is empty.
+            # The parts before it are closed already, so the bucket is empty.
             self._crowded.discard(number >> PART_BITS)

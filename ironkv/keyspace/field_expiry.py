@@ -33,7 +33,7 @@ NONE: Final[Place] = 0, b""
 FEW: Final = 8
 """Outdated places that the order may always hold."""
 COUNTED: Final = 256
-"""Number of deadlines from which `Deadlines` also counts them by day."""
+"""Number of deadlines from which `Deadlines` also counts them by bucket."""
 
 
 class Deadlines:
@@ -43,7 +43,7 @@ class Deadlines:
     first, or until most places are outdated.
     """
 
-    __slots__ = ("_by_day", "_latest", "_order", "by_name")
+    __slots__ = ("_by_bucket", "_latest", "_order", "by_name")
 
     def __init__(self, by_name: dict[bytes, int] | None = None) -> None:
         self.by_name: dict[bytes, int] = {} if by_name is None else by_name
@@ -51,16 +51,16 @@ class Deadlines:
         self._latest = max(self._order, default=NONE)
         """Upper limit: no deadline is later. It is the latest one while its name still has this deadline."""
         heapify(self._order)
-        self._by_day: dict[int, int] | None = None
-        """Number of deadlines by day (`expiry`), or None if there never were many."""
+        self._by_bucket: dict[int, int] | None = None
+        """Number of deadlines by bucket (`expiry`), or None if there never were many."""
         if len(self.by_name) > COUNTED:
-            self._count_days()
+            self._count_buckets()
 
     def fork(self) -> Deadlines:
         """Return the deadlines for a fork of the hash. Both share the order."""
         new = _ForkedDeadlines()
         new.by_name, new._order, new._latest = layered(self.by_name), self._order, self._latest
-        new._by_day = None if self._by_day is None else layered(self._by_day)
+        new._by_bucket = None if self._by_bucket is None else layered(self._by_bucket)
         return new
 
     @property
@@ -82,33 +82,33 @@ class Deadlines:
         return self._latest[0]
 
     def set(self, name: bytes, deadline_ms: int) -> None:
-        if self._by_day is not None:
+        if self._by_bucket is not None:
             if name in self.by_name:
-                self._add_to_day(self.by_name[name], -1)
-            self._add_to_day(deadline_ms, 1)
+                self._add_to_bucket(self.by_name[name], -1)
+            self._add_to_bucket(deadline_ms, 1)
         self.by_name[name] = deadline_ms
         place = deadline_ms, name
         if place > self._latest:
             self._latest = place
         self._put_in_order(place)
-        if self._by_day is None and len(self.by_name) > COUNTED:
-            self._count_days()
+        if self._by_bucket is None and len(self.by_name) > COUNTED:
+            self._count_buckets()
 
     def _put_in_order(self, place: Place) -> None:
         heappush(self._order, place)
         self._tidy()
 
-    def _count_days(self) -> None:
-        self._by_day = Counter(deadline_ms >> BUCKET_BITS for deadline_ms in self.by_name.values())
+    def _count_buckets(self) -> None:
+        self._by_bucket = Counter(deadline_ms >> BUCKET_BITS for deadline_ms in self.by_name.values())
 
-    def _add_to_day(self, deadline_ms: int, number: int) -> None:
-        assert self._by_day is not None
-        day = deadline_ms >> BUCKET_BITS
-        count = self._by_day.get(day, 0) + number
+    def _add_to_bucket(self, deadline_ms: int, number: int) -> None:
+        assert self._by_bucket is not None
+        bucket = deadline_ms >> BUCKET_BITS
+        count = self._by_bucket.get(bucket, 0) + number
         if count:
-            self._by_day[day] = count
+            self._by_bucket[bucket] = count
         else:
-            del self._by_day[day]
+            del self._by_bucket[bucket]
 
     def lower(self, name: bytes, deadline_ms: int) -> None:
         """Set a deadline unless there is an earlier one."""
@@ -120,8 +120,8 @@ class Deadlines:
         deadline_ms = self.by_name.pop(name, None)
         if deadline_ms is None:
             return False
-        if self._by_day is not None:
-            self._add_to_day(deadline_ms, -1)
+        if self._by_bucket is not None:
+            self._add_to_bucket(deadline_ms, -1)
         self._tidy()
         return True
 
@@ -152,20 +152,20 @@ class Deadlines:
         deadline_ms, name = self._latest
         if deadline_ms <= now_ms or self.by_name.get(name) == deadline_ms:
             return deadline_ms > now_ms
-        today = now_ms >> BUCKET_BITS
-        if self._by_day is not None and any(day > today for day in reversed(self._by_day)):
+        current = now_ms >> BUCKET_BITS
+        if self._by_bucket is not None and any(bucket > current for bucket in reversed(self._by_bucket)):
             return True
         return self.latest_ms() > now_ms
 
     def passed(self, now_ms: int) -> tuple[int, int]:
         """Return how many deadlines are at or before a time, and the latest of them, or 0.
 
-        Among many, only those of whole days count. So a million expired fields do not delay a command.
+        Among many, only those of whole buckets count. So a million expired fields do not delay a command.
         """
         order, by_name = self._order, self.by_name
         found: dict[bytes, int] = {}
         places = [0]
-        for _ in range(2 * (2 * COUNTED + FEW) + 2):  # enough for all places if the days are not counted
+        for _ in range(2 * (2 * COUNTED + FEW) + 2):  # enough for all places if the buckets are not counted
             if not places:
                 return len(found), max(found.values(), default=0)
             place = places.pop()
@@ -174,11 +174,15 @@ class Deadlines:
                 if by_name.get(name) == deadline_ms:
                     found[name] = deadline_ms
                 places += 2 * place + 1, 2 * place + 2  # a heap: no child is earlier than its parent
-        assert self._by_day is not None
-        today = now_ms >> BUCKET_BITS
-        days = range(order[0][0] >> BUCKET_BITS, today)
-        past = days if len(days) < len(self._by_day) else [day for day in self._by_day if day < today]
-        return sum([self._by_day.get(day, 0) for day in past]), (today << BUCKET_BITS) - 1
+        assert self._by_bucket is not None
+        current = now_ms >> BUCKET_BITS
+        buckets = range(order[0][0] >> BUCKET_BITS, current)
+        past = (
+            buckets
+            if len(buckets) < len(self._by_bucket)
+            else [bucket for bucket in self._by_bucket if bucket < current]
+        )
+        return sum([self._by_bucket.get(bucket, 0) for bucket in past]), (current << BUCKET_BITS) - 1
 
 
 class _ForkedDeadlines(Deadlines):

@@ -414,7 +414,7 @@ class Database:
         return True
 
     def purge(self, maximum: int) -> int:
-        """Free up to `maximum` expired keys of days that have passed, and return how many were freed."""
+        """Free up to `maximum` expired keys of buckets that have passed, and return how many were freed."""
         keys = self.expiry_index.due(self.keyspace.stamp_ms, maximum)
         for key in keys:
             slot = slot_of(key)
@@ -432,15 +432,15 @@ class Database:
         return len(keys) + (self._purge_fields(maximum - len(keys)) if self.field_deadlines.by_name else 0)
 
     def _purge_fields(self, maximum: int) -> int:
-        """Free up to `maximum` expired fields of days that have passed, and return how many were freed.
+        """Free up to `maximum` expired fields of buckets that have passed, and return how many were freed.
 
         A hash whose fields have all expired counts as one. It is freed at once, like a key.
 
         `field_deadlines` may differ between replicas, but the result may not. So a hash takes its turn only
         if its earliest deadline is the listed one. Otherwise it is listed again.
         """
-        today_ms, freed = self.keyspace.stamp_ms >> BUCKET_BITS << BUCKET_BITS, 0
-        while freed < maximum and (listed := self.field_deadlines.first())[0] < today_ms:
+        current_ms, freed = self.keyspace.stamp_ms >> BUCKET_BITS << BUCKET_BITS, 0
+        while freed < maximum and (listed := self.field_deadlines.first())[0] < current_ms:
             listed_ms, key = listed
             self.field_deadlines.discard(key)
             slot = slot_of(key)
@@ -450,8 +450,8 @@ class Database:
             if value.deadlines.first()[0] == listed_ms:
                 if not self.write_seen[slot]:
                     self.touch(slot)
-                is_whole = not value.lives_after(today_ms - 1)
-                count = len(value) if is_whole else value.expire(today_ms, maximum - freed)
+                is_whole = not value.lives_after(current_ms - 1)
+                count = len(value) if is_whole else value.expire(current_ms, maximum - freed)
                 freed += 1 if is_whole else count
                 self.keyspace.expired_fields += count
                 if not is_whole:  # else `remove` publishes it
@@ -562,6 +562,7 @@ class Keyspace:
         "expired",
         "expired_fields",
         "feature_level",
+        "for_others",
         "hits",
         "libraries",
         "listener",
@@ -633,6 +634,8 @@ class Keyspace:
         """The Redis server that the cluster follows. Meanwhile, only that server writes and expires keys."""
         self.outdated_members: tuple[str, ...] = ()
         """Members that keep the level from rising: known to the leader only, not state."""
+        self.for_others = False
+        """Whether the entry being applied has no client on this node, so that its calls are not counted."""
         self.applying = False
         """True while an entry is applied. A structure that is found now may be changed."""
         self.logged_form: list[bytes] | None = None
@@ -808,7 +811,7 @@ class Keyspace:
         if self.pending_free:
             self.sweep(SWEEP_SLOTS)
         for database in self.databases:
-            if database is not None and (database.expiry_index.pages or database.field_deadlines.by_name):
+            if database is not None and (database.expiry_index.parts or database.field_deadlines.by_name):
                 maximum -= database.purge(maximum)
                 if maximum <= 0:
                     return

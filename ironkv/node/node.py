@@ -14,9 +14,7 @@ import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from ironkv.commands.admin import sealed_password
 from ironkv.commands.admin.process_memory import process_memory
-from ironkv.commands.scripting import redis_call
 from ironkv.commands.table import WRITE
 from ironkv.keyspace import feature_level
 from ironkv.node import apply_settings, buffers
@@ -163,7 +161,6 @@ class Node:
         self.crash_reports = CrashReports(replica)
         self.migration = Follower(replica)
         self.peer_events = PeerEvents(replica, self.crash_reports)
-        sealed_password.secret = cluster_secret(settings.cluster)
         self.links = replica.links = Links(
             settings.cluster.name,
             settings.node.id,
@@ -172,7 +169,7 @@ class Node:
             self.peer_events,
             leads=lambda: self.driver.core.term if replica.leading else 0,
             incarnation=self.persistence.directory.incarnation,
-            secret=sealed_password.secret,
+            secret=cluster_secret(settings.cluster),
             allow_insecure=settings.cluster.allow_insecure,
             feature_level=feature_level.LEVEL,
         )
@@ -269,7 +266,7 @@ class Node:
 
         Reads behind a client's writes run while their entry is applied, but they do not count.
         """
-        heavy, script = self.dispatch.command_stats.heavy_command, redis_call.context
+        heavy, script = self.dispatch.command_stats.heavy_command, self.dispatch.scripts.context
         if heavy is not None and heavy.route is not WRITE and script is None:
             return False
         return self.keyspace.applying or (script is not None and script.has_written)
@@ -324,7 +321,7 @@ class Node:
         if not await recover(self.replica, self._stopping.is_set):
             return
         self._build_driver()
-        self.persistence.writer.follow(asyncio.get_running_loop())
+        self.persistence.writer.attach_loop(asyncio.get_running_loop())
         self.cron.start()
         if cluster.enabled:
             self.links.dial()

@@ -37,7 +37,8 @@ from ironkv.storage.codec import checksum_of
 from ironkv.storage.directory import DataDirectory
 from ironkv.storage.disk_space import LARGE, DiskSpace
 from ironkv.storage.io_thread import Done, IoThread
-from ironkv.storage.journal import AFTER_A_LOSS, Journal, JournalWriter
+from ironkv.storage.journal import AFTER_A_LOSS, Journal
+from ironkv.storage.journal_writer import JournalWriter
 
 if TYPE_CHECKING:
     from ironkv.config.settings import Settings

@@ -87,7 +87,11 @@ class Follower:
                 return
         if state.is_sealed:
             try:
-                state = replace(state, password=sealed_password.unseal(state.password), is_sealed=False)
+                state = replace(
+                    state,
+                    password=sealed_password.unseal(state.password, replica.links.secret),
+                    is_sealed=False,
+                )
             except ValueError as error:
                 self._trouble = f"the password cannot be read, because {error}: repeat the first command"
                 return
@@ -236,11 +240,8 @@ class Follower:
                 logged.append(item)
                 continue
             row = find(item)
-            context = redis_call.context = redis_call.Context(watch=self._replica.script_activity)
-            try:
-                row.handler(draft.database(0), item, keyspace.now_ms)  # also a DELETE, which frees a name
-            finally:
-                redis_call.context = None
+            context = redis_call.Context(activity=self._replica.script_activity)
+            source_commands.change_libraries(context, draft.database(0), item, keyspace.now_ms)
             if source_commands.loads_library(row):
                 logged += [effect for effect in context.effects if type(effect) is list]
             else:

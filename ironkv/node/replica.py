@@ -361,7 +361,7 @@ class LocalReplica:
         core = self.driver.core
         self.membership_record.follow(core.configuration, recovering=core.recovering)
         self.links.cluster_id = self.state_machine.membership[1].cluster_id
-        self.links.follow(self.address_book.peers, self.address_book.founders)
+        self.links.set_peers(self.address_book.peers, self.address_book.founders)
         if self.address_book.is_removed and not was_removed:
             if self.state_machine.membership[0]:
                 log.warning("%s is not a cluster member: rejecting all commands", self.settings.node.id)

@@ -45,7 +45,7 @@ class Run(NamedTuple):
 
 
 class ScriptActivity:
-    """Record of the running script. Implements `commands.scripting.redis_call.Watch`.
+    """Record of the running script. Implements `commands.scripting.redis_call.ScriptActivity`.
 
     The thread that runs Lua calls `begin` and `end`, and `alive` in between.
     """

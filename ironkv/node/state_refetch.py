@@ -13,7 +13,6 @@ import logging
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from ironkv.commands import command_usage
 from ironkv.keyspace.keyspace import Keyspace
 from ironkv.replication.state_machine import StateMachine
 from ironkv.snapshots.store import Manifest
@@ -99,10 +98,10 @@ class StateRefetch:
         storage, machine = self._storage, self._machine
         until = storage.steady_ms() + SLICE_MS
         while copy.applied < (last := min(machine.applied, storage.durable_index())):
-            command_usage.ours = False
+            copy.keyspace.for_others = True
             for entry in storage.journal.entries(copy.applied + 1, last, READ_BYTES):
                 copy.apply(entry)
-            command_usage.ours = True
+            copy.keyspace.for_others = False
             if storage.steady_ms() >= until:
                 storage.run_later(0.0, lambda: self._replay(copy))
                 return

@@ -55,6 +55,11 @@ class View:
         self._on_setting: dict[str, list[Callable[[], None]]] = {}
 
     @property
+    def secret(self) -> bytes:
+        """The cluster's secret, which seals the password of a migration's source."""
+        return self._node.links.secret
+
+    @property
     def loading(self) -> bool:
         return self._node.replica.loading
 

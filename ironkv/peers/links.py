@@ -173,9 +173,9 @@ class Links:
     def dial(self) -> None:
         """Start to connect to every peer, and to reconnect while this node runs."""
         self._dialling = True
-        self.follow(self.peers, self.founders)
+        self.set_peers(self.peers, self.founders)
 
-    def follow(self, peers: Mapping[str, Address], founders: Mapping[str, Address]) -> None:
+    def set_peers(self, peers: Mapping[str, Address], founders: Mapping[str, Address]) -> None:
         """Dial exactly these peers and former founders from now on."""
         self.peers, self.founders = dict(peers), founders
         wanted = [(kind, peer, *where) for peer, where in peers.items() for kind in (_Dialled, _Probing)]

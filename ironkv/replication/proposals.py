@@ -33,7 +33,6 @@ from itertools import islice
 from time import perf_counter_ns
 from typing import Any, Final, Protocol
 
-from ironkv.commands import command_usage
 from ironkv.commands.scripting.effects import EFFECTS, apply_effects
 from ironkv.commands.table import LOCAL, ONE_KEY, TABLE, Args
 from ironkv.errors import LOADING, UNKNOWN, NotAvailable, OutcomeUnknown, ReplyError
@@ -475,9 +474,9 @@ class Proposals:
 
     def _apply_others(self, entry: Entry) -> None:
         """Apply an entry without clients on this node."""
-        command_usage.ours = False
+        self._machine.keyspace.for_others = True
         self._machine.apply(entry)
-        command_usage.ours = True
+        self._machine.keyspace.for_others = False
 
     def _fail(self, batch: Batch, error: ReplyError) -> None:
         """Resolve a batch that was not applied. Deferred replies may differ from `error`."""

@@ -21,7 +21,6 @@ from operator import itemgetter
 from time import perf_counter_ns
 from typing import TYPE_CHECKING, Any, Final
 
-from ironkv.commands import command_usage as usages
 from ironkv.commands.admin.latency import Latencies
 from ironkv.commands.admin.slowlog import (
     ARGUMENTS_MAX,
@@ -113,7 +112,7 @@ class CommandStats:
 
         @functools.wraps(handler)
         def timed(subject: Any, args: Args, *rest: Any) -> Reply:
-            if not usages.ours:
+            if row.route is WRITE and subject.keyspace.for_others:
                 return handler(subject, args, *rest)
             if row.route is WRITE:
                 self.before_heavy_write()

@@ -14,6 +14,7 @@ from time import perf_counter_ns
 from typing import TYPE_CHECKING, Any, Final
 
 from ironkv.commands import registry  # noqa: F401  (fills the table)
+from ironkv.commands.admin.follow import seal_password
 from ironkv.commands.cluster.cluster_view import slot_of_request
 from ironkv.commands.costs.meter import check_read
 from ironkv.commands.costs.model import FREE, Cost
@@ -586,6 +587,8 @@ class Dispatch:
         if row.is_checked and len(args) != row.unchecked_size:
             try:
                 row.verify(args, self.node.keyspace)
+                if row.name == "IRONKV|FOLLOW":
+                    seal_password(args, self.node.secret)
             except CommandError as error:
                 self.command_stats.invalid_write(connection, row, args)
                 self.reply_in_order(connection, error)

@@ -10,7 +10,7 @@ from ironkv.errors import NotAvailable
 if TYPE_CHECKING:
     import asyncio
 
-    from ironkv.commands.scripting.redis_call import Watch
+    from ironkv.commands.scripting.redis_call import ScriptActivity
     from ironkv.replication.deferred_reply import ScriptRequest
     from ironkv.server.client_state import ClientState
     from ironkv.server.pubsub import Message
@@ -108,7 +108,7 @@ class Replica(Protocol):
         """Call `work` after `delay_s` seconds."""
 
     @property
-    def script_activity(self) -> Watch:
+    def script_activity(self) -> ScriptActivity:
         """Return the recorder of the running script, in case the script ends this process."""
 
     def run_in_thread(self, work: Callable[[], T], done: Callable[[T], None]) -> None:

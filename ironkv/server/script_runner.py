@@ -154,6 +154,8 @@ class ScriptRunner:
         """Budgets of batches and of read-only scripts. With one for both, either could starve."""
         self.running: Run | None = None
         """Current run in a thread, or None."""
+        self.context: Context | None = None
+        """Context of the current run, on the event loop or in a thread."""
         self._calls = CallStats()
         """Calls by scripts on the event loop that the statistics lack. They are added once for a batch."""
 
@@ -380,9 +382,9 @@ class ScriptRunner:
         row, args = request.row, request.args
         reply: Reply
         logged = None
-        redis_call.context, encoding_limits.active = context, db.keyspace.encoding_limits
+        self.context, encoding_limits.active = context, db.keyspace.encoding_limits
         try:
-            handler = row.handler
+            handler = partial(row.handler, context=context)
             if row.name == "EXEC":
                 handler = partial(_carry_out_transaction, context)
             elif not request.is_script:
@@ -404,7 +406,7 @@ class ScriptRunner:
         except Exception as error:
             reply = internal_error(row, error)
         finally:
-            redis_call.context, encoding_limits.active = None, encoding_limits.DEFAULT
+            self.context, encoding_limits.active = None, encoding_limits.DEFAULT
         return Outcome(request, reply, context, logged, perf_counter_ns() - began)
 
 
@@ -434,12 +436,16 @@ def _carry_out_transaction(context: Context, db: Database, request: list[Any], n
         if type(each) is int:
             db = db.keyspace.database(each)
         elif type(each) is not list:
-            reply = each if each.is_local else each.answer(db, now_ms)
+            reply = each if each.is_local else each.answer(db, now_ms, context)
             context.meter.hold(reply)
             replies.append(reply if context.is_script else each)
         else:
             row = find(each)
-            handler = row.handler if row.runs_on_leader else partial(carry_out_write, context, row)
+            handler = (
+                partial(row.handler, context=context)
+                if row.runs_on_leader
+                else partial(carry_out_write, context, row)
+            )
             try:
                 replies.append(handler(db, each, now_ms))
             except CommandError as error:  # any other exception voids the run

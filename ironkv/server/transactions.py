@@ -11,6 +11,7 @@ from __future__ import annotations
 import contextlib
 import logging
 from collections import deque
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from ironkv.commands.arguments import database_index
@@ -19,6 +20,7 @@ from ironkv.commands.costs.meter import ReadMeter, TooCostly
 from ironkv.commands.costs.model import Cost
 from ironkv.commands.reply_future import ReplyFuture
 from ironkv.commands.scripting.eval import asks_to_debug
+from ironkv.commands.scripting.redis_call import Context
 from ironkv.commands.table import LOCAL, READ, TABLE, WRITE, Args, Command, Route, find
 from ironkv.commands.transactions import ABORTED, attempt, exec_
 from ironkv.errors import OUT_OF_MEMORY, CommandError, NotAvailable, ReplyError
@@ -100,7 +102,7 @@ class UnloggedCommand:
         """Return the command and its arguments if it is a read."""
         return (self._row, self._args) if self._row is not None and self._row.route is READ else None
 
-    def answer(self, db: Database, now_ms: int) -> Reply:
+    def answer(self, db: Database, now_ms: int, context: Context | None = None) -> Reply:
         """Return the reply at this place of the transaction. A read may raise ExpiryNotLogged."""
         row = self._row
         if self._reply is None and row is not None and row.route is not LOCAL:
@@ -109,7 +111,8 @@ class UnloggedCommand:
                     self._meter.add(self, row, db, self._args)
                 except TooCostly as error:
                     return error.with_traceback(None)
-            return attempt(row.timed, db, self._args, now_ms)
+            handler = partial(row.handler, context=context) if row.runs_lua else row.timed
+            return attempt(handler, db, self._args, now_ms)
         return self.answer_here()
 
     def answer_here(self) -> Reply:

@@ -23,19 +23,17 @@ Invariants, true between writes
     J8  opening a journal that may have lost a durable write changes no evidence of that: the write-ahead log
         and the high-water mark stay as they are until the next write
 
-One thread writes (`JournalWriter`). Any thread may read, in transactions that end before the call returns.
+One thread writes (`journal_writer`). Any thread may read, in transactions that end before the call returns.
 Never use writemap, metasync=False or sync=False: https://lmdb.readthedocs.io/ , docs/decisions/.
 """
 
 from __future__ import annotations
 
-import asyncio
 import logging
-import queue
 import secrets
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from time import perf_counter
@@ -44,15 +42,13 @@ from typing import Any, Final, NoReturn
 import lmdb
 
 from ironkv.errors import Fault, IronKVError
-from ironkv.histogram import Histogram
 from ironkv.message_pack import pack_fast, unpack
 from ironkv.raft.messages import Entry, Persist
 from ironkv.storage import codec
 from ironkv.storage.async_write import AsyncWriter
-from ironkv.storage.disk_space import free_bytes, is_full, preallocated_bytes
+from ironkv.storage.disk_space import is_full, preallocated_bytes
 from ironkv.storage.flush import flush_drive
 from ironkv.storage.high_water import HighWaterMark
-from ironkv.storage.io_thread import Done
 from ironkv.storage.lmdb_env import open_env
 from ironkv.storage.wal import WriteAheadLog
 from ironkv.storage.wal_format import PAYLOAD_MAX
@@ -676,204 +672,3 @@ def _set_aside(wal: Path) -> None:
         kept = wal.parent.with_name(f"{wal.parent.name}.{WAL_FILE}.{time.time_ns()}")
         wal.rename(kept)
         log.error("the journal %s has lost data.mdb; its write-ahead log is now %s", wal.parent, kept)
-
-
-class JournalWriter:
-    """Writer of the journal, one write at a time.
-
-    A thread does all write transactions. Once `follow` has got the event loop, small writes to the
-    write-ahead log need no thread.
-
-    On a full disk it repeats the same write until there is space. Nothing was acknowledged meanwhile, and a
-    leader whose write does not end hands over leadership.
-    """
-
-    IDLE_S: Final = 0.02
-    """Seconds without a write after which old entries are removed in separate transactions."""
-
-    RETRY_S: Final = 0.25
-
-    UNWAITED: Final = 8
-    """Writes for which `has_written` does not wait after the disk was slow."""
-
-    def __init__(self, journal: Journal, failed: Callable[[BaseException], None]) -> None:
-        """Start the thread, which calls `failed` if old entries cannot be removed."""
-        self._journal = journal
-        self._failed = failed
-        self.took = Histogram()
-        """Durations of writes in µs, fsync included."""
-        self.full = False
-        """Whether a write is waiting for disk space."""
-        self.free_bytes = 1 << 62
-        """Free bytes on the disk after the newest write."""
-        self._pause_s = self.IDLE_S
-        self._closing = threading.Event()
-        self._writing = threading.Lock()
-        """Held during each write, by this thread or by the event loop."""
-        self._async: AsyncWriter | None = None
-        self._loop: asyncio.AbstractEventLoop | None = None
-        self._unwaited = 0
-        """Number of further writes for which `has_written` does not wait."""
-        self._started: tuple[Persist, Done] | None = None
-        """Asynchronous write in progress, and its `done`."""
-        self._orders: queue.SimpleQueue[tuple[Persist, Done] | bool] = queue.SimpleQueue()
-        """Writes; True: there may be entries to remove; False: end the thread."""
-        self._thread = threading.Thread(target=self._work, name="journal", daemon=True)
-        self._thread.start()
-
-    def trim_to(self, index: int) -> None:
-        """Call `Journal.trim_to` and wake the thread, which otherwise sleeps until the next write."""
-        trimming = self._journal.trimming
-        self._journal.trim_to(index)
-        if self._journal.trimming and not trimming:
-            self._orders.put(True)
-
-    def follow(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Do small writes asynchronously in this running event loop, if the system supports it."""
-        self._loop = loop
-
-    def write(self, persist: Persist, done: Done) -> None:
-        """Start a write, and call `done` at its end with the exception or None.
-
-        The call comes from the event loop after an asynchronous write, else from the journal's thread.
-        """
-        if self._loop is not None and self._writing.acquire(blocking=False):
-            if self._start(persist, self._loop):
-                self._started = persist, done
-                return
-            self._writing.release()
-        self._orders.put((persist, done))
-
-    def _start(self, persist: Persist, loop: asyncio.AbstractEventLoop) -> bool:
-        """Start an asynchronous write. Return False if the thread must do it."""
-        journal = self._journal
-        try:
-            if self._async is None:
-                self._async = journal.async_writer()
-                if self._async is None:
-                    return False
-                loop.add_reader(self._async.eventfd, self._signalled)
-            return journal.start(persist, self._async)
-        except OSError as error:
-            log.info("the journal's thread does all writes: %s", error)
-            self._stop_async()
-            return False
-
-    def has_written(self) -> bool:
-        """Return whether the write in progress is durable. If so, its `done` is not called any more.
-
-        Wait for the disk while it is fast. Then the event loop need not come back for the write. Raises
-        Fault.
-        """
-        writer = self._async
-        if writer is None or self._started is None:
-            return False
-        if self._unwaited:
-            self._unwaited -= 1
-            return False
-        if not writer.has_ended(wait=True):
-            self._unwaited = self.UNWAITED
-            return False
-        writer.clear()
-        return self._finish(writer, self._started)
-
-    def _signalled(self) -> None:
-        """Handle a signal of the kernel. It may be late, and belong to the write before this one."""
-        if self._async is None:
-            return
-        self._async.clear()  # first, so that no later signal is lost
-        if self._started is not None and self._async.has_ended(wait=False):
-            self._end()
-
-    def _end(self) -> None:
-        """Finish the asynchronous write, if there is one. Wait for its end."""
-        if self._async is None or self._started is None:
-            return
-        _, done = self._started
-        failure: BaseException | None = None
-        try:
-            if not self._finish(self._async, self._started):
-                return
-        except BaseException as error:
-            failure = error
-        done(failure)
-
-    def _finish(self, writer: AsyncWriter, order: tuple[Persist, Done]) -> bool:
-        """Finish the asynchronous write. Return False if the thread must repeat it. Raises Fault."""
-        self._started = None
-        try:
-            self._journal.end(writer)
-        except DiskFull:
-            self._orders.put(order)  # the thread repeats it until there is space
-            return False
-        finally:
-            self._writing.release()
-        self.took.add(int(1000 * self._journal.last_write_ms))
-        return True
-
-    def _stop_async(self) -> None:
-        if self._async is not None:
-            if self._loop is not None:
-                self._loop.remove_reader(self._async.eventfd)
-            self._async.close()
-        self._async = self._loop = None
-
-    def _work(self) -> None:
-        journal = self._journal
-        while True:
-            try:
-                order = self._orders.get(timeout=self._pause_s if journal.trimming else None)
-            except queue.Empty:
-                self._trim()
-                continue
-            if order is False:
-                return
-            if order is True:
-                continue
-            persist, done = order
-            try:
-                with self._writing:
-                    self._write(persist)
-            except BaseException as error:
-                done(error)
-            else:
-                done(None)
-
-    def _write(self, persist: Persist) -> None:
-        commits = self._journal.commits
-        while True:
-            try:
-                self._journal.write(persist)
-            except DiskFull as full:
-                if not self.full:
-                    log.error("%s", full)
-                self.full = True
-                if self._closing.wait(self.RETRY_S):
-                    raise
-            else:
-                self.took.add(int(1000 * self._journal.last_write_ms))
-                if self._journal.commits != commits:  # the write-ahead log needs no new space
-                    self.free_bytes = free_bytes(self._journal.path)
-                if self.full:
-                    log.info("the disk has space again: the journal continues")
-                self.full = False
-                return
-
-    def _trim(self) -> None:
-        try:
-            with self._writing:
-                self._journal.trim()
-            self._pause_s = self.IDLE_S
-        except DiskFull:
-            self._pause_s = self.RETRY_S
-        except BaseException as error:
-            self._failed(error)
-            self._closing.wait()
-
-    def close(self) -> None:
-        """Finish queued writes if there is space, then end the thread. May be called more than once."""
-        self._end()
-        self._stop_async()
-        self._closing.set()
-        self._orders.put(False)
-        self._thread.join()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from functools import partial
 from types import SimpleNamespace
 
 from ironkv.commands import hashes  # noqa: F401  (importing fills the table)
@@ -11,13 +12,13 @@ from ironkv.commands.geo import geo, geo_search  # noqa: F401  (importing fills 
 from ironkv.commands.keys import dump_restore, expire, keys, object_info, scan, sort  # noqa: F401  (importing fills the table)
 from ironkv.commands.lists import list_elements, lists  # noqa: F401  (importing fills the table)
 from ironkv.commands.reply_future import WouldBlock
-from ironkv.commands.scripting import eval, redis_call  # noqa: F401  (importing fills the table)
+from ironkv.commands.scripting import eval  # noqa: F401  (importing fills the table)
 from ironkv.commands.scripting.redis_call import Context
 from ironkv.commands.sets import set_operations, sets  # noqa: F401  (importing fills the table)
 from ironkv.commands.sorted_sets import set_operations as sorted_set_operations  # noqa: F401  (importing fills the table)
 from ironkv.commands.streams import stream_claims, stream_groups, stream_info, stream_reads, streams  # noqa: F401  (importing fills the table)
 from ironkv.commands.strings import bitfields, bitmaps, hyperloglog, increments, lcs, strings  # noqa: F401  (importing fills the table)
-from ironkv.commands.table import TABLE, Command, Route, find
+from ironkv.commands.table import TABLE, Command, Handler, Route, find
 from ironkv.errors import CommandError
 from ironkv.keyspace import feature_level
 from ironkv.keyspace.keyspace import Database, ExpiryNotLogged, Keyspace
@@ -71,7 +72,7 @@ class Local:
 
     def _run(self, args: list[bytes]) -> Reply:
         now_ms = time.time_ns() // 1_000_000 if self.now_ms is None else self.now_ms
-        redis_call.context = Context()
+        self.context = Context()
         stand_in = STAND_INS.get(args[0].upper())
         known = TABLE.get(args[0].upper())
         if stand_in is not None and (known is None or known.route is Route.LOCAL):
@@ -87,17 +88,21 @@ class Local:
             return self._apply(row, args)
         self.keyspace.now_ms = max(now_ms, self.keyspace.stamp_ms)
         try:
-            return row.handler(self.db, args, self.keyspace.now_ms)
+            return self._handler(row)(self.db, args, self.keyspace.now_ms)
         except ExpiryNotLogged:
             self.keyspace.advance(now_ms)  # a node does this by logging a tick
-            return row.handler(self.db, args, self.keyspace.stamp_ms)
+            return self._handler(row)(self.db, args, self.keyspace.stamp_ms)
         except WouldBlock:  # this connection cannot block
             return NULL_ARRAY
+
+    def _handler(self, row: Command) -> Handler:
+        takes_context = row.runs_lua or row.runs_on_leader
+        return partial(row.handler, context=self.context) if takes_context else row.handler
 
     def _apply(self, row: Command, args: list[bytes]) -> Reply:
         before = list(args)
         try:
-            return row.handler(self.db, args, self.keyspace.stamp_ms)
+            return self._handler(row)(self.db, args, self.keyspace.stamp_ms)
         except CommandError as error:
             if str(error).startswith(MALFORMED):
                 raise AssertionError(f"{args} must not have come as far as the log") from error

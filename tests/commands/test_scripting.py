@@ -11,6 +11,7 @@ import pytest
 
 from ironkv.commands import registry  # noqa: F401  (fills the table)
 from ironkv.commands.scripting import eval, redis_call  # noqa: F401  (fills the table)
+from ironkv.commands.scripting.redis_call import Context
 from ironkv.commands.table import every, find
 from ironkv.keyspace.keyspace import ExpiryNotLogged
 from ironkv.resp.replies import Status, encode
@@ -174,7 +175,9 @@ def test_scripts_cannot_catch_due(local: Local) -> None:
         b"return coroutine.wrap(function() pcall(redis.call, 'get', 'a') return 1 end)()",
     ):
         with pytest.raises(ExpiryNotLogged):
-            find([b"EVAL_RO", script, b"0"]).handler(local.db, [b"EVAL_RO", script, b"0"], NOW_MS + 10)
+            find([b"EVAL_RO", script, b"0"]).handler(
+                local.db, [b"EVAL_RO", script, b"0"], NOW_MS + 10, context=Context()
+            )
     local.now_ms = NOW_MS + 10
     assert local.reply([b"EVAL_RO", b"return redis.call('get', 'a')", b"0"]) is None
 
@@ -237,8 +240,7 @@ def test_wait_does_not_block_in_a_script(local: Local) -> None:
 def test_published_messages_are_kept_until_the_reply(local: Local) -> None:
     script = "return {redis.call('publish', 'c', 'm'), redis.call('spublish', 's', 5)}"
     assert run(local, script) == [0, 0]
-    assert redis_call.context is not None
-    assert redis_call.context.messages == [(False, b"c", b"m"), (True, b"s", b"5")]
+    assert local.context.messages == [(False, b"c", b"m"), (True, b"s", b"5")]
     assert "Write commands are not allowed" in str(local.reply([b"EVAL_RO", script.encode(), b"0"]))
 
 

@@ -8,7 +8,6 @@ from itertools import accumulate
 
 import pytest
 
-from ironkv.commands import command_usage
 from ironkv.commands.bulk import BULK_HANDLERS
 from ironkv.keyspace.accesses import BUSY, CHECKED, AccessFrequencies, AccessTimes
 from ironkv.keyspace.keyspace import Keyspace
@@ -92,7 +91,7 @@ def test_busy_node_records_a_sample_of_the_runs(monkeypatch: pytest.MonkeyPatch)
         )
     assert seen[0] + seen[100] == 200
     assert 50 < seen[0] < 150
-    monkeypatch.setattr(command_usage, "ours", False)
+    db.keyspace.for_others = True
     accesses.clear()
     for _ in range(20):
         run()

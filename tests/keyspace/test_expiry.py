@@ -15,7 +15,7 @@ ONE_PART = sorted(b"%d" % n for n in range(500) if part_of(b"%d" % n) == 7)[:8]
 
 
 CROWDS = [2, 4_096]
-"""Maximum keys of a day that is not divided into parts. Results must not depend on it."""
+"""Maximum keys of a bucket that is not divided into parts. Results must not depend on it."""
 
 
 @pytest.fixture(params=CROWDS)
@@ -24,10 +24,10 @@ def crowd(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> No
 
 
 def naive_due(deadlines: dict[bytes, int], stamp_ms: int, maximum: int) -> list[bytes]:
-    """Remove and return up to `maximum` keys of days that have passed, sorted by day, part and key."""
-    today = stamp_ms >> BUCKET_BITS
+    """Remove and return up to `maximum` keys of buckets that have passed, sorted by bucket, part and key."""
+    current = stamp_ms >> BUCKET_BITS
     passed = sorted(
-        (at >> BUCKET_BITS, part_of(key), key) for key, at in deadlines.items() if at >> BUCKET_BITS < today
+        (at >> BUCKET_BITS, part_of(key), key) for key, at in deadlines.items() if at >> BUCKET_BITS < current
     )
     taken = [key for _, _, key in passed[:maximum]]
     for key in taken:
@@ -40,7 +40,7 @@ class CalendarAgainstDict(RuleBasedStateMachine):
 
     def __init__(self) -> None:
         super().__init__()
-        self.calendar = ExpiryIndex()
+        self.expiry_index = ExpiryIndex()
         self.deadlines: dict[bytes, int] = {}
         self.stamp_ms = 0
         self.usual_crowd = expiry.CROWD
@@ -55,15 +55,15 @@ class CalendarAgainstDict(RuleBasedStateMachine):
     @rule(key=st.sampled_from(KEYS), ahead_ms=st.integers(1, 5_000))
     def set_deadline(self, key: bytes, ahead_ms: int) -> None:
         if key in self.deadlines:
-            self.calendar.discard(key, self.deadlines[key])
+            self.expiry_index.discard(key, self.deadlines[key])
         self.deadlines[key] = self.stamp_ms + ahead_ms
-        self.calendar.add(key, self.stamp_ms + ahead_ms)
+        self.expiry_index.add(key, self.stamp_ms + ahead_ms)
 
     @precondition(lambda self: self.deadlines)
     @rule(data=st.data())
     def clear_deadline(self, data: st.DataObject) -> None:
         key = data.draw(st.sampled_from(sorted(self.deadlines)))
-        self.calendar.discard(key, self.deadlines.pop(key))
+        self.expiry_index.discard(key, self.deadlines.pop(key))
 
     @rule(ms=st.integers(0, 3_000))
     def pass_time(self, ms: int) -> None:
@@ -71,21 +71,23 @@ class CalendarAgainstDict(RuleBasedStateMachine):
 
     @rule(maximum=st.integers(0, 4))
     def take(self, maximum: int) -> None:
-        assert self.calendar.due(self.stamp_ms, maximum) == naive_due(self.deadlines, self.stamp_ms, maximum)
+        assert self.expiry_index.due(self.stamp_ms, maximum) == naive_due(
+            self.deadlines, self.stamp_ms, maximum
+        )
 
     @rule()
     def restore(self) -> None:
         """Rebuild the index as from an image, which has the same keys in another order."""
-        self.calendar = ExpiryIndex()
+        self.expiry_index = ExpiryIndex()
         for key, deadline in self.deadlines.items():
-            self.calendar.add(key, deadline)
+            self.expiry_index.add(key, deadline)
 
     @invariant()
     def says_when_something_is_due(self) -> None:
         expected = min(
             (((at >> BUCKET_BITS) + 1) << BUCKET_BITS for at in self.deadlines.values()), default=None
         )
-        assert self.calendar.due_from_ms() == expected
+        assert self.expiry_index.due_from_ms() == expected
         if expected is not None:
             copy = dict(self.deadlines)
             assert naive_due(copy, expected - 1, 1) == []
@@ -114,74 +116,74 @@ def test_many_small_purges_take_the_same_keys_as_one(pairs: list[tuple[bytes, in
 
 @pytest.mark.usefixtures("crowd")
 def test_removed_keys_do_not_count_against_the_limit() -> None:
-    calendar = ExpiryIndex()
+    expiry_index = ExpiryIndex()
     for key in reversed(ONE_PART):
-        calendar.add(key, 500)
-    assert calendar.due(5_000, 2) == ONE_PART[:2]
-    calendar.discard(ONE_PART[2], 500)
-    calendar.discard(ONE_PART[3], 500)
-    assert calendar.due(5_000, 2) == ONE_PART[4:6]
+        expiry_index.add(key, 500)
+    assert expiry_index.due(5_000, 2) == ONE_PART[:2]
+    expiry_index.discard(ONE_PART[2], 500)
+    expiry_index.discard(ONE_PART[3], 500)
+    assert expiry_index.due(5_000, 2) == ONE_PART[4:6]
 
 
 @pytest.mark.usefixtures("crowd")
-def test_a_crowded_day_is_removed_once_empty() -> None:
-    calendar = ExpiryIndex()
+def test_a_crowded_bucket_is_removed_once_empty() -> None:
+    expiry_index = ExpiryIndex()
     for _ in range(2):
         for n in range(5_000):
-            calendar.add(b"%d" % n, 500)
+            expiry_index.add(b"%d" % n, 500)
         taken: list[bytes] = []
-        while some := calendar.due(5_000, 1_000):
+        while some := expiry_index.due(5_000, 1_000):
             taken += some
         assert len(set(taken)) == len(taken) == 5_000
-        assert calendar.due_from_ms() is None
-        assert not calendar._crowded
-        assert not calendar.pages
+        assert expiry_index.due_from_ms() is None
+        assert not expiry_index._crowded
+        assert not expiry_index.parts
 
 
 @pytest.mark.usefixtures("crowd")
-def test_an_emptied_crowded_day_can_be_filled_again() -> None:
-    calendar = ExpiryIndex()
+def test_an_emptied_crowded_bucket_can_be_filled_again() -> None:
+    expiry_index = ExpiryIndex()
     for _ in range(2):
         for key in KEYS:
-            calendar.add(key, 500)
+            expiry_index.add(key, 500)
         for key in KEYS:
-            calendar.discard(key, 500)
-        assert calendar.due_from_ms() is None
-    calendar.add(b"a", 500)
-    assert calendar.due(5_000, 10) == [b"a"]
+            expiry_index.discard(key, 500)
+        assert expiry_index.due_from_ms() is None
+    expiry_index.add(b"a", 500)
+    assert expiry_index.due(5_000, 10) == [b"a"]
 
 
-def test_keys_of_a_day_that_has_not_passed_are_not_taken() -> None:
-    calendar = ExpiryIndex()
-    calendar.add(b"a", 1_030)
-    assert calendar.due(2_047, 10) == []
-    assert calendar.due_from_ms() == 2_048
-    assert calendar.due(2_048, 10) == [b"a"]
-    assert calendar.due_from_ms() is None
+def test_keys_of_a_bucket_that_has_not_passed_are_not_taken() -> None:
+    expiry_index = ExpiryIndex()
+    expiry_index.add(b"a", 1_030)
+    assert expiry_index.due(2_047, 10) == []
+    assert expiry_index.due_from_ms() == 2_048
+    assert expiry_index.due(2_048, 10) == [b"a"]
+    assert expiry_index.due_from_ms() is None
 
 
 def test_a_deadline_that_moves_often_leaves_no_empty_pages() -> None:
-    """A session may expire a month after its last request. Each second with requests used to leave a page."""
-    calendar = ExpiryIndex()
-    day_ms = 1 << BUCKET_BITS
-    for day in range(10_000):
-        calendar.add(b"session", day * day_ms)
-        calendar.discard(b"session", day * day_ms)
-    calendar.add(b"session", 500)
-    assert list(calendar.pages.values()) == [{b"session"}]
-    assert len(calendar._order) < 200
-    assert calendar.due(10_000 * day_ms, 10) == [b"session"]
-    assert calendar.due_from_ms() is None
+    """A session may expire a month after its last request. Each second with requests used to leave a part."""
+    expiry_index = ExpiryIndex()
+    bucket_ms = 1 << BUCKET_BITS
+    for bucket in range(10_000):
+        expiry_index.add(b"session", bucket * bucket_ms)
+        expiry_index.discard(b"session", bucket * bucket_ms)
+    expiry_index.add(b"session", 500)
+    assert list(expiry_index.parts.values()) == [{b"session"}]
+    assert len(expiry_index._order) < 200
+    assert expiry_index.due(10_000 * bucket_ms, 10) == [b"session"]
+    assert expiry_index.due_from_ms() is None
 
 
-def test_a_dropped_page_can_return_while_its_day_is_taken() -> None:
-    calendar = ExpiryIndex()
+def test_a_dropped_part_can_return_while_its_bucket_is_taken() -> None:
+    expiry_index = ExpiryIndex()
     for key in ONE_PART:
-        calendar.add(key, 500)
-    assert calendar.due(5_000, 2) == ONE_PART[:2]
+        expiry_index.add(key, 500)
+    assert expiry_index.due(5_000, 2) == ONE_PART[:2]
     for key in ONE_PART[2:]:
-        calendar.discard(key, 500)
-    assert calendar.due_from_ms() is None
-    calendar.add(ONE_PART[3], 500)
-    calendar.add(ONE_PART[2], 500)
-    assert calendar.due(5_000, 10) == ONE_PART[2:4]
+        expiry_index.discard(key, 500)
+    assert expiry_index.due_from_ms() is None
+    expiry_index.add(ONE_PART[3], 500)
+    expiry_index.add(ONE_PART[2], 500)
+    assert expiry_index.due(5_000, 10) == ONE_PART[2:4]

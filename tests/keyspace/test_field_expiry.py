@@ -13,8 +13,8 @@ from ironkv.keyspace.draft import Draft
 from ironkv.keyspace.field_expiry import COUNTED, Deadlines, ExpiringHash
 from ironkv.keyspace.keyspace import Database, Keyspace
 
-DAY_MS = 1_024
-NOW_MS = 1_800_000_000 * DAY_MS
+BUCKET_MS = 1_024
+NOW_MS = 1_800_000_000 * BUCKET_MS
 MANY = 20_000
 
 
@@ -77,7 +77,7 @@ def test_commands_read_few_deadlines(command: bytes, reply: Any, scripted: bool)
 
 
 def test_number_of_passed_deadlines() -> None:
-    """It is exact if there are few, and else without the present day."""
+    """It is exact if there are few, and else without the present bucket."""
     choose = random.Random(1)
     deadlines = Deadlines()
     names = [b"%d" % n for n in range(4 * COUNTED)]
@@ -86,15 +86,15 @@ def test_number_of_passed_deadlines() -> None:
         if choose.random() < 0.4:
             deadlines.discard(name)
         else:
-            deadlines.set(name, choose.randrange(10 * DAY_MS))
+            deadlines.set(name, choose.randrange(10 * BUCKET_MS))
         if turn % 50 == 0:
-            now_ms = choose.randrange(10 * DAY_MS)
+            now_ms = choose.randrange(10 * BUCKET_MS)
             for each in (deadlines, deadlines.fork()):
                 passed = [deadline for deadline in each.by_name.values() if deadline <= now_ms]
-                earlier = [deadline for deadline in passed if deadline < now_ms // DAY_MS * DAY_MS]
+                earlier = [deadline for deadline in passed if deadline < now_ms // BUCKET_MS * BUCKET_MS]
                 count, latest_ms = each.passed(now_ms)
                 assert count in (len(passed), len(earlier)) if turn > 2_000 else count == len(passed)
                 assert latest_ms <= now_ms
                 assert each.any_after(now_ms) is (len(passed) < len(each.by_name))
-    assert deadlines.take(5 * DAY_MS, 10_000) != []
-    assert deadlines.passed(5 * DAY_MS - 1) == (0, 0)
+    assert deadlines.take(5 * BUCKET_MS, 10_000) != []
+    assert deadlines.passed(5 * BUCKET_MS - 1) == (0, 0)

@@ -29,9 +29,9 @@ def check(keyspace: Keyspace) -> None:
             assert all(slot_of(key) == slot for key in values)
             assert None not in values.values(), "K3"
             pairs.update(deadlines)
-        calendar = database.expiry_index
-        days = {(key, number >> PART_BITS) for number, page in calendar.pages.items() for key in page}
-        assert days == {(key, deadline >> BUCKET_BITS) for key, deadline in pairs.items()}, "K2"
+        expiry_index = database.expiry_index
+        buckets = {(key, number >> PART_BITS) for number, part in expiry_index.parts.items() for key in part}
+        assert buckets == {(key, deadline >> BUCKET_BITS) for key, deadline in pairs.items()}, "K2"
 
 
 def restored(keyspace: Keyspace) -> Keyspace:

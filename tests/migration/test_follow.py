@@ -7,10 +7,9 @@ from typing import Any
 import pytest
 
 from ironkv.commands.admin import sealed_password, source_commands
-from ironkv.commands.admin.follow import SOURCE, Kind, parse_follow
+from ironkv.commands.admin.follow import SOURCE, Kind, parse_follow, seal_password
 from ironkv.commands.admin.slowlog import without_secrets
 from ironkv.commands.scripting.effects import EFFECTS, as_redis_commands
-from ironkv.commands.table import find
 from ironkv.errors import CommandError
 from ironkv.keyspace.migration import READ_ONLY, Phase
 from ironkv.migration.memory import Writes
@@ -165,22 +164,22 @@ def test_snapshot_keeps_position_and_deadlines(replica: Replica) -> None:
     assert slot_codec.digest_of_keyspace(copy) == slot_codec.digest_of_keyspace(replica.keyspace)
 
 
-def test_the_log_holds_a_sealed_password(replica: Replica, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sealed_password, "secret", b"the secret of the cluster")
+def test_the_log_holds_a_sealed_password(replica: Replica) -> None:
+    secret = b"the secret of the cluster"
     args = b"IRONKV FOLLOW redis 6379 TLS AUTH me source-password".split()
-    find(args).verify(args, replica.keyspace)
+    seal_password(args, secret)
     logged = [*args]
-    find(args).verify(args, replica.keyspace)
+    seal_password(args, secret)
     assert args == logged, "the leader checks a forwarded request again"
     assert b"source-password" not in b" ".join(args)
     replica.run(args)
     state = slot_codec.reread(replica.keyspace).migration
     assert state is not None
     assert state.is_sealed
-    assert (state.tls, state.user, sealed_password.unseal(state.password)) == (True, "me", "source-password")
-    monkeypatch.setattr(sealed_password, "secret", b"another secret")
+    password = sealed_password.unseal(state.password, secret)
+    assert (state.tls, state.user, password) == (True, "me", "source-password")
     with pytest.raises(ValueError, match="has changed"):
-        sealed_password.unseal(state.password)
+        sealed_password.unseal(state.password, b"another secret")
 
 
 def test_secrets_are_not_shown() -> None:

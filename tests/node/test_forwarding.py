@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from ironkv.commands.admin import sealed_password
 from ironkv.http.node_stats import forwarded
 from tests.node.virtual import Client, Cluster, Maker
 
@@ -298,10 +297,9 @@ def test_permissions_of_blocked_clients_are_checked_when_they_wake(cluster: Clus
     assert b"user=bob" in admin.ask("ACL LOG")[0][0][13]
 
 
-def test_passwords_are_never_sent_or_stored_in_clear_text(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(sealed_password, "secret", b"the secret of the cluster")
+def test_passwords_are_never_sent_or_stored_in_clear_text(cluster: Cluster) -> None:
+    for node in cluster.nodes.values():
+        node.links.secret = b"the secret of the cluster"
     client, frames = _client(cluster), []
     real = cluster.post
     cluster.post = lambda *frame: (frames.append(frame[2]), real(*frame))  # type: ignore[method-assign,assign,func-returns-value]
@@ -320,6 +318,7 @@ def test_passwords_are_never_sent_or_stored_in_clear_text(
     assert "duplicate" in client.ask("CONFIG SET requirepass Secret7 requirepass Secret7")[0]
     for follow in ("IRONKV FOLLOW redis 1 AUTH me Secret9", "ironkv follow redis 1 tls auth me Secret9"):
         assert "the cluster is in use" in client.ask("SET a 2", follow)[1]
+    assert "the cluster is in use" in cluster.elect().client().ask("IRONKV FOLLOW redis 1 AUTH me Secret9")[0]
     assert client.ask("CONFIG SET requirepass Secret8") == [b"OK"]
     cluster.advance(100)
     assert client.ask("CONFIG GET requirepass") == [[b"requirepass", b"Secret8"]]

@@ -316,11 +316,11 @@ def test_an_unknown_node_is_answered_on_its_own_connection() -> None:
             a.say("b", 3)
             await until(lambda: b.mail, "it is answered")
             assert b.mail == [("a", Vote("a", "b", 3, 0, 0, False))], "before, nobody could be told"
-            a.links.follow({"b": ("127.0.0.1", ports["b"])}, {})
+            a.links.set_peers({"b": ("127.0.0.1", ports["b"])}, {})
             await until(lambda: len(a.ups) == 2, "it is dialled")
-            a.links.follow({}, {})
+            a.links.set_peers({}, {})
             await until(lambda: not a.links._dialled, "it is left")
-            b.links.follow({}, {})
+            b.links.set_peers({}, {})
             await until(lambda: not a.links.online("b"), "it has gone")
         finally:
             for end in (a, b):

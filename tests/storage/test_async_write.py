@@ -13,7 +13,8 @@ from ironkv.errors import Fault
 from ironkv.raft.messages import Entry, EntryKind, Persist, WriteId
 from ironkv.storage import journal as journal_module
 from ironkv.storage.async_write import AsyncWriter
-from ironkv.storage.journal import Journal, JournalWriter
+from ironkv.storage.journal import Journal
+from ironkv.storage.journal_writer import JournalWriter
 
 MAP = 64 << 20
 
@@ -35,7 +36,7 @@ def opened(path: Path) -> tuple[Journal, JournalWriter]:
     path.mkdir(exist_ok=True)
     journal = Journal(path, MAP, write_ahead=True)
     writer = JournalWriter(journal, pytest.fail)
-    writer.follow(asyncio.get_running_loop())
+    writer.attach_loop(asyncio.get_running_loop())
     return journal, writer
 
 

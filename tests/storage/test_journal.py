@@ -15,7 +15,8 @@ from hypothesis import strategies as st
 from ironkv.errors import Fault
 from ironkv.raft.messages import Entry, EntryKind, Persist, WriteId
 from ironkv.storage import codec
-from ironkv.storage.journal import Journal, JournalWriter
+from ironkv.storage.journal import Journal
+from ironkv.storage.journal_writer import JournalWriter
 
 MAP = 16 << 20
 

@@ -6,7 +6,6 @@ contains a DEL for every key that had expired before a later command.
 
 from __future__ import annotations
 
-import contextlib
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -17,7 +16,6 @@ from ironkv.cli.offline.data_dir import Progress
 from ironkv.cli.offline.export_rdb import items
 from ironkv.commands.admin import source_commands
 from ironkv.commands.arguments import database_index
-from ironkv.commands.scripting import redis_call
 from ironkv.commands.scripting.redis_call import Context
 from ironkv.commands.table import Args, find
 from ironkv.errors import CommandError
@@ -135,8 +133,7 @@ class AppendOnlyReading:
             if source_commands.is_write(row):
                 source_commands.apply(self._database, source_commands.normalized(row, command), self._now_ms)
             elif source_commands.loads_library(row):
-                with _scripting():
-                    row.handler(self._database, command, self._now_ms)
+                source_commands.change_libraries(Context(), self._database, command, self._now_ms)
             else:
                 raise CommandError("it does not change keys")
         except CommandError as error:
@@ -155,13 +152,3 @@ def _parts(path: Path) -> list[Path]:
         return [path / part.name for part in append_only.parts(manifests[0].read_text())]
     except UnicodeDecodeError as error:
         raise Corrupt(f"{manifests[0]}: {error}") from None
-
-
-@contextlib.contextmanager
-def _scripting() -> Iterator[None]:
-    """Provide the context in which FUNCTION LOAD runs a library."""
-    redis_call.context = Context()
-    try:
-        yield
-    finally:
-        redis_call.context = None

@@ -18,7 +18,6 @@ from typing import Final
 import lmdb
 
 from ironkv.cli.offline.data_dir import Progress
-from ironkv.commands.scripting import redis_call
 from ironkv.commands.scripting.function_libraries import function_load
 from ironkv.commands.scripting.redis_call import Context
 from ironkv.errors import Fault, IronKVError
@@ -126,12 +125,8 @@ def _write_parts(path: Path, members: Configuration, source: Path, manifest: Man
 
 def load_libraries(machine: StateMachine, texts: Iterable[bytes]) -> None:
     """Load function libraries, as the leader of a cluster does. Raises CommandError."""
-    redis_call.context = Context()
-    try:
-        for text in texts:
-            function_load(machine.keyspace.database(0), [b"FUNCTION", b"LOAD", text], 0)
-    finally:
-        redis_call.context = None
+    for text in texts:
+        function_load(machine.keyspace.database(0), [b"FUNCTION", b"LOAD", text], 0, Context())
 
 
 def write_snapshot(

@@ -99,11 +99,14 @@ def parse_follow(args: Args) -> Following:
     return Following(host, port, tls, rest[1], rest[2], rest[0].upper() == "SEALED")
 
 
-def check_follow(args: Args) -> None:
-    """Check an IRONKV FOLLOW, and seal its password, because the log is kept. Raises CommandError."""
+def seal_password(args: Args, secret: bytes) -> None:
+    """Seal the password of an IRONKV FOLLOW before it is logged or forwarded. Raises CommandError.
+
+    The password stays as it is if the cluster has no secret.
+    """
     wanted = parse_follow(args)
-    if wanted.password and not wanted.is_sealed and sealed_password.secret:
-        args[-3:] = b"SEALED", args[-2], sealed_password.seal(args[-1])
+    if wanted.password and not wanted.is_sealed and secret:
+        args[-3:] = b"SEALED", args[-2], sealed_password.seal(args[-1], secret)
 
 
 @command(
@@ -111,7 +114,7 @@ def check_follow(args: Args) -> None:
     -4,
     Route.WRITE,
     "write admin noscript no_multi +ends_entry +has_password",
-    check=check_follow,
+    check=parse_follow,
     secrets_from=4,
 )
 def follow(db: Database, args: Args, now_ms: int) -> Reply:

@@ -17,31 +17,28 @@ from typing import Final
 
 _TAG_SIZE: Final = 32
 
-secret = b""
-"""The cluster's secret, which the node sets. Without one, passwords are not sealed."""
 
-
-def seal(password: bytes) -> bytes:
+def seal(password: bytes, secret: bytes) -> bytes:
     """Return the sealed password as text."""
-    tag = _tag(password)
-    return (tag + _encrypted(password, tag)).hex().encode()
+    tag = _tag(password, secret)
+    return (tag + _encrypted(password, tag, secret)).hex().encode()
 
 
-def unseal(sealed: str) -> str:
+def unseal(sealed: str, secret: bytes) -> str:
     """Return the password. Raises ValueError if it was sealed with another secret."""
     data = bytes.fromhex(sealed)
     tag = data[:_TAG_SIZE]
-    password = _encrypted(data[_TAG_SIZE:], tag)
-    if not hmac.compare_digest(tag, _tag(password)):
+    password = _encrypted(data[_TAG_SIZE:], tag, secret)
+    if not hmac.compare_digest(tag, _tag(password, secret)):
         raise ValueError("cluster.secret has changed")
     return password.decode()
 
 
-def _tag(password: bytes) -> bytes:
+def _tag(password: bytes, secret: bytes) -> bytes:
     return hmac.digest(secret, b"ironkv sealed password" + password, "sha256")
 
 
-def _encrypted(text: bytes, tag: bytes) -> bytes:
+def _encrypted(text: bytes, tag: bytes, secret: bytes) -> bytes:
     """Encrypt or decrypt a text."""
     key = hmac.digest(secret, b"ironkv keystream" + tag, "sha256")
     return bytes(map(xor, text, hashlib.shake_256(key).digest(len(text))))

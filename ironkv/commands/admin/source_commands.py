@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 from ironkv.commands.arguments import EXPIRY_UNITS, integer
 from ironkv.commands.hashes import find_hash
 from ironkv.commands.scripting import effects
+from ironkv.commands.scripting.redis_call import Context
 from ironkv.commands.streams.streams import parse_trimming
 from ironkv.commands.table import TABLE, WRITE, Args, Command, Handler, find
 from ironkv.errors import CommandError
@@ -66,6 +67,15 @@ def apply(db: Database, item: Args, now_ms: int) -> None:
     """Apply a result of `normalized`, or an effect. Raises CommandError, or Fault for an unknown name."""
     form = _FORMS.get(item[0])
     ((form and form.handler) or effects.handler_of(item))(db, item, now_ms)
+
+
+def change_libraries(context: Context, db: Database, args: Args, now_ms: int) -> None:
+    """Run a subcommand of FUNCTION. `context` gets the effects of loading. Raises CommandError."""
+    row = find(args)
+    if loads_library(row):
+        row.handler(db, args, now_ms, context=context)
+    else:
+        row.handler(db, args, now_ms)
 
 
 def _checked(args: Args) -> Args:

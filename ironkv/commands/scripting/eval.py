@@ -17,7 +17,7 @@ from typing import Final, NamedTuple, TypeVar, TypeVarTuple
 from ironkv.commands.arguments import SMALL_INTEGERS, integer
 from ironkv.commands.client.connection import REDIS_VERSION
 from ironkv.commands.containers import container
-from ironkv.commands.scripting import effects, redis_call
+from ironkv.commands.scripting import effects
 from ironkv.commands.scripting.redis_call import Context, NoCommands, NoContext, ScriptCalls
 from ironkv.commands.scripting.refused_scripts import check_refused
 from ironkv.commands.session import Session
@@ -117,60 +117,52 @@ def keys_of_script(args: Args) -> Sequence[bytes]:
     return args[3 : 3 + parse_numkeys(args)]
 
 
-def calls_for(db: Database, flags: Collection[str] | None, now_ms: int, read_only: bool) -> ScriptCalls:
+def calls_for(
+    run: Context, db: Database, flags: Collection[str] | None, now_ms: int, read_only: bool
+) -> ScriptCalls:
     """Return the commands that a script or function with these flags may call.
 
-    Raises CommandError if it must not run, and NoContext.
+    Raises CommandError if it must not run.
     """
     if flags is not None and "no-writes" in flags:
         read_only = True
     elif flags is not None and read_only:
         raise CommandError("ERR Can not execute a script with write flag using *_ro command.")
-    run = redis_call.context
-    if run is None:
-        raise NoContext
     may_add = run.no_room is None or (flags is not None and "allow-oom" in flags)
     if not may_add and flags is not None and not read_only:
         raise CommandError(_MUST_NOT_RUN)
     return ScriptCalls(run, db, now_ms, read_only, may_add)
 
 
-def context_of_run() -> Context:
-    """Return the context of the current run. Raises NoContext."""
-    if redis_call.context is None:
-        raise NoContext
-    return redis_call.context
-
-
-def _run(db: Database, script: Script, args: Args, now_ms: int, read_only: bool) -> Reply:
-    calls = calls_for(db, script.flags, now_ms, read_only)
+def _run(context: Context, db: Database, script: Script, args: Args, now_ms: int, read_only: bool) -> Reply:
+    calls = calls_for(context, db, script.flags, now_ms, read_only)
     end = 3 + parse_numkeys(args)
-    return run_watched(db, script.sha, lua.run, script.sha, script.source, args[3:end], args[end:], calls)
+    return run_watched(
+        context, db, script.sha, lua.run, script.sha, script.source, args[3:end], args[end:], calls
+    )
 
 
-def run_watched(db: Database, sha: bytes, run: Callable[[*Given], T], *args: *Given) -> T:
+def run_watched(context: Context, db: Database, sha: bytes, run: Callable[[*Given], T], *args: *Given) -> T:
     """Call `run`, which enters Lua, and record the script for the crash reporter.
 
     Raises CommandError for a script that has crashed a node before.
     """
-    keyspace, context = db.keyspace, redis_call.context
-    if context is None:
-        raise NoContext
+    keyspace = db.keyspace
     if keyspace.refused_scripts or keyspace.reported_scripts:
         check_refused(keyspace, sha)
-    context.watch.begin(sha)
+    context.activity.begin(sha)
     keyspace.scripted = True
     try:
         return run(*args)
     finally:
         keyspace.scripted = False
-        context.watch.end()
+        context.activity.end()
 
 
-def compile_script(db: Database, text: bytes) -> Script:
+def compile_script(context: Context, db: Database, text: bytes) -> Script:
     """Parse and compile a script. Raises CommandError."""
     script = script_of(text)
-    run_watched(db, script.sha, lua.compile, script.sha, script.source, NoCommands())
+    run_watched(context, db, script.sha, lua.compile, script.sha, script.source, NoCommands(context))
     return script
 
 
@@ -192,19 +184,19 @@ def _cached(db: Database, sha: bytes) -> bytes:
     check=parse_numkeys,
     find_keys=keys_of_script,
 )
-def eval_(db: Database, args: Args, now_ms: int) -> Reply:
+def eval_(db: Database, args: Args, now_ms: int, context: Context) -> Reply:
     """EVAL script numkeys [key ...] [arg ...]."""
     script = script_of(args[1])
     if script.sha not in db.keyspace.scripts:
-        compile_script(db, args[1])
-        _keep(db, script, args[1], loaded=False)
-    return _run(db, script, args, now_ms, False)
+        compile_script(context, db, args[1])
+        _keep(context, db, script, args[1], loaded=False)
+    return _run(context, db, script, args, now_ms, False)
 
 
-def _keep(db: Database, script: Script, text: bytes, *, loaded: bool) -> None:
+def _keep(context: Context, db: Database, script: Script, text: bytes, *, loaded: bool) -> None:
     """Add a script to the cache of all nodes."""
     db.keyspace.add_script(script.sha, text, loaded=loaded)
-    context_of_run().changed(db.index, [effects.SCRIPT, script.sha, text, int(loaded)])
+    context.changed(db.index, [effects.SCRIPT, script.sha, text, int(loaded)])
 
 
 @command(
@@ -217,10 +209,10 @@ def _keep(db: Database, script: Script, text: bytes, *, loaded: bool) -> None:
     check=parse_numkeys,
     find_keys=keys_of_script,
 )
-def evalsha(db: Database, args: Args, now_ms: int) -> Reply:
+def evalsha(db: Database, args: Args, now_ms: int, context: Context) -> Reply:
     """EVALSHA sha1 numkeys [key ...] [arg ...]."""
     text = _cached(db, args[1])
-    return _run(db, _script_with_id(id(text), text), args, now_ms, False)
+    return _run(context, db, _script_with_id(id(text), text), args, now_ms, False)
 
 
 @command(
@@ -231,11 +223,12 @@ def evalsha(db: Database, args: Args, now_ms: int) -> Reply:
     key_specs="2 keynum 0 1 1: RO access",
     find_keys=keys_of_script,
 )
-def eval_ro(db: Database, args: Args, now_ms: int) -> Reply:
+def eval_ro(db: Database, args: Args, now_ms: int, context: Context | None = None) -> Reply:
     """EVAL_RO script numkeys [key ...] [arg ...]: it is a read, so it does not cache the script."""
-    context_of_run()
+    if context is None:
+        raise NoContext
     parse_numkeys(args)
-    return _run(db, script_of(args[1]), args, now_ms, True)
+    return _run(context, db, script_of(args[1]), args, now_ms, True)
 
 
 @command(
@@ -246,12 +239,13 @@ def eval_ro(db: Database, args: Args, now_ms: int) -> Reply:
     key_specs="2 keynum 0 1 1: RO access",
     find_keys=keys_of_script,
 )
-def evalsha_ro(db: Database, args: Args, now_ms: int) -> Reply:
+def evalsha_ro(db: Database, args: Args, now_ms: int, context: Context | None = None) -> Reply:
     """EVALSHA_RO sha1 numkeys [key ...] [arg ...]."""
-    context_of_run()
+    if context is None:
+        raise NoContext
     parse_numkeys(args)
     text = _cached(db, args[1])
-    return _run(db, _script_with_id(id(text), text), args, now_ms, True)
+    return _run(context, db, _script_with_id(id(text), text), args, now_ms, True)
 
 
 # -- the script cache
@@ -281,11 +275,11 @@ LOAD <script>
 
 
 @command("SCRIPT|LOAD", 3, Route.WRITE, "noscript stale @scripting +heavy +runs_on_leader +adds_data")
-def script_load(db: Database, args: Args, now_ms: int) -> Reply:
+def script_load(db: Database, args: Args, now_ms: int, context: Context) -> Reply:
     """SCRIPT LOAD script."""
-    script = compile_script(db, args[2])
+    script = compile_script(context, db, args[2])
     if script.sha not in db.keyspace.scripts or script.sha in db.keyspace.evaluated:
-        _keep(db, script, args[2], loaded=True)
+        _keep(context, db, script, args[2], loaded=True)
     return script.sha
 
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from ironkv.commands.scripting import eval
-from ironkv.commands.scripting.eval import calls_for, context_of_run, parse_numkeys, run_watched, script_of
+from ironkv.commands.scripting.eval import calls_for, parse_numkeys, run_watched, script_of
 from ironkv.commands.scripting.function_libraries import code_of
+from ironkv.commands.scripting.redis_call import Context, NoContext
 from ironkv.commands.table import Args, Command, Route, command
 from ironkv.errors import CommandError, NotInteger
 from ironkv.keyspace.keyspace import Database, Keyspace
@@ -32,17 +33,18 @@ def keys_of_call(args: Args) -> Sequence[bytes]:
         return ()
 
 
-def _call(db: Database, args: Args, now_ms: int, read_only: bool) -> Reply:
-    context_of_run()
+def _call(context: Context, db: Database, args: Args, now_ms: int, read_only: bool) -> Reply:
     found = db.keyspace.libraries.find(args[1])
     if found is None:
         raise CommandError("ERR Function not found")
     library, function = found
     count = _numkeys(args)
-    calls = calls_for(db, function.flags, now_ms, read_only)
+    calls = calls_for(context, db, function.flags, now_ms, read_only)
     code = code_of(library.text)
     keys, argv = args[3 : 3 + count], args[3 + count :]
-    return run_watched(db, code.sha, eval.lua.call, function.name, code.sha, code.source, keys, argv, calls)
+    return run_watched(
+        context, db, code.sha, eval.lua.call, function.name, code.sha, code.source, keys, argv, calls
+    )
 
 
 @command(
@@ -54,9 +56,9 @@ def _call(db: Database, args: Args, now_ms: int, read_only: bool) -> Reply:
     key_specs="2 keynum 0 1 1: RW access update",
     find_keys=keys_of_call,
 )
-def fcall(db: Database, args: Args, now_ms: int) -> Reply:
+def fcall(db: Database, args: Args, now_ms: int, context: Context) -> Reply:
     """FCALL function numkeys [key ...] [arg ...]."""
-    return _call(db, args, now_ms, False)
+    return _call(context, db, args, now_ms, False)
 
 
 @command(
@@ -67,9 +69,11 @@ def fcall(db: Database, args: Args, now_ms: int) -> Reply:
     key_specs="2 keynum 0 1 1: RO access",
     find_keys=keys_of_call,
 )
-def fcall_ro(db: Database, args: Args, now_ms: int) -> Reply:
+def fcall_ro(db: Database, args: Args, now_ms: int, context: Context | None = None) -> Reply:
     """FCALL_RO function numkeys [key ...] [arg ...]."""
-    return _call(db, args, now_ms, True)
+    if context is None:
+        raise NoContext
+    return _call(context, db, args, now_ms, True)
 
 
 def cannot_write(keyspace: Keyspace, row: Command, args: Args) -> bool:

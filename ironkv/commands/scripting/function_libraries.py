@@ -16,8 +16,8 @@ from typing import Final, NamedTuple
 from ironkv.commands.containers import container, wrong_subcommand
 from ironkv.commands.patterns import matcher
 from ironkv.commands.scripting import effects, eval
-from ironkv.commands.scripting.eval import KNOWN_SCRIPTS, context_of_run, run_watched
-from ironkv.commands.scripting.redis_call import NoCommands
+from ironkv.commands.scripting.eval import KNOWN_SCRIPTS, run_watched
+from ironkv.commands.scripting.redis_call import Context, NoCommands
 from ironkv.commands.session import Session
 from ironkv.commands.table import Args, Route, command
 from ironkv.errors import CommandError
@@ -85,8 +85,8 @@ def _name_of(words: list[bytes]) -> bytes:
 class _Loading(NoCommands):
     """Caller of a library's code, which limits its duration."""
 
-    def __init__(self) -> None:
-        super().__init__()
+    def __init__(self, context: Context) -> None:
+        super().__init__(context)
         self._deadline = monotonic() + LOADING_S
 
     def poll(self) -> None:
@@ -96,24 +96,24 @@ class _Loading(NoCommands):
             raise CommandError("ERR Error registering functions: ERR FUNCTION LOAD timeout")
 
 
-def _loaded(db: Database, text: bytes, others: Libraries) -> Library:
+def _loaded(context: Context, db: Database, text: bytes, others: Libraries) -> Library:
     """Run a library's code, which registers its functions. Raises CommandError, also for a name in use."""
     code = code_of(text)
     if code.name in others:
         raise CommandError(f"ERR Library '{code.name.decode()}' already exists")
-    found = run_watched(db, code.sha, eval.lua.functions, code.sha, code.source, _Loading())
+    found = run_watched(context, db, code.sha, eval.lua.functions, code.sha, code.source, _Loading(context))
     if not found:
         raise CommandError("ERR No functions registered")
     return Library(code.name, text, tuple(map(Function.from_plain, found)))
 
 
-def _add(db: Database, libraries: Sequence[Library], *, flush: bool) -> None:
+def _add(context: Context, db: Database, libraries: Sequence[Library], *, flush: bool) -> None:
     """Add libraries as `effects.add_libraries` does, and record the effect. Raises CommandError."""
     if db.keyspace.migration is not None:
         raise CommandError(READ_ONLY)
     plain = [library.plain() for library in libraries]
     effects.add_libraries(db, libraries, flush=flush)
-    context_of_run().changed(db.index, [effects.LIBRARIES, flush, plain])
+    context.changed(db.index, [effects.LIBRARIES, flush, plain])
 
 
 # -- the commands
@@ -177,12 +177,12 @@ def parse_load(args: Args) -> bool:
 @command(
     "FUNCTION|LOAD", -3, Route.WRITE, "write denyoom noscript @scripting +runs_on_leader", check=parse_load
 )
-def function_load(db: Database, args: Args, now_ms: int) -> Reply:
+def function_load(db: Database, args: Args, now_ms: int, context: Context) -> Reply:
     """Load a library: FUNCTION LOAD [REPLACE] function-code."""
     libraries, replace = db.keyspace.libraries, parse_load(args)
-    library = _loaded(db, args[-1], Libraries() if replace else libraries)
+    library = _loaded(context, db, args[-1], Libraries() if replace else libraries)
     libraries.check([library], replace=replace)
-    _add(db, [library], flush=False)
+    _add(context, db, [library], flush=False)
     return library.name
 
 
@@ -293,17 +293,17 @@ def parse_restore(args: Args) -> bytes:
     "write denyoom noscript @scripting +heavy +runs_on_leader",
     check=parse_restore,
 )
-def function_restore(db: Database, args: Args, now_ms: int) -> Reply:
+def function_restore(db: Database, args: Args, now_ms: int, context: Context) -> Reply:
     """Restore all libraries or none: FUNCTION RESTORE serialized-value [FLUSH | APPEND | REPLACE]."""
     policy = parse_restore(args)
     together = Libraries()
     try:
         for text in payload.load_libraries(args[2]):
-            together.add([_loaded(db, text, together)], replace=False)
+            together.add([_loaded(context, db, text, together)], replace=False)
     except Corrupt as error:
         raise CommandError(f"ERR {error}") from None
     libraries = list(together)
     if policy != b"FLUSH":
         db.keyspace.libraries.check(libraries, replace=policy == b"REPLACE")
-    _add(db, libraries, flush=policy == b"FLUSH")
+    _add(context, db, libraries, flush=policy == b"FLUSH")
     return OK

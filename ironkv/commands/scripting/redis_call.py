@@ -69,12 +69,12 @@ class PassedOn(CommandError):
 
 
 STATE: Final = 0
-"""Place of the script's state in `Watch.memory`."""
+"""Place of the script's state in `ScriptActivity.memory`."""
 IDLE, IN_LUA, IN_COMMAND = range(3)
 """States of the script. A command may take as long as it needs, but Lua must poll."""
 
 
-class Watch(Protocol):
+class ScriptActivity(Protocol):
     """Observer of the running script, for the crash reporter (`node.script_activity`)."""
 
     memory: Any
@@ -87,8 +87,8 @@ class Watch(Protocol):
     def alive(self) -> None: ...
 
 
-class _NoWatch:
-    """Implements `Watch`."""
+class _NoActivity:
+    """Implements `ScriptActivity`."""
 
     def __init__(self) -> None:
         self.memory = bytearray(1)
@@ -102,7 +102,7 @@ class _NoWatch:
     alive = end
 
 
-NO_WATCH: Final = _NoWatch()
+NO_ACTIVITY: Final = _NoActivity()
 
 
 class ScriptEnv(Protocol):
@@ -118,7 +118,7 @@ class ScriptEnv(Protocol):
 class Context(Struct):
     """Context of a run: its permissions and limits, and its effects, messages and counts."""
 
-    watch: Watch = NO_WATCH
+    activity: ScriptActivity = NO_ACTIVITY
     calls: CallStats = field(default_factory=CallStats)
     """Calls of this run and maybe of others, for INFO."""
     poll: Callable[[], None] = lambda: None
@@ -215,12 +215,8 @@ class Context(Struct):
             raise Abandoned(CommandError(text))
 
 
-context: Context | None = None
-"""Context of the current run in this process, which has one run at a time."""
-
-
 class NoContext(Exception):
-    """Raised for a script outside of a run, where the client's permissions are not known.
+    """Raised for a read-only script that is called as a plain read, without its client's permissions.
 
     The caller must run the script with a context.
     """
@@ -229,9 +225,7 @@ class NoContext(Exception):
 class NoCommands:
     """Caller without commands, for a script that is only compiled, and for a library's code."""
 
-    def __init__(self) -> None:
-        if context is None:
-            raise NoContext
+    def __init__(self, context: Context) -> None:
         self._context = context
 
     def call(self, args: Args) -> Reply:
@@ -242,7 +236,7 @@ class NoCommands:
 
     def poll(self) -> None:
         """Raise an exception if the run must end."""
-        self._context.watch.alive()
+        self._context.activity.alive()
         self._context.poll()
 
 
@@ -259,7 +253,7 @@ class ScriptCalls:
         self._read_only = read_only
         self._may_add = may_add
         """Whether commands may add data. They always may after the first write of the script."""
-        self._memory, self._stats = run.watch.memory, run.calls
+        self._memory, self._stats = run.activity.memory, run.calls
         is_restricted = read_only or not may_add or run.permissions is not None
         is_observed = run.shown is not None or run.reads is not None
         self._is_checked = is_restricted or is_observed
@@ -267,7 +261,7 @@ class ScriptCalls:
 
     def poll(self) -> None:
         """Raise an exception if the run must end."""
-        self._context.watch.alive()
+        self._context.activity.alive()
         self._context.poll()
 
     def call(self, args: Args) -> Reply:

@@ -142,7 +142,7 @@ def get(db: Database, args: Args, now_ms: int) -> Reply:
     """Return a string: GET key."""
     key = args[1]
     slot = slot_of(key) if BRACE in key else crc_hqx(key, 0) & 0x3FFF
-    if db.expiry_index.pages and (deadlines := db.deadlines[slot]) and key in deadlines:
+    if db.expiry_index.parts and (deadlines := db.deadlines[slot]) and key in deadlines:
         return db.string(key)
     value, keyspace = db.values[slot].get(key), db.keyspace
     if value is not None and type(value) is not bytes:
@@ -338,7 +338,7 @@ def mset(db: Database, args: Args, now_ms: int) -> Reply:
 def set_pairs(db: Database, pairs: Args) -> None:
     """Set several strings from [key, value, ...]. The keyspace must have no listener."""
     all_values, all_deadlines, write_seen = db.values, db.deadlines, db.write_seen
-    none_expires = not db.expiry_index.pages
+    none_expires = not db.expiry_index.parts
     for key, value in zip(pairs[::2], pairs[1::2], strict=True):
         slot = slot_of(key) if BRACE in key else crc_hqx(key, 0) & 0x3FFF
         if write_seen[slot] and (none_expires or not all_deadlines[slot]):
@@ -530,7 +530,7 @@ def get_run(db: Database, keys: Sequence[bytes], out: list[bytes], proto: int) -
     """Answer a pipeline of GETs. The lookups are those of `get`, but without a call for each."""
     values = db.values
     found = [values[slot_of(key) if BRACE in key else crc_hqx(key, 0) & 0x3FFF].get(key) for key in keys]
-    if db.expiry_index.pages and _some_expired(db, keys):
+    if db.expiry_index.parts and _some_expired(db, keys):
         return False
     missed = 0
     if not append_repeated(out, found):

@@ -28,7 +28,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ironkv.commands.acl.acl import check_setuser
 from ironkv.commands.admin.config import password_and_rule, sets_shared
-from ironkv.commands.admin.follow import check_follow
+from ironkv.commands.admin.follow import seal_password
 from ironkv.commands.arguments import database_index
 from ironkv.commands.reply_future import ReplyFuture
 from ironkv.commands.table import LOCAL, TABLE, WRITE, Args, Command, find
@@ -240,7 +240,7 @@ class Forwarding:
             connection.node.accounts.remember_password(password)
             row = find(args)
         elif row.name == FOLLOW:
-            check_follow(args)
+            seal_password(args, self._dispatch.node.secret)
         return row, args
 
     def asks_again(self, connection: ClientState) -> bool:

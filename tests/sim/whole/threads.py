@@ -75,7 +75,7 @@ class Worker(Thread):
 
 
 class Writer(Thread):
-    """Replacement for `storage.journal.JournalWriter`: the same decisions without the thread."""
+    """Replacement for `storage.journal_writer.JournalWriter`: the same decisions without the thread."""
 
     def __init__(self, computer: Computer, journal: Journal, failed: Callable[[BaseException], None]) -> None:
         super().__init__(computer)
