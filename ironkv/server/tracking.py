@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ironkv.commands.client.tracking import TrackingMode
 from ironkv.commands.table import READ, Args, Command, find
+from ironkv.commands.traits import Traits
 from ironkv.errors import CommandError
 from ironkv.keyspace.events import UNTOUCHED
 from ironkv.keyspace.field_expiry import NEVER
@@ -52,7 +53,7 @@ class CachedRead(Command):
     __slots__ = ("_client", "_row")
 
     def __init__(self, row: Command, client: TrackedClient) -> None:
-        for name in Command.__slots__:
+        for name in (*Traits.__slots__, *Command.__slots__):
             setattr(self, name, getattr(row, name))
         self._client = client
         self._row = row
