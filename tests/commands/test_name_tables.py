@@ -22,8 +22,8 @@ TABLES_OF_HANDLERS = [
 ]
 """The remaining tables. Each maps names to functions of its own module, and no other module reads it."""
 
-NO_COMMANDS = {"commands/strings/bitfields.py", "tools/command_overview.py"}
-"""Files whose words are no facts for the server: the operations of BITFIELD, and the text of a document."""
+NO_COMMANDS = {"commands/strings/bitfields.py"}
+"""Files whose words are no facts for the server: the operations of BITFIELD."""
 
 
 def names_in(node: ast.AST | None) -> list[str]:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import importlib
 import pkgutil
-from pathlib import Path
 
 import pytest
 
@@ -17,7 +16,7 @@ from tests.commands.local import Local
 from tests.commands.oracle import Oracle
 from tests.commands.rows import check_each, rows
 from tests.commands.wire import meaning
-from tools import command_overview
+from tools.docs import commands as command_overview
 
 for _module in pkgutil.walk_packages(ironkv.commands.__path__, "ironkv.commands."):
     importlib.import_module(_module.name)
@@ -113,11 +112,6 @@ def test_key_args_returns_the_keys_of_a_request() -> None:
     assert list(find([b"DBSIZE"]).key_args([b"DBSIZE"])) == []
     with pytest.raises(CommandError, match="unknown command 'nope', with args beginning with: 'a' "):
         find([b"nope", b"a"])
-
-
-def test_the_overview_is_current() -> None:
-    document = Path(__file__).parents[2] / "docs" / "reference" / "commands.md"
-    assert document.read_text() == command_overview.text(), "run tools/commands"
 
 
 def test_every_command_of_redis_is_in_the_overview(oracle: Oracle) -> None:

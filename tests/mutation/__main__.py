@@ -16,7 +16,7 @@ from pathlib import Path
 from tests.mutation.plants import CORE, PLANTS, STORIES, WHOLE, Plant
 
 ROOT = Path(__file__).resolve().parents[2]
-COPIED = ("ironkv", "tests", "pyproject.toml", "config", "docs")
+COPIED = ("ironkv", "tests", "pyproject.toml", "config", "docs", "tools")
 MEMORY = 4 << 30
 """Maximum bytes of data of a suite, because a bug may make it grow.
 

@@ -28,6 +28,9 @@ DOWNLOADS = (ROOT / "config", ROOT / "deploy")
 """Folders with files that an operator needs. The site contains those that a page links to."""
 LINK = re.compile(r"```.*?```|\[((?:[^\[\]]|\[[^\[\]]*\])+)\]\((?!\w+:)([^)#\s]+)(#[^)\s]*)?\)", re.DOTALL)
 """A block of code, or a relative link with its text, path and anchor."""
+TABLE_ROW = re.compile(r"^\|.*", re.MULTILINE)
+CODE = re.compile(r"`[^`]*`")
+"""In a table, Git hosts need a backslash before a `|` in code, but the site would show it."""
 
 Navigation = list["str | dict[str, str | Navigation]"]
 
@@ -61,7 +64,10 @@ def copy_page(source: Path, paths: dict[Path, str], folder: Path) -> None:
             return text
         return f"[{text}]({os.path.relpath(copy, page.parent)}{anchor})"
 
-    page.write_text(LINK.sub(adjust, source.read_text()))
+    text = LINK.sub(adjust, source.read_text())
+    page.write_text(
+        TABLE_ROW.sub(lambda row: CODE.sub(lambda code: code[0].replace("\\|", "|"), row[0]), text)
+    )
 
 
 def listed(navigation: str | Navigation) -> Iterator[str]:

@@ -13,5 +13,5 @@ spec:
     - {{ $name }}
     - {{ $name }}.{{ .Release.Namespace }}.svc
     - "*.{{ $name }}-nodes.{{ .Release.Namespace }}.svc"
-  issuerRef: {{- toYaml (required "tls.certManager.issuerRef says who certifies" .Values.tls.certManager.issuerRef) | nindent 4 }}
+  issuerRef: {{- toYaml (required "tls.certManager.issuerRef must name the issuer of the certificates" .Values.tls.certManager.issuerRef) | nindent 4 }}
 {{- end }}

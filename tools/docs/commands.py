@@ -1,4 +1,4 @@
-"""Text of docs/reference/commands.md: all commands of Redis and Valkey and how IronKV treats them, for `tools/commands`."""
+"""Reference of the commands: all those of Redis and Valkey, and how IronKV treats them."""
 
 from __future__ import annotations
 
@@ -123,8 +123,8 @@ DIFFERING: Final = {
 HEAD: Final = """\
 # Commands
 
-All commands of Redis up to 8.10 and of Valkey up to 9.1, and their state in IronKV. `tools/commands` writes this file from
-the command table.
+All commands of Redis up to 8.10 and of Valkey up to 9.1, and their state in IronKV. The commands of modules, such as JSON,
+search and vector sets, are missing.
 
 - State *done*: replies, errors and events equal those of Redis 8.4, the version that IronKV reports, as far as tests beside a
   real Redis 8.8 show. One exception holds for all writes: an error in the arguments comes before an error about the key.
@@ -145,7 +145,7 @@ def _shown(row: Command) -> str:
 
 
 def text() -> str:
-    """Return the text of docs/reference/commands.md."""
+    """Return the page."""
     differing, absent = _spread(DIFFERING), _spread(ABSENT)
     rows = {_shown(row): row for row in every()}
     unknown = [name for name in differing if name not in rows]

@@ -1,0 +1,98 @@
+"""Reference of the program `ironkv`, from its parser.
+
+It does not use argparse's own formatting, which differs between versions of Python.
+"""
+
+from __future__ import annotations
+
+import argparse
+import textwrap
+from collections.abc import Iterable, Iterator
+
+from ironkv import exit_status
+from ironkv.cli.parser import GROUPS, build_parser
+from tools.docs.markdown import code, escaped, table
+
+HEAD = """\
+# Command line
+
+The program `ironkv` runs a node and contains all tools. Every command accepts `--help` and `--version`,
+and `-` in place of a file means standard input or output. The programs `ironkv-server`, `ironkv-dump` and
+`ironkv-compact` are the same as `ironkv serve`, `ironkv dump` and `ironkv compact`."""
+CONNECTION = "connection"
+"""Title of the group of options that all commands which talk to a node share."""
+
+
+def text() -> str:
+    """Return the page."""
+    commands = _subcommands(build_parser())
+    rows = [(f"[`{e.name}`](#ironkv-{e.name})", e.summary) for group in GROUPS.values() for e in group]
+    parts = [
+        HEAD,
+        table(("command", "purpose"), rows),
+        "## Connection options",
+        "Commands that talk to a node accept these options, as redis-cli does.",
+        _options(_connection(commands["status"])),
+        "## Exit statuses",
+        "The same cause has the same status in every command, as in `sysexits.h`. After 64, 66 and 70, the "
+        "systemd unit does not restart a node, because it needs an operator.",
+        table(("status", "meaning"), ((str(status), why) for status, why in exit_status.MEANINGS.items())),
+    ]
+    for name, parser in commands.items():
+        parts += _command(["ironkv", name], parser)
+    return "\n\n".join(parts)
+
+
+def _command(words: list[str], parser: argparse.ArgumentParser) -> Iterator[str]:
+    shared, nested = _connection(parser), _subcommands(parser)
+    skipped = (argparse._HelpAction, argparse._VersionAction, argparse._SubParsersAction)
+    own = [
+        action
+        for action in parser._actions
+        if action not in shared and not isinstance(action, skipped) and action.help != argparse.SUPPRESS
+    ]
+    usage = [*words, *(_synopsis(each) for each in own if each.required or not each.option_strings)]
+    usage += ["[COMMAND]"] * bool(nested) + ["[OPTION ...]"] * any(e.option_strings for e in (*own, *shared))
+    yield f"{'#' * len(words)} {' '.join(words)}"
+    yield from _paragraphs(parser.description)
+    yield code(" ".join(usage), "text")
+    if own:
+        yield _options(own)
+    if shared:
+        yield "The [connection options](#connection-options) name the node."
+    yield from _paragraphs(parser.epilog)
+    for name, each in nested.items():
+        yield from _command([*words, name], each)
+
+
+def _subcommands(parser: argparse.ArgumentParser) -> dict[str, argparse.ArgumentParser]:
+    return next((e.choices for e in parser._actions if isinstance(e, argparse._SubParsersAction)), {})
+
+
+def _connection(parser: argparse.ArgumentParser) -> list[argparse.Action]:
+    return next((group._group_actions for group in parser._action_groups if group.title == CONNECTION), [])
+
+
+def _options(actions: Iterable[argparse.Action]) -> str:
+    rows = ((f"`{_synopsis(action)}`", escaped((action.help or "") % vars(action))) for action in actions)
+    return table(("argument", "meaning"), rows)
+
+
+def _synopsis(action: argparse.Action) -> str:
+    """Return an argument as it is typed, such as `-p, --port PORT`."""
+    choices = "{" + ",".join(map(str, action.choices)) + "}" if action.choices else ""
+    value = str(action.metavar or choices or action.dest.upper())
+    form = {0: "", "?": "[{0}]", "*": "[{0} ...]", "+": "{0} [{0} ...]"}.get(action.nargs or 0, "{0}")
+    value = value if action.nargs is None else form.format(value)
+    return f"{', '.join(action.option_strings)} {value}".strip()
+
+
+def _paragraphs(help_text: str | None) -> Iterator[str]:
+    """Yield the paragraphs of a help text. One with indented lines is a title and a block of code."""
+    for paragraph in filter(None, (help_text or "").strip().split("\n\n")):
+        if "\n  " in paragraph:
+            title, _, body = paragraph.partition("\n")
+            yield title[0].upper() + title[1:]
+            yield code(textwrap.dedent(body), "text")
+        else:
+            yield escaped(" ".join(paragraph.split()))

@@ -1,0 +1,56 @@
+"""Reference of the metrics, from the collector that serves /metrics."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Self
+
+from ironkv.http.metrics import Collected
+from tools.docs.markdown import escaped, table
+
+HEAD = """\
+# Metrics
+
+Each node serves these metrics at `/metrics` of its HTTP port, in the formats of Prometheus and OpenMetrics.
+On Linux, it adds the standard `process_*` metrics. [Monitor](../guides/monitoring.md) shows how to scrape
+them, and explains the alerts."""
+
+
+class EveryFigure(Mapping[str, "EveryFigure"]):
+    """Statistics that have every field, so that the collector also yields the metrics of rare states."""
+
+    def __getitem__(self, _: object) -> Self:
+        return self
+
+    def __iter__(self) -> Iterator[Self]:  # type: ignore[override]
+        yield self
+
+    def __len__(self) -> int:
+        return 0
+
+    def __bool__(self) -> bool:
+        return True
+
+    def __eq__(self, _: object) -> bool:
+        return False
+
+    def __hash__(self) -> int:
+        return 0
+
+    def __float__(self) -> float:
+        return 0.0
+
+    def __sub__(self, _: object) -> float:
+        return 0.0
+
+    __truediv__ = __sub__
+
+
+def text() -> str:
+    """Return the page."""
+    rows = []
+    for metric in Collected(EveryFigure()).collect():
+        name = f"{metric.name}_total" if metric.type == "counter" else metric.name
+        labels = ", ".join(f"`{label}`" for label in metric.samples[0].labels if label != "le")
+        rows.append((f"`{name}`", metric.type, labels, escaped(metric.documentation)))
+    return f"{HEAD}\n\n{table(('metric', 'type', 'labels', 'meaning'), sorted(rows))}"

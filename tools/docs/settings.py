@@ -1,0 +1,54 @@
+"""Reference of the settings, from config/default.toml, which a test keeps equal to the code."""
+
+from __future__ import annotations
+
+import itertools
+import re
+import textwrap
+from collections.abc import Iterator
+from pathlib import Path
+
+from tools.docs.markdown import code, escaped
+
+DEFAULTS = Path(__file__).resolve().parents[2] / "config" / "default.toml"
+HEAD = """\
+# Settings
+
+All settings with their defaults, by section of the settings file. [Configure](../guides/configure.md)
+explains the other sources: for example, `IRONKV_SERVER_PORT` in the environment sets `server.port`.
+The same text is available as [a TOML file](../../config/default.toml).
+
+Sizes are bytes, or text such as `"512mb"`. As in redis.conf, `mb` is a multiple of 1024, and `m` of 1000.
+"""
+
+
+def text() -> str:
+    """Return the page."""
+    parts, section = [HEAD.strip()], ""
+    comment: list[str] = []
+    for line in DEFAULTS.read_text().splitlines():
+        if line.startswith("#"):
+            comment.append(line[2:])
+            continue
+        if line.startswith("["):
+            section = line.strip("[]")
+            parts.append(f"## {section}")
+        elif line:
+            key, _, default = line.partition(" = ")
+            parts += [f"### `{section}.{key}`", *_paragraphs(comment)]
+            if "Default:" not in "".join(comment):  # some defaults are computed
+                parts.append(f"Default: `{default}`")
+        comment = []
+    return "\n\n".join(parts)
+
+
+def _paragraphs(comment: list[str]) -> Iterator[str]:
+    """Yield the paragraphs of a comment. Indented lines are a list or an example, and stay as they are."""
+    for indented, group in itertools.groupby(filter(None, comment), lambda line: line.startswith(" ")):
+        if indented:
+            yield code(textwrap.dedent("\n".join(group)), "text")
+            continue
+        prose = re.sub(r"\bdocs/(guides/[\w-]+\.md)", r"[guide](../\1)", escaped(" ".join(group)))
+        yield re.sub(
+            r'(?<=\. )CONFIG SET ([a-z][\w.-]+(?: "[^"]+")?)$', r"At run time: `CONFIG SET \1`.", prose
+        )
