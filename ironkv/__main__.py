@@ -1,42 +1,132 @@
-"""`ironkv-server`: reads the settings, runs a node, and reports why it stopped.
+"""`ironkv serve` and `ironkv-server`: reads the settings, runs a node, and reports why it stopped.
 
 The exit statuses are in `ironkv.exit_status`. Only after 69 may another start help.
 """
 
 from __future__ import annotations
 
+import argparse
+import contextlib
 import gc
 import logging
 import os
 import resource
+import shlex
+import socket
 import sys
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import lmdb
 import uvloop
 
 from ironkv import exit_status
-from ironkv.config.settings import ConfigError, Settings, load
+from ironkv.config.command_line import describe
+from ironkv.config.settings import ConfigError, Settings
+from ironkv.config.sources import load
 from ironkv.errors import Fault
 from ironkv.storage.integrity_check import check_unlocked
 from ironkv.system import log_format
 from ironkv.system.open_files import OWN_FILES, raise_open_files_limit
+from ironkv.version import full_version
 
 
 def main() -> None:
-    """Run one node until it is asked to stop."""
+    """Run `ironkv-server`."""
+    sys.exit(serve(sys.argv[1:], "ironkv-server"))
+
+
+def serve(arguments: Sequence[str], program: str) -> int:
+    """Run one node until it is asked to stop, and return the exit status."""
+    if "--help" in arguments or "-h" in arguments[:1]:
+        parser = argparse.ArgumentParser(program)
+        parser.add_argument("--version", action="store_true", help="show the version and exit")
+        describe(parser)
+        parser.print_help()
+        return 0
+    if "--version" in arguments or "-v" in arguments[:1]:
+        print(f"ironkv {full_version()}")
+        return 0
     os.umask(0o077)  # journal, snapshots and settings contain values and password hashes
     try:
-        settings = load(sys.argv[1:], os.environ)
+        settings = load(arguments, os.environ)
+        _refuse_data_of_redis(settings)
+        _begin_log(settings)
     except ConfigError as error:
-        for line in str(error).splitlines():
-            print(f"ironkv-server: {line}", file=sys.stderr)
-        sys.exit(_status_of(error, exit_status.USAGE))
-    log_format.begin(settings.log.level, settings.log.format)
+        return error.report(program)
     for warning in settings.warnings:
         logging.warning("%s", warning)
+    if settings.ignored:
+        logging.warning("these directives have no effect in IronKV: %s", " ".join(settings.ignored))
     _fit_maxclients(settings)
-    sys.exit(_serve(settings))
+    return _serve(settings)
+
+
+def _refuse_data_of_redis(settings: Settings) -> None:
+    """Raise ConfigError if the node would start empty in a directory where Redis has left data."""
+    directory = Path(settings.node.data_dir)
+    found = [directory / name for name in settings.redis_files if name and os.path.exists(directory / name)]
+    if not found or os.path.exists(directory / "identity"):
+        return
+    first, *others = found
+    if settings.cluster.enabled:
+        command = f"move it away, start the cluster, and run `ironkv import {shlex.quote(first.name)}`"
+    else:
+        words = ["ironkv", "import", str(first), "--into", f"{settings.node.id}={directory}"]
+        if settings.cluster.name != Settings().cluster.name:
+            words += ["--cluster", settings.cluster.name]
+        command = f"run `{shlex.join(words)}`"
+    newer = f" (or name {others[0]}, if that is newer)" if others else ""
+    raise ConfigError(
+        f"{first} holds data of Redis, and the node would start without it. To keep the data, stop Redis, "
+        f"{command}{newer}. To start empty, choose another --dir"
+    )
+
+
+def _begin_log(settings: Settings) -> None:
+    """Configure logging. Raises ConfigError."""
+    log = settings.log
+    try:
+        if log.file and Path(log.file).parent == Path(settings.node.data_dir):
+            os.makedirs(settings.node.data_dir, exist_ok=True)
+        log_format.begin(log.level, log.format, log.file)
+    except OSError as error:
+        raise ConfigError(f"cannot open {log.file} (log.file): {error.strerror}") from error
+
+
+@contextlib.contextmanager
+def _free_ports(settings: Settings) -> Iterator[None]:
+    """Replace port 0 by a free port in the settings, from which the node's parts take their addresses."""
+    server, http = settings.server, settings.http
+    with contextlib.ExitStack() as held:
+        for section, wanted in ((server, not server.unixsocket), (http, http.enabled)):
+            if wanted and not section.port:
+                probe = held.enter_context(socket.socket())
+                probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                probe.bind(("", 0))
+                section.port = probe.getsockname()[1]
+        if sys.platform != "linux":  # only Linux lets the node listen while the probe reserves the port
+            held.close()
+        yield
+
+
+@contextlib.contextmanager
+def _pidfile(name: str) -> Iterator[None]:
+    """Keep the process id in a file during the block. A failure is only logged, as in Redis."""
+    written = False
+    try:
+        if name:
+            Path(name).write_text(f"{os.getpid()}\n")
+            written = True
+            os.chmod(name, 0o644)
+    except OSError as error:
+        logging.warning("cannot write %s (node.pidfile): %s", name, error.strerror)
+    try:
+        yield
+    finally:
+        if written and os.path.isfile(name):
+            with contextlib.suppress(OSError):
+                os.unlink(name)
 
 
 def _fit_maxclients(settings: Settings) -> None:
@@ -53,11 +143,6 @@ def _fit_maxclients(settings: Settings) -> None:
             resource.getrlimit(resource.RLIMIT_NOFILE)[0],
             allowed,
         )
-
-
-def _status_of(error: Exception, otherwise: int) -> int:
-    """Return the exit status for an error: a missing file has its own."""
-    return exit_status.NO_INPUT if isinstance(error.__cause__, FileNotFoundError) else otherwise
 
 
 def _serve(settings: Settings) -> int:
@@ -78,11 +163,13 @@ def _serve(settings: Settings) -> int:
         from ironkv.http.node_adapter import open_http
         from ironkv.node.node import Node
 
-        node = Node(settings, script_watch, open_http)
-        uvloop.run(node.run())
+        with _free_ports(settings):
+            node = Node(settings, script_watch, open_http)  # locks the data directory
+            with _pidfile(settings.node.pidfile):
+                uvloop.run(node.run())
     except (Fault, lmdb.Error) as fault:
         logging.critical("%s", fault)
-        return _status_of(fault, exit_status.FAULT)
+        return exit_status.NO_INPUT if isinstance(fault.__cause__, FileNotFoundError) else exit_status.FAULT
     except OSError as error:
         logging.critical("%s", error)
         return exit_status.UNAVAILABLE

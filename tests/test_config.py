@@ -10,7 +10,9 @@ from pathlib import Path
 import pytest
 
 from ironkv import __version__
-from ironkv.config.settings import LIVE, RENAMED, ConfigError, NodeSection, Settings, load, validate
+from ironkv.__main__ import serve
+from ironkv.config.settings import LIVE, RENAMED, ConfigError, NodeSection, Settings, validate
+from ironkv.config.sources import load
 from ironkv.config.validation import keys
 
 CONFIG = Path(__file__).resolve().parents[1] / "config"
@@ -208,13 +210,13 @@ def test_values_of_another_type_are_converted(write: Write, key: str, toml: str,
     [
         (
             "[server]\nport = 70000",
-            "server.port = 70000 (node.toml): must be an integer from 1 to 65535",
+            "server.port = 70000 (node.toml): must be an integer from 0 to 65535",
         ),
         (
             '[server]\nport = "x"',
-            'server.port = "x" (node.toml): must be an integer from 1 to 65535',
+            'server.port = "x" (node.toml): must be an integer from 0 to 65535',
         ),
-        ("[server]\nport = inf", "server.port = Infinity (node.toml): must be an integer from 1 to 65535"),
+        ("[server]\nport = inf", "server.port = Infinity (node.toml): must be an integer from 0 to 65535"),
         (
             "[limits]\nmaxclients = true",
             "limits.maxclients = true (node.toml): must be an integer from 1 to 1000000",
@@ -272,7 +274,7 @@ def test_values_of_another_type_are_converted(write: Write, key: str, toml: str,
         ("[server]\nreads = 1", "server.reads (node.toml): no such setting; did you mean raft.reads?"),
         (
             "[log]\ncolour = true",
-            "log.colour (node.toml): no such setting; known settings are level, format",
+            "log.colour (node.toml): no such setting; known settings are level, format, file",
         ),
         (
             "[zoo]\nape = 1",
@@ -303,14 +305,14 @@ heartbeet_ms = 5
 maxclients = -1
 """
     assert refusal(["--config", write(text)]).splitlines() == [
-        "server.port = 70000 (node.toml): must be an integer from 1 to 65535",
+        "server.port = 70000 (node.toml): must be an integer from 0 to 65535",
         "raft.heartbeet_ms (node.toml): no such setting; did you mean raft.heartbeat_ms?",
         "limits.maxclients = -1 (node.toml): must be an integer from 1 to 1000000",
     ]
 
 
 def test_wrong_settings_of_all_sources_are_reported_at_once(write: Write) -> None:
-    flags = ["--config", write("[server]\nport = 0\n[snapshot]\nkeep = 3\nretain = 2"), "--prot", "7"]
+    flags = ["--config", write("[server]\nport = -1\n[snapshot]\nkeep = 3\nretain = 2"), "--prot", "7"]
     said = refusal(flags, {"IRONKV_SEVER_PORT": "1", "IRONKV_LOG": "loud"}).splitlines()
     assert [line.split(" ", 1)[0] for line in said] == [
         "--prot:", "snapshot.keep", "server.port", "log.level", "sever"
@@ -408,8 +410,8 @@ def test_a_wrong_list_of_nodes_is_refused(write: Write) -> None:
 
 
 def test_a_file_that_cannot_be_read_is_refused(write: Write) -> None:
-    assert refusal(["--config", "nowhere.toml"]) == "--config nowhere.toml: No such file or directory"
-    assert refusal(["--config", write("[server")]).startswith("--config node.toml: not valid TOML: ")
+    assert refusal(["--config", "nowhere.toml"]) == "nowhere.toml: No such file or directory"
+    assert refusal(["--config", write("[server")]).startswith("node.toml: not valid TOML: ")
 
 
 # -- invalid variables and flags
@@ -421,7 +423,7 @@ def test_a_file_that_cannot_be_read_is_refused(write: Write) -> None:
         (
             "IRONKV_SERVER_PORT",
             "many",
-            'server.port = "many" (IRONKV_SERVER_PORT): must be an integer from 1 to 65535',
+            'server.port = "many" (IRONKV_SERVER_PORT): must be an integer from 0 to 65535',
         ),
         (
             "IRONKV_LOG",
@@ -453,7 +455,7 @@ def test_a_wrong_variable_is_refused(variable: str, text: str, message: str) -> 
 @pytest.mark.parametrize(
     ("flags", "message"),
     [
-        ("--port x", 'server.port = "x" (--port): must be an integer from 1 to 65535'),
+        ("--port x", 'server.port = "x" (--port): must be an integer from 0 to 65535'),
         ("--cluster --node-id n9", 'node.id = "n9" (--node-id): must be an id from cluster.nodes: '
          "node1, node2 or node3"),
         ("--cluster --port 7", "server.port = 7 (--port): must be 6379, the port of node1 in cluster.nodes"),
@@ -462,13 +464,15 @@ def test_a_wrong_variable_is_refused(variable: str, text: str, message: str) -> 
             "cluster.port = 7 (--cluster-port): must be 6380, the cluster_port of node1 in cluster.nodes",
         ),
         ("--prot 7", "--prot: no such flag; did you mean --port?"),
-        ("--requirepass hidden", "--requirepass: no such flag; set server.requirepass in the file, or "
-         "IRONKV_SERVER_REQUIREPASS"),
-        ("--requirepass=hidden", "--requirepass: no such flag; set server.requirepass in the file, or "
-         "IRONKV_SERVER_REQUIREPASS"),
+        ("--requirepas hidden", "--requirepas: no such flag; did you mean --requirepass?"),
+        ("--requirepass=hidden words", "--requirepass: takes one value"),
+        ("--reads stale", "--reads: no such flag; did you mean --raft.reads?"),
+        ("--raft.raeds stale", "raft.raeds (--raft.raeds): no such setting; did you mean raft.reads?"),
+        ("--maxmemory much", "--maxmemory: argument must be a memory value"),
         ("-x", "-x: no such flag; see --help"),
-        ("redis.conf", "a settings file needs --config; see --help"),
-        ("--port", "argument --port: expected one argument; see --help"),
+        ("a.conf --config b.toml", "only one settings file may be given; see --help"),
+        ("--port 7 redis.conf", "--port: takes one value; the settings file comes before all flags"),
+        ("--port", "--port: takes one value"),
     ],
 )  # fmt: skip
 def test_a_wrong_flag_is_refused(flags: str, message: str) -> None:
@@ -476,10 +480,8 @@ def test_a_wrong_flag_is_refused(flags: str, message: str) -> None:
 
 
 def test_version_and_help_are_printed(capsys: pytest.CaptureFixture[str]) -> None:
-    for flag, said in (("--version", f"ironkv {__version__}\n"), ("--help", "--cluster-port PORT")):
-        with pytest.raises(SystemExit) as caught:
-            load([flag], {})
-        assert caught.value.code == 0
+    for flag, said in (("--version", f"ironkv {__version__}"), ("--help", "--cluster-port PORT")):
+        assert serve([flag], "ironkv serve") == 0
         assert said in capsys.readouterr().out
 
 

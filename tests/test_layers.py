@@ -21,13 +21,18 @@ MAY_IMPORT: dict[str, set[str]] = {
     "histogram": set(),
     "message_pack": set(),
     "system": {"errors"},
-    "config": {"__version__", "errors", "exit_status", "system.cgroups", "system.tls"},
+    "config": {
+        "errors", "exit_status", "keyspace.events", "resp.inline", "resp.quoting", "system.cgroups",
+        "system.tls",
+    },
     "raft": {"errors"},
     "resp": {"errors"},
     "keyspace": {"errors", "message_pack", "resp.replies"},
     "rdb": {"errors", "keyspace"},
     "scripting": {"errors", "message_pack", "resp.replies"},
-    "commands": {"errors", "histogram", "keyspace", "message_pack", "rdb", "resp", "scripting"},
+    "commands": {
+        "config.parameters", "errors", "histogram", "keyspace", "message_pack", "rdb", "resp", "scripting",
+    },
     "peers": {"errors", "message_pack", "raft.messages", "system.clock", "system.open_files", "system.tls"},
     "storage": {"errors", "histogram", "message_pack", "raft.configuration", "raft.messages"},
     "replication": {

@@ -6,6 +6,7 @@
     failure     the one line and the exit status for an error
     output      tables, JSON and progress bars
     serve       runs a node; `ironkv.__main__` does the work
+    config      shows and converts settings
     completion  completion scripts for shells
     local/      `ironkv cluster`: nodes on this machine
     online/     subcommands that talk to a running node

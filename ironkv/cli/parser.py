@@ -31,6 +31,9 @@ GROUPS: Final = {
     "Run": (
         Subcommand("serve", "serve", "Run one node", parses_itself=True),
         Subcommand("cluster", "local.start_cluster", "Start, stop and check a cluster on this machine"),
+        Subcommand(
+            "config", "config", "Show the settings of a node, or convert a redis.conf", parses_itself=True
+        ),
     ),
     "Manage a running cluster": (
         Subcommand("status", "online.status", "Show the nodes, their roles and their lag"),

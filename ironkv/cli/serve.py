@@ -3,20 +3,14 @@
 from __future__ import annotations
 
 import argparse
-import sys
 
-from ironkv import __main__ as server
-from ironkv.config import settings
+from ironkv.__main__ import serve
+from ironkv.config.command_line import describe
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Describe the server's own flags, for the reference and for completion."""
-    own = settings._parser()
-    parser.description, parser.epilog = own.description, own.epilog
-    parser._add_container_actions(own)
+    describe(parser)
 
 
 def run(options: argparse.Namespace) -> int:
-    sys.argv[1:] = options.words
-    server.main()
-    return 0
+    return serve(options.words, options.program)

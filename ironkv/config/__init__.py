@@ -1,1 +1,10 @@
-"""Configuration: settings, their sources, and messages for invalid values."""
+"""Settings of a node, and where they come from.
+
+settings      types, limits and defaults
+validation    one message for each invalid setting
+parameters    the settings under the names of Redis
+redis_conf    the syntax of redis.conf
+directives    what each directive of Redis means here
+command_line  the arguments of `ironkv serve`
+sources       command line, environment and file, in their precedence
+"""

@@ -1,32 +1,21 @@
-"""Settings: their types, limits, defaults and sources.
+"""Settings: their types, limits and defaults. `config/default.toml` explains them.
 
-Sources, the strongest first: command-line flags; the environment (`IRONKV_SECTION_KEY`, and `IRONKV_LOG` for
-log.level); the file given by `--config`; the defaults below, which `config/default.toml` lists. An invalid
-setting is rejected before the node opens anything. The message names the key, the value, its source and the
-allowed values.
-
-A setting is called `section.key` here and in messages.
+An invalid setting is rejected before the node opens anything. The message names the key, the value, its
+source and the allowed values. A setting is called `section.key` here and in messages.
 """
 
 from __future__ import annotations
 
-import argparse
-import contextlib
-import difflib
-import json
-import pathlib
-import tomllib
+import sys
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Annotated, Any, Final, Literal, NoReturn
+from typing import Annotated, Any, Final, Literal, get_args
 
 import msgspec
 from msgspec import Meta, Struct, field
 
-from ironkv import __version__
 from ironkv.config.validation import (
     DEFAULT,
     IS_SIZE,
-    WORDS,
     Layer,
     Path,
     Problem,
@@ -36,17 +25,23 @@ from ironkv.config.validation import (
     dotted,
     either,
     fields,
-    keys,
+    merge,
+    nest,
     value_at,
 )
 from ironkv.errors import IronKVError
-from ironkv.exit_status import flags_among
-from ironkv.system.cgroups import default_maxmemory
-from ironkv.system.tls import is_loopback
+from ironkv.exit_status import NO_INPUT, USAGE
+from ironkv.system.tls import bind_addresses, is_loopback
 
 
 class ConfigError(IronKVError):
     """Invalid settings. The message has one line for each."""
+
+    def report(self, program: str) -> int:
+        """Print the message on standard error, and return the exit status."""
+        for line in str(self).splitlines():
+            print(f"{program}: error: {line}", file=sys.stderr)
+        return NO_INPUT if isinstance(self.__cause__, FileNotFoundError) else USAGE
 
 
 HTTP_ABOVE: Final = 2000
@@ -55,6 +50,8 @@ HTTP_ABOVE: Final = 2000
 Size = Annotated[int, IS_SIZE]
 Natural = Annotated[int, Meta(ge=0, le=2**31 - 1)]
 Port = Annotated[int, Meta(ge=1, le=65535)]
+PortOrZero = Annotated[int, Meta(ge=0, le=65535)]
+FileName = Annotated[str, Meta(pattern=r"^[^\x00]*$", description="a file name")]
 Text = Annotated[str, Meta(min_length=1, description="a non-empty string")]
 Name = Annotated[
     str,
@@ -85,11 +82,16 @@ class NodeSection(Struct):
     id: Name = "node1"
     data_dir: Text = "data/node1"
     start_command: str = ""
+    pidfile: FileName = ""
 
 
 class ServerSection(Struct):
     bind: Text = "127.0.0.1"
-    port: Port = 6379
+    port: PortOrZero = 6379
+    unixsocket: FileName = ""
+    unixsocketperm: Annotated[
+        str, Meta(pattern=r"^0*[0-7]{1,3}$", description='an octal mode in a string, such as "770"')
+    ] = "0"
     on_follower_write: Literal["reject", "readonly", "redirect", "forward"] = "reject"
     on_unknown_outcome: Literal["error", "close"] = "error"
     requirepass: str = ""
@@ -104,6 +106,11 @@ class ServerSection(Struct):
         ),
     ] = ""
     enable_debug_command: Literal["no", "local", "yes"] = "no"
+
+    @property
+    def host(self) -> str:
+        """First address of `bind`: the node's own, unless cluster.nodes has one."""
+        return bind_addresses(self.bind)[0].host
 
 
 class Member(Struct, kw_only=True):
@@ -140,11 +147,11 @@ class ClusterSection(Struct):
 
 
 class TlsSection(Struct):
-    port: Annotated[int, Meta(ge=0, le=65535)] = 0
+    port: PortOrZero = 0
     cert_file: str = ""
     key_file: str = ""
     ca_cert_file: str = ""
-    auth_clients: Literal["no", "optional", "yes"] = "yes"
+    auth_clients: Literal["no", "yes", "optional"] = "yes"
     min_version: Literal["TLSv1.2", "TLSv1.3"] = "TLSv1.2"
     cluster: bool = False
 
@@ -226,7 +233,7 @@ class LatencySection(Struct):
 class HttpSection(Struct):
     enabled: bool = True
     bind: Text = "127.0.0.1"
-    port: Port = 6379 + HTTP_ABOVE
+    port: PortOrZero = 6379 + HTTP_ABOVE
     token: str = ""
     tls: bool = False
 
@@ -234,6 +241,7 @@ class HttpSection(Struct):
 class LogSection(Struct):
     level: Literal["debug", "info", "warning", "error"] = "info"
     format: Literal["text", "json"] = "text"
+    file: FileName = ""
 
 
 LIVE: Final = frozenset(
@@ -327,7 +335,13 @@ class Settings(Struct, dict=True):
     log: LogSection = field(default_factory=LogSection)
 
     config_file = ""
-    """Path given by --config; empty without one."""
+    """Path of the settings file; empty without one."""
+    sources = dict[str, str]()
+    """Flag, variable or file that set a setting at start, by `section.key`. Defaults have no entry."""
+    ignored = tuple[str, ...]()
+    """Directives of Redis that were given and have no effect."""
+    redis_files = tuple[str, ...]()
+    """Names under which Redis would keep its data in node.data_dir. It would load the first that exists."""
     warnings = tuple[str, ...]()
     """One message per outdated name or value."""
 
@@ -348,9 +362,11 @@ class Settings(Struct, dict=True):
 
     def bounds(self, key: str) -> tuple[int, int]:
         """Return the smallest and the largest value that a number `section.key` can have."""
-        section, _, name = key.partition(".")
-        kind = fields(fields(Settings)[section].type)[name].type
-        return constraint(kind, "ge"), constraint(kind, "le")
+        return constraint(_type_of(key), "ge"), constraint(_type_of(key), "le")
+
+    def choices(self, key: str) -> tuple[str, ...]:
+        """Return the words that a setting with a fixed set of values can have."""
+        return get_args(_type_of(key))
 
     def change(self, changes: Mapping[str, object], source: str = "CONFIG SET") -> None:
         """Change settings at run time: either all of them, or none and raise ConfigError."""
@@ -358,12 +374,17 @@ class Settings(Struct, dict=True):
             if key not in LIVE:
                 raise ConfigError(f"{key}: cannot be changed while the node runs")
         tree = msgspec.to_builtins(self)
-        layer = _nest(changes)
-        _merge(tree, layer)
+        layer = nest(changes)
+        merge(tree, layer)
         changed = validate(tree, [Layer(layer, dict.fromkeys(changes, source))])
         for key in changes:
             section, _, name = key.partition(".")
             setattr(getattr(self, section), name, changed.value(key))
+
+
+def _type_of(key: str) -> object:
+    section, _, name = key.partition(".")
+    return fields(fields(Settings)[section].type)[name].type
 
 
 def _conflicts(settings: Settings) -> Iterator[tuple[Path, str]]:
@@ -387,7 +408,7 @@ def _conflicts(settings: Settings) -> Iterator[tuple[Path, str]]:
     own = {settings.server.port: "server.port"}
     if cluster.enabled:
         own[cluster.port] = "cluster.port"
-    if settings.http.enabled and settings.http.port in own:
+    if settings.http.enabled and settings.http.port and settings.http.port in own:
         yield ("http", "port"), f"different from {own[settings.http.port]}"
     if cluster.enabled:
         yield from _misfits(settings)
@@ -422,242 +443,11 @@ def _misfits(settings: Settings) -> Iterator[tuple[Path, str]]:
         yield ("cluster", "secret"), protected
 
 
-# -- sources
-
-
-def load(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
-    """Return the settings of this process. Raises ConfigError. Exits for --help and --version."""
-    arguments, unknown = _parser().parse_known_args(argv)
-    file = arguments.config or ""
-    wrong = [*_unknown(unknown)]
-    warnings: list[str] = []
-    layers = [
-        _updated(layer, warnings, wrong) for layer in (_flags(arguments), _environment(environ), _file(file))
-    ]
-    tree: Tree = {}
-    for layer in reversed(layers):
-        _merge(tree, layer.tree)
-    _complete(tree, well_known=not file)
-    try:
-        settings = validate(tree, layers)
-    except ConfigError as error:
-        wrong.append(str(error))
-    if wrong:
-        raise ConfigError("\n".join(wrong))
-    settings.config_file, settings.warnings = file, tuple(warnings)
-    return settings
-
-
-_FLAGS: Final = (
-    ("--node-id", "node.id", "ID", "this node's id in cluster.nodes (node1)"),
-    ("--data-dir", "node.data_dir", "DIR", "directory for this node's data (data/<node id>)"),
-    ("--bind", "server.bind", "ADDRESS", "address of the client port and the cluster port (127.0.0.1)"),
-    ("--port", "server.port", "PORT", "client port (6379)"),
-    ("--cluster-port", "cluster.port", "PORT", "port for the other nodes (6380)"),
-    ("--join", "cluster.join", "HOST:PORT", "join the running cluster that this node belongs to"),
-    ("--recover-snapshot", "snapshot.load_index", "INDEX", "load the snapshot at this index, not the newest"),
-    ("--log-level", "log.level", "LEVEL", "debug, info, warning or error (info)"),
-)
-
-
-class _Parser(argparse.ArgumentParser):
-    def error(self, message: str) -> NoReturn:
-        """Raise ConfigError, as for other invalid settings."""
-        raise ConfigError(f"{message}; see --help")
-
-
-def _parser() -> argparse.ArgumentParser:
-    parser = _Parser(
-        prog="ironkv-server",
-        description="Run one IronKV node. Without --cluster (or cluster.enabled = true) it is a standalone "
-        "durable server. With --cluster and no file it is one of the three local nodes node1, node2, node3.",
-        epilog="Flags override the environment (IRONKV_SECTION_KEY, and IRONKV_LOG for the log level), "
-        "which overrides the file, which overrides the defaults. config/default.toml lists them.",
-        allow_abbrev=False,
-    )
-    parser.add_argument("--config", metavar="FILE", help="settings file (TOML), such as config/node1.toml")
-    parser.add_argument("--cluster", action="store_true", help="run as a node of a cluster")
-    for flag, key, metavar, text in _FLAGS:
-        parser.add_argument(flag, dest=key, metavar=metavar, help=text)
-    parser.add_argument("--version", action="version", version=f"ironkv {__version__}")
-    return parser
-
-
-def _unknown(words: Sequence[str]) -> Iterator[str]:
-    """Yield one message per unknown flag."""
-    for flag in flags_among(words):
-        name = "." + flag.lstrip("-").replace("-", "_")
-        if setting := next((key for key in keys(Settings) if key.endswith(name)), ""):
-            hint = f"set {setting} in the file, or IRONKV_{setting.upper().replace('.', '_')}"
-        elif near := difflib.get_close_matches(
-            flag, ["--config", "--cluster", *(each[0] for each in _FLAGS)]
-        ):
-            hint = f"did you mean {near[0]}?"
-        else:
-            hint = "see --help"
-        yield f"{flag}: no such flag; {hint}"
-    if words and not flags_among(words):
-        yield "a settings file needs --config; see --help"
-
-
-def _flags(arguments: argparse.Namespace) -> Layer:
-    given = {key: getattr(arguments, key) for _, key, _, _ in _FLAGS if getattr(arguments, key) is not None}
-    sources = {key: flag for flag, key, _, _ in _FLAGS}
-    if arguments.cluster or arguments.__dict__.get("cluster.join"):
-        given["cluster.enabled"] = True
-    enabling = "--cluster" if arguments.cluster else "--join"
-    return Layer(_nest(given), {**sources, "cluster.enabled": enabling})
-
-
-def _environment(environ: Mapping[str, str]) -> Layer:
-    """Read settings from the environment: IRONKV_SERVER_PORT is server.port, IRONKV_LOG is log.level.
-
-    Empty variables count as unset.
-    """
-    given: dict[str, object] = {}
-    sources: dict[str, str] = {}
-    for variable, text in sorted(environ.items(), reverse=True):  # IRONKV_LOG beats IRONKV_LOG_LEVEL
-        section, _, name = variable.removeprefix("IRONKV_").lower().partition("_")
-        if not variable.startswith("IRONKV_") or not text:
-            continue
-        if (section, name) == ("log", ""):
-            name = "level"
-        # Variables unlike any section may belong to other programs: IRONKV_START_DIR is for start_cluster.sh.
-        if section in fields(Settings) or difflib.get_close_matches(section, fields(Settings), 1, 0.75):
-            key = f"{section}.{name}"
-            given[key], sources[key] = text, variable
-            sources[section] = variable  # for the message about an unknown section
-    if "cluster.nodes" in given:
-        given["cluster.nodes"] = _json(str(given["cluster.nodes"]))
-    return Layer(_nest(given), sources)
-
-
-def _json(text: str) -> object:
-    try:
-        return json.loads(text)
-    except ValueError:
-        return text
-
-
-def _file(name: str) -> Layer:
-    if not name:
-        return Layer({}, {})
-    try:
-        tree = tomllib.loads(pathlib.Path(name).read_text(encoding="utf-8"))
-    except OSError as error:
-        raise ConfigError(f"--config {name}: {error.strerror}") from error
-    except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
-        raise ConfigError(f"--config {name}: not valid TOML: {error}") from None
-    return Layer(tree, {}, name)
-
-
-def _updated(layer: Layer, warnings: list[str], wrong: list[str]) -> Layer:
-    """Return a layer with outdated names and values replaced by current ones.
-
-    Messages about these go to `warnings`, and those that refuse the settings to `wrong`.
-    """
-    tree, sources = dict(layer.tree), dict(layer.sources)
-
-    def warn(key: str, instead: str) -> None:
-        warnings.append(f"{key} ({layer.sources.get(key, layer.otherwise)}) is outdated: {instead}")
-
-    for key in (*RENAMED, *RENAMED_VALUES, *IGNORED):
-        section, _, name = key.partition(".")
-        values = tree.get(section)
-        if not isinstance(values, dict) or name not in values:
-            continue
-        values = tree[section] = dict(values)
-        value = values[name]
-        if key in RENAMED:
-            new = RENAMED[key]
-            if new.partition(".")[2] in values:
-                wrong.append(f"{key} and {new} are the same setting: remove {key}, the outdated name")
-                del values[name]
-                continue
-            warn(key, f"use {new}")
-            values[new.partition(".")[2]] = values.pop(name)
-            if key in sources:
-                sources[new] = sources[key]
-        elif key in IGNORED and value == IGNORED[key]:
-            warn(key, "remove it")
-            del values[name]
-        elif isinstance(value, str) and value in RENAMED_VALUES.get(key, {}):
-            values[name] = RENAMED_VALUES[key][value]
-            warn(key, f'use "{values[name]}" instead of "{value}"')
-    return Layer(tree, sources, layer.otherwise)
-
-
-def _nest(flat: Mapping[str, object]) -> Tree:
-    nested: Tree = {}
-    for key, value in flat.items():
-        section, _, name = key.partition(".")
-        nested.setdefault(section, {})[name] = value
-    return nested
-
-
-def _merge(into: Tree, layer: Tree) -> None:
-    for section, values in layer.items():
-        before = into.get(section)
-        if isinstance(values, dict):
-            into[section] = {**before, **values} if isinstance(before, dict) else dict(values)
-        else:
-            into[section] = values
-
-
-def well_known_nodes() -> list[Tree]:
-    """Return the three local nodes that `--cluster` uses without a file."""
-    return [
-        {"id": f"node{n}", "host": "127.0.0.1", "port": 6377 + 2 * n, "cluster_port": 6378 + 2 * n}
-        for n in (1, 2, 3)
-    ]
-
-
 def http_port_of(port: int) -> int:
-    """Return the default HTTP port for a client port."""
+    """Return the default HTTP port for a client port. 0 stands for a free port in both."""
+    if not port:
+        return 0
     return port + HTTP_ABOVE if port + HTTP_ABOVE <= 65_535 else port - HTTP_ABOVE
-
-
-def _complete(tree: Tree, well_known: bool) -> None:
-    """Fill in defaults that depend on other settings or on the machine.
-
-    data_dir follows from the id, ports follow from cluster.nodes and from each other, and maxmemory follows
-    from the memory limit of the container.
-    """
-    _complete_ports(tree, well_known)
-    server, http, limits = (tree.setdefault(name, {}) for name in ("server", "http", "limits"))
-    if isinstance(limits, dict):
-        limits.setdefault("maxmemory", default_maxmemory())
-    if isinstance(server, dict) and isinstance(http, dict):
-        with contextlib.suppress(TypeError, ValueError, OverflowError):  # validation reports invalid ports
-            http.setdefault("port", http_port_of(int(server.get("port", 6379))))
-
-
-def _complete_ports(tree: Tree, well_known: bool) -> None:
-    node, server, cluster = (tree.setdefault(name, {}) for name in ("node", "server", "cluster"))
-    if not all(isinstance(section, dict) for section in (node, server, cluster)):
-        return
-    node_id = node.setdefault("id", "node1")
-    node.setdefault("data_dir", f"data/{node_id}")
-    if WORDS.get(str(cluster.get("enabled", False)).strip().lower()) is False:
-        return
-    if cluster.get("join") and not cluster.get("nodes"):
-        cluster["nodes"] = [
-            {
-                "id": node_id,
-                "host": server.get("bind", ServerSection().bind),
-                "port": server.setdefault("port", ServerSection().port),
-                "cluster_port": cluster.setdefault("port", ClusterSection().port),
-            }
-        ]
-    if well_known and not cluster.get("nodes"):
-        cluster["nodes"] = well_known_nodes()
-    nodes = cluster.get("nodes")
-    for member in nodes if isinstance(nodes, list) else []:
-        if isinstance(member, dict) and member.get("id") == node_id:
-            http = tree.setdefault("http", {})
-            for section, name in ((server, "port"), (cluster, "cluster_port"), (http, "http_port")):
-                if name in member and isinstance(section, dict):
-                    section.setdefault("port", member[name])
 
 
 def _problems_of(settings: Settings) -> list[Problem]:

@@ -52,6 +52,14 @@ class Layer(NamedTuple):
     """Name of the source for all other settings: a file."""
 
 
+def source_of(path: Path, layers: Sequence[Layer]) -> str:
+    """Return the name of the source that set a value. The strongest layer comes first."""
+    for layer in layers:
+        if value_at(layer.tree, path[:2]) is not None:
+            return layer.sources.get(dotted(path[:2])) or layer.otherwise
+    return DEFAULT
+
+
 class Problem(NamedTuple):
     """An invalid setting, and what is wrong with it."""
 
@@ -62,10 +70,7 @@ class Problem(NamedTuple):
 
     def source(self, layers: Sequence[Layer]) -> str:
         """Return the name of the source that set the value."""
-        for layer in layers:
-            if value_at(layer.tree, self.path[:2]) is not None:
-                return layer.sources.get(dotted(self.path[:2])) or layer.otherwise
-        return DEFAULT
+        return source_of(self.path, layers)
 
     def message(self, layers: Sequence[Layer]) -> str:
         """Return the line about this problem."""
@@ -197,6 +202,25 @@ def value_at(tree: Any, path: Path) -> Any:
         except (KeyError, IndexError, TypeError):
             return None
     return tree
+
+
+def nest(flat: Mapping[str, object]) -> Tree:
+    """Return the tree of settings that are given as `section.key`."""
+    nested: Tree = {}
+    for key, value in flat.items():
+        section, _, name = key.partition(".")
+        nested.setdefault(section, {})[name] = value
+    return nested
+
+
+def merge(into: Tree, layer: Tree) -> None:
+    """Replace the settings of a tree by those that `layer` has."""
+    for section, values in layer.items():
+        before = into.get(section)
+        if isinstance(values, dict):
+            into[section] = {**before, **values} if isinstance(before, dict) else dict(values)
+        else:
+            into[section] = values
 
 
 def either(choices: Sequence[str]) -> str:

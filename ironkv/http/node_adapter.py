@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import ssl
 import time
 from collections.abc import Callable
@@ -24,6 +25,8 @@ if TYPE_CHECKING:
     from ironkv.http.server import HttpServer
     from ironkv.node.node import Node
 
+log = logging.getLogger(__name__)
+
 T = TypeVar("T")
 
 SLOW_MAX: Final = 20
@@ -42,6 +45,7 @@ def open_http(node: Node, context: ssl.SSLContext | None) -> HttpServer | None:
     authority = node.settings.tls.ca_cert_file
     server = HttpServer(settings, NodeAdapter(node), context, authority)
     server.start()
+    log.info("console and metrics on port %d of %s", settings.port, settings.bind)
     return server
 
 

@@ -53,7 +53,7 @@ class Settings:
     def read(cls, path: Path) -> Settings:
         document = tomllib.loads(path.read_text())
         node, server, cluster = (document.get(name, {}) for name in ("node", "server", "cluster"))
-        bind = server.get("bind", "127.0.0.1")
+        bind = server.get("bind", "127.0.0.1").split()[0].removeprefix("-")
         node_id = node.get("id", path.stem)
         members = cluster.get("nodes", []) if cluster.get("enabled") else []
         http, tls = document.get("http", {}), document.get("tls", {})
@@ -63,7 +63,7 @@ class Settings:
         return cls(
             node_id=node_id,
             # A server that listens on every address can be reached on the loopback address.
-            host={"0.0.0.0": "127.0.0.1", "::": "::1"}.get(bind, bind),
+            host={"0.0.0.0": "127.0.0.1", "*": "127.0.0.1", "::": "::1", "::*": "::1"}.get(bind, bind),
             port=port,
             cluster_port=cluster.get("port", me.get("cluster_port", 6380)),
             data_dir=node.get("data_dir", f"data/{node_id}"),

@@ -22,7 +22,7 @@ class AddressBook:
         nodes = settings.cluster.nodes if settings.cluster.enabled else []
         self._given = {node.id: Address(node.host, node.port, node.cluster_port) for node in nodes}
         self._given.setdefault(
-            self._me, Address(settings.server.bind, settings.server.port, settings.cluster.port)
+            self._me, Address(settings.server.host, settings.server.port, settings.cluster.port)
         )
         self._announced = {
             node.id: (node.announce_host or node.host, node.announce_port or node.port)

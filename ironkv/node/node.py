@@ -310,13 +310,13 @@ class Node:
             await self._stop()
 
     async def _start(self) -> None:
-        server, cluster = self.settings.server, self.settings.cluster
+        cluster = self.settings.cluster
         if cluster.enabled:
             await self._ports.open_cluster_port(self.links)
         await self._ports.open_client_ports(self._listener)
         with naming_port("http.port", self.settings.http.bind, self.settings.http.port):
             self._ports.http = self._open_http(self, self._ports.of_http())
-        log.info("%s listens on %s:%d, recovering its state", self.settings.node.id, server.bind, server.port)
+        log.info("%s listens on %s, recovering its state", self.settings.node.id, self._ports.addresses)
         sd_notify("STATUS=Recovering its state")
         if not await recover(self.replica, self._stopping.is_set):
             return

@@ -6,9 +6,12 @@ import asyncio
 import contextlib
 import errno
 import logging
+import os
 import signal
+import socket
 import ssl
-from collections.abc import Iterator
+import stat
+from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol
 
@@ -33,6 +36,8 @@ CERTIFICATES: Final = (
     "tls.auth_clients",
     "tls.min_version",
 )
+NO_SUCH_ADDRESS: Final = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT, errno.EPROTONOSUPPORT)
+"""Errors for which an optional address of server.bind is skipped."""
 
 
 def cluster_secret(cluster: ClusterSection) -> bytes:
@@ -60,8 +65,32 @@ def naming_port(setting: str, host: str, port: int) -> Iterator[None]:
         reason = (error.strerror or str(error)).partition(" (")[0].lower()
         if error.errno == errno.EADDRINUSE:
             reason += f" by {port_holder(port)}. Stop it, or change the setting"
-        where = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-        raise OSError(f"cannot listen on {where} ({setting}): {reason}") from error
+        raise OSError(f"cannot listen on {_address(host, port)} ({setting}): {reason}") from error
+
+
+def _address(host: str, port: int) -> str:
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def listen_unix(path: str, mode: int) -> socket.socket:
+    """Listen on a Unix socket, in place of one that a killed process has left. Raises OSError.
+
+    With `mode` 0, the umask decides the permissions.
+    """
+    sock = socket.socket(socket.AF_UNIX)
+    try:
+        with contextlib.suppress(FileNotFoundError), socket.socket(socket.AF_UNIX) as probe:
+            probe.setblocking(False)
+            if stat.S_ISSOCK(os.stat(path).st_mode) and probe.connect_ex(path) == errno.ECONNREFUSED:
+                os.unlink(path)
+        sock.bind(path)
+        if mode:
+            os.chmod(path, mode)
+        sock.listen(tls.BACKLOG)
+    except OSError as error:
+        sock.close()
+        raise OSError(f"cannot listen on {path} (server.unixsocket): {error.strerror or error}") from error
+    return sock
 
 
 def files(section: TlsSection) -> tls.Files:
@@ -88,6 +117,9 @@ class Ports:
         self._dispatch = dispatch
         self._plain: Listener | None = None
         self._encrypted: Listener | None = None
+        self._unix: Listener | None = None
+        self.addresses = ""
+        """Addresses at which clients reach the node, for the log."""
         self._links: Links | None = None
         self.http: HttpPort | None = None
         self._renewing: set[asyncio.Task[None]] = set()
@@ -99,8 +131,7 @@ class Ports:
         settings = self._settings
         self._links = links
         accepting, links.dialling_tls = self._of_nodes()
-        with naming_port("cluster.port", settings.server.bind, settings.cluster.port):
-            await links.listen(settings.server.bind, settings.cluster.port, accepting)
+        await self._open("cluster.port", links.listen, accepting)
         if links.allow_insecure and accepting is None:
             log.warning(
                 "cluster.allow_insecure is set: any host that reaches %s:%d can act as a node",
@@ -109,27 +140,57 @@ class Ports:
             )
 
     async def open_client_ports(self, plain: Listener) -> None:
-        """Open the port for clients, and the one for TLS if it differs. Raises OSError or Fault."""
+        """Open the client port, the TLS port if it differs, and the Unix socket. Raises OSError or Fault."""
         server, section = self._settings.server, self._settings.tls
         context = self._of_clients()
         asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, self._on_hangup)
         self._plain = plain
         only_tls = section.port == server.port
-        with naming_port("server.port", server.bind, server.port):
-            await plain.open(server.bind, server.port, context if only_tls else None)
+        opened = []
+        if server.port:
+            opened = await self._open("server.port", plain.open, context if only_tls else None)
         if only_tls:
             self._encrypted = plain
         elif context is not None:
             self._encrypted = Listener(self._dispatch)
-            with naming_port("tls.port", server.bind, section.port):
-                await self._encrypted.open(server.bind, section.port, context)
-            log.info("accepting TLS on %s:%d", server.bind, section.port)
+            encrypted = await self._open("tls.port", self._encrypted.open, context)
+            log.info("accepting TLS on %s", " ".join(encrypted))
+        if server.unixsocket:
+            sock = listen_unix(server.unixsocket, int(server.unixsocketperm, 8))
+            self._unix = Listener(self._dispatch)
+            await self._unix.adopt(sock)
+            opened.append(server.unixsocket)
+        self.addresses = " ".join(opened)
+
+    async def _open(
+        self,
+        setting: str,
+        listen: Callable[[str, int, ssl.SSLContext | None], Awaitable[None]],
+        context: ssl.SSLContext | None,
+    ) -> list[str]:
+        """Open the port of a setting on the addresses of server.bind, and return these. Raises OSError."""
+        bind, port, opened = self._settings.server.bind, self._settings.value(setting), []
+        for host, optional in tls.bind_addresses(bind):
+            with naming_port(setting, host, port):
+                try:
+                    await listen(host, port, context)
+                    opened.append(_address(host, port))
+                except OSError as error:
+                    if not optional or error.errno not in NO_SUCH_ADDRESS:
+                        raise
+                    log.info("skipping the optional address %s: %s", _address(host, port), error.strerror)
+        if not opened:
+            raise OSError(f"cannot listen on port {port} ({setting}): this machine has no address of {bind}")
+        return opened
 
     def stop_accepting(self) -> None:
-        """Stop accepting clients."""
-        for listener in (self._plain, self._encrypted):
+        """Stop accepting clients, and remove the Unix socket."""
+        if self._unix is not None:
+            Path(self._settings.server.unixsocket).unlink(missing_ok=True)
+        for listener in (self._plain, self._encrypted, self._unix):
             if listener is not None:
                 listener.stop_accepting()
+        self._unix = None
 
     # -- contexts
 

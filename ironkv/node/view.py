@@ -162,7 +162,7 @@ class View:
     def rewrite_settings(self) -> None:
         from ironkv.node.config_rewrite import rewrite  # tomlkit takes 5 % of the start's processor time
 
-        rewrite(self.config_file, {name: self.settings.value(name) for name in sorted(self._set)})
+        rewrite(self.config_file, self.settings, sorted(self._set))
 
     def _apply(self, changes: Iterable[str]) -> None:
         for apply in dict.fromkeys(apply for name in changes for apply in self._on_setting.get(name, ())):

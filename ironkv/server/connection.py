@@ -64,10 +64,12 @@ class Connection(ClientState, asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
         sock = transport.get_extra_info("socket")
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if sock.family != socket.AF_UNIX:
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.fd = sock.fileno()
-        self.address = _host_port(transport.get_extra_info("peername"))
         self.local_address = _host_port(transport.get_extra_info("sockname"))
+        is_tcp = sock.family != socket.AF_UNIX
+        self.address = _host_port(transport.get_extra_info("peername")) if is_tcp else self.local_address
         self.transport.set_write_buffer_limits(high=OUT_SLICE)
         self.dispatch.on_connect(self, sock)
 
@@ -328,4 +330,4 @@ def _host_port(name: object) -> str:
     if isinstance(name, tuple):
         host, port = name[:2]
         return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-    return "?:0"
+    return f"{name}:0" if isinstance(name, str) else "?:0"

@@ -10,6 +10,8 @@ def keep_alive(sock: socket.socket, interval_s: int) -> None:
 
     Redis does the same in anet.c.
     """
+    if sock.family == socket.AF_UNIX:
+        return
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     if hasattr(socket, "TCP_KEEPIDLE"):
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, min(interval_s, 32_767))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import ssl
 
 from ironkv.server.connection import Connection
@@ -28,6 +29,10 @@ class Listener:
     async def open(self, host: str, port: int, tls: ssl.SSLContext | None = None) -> None:
         """Listen on the port. Raises OSError if it is not available."""
         await self._port.open(host, port, tls)
+
+    async def adopt(self, sock: socket.socket) -> None:
+        """Serve on a socket that is already listening, without TLS."""
+        await self._port.adopt(sock, None)
 
     async def renew(self, tls: ssl.SSLContext) -> None:
         """Use another TLS context for new connections."""

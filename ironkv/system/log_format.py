@@ -6,6 +6,7 @@ import json
 import logging
 import sys
 from datetime import UTC, datetime
+from logging.handlers import WatchedFileHandler
 
 TEXT = "%(asctime)s %(levelname)-7s %(name)s: %(message)s"
 
@@ -28,8 +29,16 @@ class JsonLines(logging.Formatter):
         return json.dumps(line, ensure_ascii=False)
 
 
-def begin(level: str, format_: str) -> None:
-    """Configure logging to standard error, with the values of log.level and log.format."""
-    handler = logging.StreamHandler(sys.stderr)
-    handler.setFormatter(JsonLines() if format_ == "json" else logging.Formatter(TEXT))
-    logging.basicConfig(level=level.upper(), handlers=[handler])
+def begin(level: str, format_: str, file: str = "") -> None:
+    """Configure logging, with the values of log.level, log.format and log.file. Raises OSError.
+
+    Without a file, the log goes to standard error. A file is opened again after logrotate has moved it, and
+    the reason why a node ends still goes to standard error, too.
+    """
+    handlers: list[logging.Handler] = [logging.StreamHandler(sys.stderr)]
+    if file:
+        handlers[0].setLevel(logging.CRITICAL)
+        handlers.append(WatchedFileHandler(file, encoding="utf-8", errors="backslashreplace"))
+    for handler in handlers:
+        handler.setFormatter(JsonLines() if format_ == "json" else logging.Formatter(TEXT))
+    logging.basicConfig(level=level.upper(), handlers=handlers)

@@ -224,8 +224,27 @@ class _Acceptor:
         self._sock.close()
 
 
-def is_loopback(host: str) -> bool:
-    """Return whether a port that listens on `host` is reachable from this machine only."""
+class BindAddress(NamedTuple):
+    """An address to listen on."""
+
+    host: str
+    optional: bool
+    """True if the node may start although this machine does not have the address."""
+
+
+def bind_addresses(bind: str) -> list[BindAddress]:
+    """Parse Redis's `bind`: `127.0.0.1 -::1`. `-` marks an optional address; `*` and `::*` stand for all."""
+    hosts = ((word.removeprefix("-"), word.startswith("-")) for word in bind.split())
+    return [BindAddress({"*": "0.0.0.0", "::*": "::"}.get(host, host), optional) for host, optional in hosts]
+
+
+def is_loopback(bind: str) -> bool:
+    """Return whether a port that listens on the addresses of `bind` is reachable from this machine only."""
+    addresses = bind_addresses(bind)
+    return bool(addresses) and all(_is_loopback(each.host) for each in addresses)
+
+
+def _is_loopback(host: str) -> bool:
     try:
         return ip_address(host).is_loopback
     except ValueError:
@@ -242,14 +261,10 @@ class Port:
         self._servers: list[_Acceptor] = []
 
     async def open(self, host: str, port: int, context: ssl.SSLContext | None) -> None:
-        """Listen on every address of `host`. Raises OSError."""
+        """Listen on every address of `host`, in addition to those of earlier calls. Raises OSError."""
         loop = asyncio.get_running_loop()
         found = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
-        try:
-            self._bind(found)
-        except OSError:
-            self.close()
-            raise
+        self._bind(found)
         await self.renew(context)
 
     async def adopt(self, sock: socket.socket, context: ssl.SSLContext | None) -> None:
@@ -258,14 +273,18 @@ class Port:
         await self.renew(context)
 
     def _bind(self, found: list[Any]) -> None:
-        for family, kind, proto, _, address in dict.fromkeys(found):
-            sock = socket.socket(family, kind, proto)
-            self._sockets.append(sock)
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            if family == socket.AF_INET6:
-                sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-            sock.bind(address)
-            sock.listen(BACKLOG)
+        with contextlib.ExitStack() as on_failure:
+            sockets = []
+            for family, kind, proto, _, address in dict.fromkeys(found):
+                sock = on_failure.enter_context(socket.socket(family, kind, proto))
+                sockets.append(sock)
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                if family == socket.AF_INET6:
+                    sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+                sock.bind(address)
+                sock.listen(BACKLOG)
+            on_failure.pop_all()
+        self._sockets += sockets
 
     async def renew(self, context: ssl.SSLContext | None) -> None:
         """Use another context for new connections. No connection is refused during the change."""

@@ -78,6 +78,20 @@ def test_failed_creation_leaves_no_files(
     assert list((tmp_path / "new").iterdir()) == []
 
 
+def test_failed_creation_keeps_the_files_of_redis(
+    builder: Builder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    builder.stop()
+    dump = tmp_path / "redis" / "dump.rdb"
+    dump.parent.mkdir()
+    dump.touch()
+    nodes = {"a": dump.parent}
+    failing("write_identity", 1, OSError(28, "No space left on device"), monkeypatch)
+    with pytest.raises(OSError, match="No space"):
+        create.build(builder.machine, 3, nodes, "c2", lambda doing, done: None, create.founders(nodes), dump)
+    assert list(dump.parent.iterdir()) == [dump]
+
+
 def test_written_snapshots_are_verified(
     builder: Builder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

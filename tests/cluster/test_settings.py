@@ -1,17 +1,23 @@
-"""Command line of ironkv-server: it rejects an invalid setting before it opens anything."""
+"""Starting a node: invalid settings, redis.conf, the listeners, and data that Redis has left."""
 
 from __future__ import annotations
 
+import contextlib
+import re
+import shlex
+import socket
+import stat
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
-from ironkv.client.connection import Client, ErrorReply
+from ironkv.cli.__main__ import main
+from ironkv.client.connection import Client
 from ironkv.local.cluster import node_file
+from ironkv.node.ports import listen_unix
 from ironkv.testing import free_ports, surroundings, wait_for
 
 
@@ -66,54 +72,107 @@ def test_missing_config_file_is_reported(tmp_path: Path) -> None:
     assert "Traceback" not in done.stdout + done.stderr
 
 
-def test_a_second_node_on_the_same_data_is_refused(tmp_path: Path) -> None:
-    first, second, http_port = free_ports(3)
-    words = ["--port", str(first), "--data-dir", "data/node1"]
-    with _running(words, {"IRONKV_HTTP_PORT": str(http_port)}, tmp_path, first):
-        done = run("--port", str(second), "--data-dir", "data/node1", cwd=tmp_path)
-        assert done.returncode != 0
-        assert "data/node1" in done.stdout + done.stderr
-        assert _answers(first)
+def test_redis_conf_starts_a_node_with_its_files_and_addresses(tmp_path: Path) -> None:
+    (port,) = free_ports(1)
+    (tmp_path / "redis.conf").write_text(
+        f"bind 127.0.0.1 -::1 -192.0.2.1\nport {port}\ndaemonize yes\nsave 60 1\ndir d\nlogfile log\n"
+        "pidfile pid\nunixsocket socket\nunixsocketperm 770\nhttp.enabled no\n"
+    )
+    directory = tmp_path / "d"
+    with _running("redis.conf", "--maxmemory", "1gb", cwd=tmp_path, log="d/log") as (process, addresses):
+        ipv6 = [f"[::1]:{port}"] if f"[::1]:{port}" in addresses else []
+        assert addresses == [f"127.0.0.1:{port}", *ipv6, "d/socket"]
+        assert "no effect in IronKV: daemonize save\n" in (directory / "log").read_text()
+        assert stat.S_IMODE((directory / "socket").stat().st_mode) == 0o770
+        with contextlib.chdir(tmp_path), socket.socket(socket.AF_UNIX) as unix:
+            unix.connect("d/socket")
+            unix.sendall(b"SET key value\r\nCLIENT INFO\r\nQUIT\r\n")
+            assert re.search(rb" addr=d/socket:0 .* flags=U ", b"".join(iter(lambda: unix.recv(4096), b"")))
+
+        second = run("redis.conf", cwd=tmp_path)
+        assert second.returncode != 0
+        assert "data directory d is in use" in second.stderr
+        assert (directory / "pid").read_text() == f"{process.pid}\n"
+
+        with Client("::1" if ipv6 else "127.0.0.1", port) as client:
+            assert client.call("GET", "key") == b"value"
+            assert client.call("CONFIG", "GET", "maxmemory") == [b"maxmemory", b"1073741824"]
+            client.call("CONFIG", "SET", "timeout", 70)
+            client.call("CONFIG", "REWRITE")
+        assert (tmp_path / "redis.conf").read_text().endswith("http.enabled no\ntimeout 70\n")
+        (directory / "log").rename(directory / "log.1")
+        process.terminate()
+        assert process.wait(60) == 0
+    assert "node1 stops" in (directory / "log").read_text()
+    assert not {"pid", "socket"} & {each.name for each in directory.iterdir()}
 
 
-def test_flags_alone_start_a_durable_single_node(tmp_path: Path) -> None:
-    port, http_port = free_ports(2)
-    ports = {"IRONKV_SERVER_PORT": str(port), "IRONKV_HTTP_PORT": str(http_port)}
-    for wanted in (None, b"kept"):
-        with (
-            _running(["--data-dir", "somewhere"], ports, tmp_path, port),
-            Client("127.0.0.1", port) as client,
-        ):
-            assert client.call("GET", "key") == wanted
-            assert client.call("SET", "key", "kept") == "OK"
-    assert (tmp_path / "somewhere").is_dir()
+def test_a_dump_of_redis_must_be_imported_and_port_0_is_a_free_port(tmp_path: Path) -> None:
+    (tmp_path / "d").mkdir()
+    dump = b"REDIS0009\xfe\x00\x00\x03key\x04kept\xff" + bytes(8)
+    (tmp_path / "d" / "dump.rdb").write_bytes(dump)
+    words = "--port", "0", "--dir", "d", "--requirepass", "x", "--http.enabled", "no"
+    refused = run(*words, cwd=tmp_path)
+    assert refused.returncode == 64
+    command = shlex.split(refused.stderr.split("`")[1])
+    assert command == ["ironkv", "import", "d/dump.rdb", "--into", "node1=d"]
+    with contextlib.chdir(tmp_path):
+        assert main(command[1:]) == 0
+        assert main(command[1:]) != 0, "the directory has a node's data now"
+    assert (tmp_path / "d" / "dump.rdb").read_bytes() == dump
+    with _running(*words, cwd=tmp_path) as (_, (address,)):
+        port = int(address.removeprefix("127.0.0.1:"))
+        with Client("127.0.0.1", port) as client:
+            client.authenticate("x")
+            assert client.call("GET", "key") == b"kept"
+            assert client.call("CONFIG", "GET", "port") == [b"port", b"%d" % port]
 
 
-@contextmanager
-def _running(words: list[str], environment: dict[str, str], cwd: Path, port: int) -> Iterator[None]:
-    """Run a node that serves reads, and kill it at the end. If it exits early, show its output."""
-    said = cwd / "said.log"
-    with said.open("wb") as log:
+@pytest.mark.parametrize(
+    ("flags", "named"),
+    [
+        ("", "appendonlydir"),
+        ("--dbfilename 1.rdb", "1.rdb"),
+        ("--dbfilename 1.rdb --appendonly yes", "appendonlydir"),
+    ],
+)
+def test_the_file_that_redis_would_load_is_named(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], flags: str, named: str
+) -> None:
+    (tmp_path / "appendonlydir").mkdir()
+    (tmp_path / "1.rdb").touch()
+    assert main(["serve", "--dir", str(tmp_path), *flags.split()]) == 64
+    assert f"`ironkv import {tmp_path / named} --into" in capsys.readouterr().err
+
+
+def test_only_an_abandoned_unix_socket_is_replaced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("file").touch()
+    with listen_unix("socket", 0):
+        for name in ("socket", "file"):
+            with pytest.raises(OSError, match=rf"cannot listen on {name} \(server.unixsocket\)"):
+                listen_unix(name, 0)
+    listen_unix("socket", 0).close()
+
+
+@contextlib.contextmanager
+def _running(
+    *words: str, cwd: Path, log: str = "said"
+) -> Iterator[tuple[subprocess.Popen[bytes], list[str]]]:
+    """Run a node, and yield its process and the addresses in its log once it is ready."""
+    with (cwd / "said").open("wb") as said:
         process = subprocess.Popen(
-            [sys.executable, "-m", "ironkv", *words],
-            cwd=cwd,
-            env={**surroundings(), **environment},
-            stdout=log,
-            stderr=log,
+            [sys.executable, "-m", "ironkv", *words], cwd=cwd, env=surroundings(), stderr=said
         )
+
+    def addresses() -> list[str]:
+        assert process.poll() is None, (cwd / "said").read_text()
+        text = (cwd / log).read_text() if (cwd / log).exists() else ""
+        found = re.search(r"listens on ([^,]*),.* is ready", text, re.DOTALL)
+        return found[1].split() if found else []
+
     try:
-        wait_for(lambda: process.poll() is not None or _answers(port, "EXISTS", "key"), "it serves reads")
-        assert process.poll() is None, said.read_text()
-        yield
+        yield process, wait_for(addresses, "the node is ready")
     finally:
         process.kill()
         process.wait()
-
-
-def _answers(port: int, *command: str) -> bool:
-    try:
-        with Client("127.0.0.1", port) as client:
-            client.call(*(command or ("PING",)))
-    except (OSError, ErrorReply):
-        return False
-    return True

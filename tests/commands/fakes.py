@@ -17,7 +17,8 @@ from ironkv.commands.client.tracking import TrackingMode
 from ironkv.commands.reply_future import ReplyFuture
 from ironkv.commands.subscriptions import Subscriptions
 from ironkv.commands.table import find
-from ironkv.config.settings import Settings, load
+from ironkv.config.settings import Settings
+from ironkv.config.sources import load
 from ironkv.errors import CommandError
 from ironkv.keyspace.keyspace import Keyspace
 from ironkv.peers.links import LinkView

@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 
 from ironkv.commands.admin.config import config_set
-from ironkv.commands.admin.config_parameters import (
-    ALIASES,
-    PARAMETERS,
-    Immutable,
-    OutputLimit,
-    Password,
-    Threshold,
-)
+from ironkv.commands.admin.config_parameters import PARAMETERS, Password, Threshold
 from ironkv.commands.reply_future import ReplyFuture
+from ironkv.config.parameters import ALIASES, OutputLimit, Setting
+from ironkv.config.redis_conf import line_of
 from ironkv.config.settings import Settings
-from ironkv.config.validation import keys
+from ironkv.config.sources import load
+from ironkv.config.validation import SECRETS, keys
 from ironkv.keyspace.encoding_limits import EncodingLimits
 from tests.commands.fakes import FakeSession
 from tests.commands.oracle import Oracle
@@ -50,6 +48,13 @@ def test_config_get_accepts_several_names_and_patterns() -> None:
     assert set(get(session, "*ziplist*")) == {alias for alias in ALIASES if "ziplist" in alias}
     session.proto = 3
     assert session.do("CONFIG GET timeout nonsense") == {b"timeout": b"0"}
+
+
+def test_a_file_with_every_default_of_redis_is_accepted(oracle: Oracle, tmp_path: Path) -> None:
+    theirs = pairs(meaning(oracle.ask([b"CONFIG", b"GET", b"*"])))
+    file = tmp_path / "redis.conf"
+    file.write_bytes(b"\n".join(line_of(name, value) for name, value in theirs.items()))
+    assert "save" in load([str(file)], {}).ignored
 
 
 def test_the_defaults_are_those_of_redis(oracle: Oracle) -> None:
@@ -121,20 +126,8 @@ def test_redirect_mode_is_shown_as_an_enabled_cluster() -> None:
 
 
 def test_config_get_shows_every_setting() -> None:
-    redis_names = {
-        **dict.fromkeys(OutputLimit.PUBSUB, "client-output-buffer-limit"),
-        "node.data_dir": "dir", "server.bind": "bind", "server.port": "port", "server.timeout": "timeout",
-        "server.tcp_keepalive": "tcp-keepalive", "log.level": "loglevel", "cluster.nodes": "",
-        "slowlog.log_slower_than": "slowlog-log-slower-than", "slowlog.max_len": "slowlog-max-len",
-        **{f"slowlog.{name}": f"commandlog-{name.replace('_', '-')}" for name in
-           ("request_larger_than", "large_request_max_len", "reply_larger_than", "large_reply_max_len")},
-        "latency.monitor_threshold_ms": "latency-monitor-threshold", "http.token": "",
-        **{f"tls.{name}": f"tls-{name.replace('_', '-')}" for name in
-           ("port", "cert_file", "key_file", "ca_cert_file", "auth_clients", "cluster")},
-    }  # fmt: skip
-    for key in keys(Settings):
-        name = redis_names.get(key, key if key in PARAMETERS else key.partition(".")[2].replace("_", "-"))
-        assert name in PARAMETERS or not name, key
+    shown = {each.key for each in PARAMETERS.values() if isinstance(each, Setting)} | {*OutputLimit.PUBSUB}
+    assert set(keys(Settings)) - shown == {"cluster.nodes", *SECRETS}
 
 
 # -- SET
@@ -239,7 +232,7 @@ def test_config_set_accepts_the_present_value_of_every_setting() -> None:
     session = FakeSession()
     for name, value in get(session, "*").items():
         parameter = PARAMETERS[ALIASES.get(name, name)]
-        if not isinstance(parameter, Immutable | Threshold | Password):
+        if not parameter.immutable and not isinstance(parameter, Threshold | Password):
             assert session.ask([b"CONFIG", b"SET", name.encode(), value.encode()]) == b"+OK\r\n", name
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from ironkv.commands.cluster.cluster_view import slot_of_request
 from ironkv.commands.table import find
-from ironkv.config.settings import load
+from ironkv.config.sources import load
 from ironkv.node.address_book import AddressBook
 from ironkv.node.redirects import Redirects
 from tests.commands.fakes import FakeNode, FakeSession

@@ -15,6 +15,7 @@ import pytest
 import yaml
 
 from ironkv.config import settings as config
+from ironkv.config import sources
 from ironkv.testing import Cluster
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -49,10 +50,10 @@ def test_each_compose_service_is_a_node_of_the_cluster(name: str) -> None:
         "IRONKV_HTTP_TOKEN": "${IRONKV_HTTP_TOKEN",
     }, "each purpose has a secret of its own"
     environment |= {name: f"{name} of this cluster" for name in wanted}
-    settings = config.load(["--config", str(DOCKER / "cluster.toml")], environment)
+    settings = sources.load(["--config", str(DOCKER / "cluster.toml")], environment)
     del environment["IRONKV_CLUSTER_SECRET"]
     with pytest.raises(config.ConfigError, match=r"cluster.secret = .* listens on 0\.0\.0\.0"):
-        config.load(["--config", str(DOCKER / "cluster.toml")], environment)
+        sources.load(["--config", str(DOCKER / "cluster.toml")], environment)
     assert settings.forwards, "clients of this machine need not find the leader"
     assert service["restart"] == "unless-stopped", "on-failure would not start it after a reboot"
     assert settings.node.id == name == service["hostname"]
@@ -77,7 +78,7 @@ def test_published_ports_equal_those_of_start_cluster() -> None:
 def test_announced_addresses_are_the_published_ones() -> None:
     """Clients that ask a node for the others get addresses that are valid on this machine."""
     environment = {"IRONKV_CLUSTER_SECRET": "a secret of the nodes", **image_environment()}
-    settings = config.load(["--config", str(DOCKER / "cluster.toml")], environment)
+    settings = sources.load(["--config", str(DOCKER / "cluster.toml")], environment)
     scraped = yaml.safe_load((DOCKER / "monitoring" / "prometheus.yml").read_text())["scrape_configs"][0]
     for node in settings.cluster.nodes:
         service = services()[node.id]

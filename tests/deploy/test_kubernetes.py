@@ -13,7 +13,7 @@ import pytest
 import yaml
 
 from ironkv.cli.__main__ import main
-from ironkv.config import settings as config
+from ironkv.config import sources
 from ironkv.http.auth import PROBES
 from ironkv.system import cgroups
 from ironkv.testing import Cluster
@@ -100,7 +100,7 @@ def test_each_pod_is_a_node_of_the_cluster(values: dict[str, Any], tmp_path: Pat
         pod = f"{name}-{number}"
         toml.write_text(files[f"{pod}.toml"])
         given = {**image_environment(), "IRONKV_NODE_ID": pod, "IRONKV_SERVER_REQUIREPASS": "x"}
-        settings = config.load(["--config", str(toml)], given)
+        settings = sources.load(["--config", str(toml)], given)
         assert settings.node.data_dir == "/data"
         assert (settings.server.port, settings.cluster.port, settings.http.port) == (6379, 6380, 8379)
         assert settings.cluster.secret_file == "/etc/ironkv/secret/cluster-secret"
@@ -187,7 +187,7 @@ def test_memory_limit_of_the_pod_sets_maxmemory(monkeypatch: pytest.MonkeyPatch,
     monkeypatch.setattr(cgroups, "memory_limit", lambda: 8 << 30)  # as the kubelet sets it for 8Gi
     toml = tmp_path / "pod.toml"
     toml.write_text(one(found, "ConfigMap")["data"]["ironkv-0.toml"])
-    settings = config.load(["--config", str(toml)], {**image_environment(), "IRONKV_NODE_ID": "ironkv-0"})
+    settings = sources.load(["--config", str(toml)], {**image_environment(), "IRONKV_NODE_ID": "ironkv-0"})
     assert settings.limits.maxmemory == 6 << 30
 
 

@@ -16,6 +16,7 @@ from typing import Final
 from zlib import crc32
 
 from ironkv.config import settings as config
+from ironkv.config import sources
 from ironkv.errors import Fault
 from ironkv.keyspace.keyspace import Keyspace
 from ironkv.peers import wire
@@ -153,7 +154,7 @@ def settings(data: bytes) -> None:
         file.write(data)
         file.flush()
         with contextlib.suppress(config.ConfigError):
-            config.load(["--config", file.name], {})
+            sources.load(["--config", file.name], {})
 
 
 def payloads(data: bytes) -> None:

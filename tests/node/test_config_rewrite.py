@@ -16,6 +16,7 @@ from ironkv.node.config_rewrite import rewrite, rewritten
 from ironkv.testing import Cluster
 
 ROOT = Path(__file__).resolve().parents[2]
+TIMEOUT_5 = config.validate({"server": {"timeout": 5}})
 
 
 @pytest.mark.parametrize("name", ["default", "node1", "node2", "node3"])
@@ -62,7 +63,7 @@ def test_rewrite_makes_the_file_private_and_follows_symlinks(tmp_path: Path, bef
     file.write_text("[server]\ntimeout = 0\n")
     file.chmod(before)
     link.symlink_to(file)
-    rewrite(str(link), {"server.timeout": 5})
+    rewrite(str(link), TIMEOUT_5, ["server.timeout"])
     assert link.is_symlink()
     assert tomllib.loads(file.read_text()) == {"server": {"timeout": 5}}
     assert stat.S_IMODE(file.stat().st_mode) == after
@@ -72,10 +73,10 @@ def test_rewrite_makes_the_file_private_and_follows_symlinks(tmp_path: Path, bef
 def test_failed_rewrite_reports_an_error_and_changes_nothing(tmp_path: Path) -> None:
     file = tmp_path / "x.toml"
     with pytest.raises(CommandError, match="ERR Rewriting config file: No such file"):
-        rewrite(str(file), {"server.timeout": 5})
+        rewrite(str(file), TIMEOUT_5, ["server.timeout"])
     file.write_text("[server\n")
     with pytest.raises(CommandError, match="not valid TOML"):
-        rewrite(str(file), {"server.timeout": 5})
+        rewrite(str(file), TIMEOUT_5, ["server.timeout"])
     assert file.read_text() == "[server\n"
 
 

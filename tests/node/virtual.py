@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import random
 import shutil
+import socket
 import tempfile
 import time
 from collections import defaultdict, deque
@@ -448,6 +449,8 @@ class Cluster:
 
 
 class Socket:
+    family = socket.AF_INET
+
     def setsockopt(self, *_: Any) -> None:
         pass
 

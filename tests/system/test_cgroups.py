@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from ironkv.config import settings
+from ironkv.config import sources
 from ironkv.system import cgroups
 
 GIB = 1 << 30
@@ -47,7 +47,7 @@ def test_smallest_limit_applies(
 
 def test_container_limit_sets_maxmemory_unless_configured(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cgroups, "memory_limit", lambda: 4 * GIB)
-    assert settings.load([], {}).limits.maxmemory == 3 * GIB
-    assert settings.load([], {"IRONKV_LIMITS_MAXMEMORY": "0"}).limits.maxmemory == 0
+    assert sources.load([], {}).limits.maxmemory == 3 * GIB
+    assert sources.load([], {"IRONKV_LIMITS_MAXMEMORY": "0"}).limits.maxmemory == 0
     monkeypatch.setattr(cgroups, "memory_limit", lambda: None)
-    assert settings.load([], {}).limits.maxmemory == 0
+    assert sources.load([], {}).limits.maxmemory == 0

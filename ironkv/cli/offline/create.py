@@ -7,6 +7,8 @@ never taken for an empty node.
 
 from __future__ import annotations
 
+import contextlib
+import os
 import secrets
 import shutil
 from collections.abc import Iterable
@@ -33,6 +35,8 @@ from ironkv.storage.journal import Journal
 
 BATCH: Final = 32
 """Snapshot chunks in one transaction."""
+PARTS: Final = ("identity", "journal.mark", "journal", "snapshots")
+"""Files and folders with a node's data."""
 
 
 def must_be_empty(nodes: dict[str, Path]) -> None:
@@ -62,10 +66,19 @@ def build(
     cluster: str,
     report: Progress,
     members: Configuration,
+    beside: Path | None = None,
 ) -> Manifest:
-    """Make the directories of a new cluster whose state is that of `machine`. Raises OSError, Fault."""
-    must_be_empty(nodes)
-    with TemporaryDirectory(prefix="ironkv-", dir=parent_of(nodes)) as scratch:
+    """Make the directories of a new cluster whose state is that of `machine`. Raises OSError, Fault.
+
+    The directory of the file `beside` need not be empty: a node may take over the `dir` of Redis.
+    """
+    home = beside and beside.absolute().parent.resolve()
+    shared = [path for path in nodes.values() if path.resolve() == home]
+    must_be_empty({name: path for name, path in nodes.items() if path not in shared})
+    for path in shared:
+        if taken := [part for part in PARTS if os.path.lexists(path / part)]:
+            raise FileExistsError(f"{path} already holds data of a node: {', '.join(taken)}")
+    with TemporaryDirectory(prefix="ironkv-", dir=shared[0] if shared else parent_of(nodes)) as scratch:
         source = Path(scratch) / "snapshots"
         manifest = write_snapshot(source, machine, term, report)
         lay_out(nodes, cluster, members, source, manifest, report)
@@ -99,10 +112,19 @@ def lay_out(
             write_identity(path, name, cluster, members, secrets.randbits(62))
     except (IronKVError, OSError, lmdb.Error):
         for path in begun:
-            shutil.rmtree(path, ignore_errors=True)
+            _remove_parts(path)
         raise
     finally:
         release(held)
+
+
+def _remove_parts(path: Path) -> None:
+    """Remove what `lay_out` has written, and the directory unless it has other files."""
+    for part in (path / name for name in (*PARTS, "LOCK")):
+        with contextlib.suppress(OSError):
+            shutil.rmtree(part) if part.is_dir() else part.unlink()
+    with contextlib.suppress(OSError):
+        path.rmdir()
 
 
 def _write_parts(path: Path, members: Configuration, source: Path, manifest: Manifest) -> None:

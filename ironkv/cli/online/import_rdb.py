@@ -197,7 +197,8 @@ def _into_directories(options: argparse.Namespace) -> int:
     except CommandError as error:
         raise Refused(f"a function library cannot be loaded: {error}") from None
     machine.skip(1)
-    manifest = build(machine, 1, nodes, options.cluster, lambda doing, done: None, founders(nodes))
+    source = None if options.file == "-" else Path(options.file)
+    manifest = build(machine, 1, nodes, options.cluster, lambda doing, done: None, founders(nodes), source)
     seconds = round(time.monotonic() - began, 3)
     if options.json:
         counts = {"written": manifest.keys, "expired": expired, "skipped": skipped.count}

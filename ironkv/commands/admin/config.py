@@ -4,19 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
-from ironkv.commands.admin.config_parameters import (
-    ALIASES,
-    PARAMETERS,
-    Changeable,
-    Parameter,
-    Password,
-    Refused,
-    Threshold,
-)
+from ironkv.commands.admin.config_parameters import PARAMETERS, Password, Threshold
 from ironkv.commands.containers import container
 from ironkv.commands.patterns import matcher
 from ironkv.commands.session import Session
 from ironkv.commands.table import Args, Route, command
+from ironkv.config.parameters import ALIASES, Changeable, Parameter, Refused
 from ironkv.errors import CommandError, IronKVError, SyntaxFault
 from ironkv.keyspace.users import DEFAULT_NAME
 from ironkv.resp.quoting import decode_text

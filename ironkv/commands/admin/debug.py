@@ -7,6 +7,7 @@ import time
 from typing import Any, Final
 
 from ironkv.commands.arguments import integer
+from ironkv.commands.client.client_list import is_on_unix_socket
 from ironkv.commands.containers import help_of, wrong_subcommand
 from ironkv.commands.patterns import matcher
 from ironkv.commands.session import Session
@@ -75,7 +76,8 @@ def debug(session: Session, args: Args) -> Reply:
 
 def _is_allowed(session: Session) -> bool:
     allowed = session.node.settings.server.enable_debug_command
-    return allowed == "yes" or (allowed == "local" and session.address.startswith(LOCAL_HOSTS))
+    is_local = session.address.startswith(LOCAL_HOSTS) or is_on_unix_socket(session)
+    return allowed == "yes" or (allowed == "local" and is_local)
 
 
 def _help(session: Session, args: Args) -> Reply:

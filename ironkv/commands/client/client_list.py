@@ -98,6 +98,11 @@ def _line(session: Session, now: float, asked: int) -> bytes:
     return text.encode("utf-8", "surrogateescape")
 
 
+def is_on_unix_socket(session: Session) -> bool:
+    """Return whether a client is connected to this node's Unix socket."""
+    return session.local_address == f"{session.node.settings.server.unixsocket}:0"
+
+
 def _flags(session: Session) -> str:
     tracking = session.tracking
     letters = (
@@ -110,6 +115,7 @@ def _flags(session: Session) -> str:
         ("d", session.touched),
         ("c", session.closing),
         ("r", session.readonly),
+        ("U", is_on_unix_socket(session)),
         ("e", session.no_evict),
         ("T", session.no_touch),
     )

@@ -1,0 +1,91 @@
+"""Arguments of `ironkv serve`, in the form of redis-server: `[FILE] [--DIRECTIVE VALUE…]…`.
+
+argparse cannot parse them, because values may be several and may begin with a dash: `--bind 127.0.0.1 -::1`.
+"""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Sequence
+from typing import Final
+
+from ironkv.config import redis_conf
+from ironkv.config.redis_conf import Directive
+from ironkv.config.settings import ConfigError
+
+_COMMON_FLAGS: Final = (
+    ("--port", "PORT", "client port (default: 6379); 0 for a free port, or for none beside --unixsocket"),
+    (
+        "--bind",
+        "ADDRESS",
+        "one or more addresses of the client port and the cluster port (default: 127.0.0.1)",
+    ),
+    ("--unixsocket", "FILE", "also listen on a Unix socket"),
+    ("--dir", "DIR", "directory for this node's data (default: data/ID)"),
+    ("--requirepass", "PASSWORD", "password of the default user"),
+    ("--maxmemory", "SIZE", "memory limit, such as 1gb"),
+    ("--loglevel", "LEVEL", "debug, verbose, notice, warning or nothing (default: notice)"),
+    ("--logfile", "FILE", "append the log to a file instead of standard error"),
+    ("--pidfile", "FILE", "keep the process id in a file"),
+    ("--node-id", "ID", "this node's id in cluster.nodes (default: node1)"),
+    ("--cluster-port", "PORT", "port for the other nodes (default: 6380)"),
+    ("--join", "HOST:PORT", "join the running cluster that this node belongs to"),
+    ("--recover-snapshot", "INDEX", "load the snapshot at this index, not the newest"),
+    ("--config", "FILE", "the settings file, at any place among the flags"),
+)
+
+
+def describe(parser: argparse.ArgumentParser) -> None:
+    """Add the most common arguments to a parser, for --help, the reference and completion."""
+    parser.usage = "%(prog)s [FILE] [--DIRECTIVE VALUE ...]"
+    parser.description = (
+        "Run one node in the foreground, with the arguments of redis-server. Without --cluster, --join or "
+        "cluster.enabled, it is a standalone durable server."
+    )
+    parser.epilog = (
+        "Every other directive of redis.conf is a flag, too, and so is every setting: `--raft.reads stale`. "
+        "Flags override the environment (IRONKV_SECTION_KEY), which overrides the file. "
+        "`ironkv config print` with the same arguments shows the result."
+    )
+    parser.add_argument(
+        "file", nargs="?", metavar="FILE", help="redis.conf or TOML file; - for standard input"
+    )
+    for flag, metavar, text in _COMMON_FLAGS:
+        parser.add_argument(flag, metavar=metavar, help=text)
+    parser.add_argument(
+        "--cluster",
+        action="store_true",
+        help="run in a cluster; without a file, as one of the local nodes node1, node2 and node3",
+    )
+
+
+def parse_arguments(argv: Sequence[str]) -> tuple[str, list[Directive]]:
+    """Return the settings file, or an empty string, and the flags. Raises ConfigError.
+
+    No message repeats a value, which may be a password.
+    """
+    files: list[str] = []
+    flags: list[Directive] = []
+    for word in argv:
+        if word.startswith("--"):
+            name, equals, value = word[2:].partition("=")
+            flags.append(Directive(name.lower(), (value,) if equals else ()))
+        elif flags:
+            flags[-1] = flags[-1]._replace(words=(*flags[-1].words, word))
+        elif word.startswith("-") and word != "-":
+            raise ConfigError(f"{word[:2]}: no such flag; see --help")
+        else:
+            files.append(word)
+    found: list[Directive] = []
+    for flag in flags:
+        if flag.name == "include":
+            redis_conf.include(flag, found)
+        elif flag.name != "config":
+            found.append(flag)
+        elif flag.words:
+            files += flag.words
+        else:
+            raise ConfigError("--config: needs a file name")
+    if len(files) > 1:
+        raise ConfigError("only one settings file may be given; see --help")
+    return "".join(files), found

@@ -1,0 +1,252 @@
+"""Directives of Redis 8 and Valkey 9: each one is a setting, has no effect here, or is refused.
+
+A directive is refused if ignoring it would change safety or behaviour. An unknown directive is refused, too.
+Every setting of IronKV is also a directive under its own name: `raft.reads stale`, `--http.port 0`.
+"""
+
+from __future__ import annotations
+
+import difflib
+import hashlib
+import os
+from collections.abc import Sequence
+from typing import Final
+
+from ironkv.config.parameters import ALIASES, DATABASES, PARAMETERS, MemoryShare, Refused, parse_integer
+from ironkv.config.redis_conf import Directive, working_directory
+from ironkv.config.settings import Settings
+from ironkv.config.validation import Layer, keys, nest
+
+NO_EFFECT: Final = {
+    "Every write is on disk before its reply, and snapshots follow the `snapshot` settings": """
+        save appendonly appendfsync appendfilename appenddirname dbfilename stop-writes-on-bgsave-error
+        rdbcompression rdbchecksum rdb-del-sync-files rdb-save-incremental-fsync rdb-version-check
+        no-appendfsync-on-rewrite auto-aof-rewrite-percentage auto-aof-rewrite-min-size aof-load-truncated
+        aof-load-corrupt-tail-max-size aof-use-rdb-preamble aof-timestamp-enabled
+        aof-rewrite-incremental-fsync shutdown-on-sigint shutdown-on-sigterm shutdown-timeout""",
+    "Raft replicates the data": """
+        masterauth masteruser primaryauth primaryuser repl-backlog-size repl-backlog-ttl
+        repl-disable-tcp-nodelay repl-diskless-load repl-diskless-sync repl-diskless-sync-delay
+        repl-diskless-sync-max-replicas repl-mptcp repl-ping-replica-period repl-timeout
+        replica-announce-ip replica-announce-port replica-announced replica-full-sync-buffer-limit
+        replica-ignore-disk-write-errors replica-ignore-maxmemory replica-lazy-flush replica-priority
+        replica-read-only replica-serve-stale-data min-replicas-max-lag propagation-error-behavior
+        dual-channel-replication-enabled availability-zone""",
+    "They concern only Redis Cluster": """
+        cluster-allow-pubsubshard-when-down cluster-allow-reads-when-down cluster-allow-replica-migration
+        cluster-announce-bus-port cluster-announce-client-ipv4 cluster-announce-client-ipv6
+        cluster-announce-client-port cluster-announce-client-tls-port cluster-announce-hostname
+        cluster-announce-human-nodename cluster-announce-ip cluster-announce-port
+        cluster-announce-tls-port cluster-blacklist-ttl cluster-compatibility-sample-ratio
+        cluster-config-file cluster-config-save-behavior cluster-databases cluster-link-sendbuf-limit
+        cluster-manual-failover-timeout cluster-migration-barrier cluster-node-timeout cluster-port
+        cluster-preferred-endpoint-type cluster-replica-no-failover cluster-replica-validity-factor
+        cluster-require-full-coverage cluster-slot-migration-handoff-max-lag-bytes
+        cluster-slot-migration-log-max-len cluster-slot-migration-write-pause-timeout
+        cluster-slot-stats-enabled slot-migration-max-failover-repl-bytes""",
+    "The node stays in the foreground, and notifies systemd if systemd has started it": """
+        daemonize supervised always-show-logo set-proc-title proc-title-template syslog-enabled
+        syslog-facility syslog-ident crash-log-enabled crash-memcheck-enabled hide-user-data-from-log
+        ignore-warnings log-format log-timestamp-format oom-score-adj oom-score-adj-values""",
+    "Encoding limits belong to the whole cluster; `CONFIG SET` changes them once and for good": """
+        hash-max-listpack-entries hash-max-listpack-value hll-sparse-max-bytes list-compress-depth
+        list-max-listpack-size list-max-ziplist-entries list-max-ziplist-value set-max-intset-entries
+        set-max-listpack-entries set-max-listpack-value stream-node-max-bytes stream-node-max-entries
+        zset-max-listpack-entries zset-max-listpack-value""",
+    "They tune parts of Redis that IronKV does not have": """
+        activedefrag active-defrag-cycle-max active-defrag-cycle-min active-defrag-cycle-us
+        active-defrag-ignore-bytes active-defrag-max-scan-fields active-defrag-threshold-lower
+        active-defrag-threshold-upper active-expire-effort activerehashing hz dynamic-hz io-threads
+        io-threads-do-reads events-per-io-thread jemalloc-bg-thread disable-thp lazyfree-lazy-eviction
+        lazyfree-lazy-expire lazyfree-lazy-server-del lazyfree-lazy-user-del lazyfree-lazy-user-flush
+        maxmemory-eviction-tenacity tcp-backlog mptcp max-new-connections-per-cycle
+        max-new-tls-connections-per-cycle lookahead prefetch-batch-max-size server-cpulist bio-cpulist
+        bgsave-cpulist aof-rewrite-cpulist latency-tracking latency-tracking-info-percentiles
+        key-memory-histograms slowlog-entry-max-argc slowlog-entry-max-string-len lua-replicate-commands
+        hash-seed extended-redis-compatibility array-slice-size array-sparse-kmax array-sparse-kmin
+        stream-idmp-duration stream-idmp-maxsize vset-force-single-threaded-execution rdma-bind
+        rdma-completion-vector rdma-rx-size tls-auto-reload-interval tls-prefer-server-ciphers
+        tls-session-cache-size tls-session-cache-timeout tls-session-caching""",
+    "IronKV always takes the safest choice": """
+        enable-module-command enable-protected-configs sanitize-dump-payload""",
+}
+"""Reason -> directives that are accepted with any value and ignored."""
+
+_USERS: Final = "users belong to the cluster's data: create them once with ACL SETUSER"
+_OWN_CERTIFICATE: Final = "a node uses tls-cert-file and tls-key-file in both directions"
+_CIPHERS: Final = "the node offers the default ciphers of Python's ssl module"
+UNSUPPORTED: Final[dict[str, tuple[tuple[str, ...], str]]] = {
+    "replicaof": (("", "no one"), "nodes join a cluster with --join, and `ironkv migrate` follows a Redis"),
+    "rename-command": ((), "restrict commands with ACL SETUSER, such as `ACL SETUSER default -flushall`"),
+    "loadmodule": ((), "IronKV has no modules"),
+    "sentinel": ((), "every node answers SENTINEL commands itself, so no Sentinel process is needed"),
+    "cluster-enabled": (("no",), 'for clients of Redis Cluster, set server.on_follower_write to "redirect"'),
+    "min-replicas-to-write": (("0",), "in a cluster, a majority has every write before it is acknowledged"),
+    "aclfile": (("",), _USERS),
+    "user": ((), _USERS),
+    "acl-pubsub-default": (("resetchannels",), "give each user its channels with ACL SETUSER"),
+    "locale-collate": (("", "c", "posix"), "strings are compared byte by byte"),
+    "bind-source-addr": (("",), "the system chooses the source address of a connection"),
+    "socket-mark-id": (("0",), "sockets carry no mark"),
+    "unixsocketgroup": (("",), "the socket has the group of the node, or of a directory with the setgid bit"),
+    "import-mode": (("no",), "use `ironkv migrate` or `ironkv import`"),
+    "rdma-port": (("0",), "IronKV has no RDMA"),
+    "tls-ca-cert-dir": (("",), "put the certificates into one file, and name it in tls-ca-cert-file"),
+    "tls-key-file-pass": (("",), "the key must not be encrypted"),
+    "tls-client-cert-file": (("",), _OWN_CERTIFICATE),
+    "tls-client-key-file": (("",), _OWN_CERTIFICATE),
+    "tls-client-key-file-pass": (("",), _OWN_CERTIFICATE),
+    "tls-ciphers": (("",), _CIPHERS),
+    "tls-ciphersuites": (("",), _CIPHERS),
+    "tls-dh-params-file": (("",), _CIPHERS),
+    "tls-auth-clients-user": (("off",), "clients log in with AUTH"),
+}
+"""Directive -> the values with which Redis behaves as IronKV does, and the advice for any other value."""
+
+FLAGS: Final = {
+    "node-id": "node.id",
+    "data-dir": "node.data_dir",
+    "cluster-port": "cluster.port",
+    "join": "cluster.join",
+    "recover-snapshot": "snapshot.load_index",
+    "log-level": "log.level",
+}
+"""Short flags for settings of IronKV."""
+PATHS: Final = ("logfile", "pidfile", "unixsocket", "tls-cert-file", "tls-key-file", "tls-ca-cert-file")
+"""Directives whose relative paths begin at `dir`."""
+
+_IGNORED: Final = frozenset(" ".join(NO_EFFECT.values()).split())
+_SEVERAL_VALUES: Final = ("bind", "client-output-buffer-limit", "tls-protocols")
+_UNRESTRICTED: Final = frozenset({"on", "~*", "&*", "+@all"})
+
+
+def canonical(name: str) -> str:
+    """Return the current name of a directive, which may be given under an older one."""
+    if "." in name:
+        return name
+    if name.endswith("_cpulist"):
+        return name.replace("_", "-")
+    return ALIASES.get(name) or name.replace("slave", "replica")
+
+
+class Translation:
+    """The settings that directives stand for. A later directive replaces an earlier one."""
+
+    def __init__(self, directives: list[Directive]) -> None:
+        self.problems: list[str] = []
+        """One message for each directive that is refused."""
+        self.ignored: dict[str, None] = {}
+        """Names of the directives without an effect, in their order."""
+        self.changes: dict[Directive, dict[str, object]] = {}
+        """Settings of each directive, by `section.key`."""
+        self._last = {canonical(each.name): " ".join(each.words) for each in directives}
+        self._base = working_directory(directives)
+        for directive in directives:
+            try:
+                self.changes[directive] = self._translate(directive)
+            except Refused as refused:
+                where = f"{directive.name} ({directive.source})" if directive.file else directive.source
+                self.problems.append(f"{where}: {refused}")
+            else:
+                if not self.changes[directive]:
+                    self.ignored[directive.name] = None
+        for directive, changes in self.changes.items():
+            if changes:
+                self.ignored.pop(directive.name, None)
+
+    def layer(self, directives: Sequence[Directive]) -> Layer:
+        """Return the settings of some of the directives."""
+        values: dict[str, object] = {}
+        sources: dict[str, str] = {}
+        for directive in directives:
+            for key, value in self.changes.get(directive, {}).items():
+                values[key] = value
+                sources[key] = sources[key.partition(".")[0]] = directive.source
+        return Layer(nest(values), sources)
+
+    def data_files(self) -> tuple[str, ...]:
+        """Return the names under which Redis would keep its data in `dir`, the one that it loads first."""
+        given = self._last.get
+        rdb = given("dbfilename", "dump.rdb")
+        aof = given("appenddirname", "appendonlydir"), given("appendfilename", "appendonly.aof")
+        return (*aof, rdb) if given("appendonly", "").lower() == "yes" else (rdb, *aof)
+
+    def _translate(self, directive: Directive) -> dict[str, object]:
+        """Return the settings of a directive; none if it has no effect. Raises Refused."""
+        name, text = canonical(directive.name), " ".join(directive.words)
+        if not directive.file and name == "cluster":
+            if directive.words:
+                raise Refused("takes no value; the settings file comes before all flags")
+            return {"cluster.enabled": True}
+        if not directive.file and name in FLAGS:
+            value = _one_value(directive)
+            return {FLAGS[name]: value} | ({"cluster.enabled": True} if name == "join" and value else {})
+        if name in _IGNORED or (name == "user" and self._is_default_user(directive.words)):
+            return {}
+        if name in UNSUPPORTED:
+            harmless, advice = UNSUPPORTED[name]
+            if directive.words and text.lower() in harmless:
+                return {}
+            raise Refused(f"not supported; {advice}")
+        if "." in name:
+            return {name: _one_value(directive)}
+        if name in PARAMETERS or name in ("requirepass", "databases", "tls-protocols", "tls-replication"):
+            return self._settings_of(name, text if name in _SEVERAL_VALUES else _one_value(directive))
+        raise Refused(_unknown(directive))
+
+    def _settings_of(self, name: str, text: str) -> dict[str, object]:
+        if name == "requirepass":
+            return {"server.requirepass": text}
+        if name == "databases":
+            if not 1 <= parse_integer(text) <= DATABASES:
+                raise Refused(f"not supported; a node always has {DATABASES} databases")
+            return {}
+        if name == "tls-replication":
+            return {"tls.cluster": text} if text.lower() != "no" else {}
+        if name == "tls-protocols":
+            return _min_version(text)
+        if name in PATHS and text:
+            text = os.path.join(self._base, text)
+        parameter, settings = PARAMETERS[name], Settings()
+        if isinstance(parameter, MemoryShare) and text.endswith("%") and "maxmemory" in self._last:
+            settings.change(PARAMETERS["maxmemory"].changes(self._last["maxmemory"], settings))
+        return parameter.changes(text, settings)
+
+    def _is_default_user(self, words: tuple[str, ...]) -> bool:
+        """Return whether a `user` line only repeats the default user, as Redis's CONFIG REWRITE does."""
+        password = self._last.get("requirepass", "").encode("utf-8", "surrogateescape")
+        login = f"#{hashlib.sha256(password).hexdigest()}" if password else "nopass"
+        rules = set(words[1:]) - {"sanitize-payload", "alldbs"}
+        return words[:1] == ("default",) and rules == _UNRESTRICTED | {login}
+
+
+def _one_value(directive: Directive) -> str:
+    if len(directive.words) == 1:
+        return directive.words[0]
+    if not directive.file and directive.words[-1:] and directive.words[-1].endswith((".conf", ".toml")):
+        raise Refused("takes one value; the settings file comes before all flags")
+    raise Refused("takes one value")
+
+
+def _min_version(protocols: str) -> dict[str, object]:
+    """Translate tls-protocols. The node accepts TLS 1.3 in any case, and never a version below 1.2."""
+    named = protocols.lower().split()
+    lowest = next((each for each in ("TLSv1.2", "TLSv1.3") if each.lower() in named), None)
+    if named and lowest is None:
+        raise Refused("not supported; must include TLSv1.2 or TLSv1.3")
+    return {"tls.min_version": lowest} if lowest else {}
+
+
+def _unknown(directive: Directive) -> str:
+    """Return the message about an unknown directive, with the one that was probably meant."""
+    dashes, what = ("", "directive") if directive.file else ("--", "flag")
+    known = [
+        *PARAMETERS,
+        "requirepass",
+        *_IGNORED,
+        *(() if directive.file else ("config", "cluster", *FLAGS)),
+    ]
+    suffix = "." + directive.name.replace("-", "_")
+    near = [key for key in keys(Settings) if key.endswith(suffix)]
+    near = near or difflib.get_close_matches(directive.name, known, 1, 0.7)
+    return f"no such {what}; did you mean {dashes}{near[0]}?" if near else f"no such {what}"

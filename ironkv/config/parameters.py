@@ -1,0 +1,350 @@
+"""Settings under the names of Redis, as CONFIG, redis.conf and the command line read and write them.
+
+    Changeable   a setting that CONFIG SET changes, within the setting's own bounds
+    Setting      a setting that is read at start: CONFIG SET accepts only the present value
+    Immutable    a parameter that Redis reads at start, too: CONFIG SET accepts no value
+
+A setting without a counterpart in Redis has its own name, such as `raft.heartbeat_ms`.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from collections.abc import Callable
+from typing import Any, Final
+
+from ironkv.config.settings import Settings
+from ironkv.config.validation import UNITS
+from ironkv.keyspace import events
+
+_memory_of = re.compile(r"(\d{1,18})([a-z]*)\Z", re.ASCII).match
+_is_integer = re.compile(r"0|-?[1-9]\d{0,18}", re.ASCII).fullmatch
+
+DATABASES: Final = 16
+IMMUTABLE: Final = "can't set immutable config"
+
+
+class Refused(Exception):
+    """A value that a parameter cannot have. The message is Redis's."""
+
+
+class Parameter:
+    """A parameter, and how to read its value."""
+
+    immutable = False
+    """True if CONFIG SET rejects even the present value."""
+
+    def __init__(self, read: Callable[[Settings], str]) -> None:
+        self.read = read
+
+    def must_be(self, text: str, settings: Settings) -> None:
+        """Accept only the present value. Raises Refused."""
+        if text.lower() != self.read(settings).lower():
+            raise Refused(IMMUTABLE)
+
+
+class Immutable(Parameter):
+    """A parameter that is set at start and never changes, as in Redis."""
+
+    immutable = True
+
+
+class Setting(Parameter):
+    """The setting `key`, whose text is checked against its type."""
+
+    def __init__(self, key: str, *, immutable: bool = False) -> None:
+        super().__init__(lambda settings: self.shown(settings.value(key)))
+        self.key = key
+        self.immutable = immutable
+
+    def shown(self, value: Any) -> str:
+        return ("yes" if value else "no") if isinstance(value, bool) else str(value)
+
+    def changes(self, text: str, settings: Settings) -> dict[str, object]:
+        """Return the settings to change, with their new values. Raises Refused."""
+        return {self.key: self.parse(text, settings)}
+
+    def parse(self, text: str, settings: Settings) -> object:
+        """Return the setting's new value. Raises Refused."""
+        return text
+
+
+class Changeable(Setting):
+    """A setting that can change at run time: an integer, unless a subclass reads and writes it otherwise."""
+
+    def parse(self, text: str, settings: Settings) -> object:
+        return bounded(parse_integer(text), *settings.bounds(self.key))
+
+
+class Memory(Changeable):
+    """A number of bytes, with or without a unit."""
+
+    def parse(self, text: str, settings: Settings) -> object:
+        return bounded(parse_bytes(text), *settings.bounds(self.key))
+
+
+class MemoryShare(Memory):
+    """A number of bytes, or a percentage of the present `maxmemory`."""
+
+    def parse(self, text: str, settings: Settings) -> object:
+        percent = text.removesuffix("%")
+        if percent == text or not percent.isdecimal():
+            return super().parse(text, settings)
+        if int(percent) > 100:
+            raise Refused("percentage argument must be less or equal to 100")
+        return settings.limits.maxmemory * int(percent) // 100
+
+
+def parse_integer(text: str) -> int:
+    """Parse a signed 64-bit integer without blanks, `+` or leading zeros, as Redis does. Raises Refused."""
+    if not _is_integer(text) or not -(2**63) <= int(text) < 2**63:
+        raise Refused("argument couldn't be parsed into an integer")
+    return int(text)
+
+
+def bounded(number: int, low: int, high: int) -> int:
+    """Return a number if it is within the bounds. Raises Refused."""
+    if not low <= number <= high:
+        raise Refused(f"argument must be between {low} and {high} inclusive")
+    return number
+
+
+def parse_bytes(text: str) -> int:
+    """Parse a number of bytes with an optional unit. Raises Refused."""
+    match = _memory_of(text.lower())
+    if match is None or match[2] not in UNITS:
+        raise Refused("argument must be a memory value")
+    return int(match[1]) * UNITS[match[2]]
+
+
+class LogLevel(Changeable):
+    """The log level. Redis has one more level between `debug` and `notice`. `nothing` still logs errors."""
+
+    WORDS: Final = {
+        "debug": "debug",
+        "verbose": "info",
+        "notice": "info",
+        "warning": "warning",
+        "nothing": "error",
+    }
+    SHOWN: Final = {"debug": "debug", "info": "notice", "warning": "warning", "error": "nothing"}
+
+    def shown(self, value: Any) -> str:
+        return self.SHOWN[value]
+
+    def parse(self, text: str, settings: Settings) -> object:
+        level = self.WORDS.get(text.lower())
+        if level is None:
+            raise Refused(f"argument(s) must be one of the following: {', '.join(self.WORDS)}")
+        return level
+
+
+class OutputLimit(Changeable):
+    """Output buffer limits, as `class hard-limit soft-limit soft-seconds`.
+
+    The class `normal` has no soft limit; `pubsub` has both. No node is a client of another, so the class
+    `replica` limits nothing. It is accepted, because many scripts set all three classes, and shows Redis's
+    default.
+    """
+
+    PUBSUB: Final = ("limits.pubsub_output_hard", "limits.pubsub_output_soft", "limits.pubsub_output_soft_s")
+
+    def __init__(self) -> None:
+        super().__init__("limits.client_output_buffer_limit")
+        self.read = self._read
+
+    def _read(self, settings: Settings) -> str:
+        pubsub = " ".join(str(settings.value(key)) for key in self.PUBSUB)
+        return f"normal {settings.value(self.key)} 0 0 slave 268435456 67108864 60 pubsub {pubsub}"
+
+    def changes(self, text: str, settings: Settings) -> dict[str, object]:
+        words = text.lower().split()
+        if len(words) % 4:
+            raise Refused("Wrong number of arguments in buffer limit configuration.")
+        found: dict[str, object] = {}
+        for place in range(0, len(words), 4):
+            name, *numbers = words[place : place + 4]
+            if name not in ("normal", "pubsub", "slave", "replica"):
+                raise Refused("Invalid client class specified in buffer limit configuration.")
+            limits = self._limits(numbers)
+            if name == "pubsub":
+                found |= zip(self.PUBSUB, limits, strict=True)
+            elif name == "normal" and any(limits[1:]):
+                raise Refused("`normal` has no soft limit: its last two numbers must be 0")
+            elif name == "normal":
+                found[self.key] = limits[0]
+        return found
+
+    @staticmethod
+    def _limits(numbers: list[str]) -> list[int]:
+        """Parse a hard limit and a soft limit in bytes, and the soft limit's seconds."""
+        with contextlib.suppress(Refused):
+            limits = [parse_bytes(numbers[0]), parse_bytes(numbers[1]), parse_integer(numbers[2])]
+            if max(limits[:2]) <= 1 << 40 and 0 <= limits[2] < 1 << 31:
+                return limits
+        raise Refused("Error in hard, soft or soft_seconds setting in buffer limit configuration.")
+
+
+class YesNo(Changeable):
+    """A boolean setting."""
+
+    def parse(self, text: str, settings: Settings) -> object:
+        if text.lower() not in ("yes", "no"):
+            raise Refused("argument must be 'yes' or 'no'")
+        return text.lower() == "yes"
+
+
+class File(Changeable):
+    """The name of a file."""
+
+    def parse(self, text: str, settings: Settings) -> object:
+        return text
+
+
+class Choice(Changeable):
+    """A setting with a fixed set of words."""
+
+    def parse(self, text: str, settings: Settings) -> object:
+        words = settings.choices(self.key)
+        for word in words:
+            if word.lower() == text.lower():
+                return word
+        raise Refused(f"argument(s) must be one of the following: {', '.join(words)}")
+
+
+class DatabasePolicies(Changeable):
+    """Eviction policies of single databases: `3 allkeys-lru 5 noeviction`."""
+
+    def parse(self, text: str, settings: Settings) -> object:
+        words, policies = text.lower().split(), settings.choices("limits.maxmemory_policy")
+        databases = words[::2]
+        if len(words) % 2 or not set(databases) <= set(map(str, range(DATABASES))):
+            raise Refused(f"argument must be pairs of a database (0 to {DATABASES - 1}) and its policy")
+        if not set(policies) >= set(words[1::2]):
+            raise Refused(f"each policy must be one of the following: {', '.join(policies)}")
+        return " ".join(words)
+
+
+class EventClasses(Changeable):
+    """The setting notify-keyspace-events, shown in Redis's order (keyspaceEventsFlagsToString)."""
+
+    def shown(self, value: Any) -> str:
+        if "A" in value or set(events.ALL) <= set(
+            value
+        ):  # as in Redis, which does not show `n`, `o` and `c` then
+            return "A" + "".join(letter for letter in "KEm" if letter in value)
+        return "".join(letter for letter in events.LETTERS if letter in value)
+
+    def parse(self, text: str, settings: Settings) -> object:
+        if not set(text) <= set(events.LETTERS):
+            raise Refused("Invalid event class character. Use 'Ag$lshzxeKEtmdnoca'.")
+        return text
+
+
+READ_AT_START: Final = (
+    "http.bind",
+    "http.enabled",
+    "http.port",
+    "http.tls",
+    "cluster.enabled",
+    "cluster.secret_file",
+    "cluster.allow_insecure",
+    "cluster.compare_every_s",
+    "cluster.name",
+    "cluster.join",
+    "cluster.port",
+    "journal.map_size",
+    "log.format",
+    "node.id",
+    "node.start_command",
+    "raft.election_timeout_ms",
+    "raft.heartbeat_ms",
+    "raft.reads",
+    "disk.quota",
+    "disk.reserve",
+    "snapshot.retain",
+    "snapshot.load_index",
+    "server.on_follower_write",
+    "server.on_unknown_outcome",
+)
+"""Settings without a counterpart in Redis that are read at start."""
+
+PARAMETERS: Final[dict[str, Setting]] = {
+    "bind": Setting("server.bind"),
+    "client-output-buffer-limit": OutputLimit(),
+    "client-query-buffer-limit": Memory("limits.client_query_buffer_limit"),
+    "dir": Setting("node.data_dir", immutable=True),
+    "enable-debug-command": Setting("server.enable_debug_command", immutable=True),
+    "latency-monitor-threshold": Changeable("latency.monitor_threshold_ms"),
+    "loglevel": LogLevel("log.level"),
+    "maxclients": Changeable("limits.maxclients"),
+    "maxmemory": Memory("limits.maxmemory"),
+    "maxmemory-policy": Choice("limits.maxmemory_policy"),
+    "limits.maxmemory_policy_by_db": DatabasePolicies("limits.maxmemory_policy_by_db"),
+    "maxmemory-clients": MemoryShare("limits.maxmemory_clients"),
+    "maxmemory-samples": Changeable("limits.maxmemory_samples"),
+    "lfu-log-factor": Changeable("limits.lfu_log_factor"),
+    "lfu-decay-time": Changeable("limits.lfu_decay_time"),
+    "notify-keyspace-events": EventClasses("server.notify_keyspace_events"),
+    "port": Setting("server.port"),
+    "proto-max-bulk-len": Memory("limits.proto_max_bulk_len"),
+    "protected-mode": YesNo("server.protected_mode"),
+    "limits.rate_limit_address_commands": Changeable("limits.rate_limit_address_commands"),
+    "limits.rate_limit_address_bytes": Memory("limits.rate_limit_address_bytes"),
+    "limits.rate_limit_user_commands": Changeable("limits.rate_limit_user_commands"),
+    "limits.rate_limit_user_bytes": Memory("limits.rate_limit_user_bytes"),
+    "limits.rate_limit_burst": Changeable("limits.rate_limit_burst"),
+    "acllog-max-len": Changeable("limits.acllog_max_len"),
+    "slowlog-log-slower-than": Changeable("slowlog.log_slower_than"),
+    "busy-reply-threshold": Changeable("limits.busy_reply_threshold"),
+    "slowlog-max-len": Changeable("slowlog.max_len"),
+    "commandlog-execution-slower-than": Changeable("slowlog.log_slower_than"),
+    "commandlog-slow-execution-max-len": Changeable("slowlog.max_len"),
+    "commandlog-request-larger-than": Changeable("slowlog.request_larger_than"),
+    "commandlog-large-request-max-len": Changeable("slowlog.large_request_max_len"),
+    "commandlog-reply-larger-than": Changeable("slowlog.reply_larger_than"),
+    "commandlog-large-reply-max-len": Changeable("slowlog.large_reply_max_len"),
+    "tcp-keepalive": Changeable("server.tcp_keepalive"),
+    "timeout": Changeable("server.timeout"),
+    "tracking-table-max-keys": Changeable("limits.tracking_table_max_keys"),
+    "unixsocket": Setting("server.unixsocket", immutable=True),
+    "unixsocketperm": Setting("server.unixsocketperm", immutable=True),
+    "logfile": Setting("log.file", immutable=True),
+    "pidfile": Setting("node.pidfile", immutable=True),
+    "tls-port": Setting("tls.port"),
+    "tls-cert-file": File("tls.cert_file"),
+    "tls-key-file": File("tls.key_file"),
+    "tls-ca-cert-file": File("tls.ca_cert_file"),
+    "tls-auth-clients": Choice("tls.auth_clients"),
+    "tls-cluster": Setting("tls.cluster"),
+    "tls.min_version": Choice("tls.min_version"),
+    "limits.max_write_work_ms": Changeable("limits.max_write_work_ms"),
+    "limits.max_read_work_ms": Changeable("limits.max_read_work_ms"),
+    "limits.max_proposal_bytes": Memory("limits.max_proposal_bytes"),
+    "snapshot.after_entries": Changeable("snapshot.after_entries"),
+    "snapshot.after_work_ms": Changeable("snapshot.after_work_ms"),
+    "snapshot.interval_s": Changeable("snapshot.interval_s"),
+    "snapshot.after_journal_bytes": Memory("snapshot.after_journal_bytes"),
+    "snapshot.trailing_log_bytes": Memory("snapshot.trailing_log_bytes"),
+    "snapshot.trailing_log_entries": Changeable("snapshot.trailing_log_entries"),
+    "snapshot.rdb_format": Choice("snapshot.rdb_format"),
+    **{name: Setting(name) for name in READ_AT_START},
+}
+
+ALIASES: Final = {
+    "snapshot.entries": "snapshot.after_entries",
+    "snapshot.every_s": "snapshot.interval_s",
+    "snapshot.journal_bytes": "snapshot.after_journal_bytes",
+    "snapshot.keep_bytes": "snapshot.trailing_log_bytes",
+    "snapshot.keep_entries": "snapshot.trailing_log_entries",
+    "hash-max-ziplist-entries": "hash-max-listpack-entries",
+    "hash-max-ziplist-value": "hash-max-listpack-value",
+    "list-max-ziplist-size": "list-max-listpack-size",
+    "lua-time-limit": "busy-reply-threshold",
+    "slave-read-only": "replica-read-only",
+    "slave-serve-stale-data": "replica-serve-stale-data",
+    "slaveof": "replicaof",
+    "zset-max-ziplist-entries": "zset-max-listpack-entries",
+    "zset-max-ziplist-value": "zset-max-listpack-value",
+}

@@ -1,0 +1,214 @@
+"""Sources of settings, and their precedence.
+
+The strongest first: the command line; the environment (`IRONKV_SECTION_KEY`, and `IRONKV_LOG` for log.level);
+the file, which is TOML or a redis.conf; the defaults.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import difflib
+import json
+import sys
+import tomllib
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Final
+
+from ironkv.config import redis_conf
+from ironkv.config.command_line import parse_arguments
+from ironkv.config.directives import Translation
+from ironkv.config.redis_conf import Directive
+from ironkv.config.settings import (
+    IGNORED,
+    RENAMED,
+    RENAMED_VALUES,
+    ClusterSection,
+    ConfigError,
+    ServerSection,
+    Settings,
+    http_port_of,
+    validate,
+)
+from ironkv.config.validation import (
+    DEFAULT,
+    WORDS,
+    Layer,
+    Tree,
+    fields,
+    keys,
+    merge,
+    nest,
+    source_of,
+    value_at,
+)
+from ironkv.system.cgroups import default_maxmemory
+
+REDIS_DEFAULTS: Final = {"server.bind": "* -::*", "node.data_dir": "."}
+"""What a redis.conf means if it has no `bind` or no `dir`. The other defaults of Redis are IronKV's, too."""
+
+
+def load(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
+    """Return the settings for the arguments of `ironkv serve`. Raises ConfigError."""
+    file, flags = parse_arguments(argv)
+    directives, of_file = _file(file)
+    translation = Translation([*directives, *flags])
+    wrong, warnings = [*translation.problems], list[str]()
+    given = translation.layer(flags), _environment(environ), translation.layer(directives), of_file
+    layers = [_updated(layer, warnings, wrong) for layer in given]
+    tree: Tree = {}
+    for layer in reversed(layers):
+        merge(tree, layer.tree)
+    _complete(tree, well_known=not file)
+    try:
+        settings = validate(tree, layers)
+    except ConfigError as error:
+        wrong.append(str(error))
+    if wrong:
+        raise ConfigError("\n".join(wrong))
+    sources = {key: source_of(tuple(key.split(".")), layers) for key in keys(Settings)}
+    settings.sources = {key: source for key, source in sources.items() if source != DEFAULT}
+    settings.config_file, settings.warnings = "" if file == "-" else file, tuple(warnings)
+    settings.ignored, settings.redis_files = tuple(translation.ignored), translation.data_files()
+    return settings
+
+
+def _file(name: str) -> tuple[list[Directive], Layer]:
+    """Read a settings file, or standard input for `-`.
+
+    Returns no directives and the settings for TOML. For a redis.conf, it returns the directives and the
+    defaults that such a file implies.
+    """
+    if not name:
+        return [], Layer({}, {})
+    try:
+        data = sys.stdin.buffer.read() if name == "-" else Path(name).read_bytes()
+    except OSError as error:
+        raise ConfigError(f"{name}: {error.strerror}") from error
+    if redis_conf.is_redis_conf(name, data):
+        return redis_conf.read(name, data), Layer(nest(REDIS_DEFAULTS), {}, "default of Redis")
+    try:
+        return [], Layer(tomllib.loads(data.decode()), {}, name)
+    except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
+        raise ConfigError(f"{name}: not valid TOML: {error}") from None
+
+
+def _environment(environ: Mapping[str, str]) -> Layer:
+    """Read settings from the environment: IRONKV_SERVER_PORT is server.port, IRONKV_LOG is log.level.
+
+    Empty variables count as unset.
+    """
+    given: dict[str, object] = {}
+    sources: dict[str, str] = {}
+    for variable, text in sorted(environ.items(), reverse=True):  # IRONKV_LOG beats IRONKV_LOG_LEVEL
+        section, _, name = variable.removeprefix("IRONKV_").lower().partition("_")
+        if not variable.startswith("IRONKV_") or not text:
+            continue
+        if (section, name) == ("log", ""):
+            name = "level"
+        # Variables unlike any section may belong to other programs: IRONKV_START_DIR is for start_cluster.sh.
+        if section in fields(Settings) or difflib.get_close_matches(section, fields(Settings), 1, 0.75):
+            key = f"{section}.{name}"
+            given[key], sources[key] = text, variable
+            sources[section] = variable  # for the message about an unknown section
+    if "cluster.nodes" in given:
+        given["cluster.nodes"] = _json(str(given["cluster.nodes"]))
+    return Layer(nest(given), sources)
+
+
+def _json(text: str) -> object:
+    try:
+        return json.loads(text)
+    except ValueError:
+        return text
+
+
+def _updated(layer: Layer, warnings: list[str], wrong: list[str]) -> Layer:
+    """Return a layer with outdated names and values replaced by current ones.
+
+    Messages about these go to `warnings`, and those that refuse the settings to `wrong`.
+    """
+    tree, sources = dict(layer.tree), dict(layer.sources)
+
+    def warn(key: str, instead: str) -> None:
+        warnings.append(f"{key} ({layer.sources.get(key, layer.otherwise)}) is outdated: {instead}")
+
+    for key in (*RENAMED, *RENAMED_VALUES, *IGNORED):
+        section, _, name = key.partition(".")
+        values = tree.get(section)
+        if not isinstance(values, dict) or name not in values:
+            continue
+        values = tree[section] = dict(values)
+        value = values[name]
+        if key in RENAMED:
+            new = RENAMED[key]
+            if new.partition(".")[2] in values:
+                wrong.append(f"{key} and {new} are the same setting: remove {key}, the outdated name")
+                del values[name]
+                continue
+            warn(key, f"use {new}")
+            values[new.partition(".")[2]] = values.pop(name)
+            if key in sources:
+                sources[new] = sources[key]
+        elif key in IGNORED and value == IGNORED[key]:
+            warn(key, "remove it")
+            del values[name]
+        elif isinstance(value, str) and value in RENAMED_VALUES.get(key, {}):
+            values[name] = RENAMED_VALUES[key][value]
+            warn(key, f'use "{values[name]}" instead of "{value}"')
+    return Layer(tree, sources, layer.otherwise)
+
+
+def well_known_nodes() -> list[Tree]:
+    """Return the three local nodes that `--cluster` uses without a file."""
+    return [
+        {"id": f"node{n}", "host": "127.0.0.1", "port": 6377 + 2 * n, "cluster_port": 6378 + 2 * n}
+        for n in (1, 2, 3)
+    ]
+
+
+def _complete(tree: Tree, well_known: bool) -> None:
+    """Fill in defaults that depend on other settings or on the machine.
+
+    data_dir follows from the id, ports follow from cluster.nodes and from each other, and maxmemory follows
+    from the memory limit of the container.
+    """
+    _complete_ports(tree, well_known)
+    server, http, limits = (tree.setdefault(name, {}) for name in ("server", "http", "limits"))
+    if isinstance(limits, dict):
+        limits.setdefault("maxmemory", default_maxmemory())
+    if isinstance(server, dict) and isinstance(http, dict):
+        if str(server.get("port")) == "0":  # Redis's way to turn the plain port off
+            server["port"] = value_at(tree, ("tls", "port")) or 0
+        if str(server.get("port")) == "0" and server.get("unixsocket") and "port" not in http:
+            http.setdefault("enabled", False)
+        with contextlib.suppress(TypeError, ValueError, OverflowError):  # validation reports invalid ports
+            http.setdefault("port", http_port_of(int(server.get("port", 6379))))
+
+
+def _complete_ports(tree: Tree, well_known: bool) -> None:
+    node, server, cluster = (tree.setdefault(name, {}) for name in ("node", "server", "cluster"))
+    if not all(isinstance(section, dict) for section in (node, server, cluster)):
+        return
+    node_id = node.setdefault("id", "node1")
+    node.setdefault("data_dir", f"data/{node_id}")
+    if WORDS.get(str(cluster.get("enabled", False)).strip().lower()) is False:
+        return
+    if cluster.get("join") and not cluster.get("nodes"):
+        cluster["nodes"] = [
+            {
+                "id": node_id,
+                "host": ServerSection(bind=str(server.get("bind", "")).strip() or ServerSection().bind).host,
+                "port": server.setdefault("port", ServerSection().port),
+                "cluster_port": cluster.setdefault("port", ClusterSection().port),
+            }
+        ]
+    if well_known and not cluster.get("nodes"):
+        cluster["nodes"] = well_known_nodes()
+    nodes = cluster.get("nodes")
+    for member in nodes if isinstance(nodes, list) else []:
+        if isinstance(member, dict) and member.get("id") == node_id:
+            http = tree.setdefault("http", {})
+            for section, name in ((server, "port"), (cluster, "cluster_port"), (http, "http_port")):
+                if name in member and isinstance(section, dict):
+                    section.setdefault("port", member[name])
