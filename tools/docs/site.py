@@ -11,6 +11,7 @@ import os
 import re
 import shutil
 import sys
+import textwrap
 import tomllib
 from collections.abc import Iterator
 from pathlib import Path
@@ -28,9 +29,8 @@ DOWNLOADS = (ROOT / "config", ROOT / "deploy")
 """Folders with files that an operator needs. The site contains those that a page links to."""
 LINK = re.compile(r"```.*?```|\[((?:[^\[\]]|\[[^\[\]]*\])+)\]\((?!\w+:)([^)#\s]+)(#[^)\s]*)?\)", re.DOTALL)
 """A block of code, or a relative link with its text, path and anchor."""
-TABLE_ROW = re.compile(r"^\|.*", re.MULTILINE)
-CODE = re.compile(r"`[^`]*`")
-"""In a table, Git hosts need a backslash before a `|` in code, but the site would show it."""
+LIST_ITEM = re.compile(r"^```(?s:.*?)^```|^((?:\d+\.|-) .*\n)((?:\n*  .*\n)+)", re.MULTILINE)
+"""A block of code, or the first line of a list item and its indented lines."""
 
 Navigation = list["str | dict[str, str | Navigation]"]
 
@@ -64,10 +64,22 @@ def copy_page(source: Path, paths: dict[Path, str], folder: Path) -> None:
             return text
         return f"[{text}]({os.path.relpath(copy, page.parent)}{anchor})"
 
-    text = LINK.sub(adjust, source.read_text())
-    page.write_text(
-        TABLE_ROW.sub(lambda row: CODE.sub(lambda code: code[0].replace("\\|", "|"), row[0]), text)
-    )
+    page.write_text(for_python_markdown(LINK.sub(adjust, source.read_text())))
+
+
+def for_python_markdown(text: str) -> str:
+    """Translate the two forms that Git hosts and the site's Markdown parser read differently."""
+
+    def indent_by_four(item: re.Match[str]) -> str:
+        if not item[1]:
+            return item[0]
+        end = "\n" if "\n\n" in item[0] else ""  # or the next item would continue the last paragraph
+        return item[1] + textwrap.indent(textwrap.dedent(item[2]), "    ") + end
+
+    def unescape_bars_in_code(row: re.Match[str]) -> str:
+        return re.sub(r"`[^`]*`", lambda code: code[0].replace("\\|", "|"), row[0])
+
+    return re.sub(r"(?m)^\|.*", unescape_bars_in_code, LIST_ITEM.sub(indent_by_four, text))
 
 
 def listed(navigation: str | Navigation) -> Iterator[str]:
