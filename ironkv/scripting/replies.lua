@@ -10,6 +10,9 @@ local concat, gsub, getmetatable, modf, rawget, sub, type =
 
 local MB = 2 ^ 20 -- limit of an error or a status
 local DEPTH = 100 -- nested tables; Redis has room for about 2,000
+local REPLY_MB = 64 -- a table may hold one string or table many times, so its reply can be far larger than Lua's memory
+local TOO_LARGE = "ERR the reply of this script takes more than " .. REPLY_MB .. " MB; its writes have happened"
+local VALUE, TABLE = 16, 64 -- bytes that a value and a table count for: the host's objects are larger than their text
 local OK, WRITTEN = 0.5, 0 -- as in interpreter.py
 local STATUS, ERROR, BIG_NUMBER, VERBATIM, MAP, SET = 0, 1, 2, 3, 4, 5
 
@@ -24,14 +27,24 @@ function S.set_resp(version)
 end
 
 local written
+local left = 0 -- bytes that the current reply may still take
+
+local function spend(bytes)
+  left = left - bytes
+  if left < 0 then error({ err = TOO_LARGE }) end
+end
 
 -- Encode a value of a type that MessagePack lacks. conversion.py decodes it.
-local function special(kind, data) return S.sized(0xC7, #data, #data) .. string.char(kind) .. data end
+local function special(kind, data)
+  spend(kind < MAP and TABLE + #data or TABLE)
+  return S.sized(0xC7, #data, #data) .. string.char(kind) .. data
+end
 
 local function write_pairs(kind, t, with_values, depth)
   local out = {}
   for key, value in next, behind[t] or t do
     if with_values and type(key) == "table" then key = { err = "ERR a table cannot be the key of a map" } end
+    spend(2 * VALUE)
     out[#out + 1] = written(key, depth)
     if with_values then out[#out + 1] = written(value, depth) end
   end
@@ -77,6 +90,7 @@ local function write_table(t, depth)
     out[size + 1], out[size + 2] = sign or BYTES[value] or written(value, depth), sign and value or ""
     size = size + 2
   end
+  spend(TABLE + VALUE * (size - 1) / 2)
   out[1] = S.head((size - 1) / 2, true)
   return concat(out, "", 1, size)
 end
@@ -84,7 +98,9 @@ end
 function written(value, depth)
   local kind = type(value)
   if kind == "table" then return write_table(value, depth + 1) end
-  if kind == "number" then
+  if kind == "string" then
+    spend(#value)
+  elseif kind == "number" then
     value = value >= -2 ^ 63 and value < 2 ^ 63 and modf(value) or -2 ^ 63 -- as C converts it
   elseif kind == "boolean" and resp == 2 then
     value = value and 1 or nil
@@ -97,5 +113,6 @@ function S.reply_of(result)
   if kind == "string" or kind == "nil" then return result end
   if kind == "number" and result % 1 == 0 and result < 2 ^ 53 and result > -2 ^ 53 then return result end
   if kind == "table" and rawget(result, "ok") == "OK" and rawget(result, "err") == nil then return OK end
+  left = REPLY_MB * MB
   return written(result, 0), WRITTEN
 end
