@@ -19,7 +19,6 @@ import pytest
 
 from ironkv.commands import registry  # noqa: F401  (importing fills the table)
 from ironkv.commands.command_info import documentation
-from ironkv.commands.strings.conditions import COMPARING
 from ironkv.commands.table import Args, Command, Route, find
 from ironkv.errors import CommandError
 from tests.commands import syntax
@@ -105,8 +104,6 @@ def _is_compared(args: Args) -> bool:
     name, words = args[0].upper(), set(map(bytes.upper, args))
     if name == b"SET" and b"GET" in words and words & {b"IFDEQ", b"IFDNE"}:
         return False  # Redis replies twice if the digest is malformed
-    if name == b"SET" and words & COMPARING and words & {b"NX", b"XX"}:
-        return False  # Redis rejects two conditions only if NX or XX comes first
     if name == b"HSETEX" and words & {b"NX", b"XX"}:
         return False  # additions of Valkey 9
     if name in (b"SORT", b"SORT_RO") and {b"BY", b"ALPHA"} <= words:

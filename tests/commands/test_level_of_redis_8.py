@@ -51,6 +51,7 @@ def test_progress_of_groups_is_that_of_redis(oracle: Oracle, writes: list[str]) 
     ("older", "newer"),
     [
         ("HSETEX h EX 100 FIELDS 1 a 1", "HSETEX h FIELDS 1 a 1 EX 100"),
+        ("SET k v IFNE x GET", "SET k v IFNE x XX"),
         ("HGETEX h PERSIST FIELDS 1 a", "HGETEX h FIELDS 1 a PERSIST"),
         ("HEXPIRE h 9 NX FIELDS 1 a", "HEXPIRE h 9 FIELDS 1 a NX"),
         ("HPEXPIREAT h 9 NX FIELDS 1 a", "HPEXPIREAT h 9 NX NX FIELDS 1 a"),
@@ -65,3 +66,22 @@ def test_new_orders_of_arguments_need_the_level(older: str, newer: str) -> None:
         find(new).verify(new, keyspace)
     keyspace.feature_level = AS_REDIS_8
     find(new).verify(new, keyspace)
+
+
+@pytest.mark.parametrize(
+    "options", ["IFEQ x NX", "IFEQ x XX", "IFNE x NX GET", "IFNE x XX", "IFEQ x NX IFEQ x"]
+)
+def test_set_takes_nx_or_xx_behind_a_comparison(oracle: Oracle, options: str) -> None:
+    for before in ("GET k", "SET k x", "SET k y", "RPUSH k x"):
+        lines = [line.encode().split() for line in ("DEL k", before, f"SET k v {options}", "MGET k")]
+        local = Local()
+        assert [local.ask(line) for line in lines][1:] == oracle.ask_all(lines)[1:]
+
+
+def test_script_cannot_log_a_newer_form_of_set() -> None:
+    for level, reply in ((LOWEST, b"-ERR syntax error"), (AS_REDIS_8, b"+OK")):
+        local = Local()
+        local.keyspace.feature_level = level
+        assert local.ask(
+            [b"EVAL", b"return redis.call('SET', 'k', 'v', 'IFNE', 'x', 'NX')", b"0"]
+        ).startswith(reply)

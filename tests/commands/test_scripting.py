@@ -316,7 +316,7 @@ def test_commands_that_scripts_do_not_check_begin_with_their_check(monkeypatch: 
     assert marked
     for row in marked:
         assert row.check is not None
-        assert not row.level
+        assert not row.level or row.name == "SET"  # its handler compares the level itself
         # XADD's check adds a limit that the effects of a script cannot reach.
         name = "parse_xadd" if row.name == "XADD" else row.check.__name__
         monkeypatch.setattr(sys.modules[row.handler.__module__], name, check)

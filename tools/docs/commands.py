@@ -62,8 +62,8 @@ DIFFERING: Final = {
     "CONFIG GET": "only the parameters that IronKV has",
     "HGETALL, HKEYS, HVALS": "Redis lists the fields of a small hash with deadlines in another order",
     "LSET": "an index beyond 32 bits is out of range; Redis truncates it",
-    "SET": "NX or XX together with IFEQ and its kind is a syntax error; Redis accepts it in one order. "
-    "For ACL rules, IFEQ and its kind also read the key",
+    "SET": "for ACL rules, IFEQ and its kind also read the key",
+    "HSETEX": "also accepts NX and XX of Valkey 9, which Redis rejects",
     "DELEX": "for ACL rules, a condition also reads the key",
     "SUBSCRIBE, PSUBSCRIBE, SSUBSCRIBE": "allowed above `maxmemory`, where Redis 8.8 replies OOM",
     "XINFO STREAM": "without the fields of Redis 8.6 and 8.8 for IDMP and XNACK",
@@ -82,7 +82,7 @@ DIFFERING: Final = {
     "CONFIG SET": "fixed parameters (`appendonly yes`, `appendfsync always` …) accept only their current value; "
     "encoding limits apply to all nodes, through the log, and cannot be set in a transaction",
     "DEBUG": "DIGEST, ERROR, LOG, OBJECT, PROTOCOL, RELOAD, SET-ACTIVE-EXPIRE, SLEEP and STRINGMATCH-LEN only",
-    "EVAL, EVALSHA": "runs once, on the leader; limits: 4 MB for a script, 64 MB for its arguments, 512 MB for Lua's "
+    "EVAL, EVALSHA": "runs once, on the leader; limits: 4 MB for a script, 64 MB for its arguments and for a table that it returns, 512 MB for Lua's "
     "memory, and 128 MB for the changes of one script",
     "DUMP": "in RDB version 10, which Redis 7.0 also restores; 7.2 writes version 11, which adds sets as listpacks and the "
     "last activity of consumers. A hash with field deadlines needs version 12, that of Redis 7.4. RESTORE accepts versions up to 15 (Redis 8.10), and 80 (Valkey 9)",

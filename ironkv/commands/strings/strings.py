@@ -26,6 +26,7 @@ from ironkv.commands.numkeys import number_between
 from ironkv.commands.strings.conditions import COMPARING, EQUAL, holds
 from ironkv.commands.table import ALL_KEYS, ONE_KEY, Args, Route, command, noop_when, run_of
 from ironkv.errors import CommandError, SyntaxFault
+from ironkv.keyspace.feature_level import AS_REDIS_8
 from ironkv.keyspace.keyspace import Database
 from ironkv.keyspace.slots import BRACE, slot_of
 from ironkv.resp.replies import BULK_HEADS, CRLF, LARGE, OK, SHORT, Reply, append_repeated
@@ -44,6 +45,8 @@ class SetOptions(NamedTuple):
     expiry: Expiry | None = None
     operand: bytes = b""
     """Value or digest that `only` compares with."""
+    also: bytes = b""
+    """NX or XX behind a comparison, which must hold as well. Redis accepts them only in this order."""
 
 
 PLAIN: Final = SetOptions()
@@ -75,7 +78,7 @@ def expiring(option: bytes, amount: bytes) -> SetOptions:
 def _parse_options(args: Args, name: str) -> SetOptions:
     """Parse options of SET or MSETEX. Only SET returns the old value and compares it."""
     is_set = name == "set"
-    only = operand = unit = amount = b""
+    only = operand = also = unit = amount = b""
     get = keep_ttl = False
     words = iter(args)
     for word in words:
@@ -84,7 +87,9 @@ def _parse_options(args: Args, name: str) -> SetOptions:
             get = True
         elif option in (b"NX", b"XX") and only in (b"", option):
             only = option
-        elif option in COMPARING and is_set and only in (b"", option):
+        elif option in (b"NX", b"XX") and only in COMPARING and also in (b"", option):
+            also = option
+        elif option in COMPARING and is_set and only in (b"", option) and not also:
             only, operand = option, next_word(words)
         elif option == b"KEEPTTL" and not unit:
             keep_ttl = True
@@ -94,7 +99,7 @@ def _parse_options(args: Args, name: str) -> SetOptions:
             raise SyntaxFault
     # As in Redis, an invalid amount is reported only if all options are valid.
     expiry = positive_expiry(unit, amount, name) if unit else None
-    return SetOptions(only, get, keep_ttl, expiry, operand)
+    return SetOptions(only, get, keep_ttl, expiry, operand, also)
 
 
 def parse_getex(args: Args) -> tuple[bool, Expiry | None]:
@@ -171,6 +176,7 @@ def _key_flags_of_set(args: Args) -> str:
     key_flags="RW access update variable_flags",
     key_flags_of=_key_flags_of_set,
     check=parse_set,
+    level=lambda args: AS_REDIS_8 if len(args) > 5 and parse_set(args).also else 0,
     unchecked_size=3,
 )
 def set_(db: Database, args: Args, now_ms: int) -> Reply:
@@ -207,15 +213,23 @@ def trying_locks(db: Database, requests: Sequence[Args]) -> int:
         if len(args) == 3:
             return count
         options = parse_set(args)
-        if not options.only or options.get or _may_set(db, args[1], options.only, options.operand):
+        if (
+            not options.only
+            or options.get
+            or _may_set(db, args[1], options.only, options.operand, options.also)
+        ):
             return count
         if options.expiry:  # an invalid expire time is an error all the same
             options.expiry.at(db.keyspace.now_ms)
     return len(requests)
 
 
-def _may_set(db: Database, key: bytes, only: bytes, operand: bytes) -> bool:
-    """Return whether the condition of a SET is true. Raises CommandError, ExpiryNotLogged."""
+def _may_set(db: Database, key: bytes, only: bytes, operand: bytes, also: bytes) -> bool:
+    """Return whether the conditions of a SET are true. Raises CommandError, ExpiryNotLogged."""
+    if also and db.keyspace.feature_level < AS_REDIS_8:  # a script leaves the check to the handler
+        raise SyntaxFault
+    if also and (also == b"XX") is (db.find(key) is None):
+        return False
     if only in COMPARING:
         value = db.string(key)
         return only not in EQUAL if value is None else holds(only, operand, value)
@@ -223,12 +237,12 @@ def _may_set(db: Database, key: bytes, only: bytes, operand: bytes) -> bool:
 
 
 def _set_with_options(db: Database, args: Args, now_ms: int) -> Reply:
-    only, get, keep_ttl, expiry, operand = parse_set(args)
+    only, get, keep_ttl, expiry, operand, also = parse_set(args)
     deadline_ms = expiry.at(now_ms) if expiry else None
     key = args[1]
     # With GET the old value is the reply, whether or not anything was set.
     old = db.string(key) if get else None
-    if not _may_set(db, key, only, operand):
+    if not _may_set(db, key, only, operand, also):
         return old
     if deadline_ms is not None:
         _set_until(db, key, args[2], deadline_ms)
