@@ -13,8 +13,9 @@ from importlib.resources import files
 from typing import Any, Final
 
 from ironkv.commands.containers import help_of
+from ironkv.commands.costs.meter import check_local
 from ironkv.commands.key_specs import key_specs, keys_and_uses, statuses
-from ironkv.commands.patterns import matcher
+from ironkv.commands.patterns import compile_ns, matcher
 from ironkv.commands.session import Session
 from ironkv.commands.table import TABLE, Args, Command, Route, command, commands
 from ironkv.errors import CommandError, SyntaxFault
@@ -160,6 +161,7 @@ def command_count(session: Session, args: Args) -> Reply:
 @command("COMMAND|LIST", -2, Route.LOCAL, "loading stale @connection +harmless")
 def command_list(session: Session, args: Args) -> Reply:
     """COMMAND LIST [FILTERBY MODULE module-name | ACLCAT category | PATTERN pattern]."""
+    check_local(compile_ns(args[-1]), session.node.settings.limits.max_read_work_ms)
     wanted = _filter(args[2:])
     rows = [row for top in commands() for row in (top, *_subcommands(top))]
     return [row.lower_name.encode() for row in rows if wanted(row)]

@@ -15,7 +15,7 @@ of every piece is sufficient, and the regex engine need not backtrack. Atomic gr
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import lru_cache
 from typing import Final
 
@@ -23,12 +23,26 @@ STARS_MAX: Final = 1_000
 """Maximum stars of a pattern. In Redis, a pattern that nests deeper matches nothing."""
 
 MATCHES_NOTHING: Final = b"(?!)"
+SHORT: Final = 16
+"""Bytes behind the first star of a pattern up to which the lengths of the names do not count as work."""
 
 
 @lru_cache(maxsize=256)
 def matcher(pattern: bytes) -> Callable[[bytes], object]:
     """Return a function whose result is true for bytes that match the pattern."""
     return re.compile(_regex(pattern), re.DOTALL).match
+
+
+def compile_ns(pattern: bytes) -> int:
+    """Estimate the nanoseconds that `matcher` takes."""
+    return 3_000 * len(pattern) + 60_000 * pattern.count(b"[")
+
+
+def match_ns(pattern: bytes, count: int, names: Callable[[], Iterable[bytes]]) -> int:
+    """Estimate the nanoseconds for `count` names. What follows a star may be tried at each of their bytes."""
+    tried = len(pattern.partition(b"*")[2])
+    work = compile_ns(pattern) + count * (250 + 20 * min(tried, SHORT))
+    return work + 2 * tried * sum(map(len, names())) if tried > SHORT else work
 
 
 def beginning(pattern: bytes) -> bytes | None:
@@ -39,6 +53,8 @@ def beginning(pattern: bytes) -> bytes | None:
     return fixed
 
 
+_SIGN: Final = 0x80
+"""Bit that, if flipped, orders bytes as signed chars."""
 _special: Final = re.compile(rb"[*?\[\\]").search
 
 
@@ -84,28 +100,19 @@ def _class(pattern: bytes, place: int) -> tuple[bytes, int]:
     negated = pattern[place : place + 1] == b"^"
     if negated:
         place += 1
-    wanted: set[int] = set()
+    wanted = bytearray(256)
     while place < end and pattern[place] != ord("]"):
         if pattern[place] == ord("\\") and end - place >= 2:
-            wanted.add(pattern[place + 1])
+            wanted[pattern[place + 1] ^ _SIGN] = 1
             place += 2
         elif end - place >= 3 and pattern[place + 1] == ord("-"):
-            wanted |= _range(pattern[place], pattern[place + 2])
+            first, last = sorted((pattern[place] ^ _SIGN, pattern[place + 2] ^ _SIGN))
+            wanted[first : last + 1] = b"\1" * (last + 1 - first)
             place += 3
         else:
-            wanted.add(pattern[place])
+            wanted[pattern[place] ^ _SIGN] = 1
             place += 1
-    if negated:
-        wanted = set(range(256)) - wanted
-    members = b"".join(b"\\x%02x" % byte for byte in sorted(wanted))
+    # Ranges compile ten times as fast as their single bytes.
+    runs = re.finditer(b"\0+" if negated else b"\1+", wanted[_SIGN:] + wanted[:_SIGN])
+    members = b"".join(b"\\x%02x-\\x%02x" % (run.start(), run.end() - 1) for run in runs)
     return (b"[%b]" % members if members else MATCHES_NOTHING), place + 1
-
-
-def _range(one: int, other: int) -> set[int]:
-    """Return the bytes from one to the other, ordered as signed chars."""
-    first, last = sorted((_signed(one), _signed(other)))
-    return {byte & 0xFF for byte in range(first, last + 1)}
-
-
-def _signed(byte: int) -> int:
-    return byte - 256 if byte >= 128 else byte

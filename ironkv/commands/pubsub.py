@@ -9,7 +9,8 @@ keeps them. So these commands are LOCAL, and work without a leader.
 from __future__ import annotations
 
 from ironkv.commands.containers import container, wrong_subcommand
-from ironkv.commands.patterns import matcher
+from ironkv.commands.costs.meter import check_local
+from ironkv.commands.patterns import compile_ns, match_ns, matcher
 from ironkv.commands.session import Session
 from ironkv.commands.subscriptions import Kind, count
 from ironkv.commands.table import Args, Route, command
@@ -75,6 +76,7 @@ def unsubscribe(session: Session, args: Args) -> Reply:
 )
 def psubscribe(session: Session, args: Args) -> Reply:
     """PSUBSCRIBE pattern [pattern ...]."""
+    check_local(sum(map(compile_ns, args[1:])), session.node.settings.limits.max_read_work_ms)
     return _subscribe(session, Kind.PATTERN, args[1:])
 
 
@@ -169,6 +171,7 @@ def _matching(session: Session, kind: Kind, args: Args) -> Reply:
     names = session.node.pubsub.audience(kind)
     if len(args) == 2:
         return list(names)
+    check_local(match_ns(args[2], len(names), lambda: names), session.node.settings.limits.max_read_work_ms)
     matches = matcher(args[2])
     return [name for name in names if matches(name)]
 

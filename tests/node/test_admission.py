@@ -233,3 +233,56 @@ def test_heavy_read_is_refused_everywhere(cluster: Cluster, leader: VirtualNode)
             assert "limits.max_read_work_ms" in str(ask(node.client(), *commands)[-1])
     for commands in (["SET a 1", read], ["MULTI", "SET a 1", read, "EXEC"]):
         assert "limits.max_read_work_ms" in str(ask(leader.client(), *commands)[-1])
+
+
+@pytest.mark.parametrize(
+    ("steps", "fits"),
+    [
+        (["SUNIONSTORE d s", "DEL d"], True),
+        (["SUNIONSTORE d s"], True),
+        ([f"SETRANGE d {MB} x", "UNLINK d"], True),
+        (["SUNIONSTORE d s", "RENAME d e#", "DEL d"], False),
+        ([f"SETRANGE d# {MB} x", "APPEND d# x"], False),
+        (["COPY s d# DB 1", "DEL d#"], False),
+        ([f"SETRANGE d# {MB} x", "SWAPDB 0 1", "DEL d#", "SWAPDB 0 1"], False),
+    ],
+)
+def test_temporary_keys_count_once(leader: VirtualNode, gauge: Gauge, steps: list[str], fits: bool) -> None:
+    client = leader.client()
+    ask(client, f"SADD s {MEMBERS}")
+    lines = [step.replace("#", str(number)) for number in range(120) for step in steps]
+    assert ("OOM" not in str(ask(client, "MULTI", *lines, "EXEC")[-1])) is fits
+    calls = "; ".join(
+        f"redis.call('{step}')".replace(" ", "', '").replace("#", "' .. i .. '") for step in steps
+    )
+    assert (ask(client, ["EVAL", f"for i = 1, 120 do {calls} end return 1", "0"]) == [1]) is fits
+
+
+def test_scans_of_a_large_collection_cost_what_they_return(leader: VirtualNode) -> None:
+    client = leader.client()
+    ask(client, "ZADD z " + " ".join(f"1 m{number}" for number in range(2_000)))
+    replies = ask(client, "MULTI", *["ZSCAN z 0"] * 1_500, "EXEC")[-1]
+    assert {type(reply) for reply in replies} == {list}
+
+
+def test_index_of_a_long_list_counts_when_it_may_be_built_again(leader: VirtualNode) -> None:
+    client = leader.client()
+    ask(
+        client, "RPUSH l" + " x" * 30_000, "CONFIG SET limits.max_write_work_ms 10 limits.max_read_work_ms 10"
+    )
+    assert "max_write_work_ms" in ask(client, "MULTI", *["LPOP l 2", "LSET l 9999 y"] * 1_500, "EXEC")[-1]
+    assert ask(client, "MULTI", *["LINDEX l 9999"] * 1_500, "EXEC")[-1] == [b"x"] * 1_500
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "PSUBSCRIBE",
+        "PUBSUB CHANNELS",
+        "CONFIG GET",
+        "COMMAND LIST FILTERBY PATTERN",
+        "FUNCTION LIST LIBRARYNAME",
+    ],
+)
+def test_costly_pattern_is_refused(leader: VirtualNode, command: str) -> None:
+    assert "limits.max_read_work_ms" in leader.client().ask(f"{command} {'[^a]' * 50_000}")[0]

@@ -6,7 +6,8 @@ from typing import Any
 
 from ironkv.commands.admin.config_parameters import PARAMETERS, Password, Threshold
 from ironkv.commands.containers import container
-from ironkv.commands.patterns import matcher
+from ironkv.commands.costs.meter import check_local
+from ironkv.commands.patterns import match_ns, matcher
 from ironkv.commands.session import Session
 from ironkv.commands.table import Args, Route, command
 from ironkv.config.parameters import ALIASES, Changeable, Parameter, Refused
@@ -34,6 +35,9 @@ REWRITE
 def config_get(session: Session, args: Args) -> Reply:
     """Return settings by name or pattern: CONFIG GET parameter [parameter ...]."""
     settings = session.node.settings
+    names = [name.encode() for name in PARAMETERS]
+    work_ns = sum(match_ns(pattern, len(names), lambda: names) for pattern in args[2:])
+    check_local(work_ns, settings.limits.max_read_work_ms)
     found: dict[bytes, bytes] = {}
     for pattern in args[2:]:
         for name, parameter in _named(pattern):

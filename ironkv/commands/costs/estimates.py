@@ -31,6 +31,8 @@ from ironkv.commands.keys.scan import COUNT_DEFAULT, walk
 from ironkv.commands.keys.sort import Pattern, parse_sort
 from ironkv.commands.lists.list_elements import span
 from ironkv.commands.lists.lists import parse_lmovem
+from ironkv.commands.patterns import compile_ns, match_ns
+from ironkv.commands.scripting.function_libraries import parse_list
 from ironkv.commands.sorted_sets import ranges
 from ironkv.commands.strings.bitfields import parse_bitfield
 from ironkv.commands.strings.bitmaps import parse_setbit
@@ -42,6 +44,7 @@ from ironkv.keyspace.hyperloglog import DENSE_SIZE, REGISTERS
 from ironkv.keyspace.lists import List
 from ironkv.keyspace.sets import Set
 from ironkv.keyspace.streams import Stream
+from ironkv.keyspace.values import encoding
 from ironkv.keyspace.zsets import SortedSet
 from ironkv.rdb.extent import extent
 
@@ -53,8 +56,6 @@ SLOTS_NS: Final = 1_000_000
 """Work for a pass over all slots of a database."""
 FEW: Final = 1_000
 """Number of elements up to which all of them count, because finding the range would cost more."""
-PATTERN_SHORT: Final = 16
-"""Bytes behind the first star of a pattern up to which the lengths of the names do not count."""
 CACHED_BYTES: Final = 2 << 20
 """Bytes of a string that the processor's caches hold."""
 ZSET_BYTES: Final = 200
@@ -242,15 +243,8 @@ def _memory_usage(sizes: Sizes, args: Args) -> Cost:
 # -- patterns
 
 
-def _compiling(pattern: bytes) -> int:
-    return 3_000 * len(pattern) + 600_000 * pattern.count(b"[")
-
-
 def _matching(pattern: bytes, count: int, names: Callable[[], Iterable[bytes]]) -> Cost:
-    """Return the cost of matching `count` names. What follows a star may be tried at each of their bytes."""
-    tried = len(pattern.partition(b"*")[2])
-    work = _compiling(pattern) + count * (REPLY_NS + 20 * min(tried, PATTERN_SHORT))
-    return Cost(work + 2 * tried * sum(map(len, names())) if tried > PATTERN_SHORT else work)
+    return Cost(match_ns(pattern, count, names))
 
 
 def _scan_options(words: list[bytes]) -> tuple[bytes, int, Cost]:
@@ -261,7 +255,7 @@ def _scan_options(words: list[bytes]) -> tuple[bytes, int, Cost]:
         option = word.upper()
         argument = b"" if option == b"NOVALUES" else next(rest, b"")
         if option == b"MATCH":
-            compiling, pattern = compiling + _compiling(pattern), argument
+            compiling, pattern = compiling + compile_ns(pattern), argument
         elif option == b"COUNT":
             count = max(0, integer(argument))
     return pattern, count, Cost(compiling)
@@ -286,12 +280,23 @@ def _scan(sizes: Sizes, args: Args) -> Cost:
 @cost_of("SSCAN", "HSCAN", "ZSCAN")
 def _scan_elements(sizes: Sizes, args: Args) -> Cost:
     pattern, count, others = _scan_options(args[3:])
-    value, count = sizes.value(args[1]), min(count + FEW, sizes.count(args[1]))
+    value, size = sizes.value(args[1]), sizes.count(args[1])
+    is_large = value is not None and encoding(value) in (b"hashtable", b"skiplist")
+    if not is_large or sizes.growth(args[1]) is not UNCHANGED:
+        count += FEW  # a small collection returns all its elements at once
+    count = min(count, size)
     each = SCORE_NS if type(value) is SortedSet else 2 * REPLY_NS
     return Cost(each * count) + others + _matching(pattern, count, lambda: words_of(value))
 
 
-cost_of("ACL|SETUSER")(lambda sizes, args: Cost(sum(map(_compiling, args))))
+cost_of("ACL|SETUSER")(lambda sizes, args: Cost(sum(map(compile_ns, args))))
+
+
+@cost_of("FUNCTION|LIST")
+def _function_list(sizes: Sizes, args: Args) -> Cost:
+    names = [library.name for library in sizes.db.keyspace.libraries]
+    return _matching(parse_list(args).pattern or b"", len(names), lambda: names)
+
 
 # -- reading collections
 
@@ -332,6 +337,15 @@ def _lrange(sizes: Sizes, args: Args) -> Cost:
 def _search_list(sizes: Sizes, args: Args) -> Cost:
     element = args[2] if find(args).name == "LPOS" else args[3]
     return Cost(sizes.count(args[1]) * (40 + len(element) // 16))
+
+
+@cost_of("LINDEX", "LSET")
+def _locate(sizes: Sizes, args: Args) -> Cost:
+    """Count the index of a list's blocks, which is built again after a block was added or removed."""
+    key, value = args[1], sizes.value(args[1])
+    # For a write, the other replicas may lack an index that a read has built on this one.
+    has_index = len(args) == 3 and type(value) is List and value.has_index and sizes.growth(key) is UNCHANGED
+    return FREE if has_index or args[2] in (b"0", b"-1") else Cost(sizes.count(key) // 3)
 
 
 @cost_of("LMOVEM")

@@ -10,7 +10,7 @@ from typing import Final
 
 from msgspec import Struct, field
 
-from ironkv.commands.costs.model import UNKNOWN, WORD_BYTES, WORD_NS, Cost, Sizes, cost_of_state
+from ironkv.commands.costs.model import REPLACED, UNKNOWN, WORD_BYTES, WORD_NS, Cost, Sizes, cost_of_state
 from ironkv.commands.table import Args, Command
 from ironkv.errors import CommandError
 from ironkv.keyspace.keyspace import Database
@@ -57,6 +57,12 @@ def check_read(limits: Limits, row: Command, db: Database, args: Args, spent_ns:
     return work
 
 
+def check_local(work_ns: int, limit_ms: int) -> None:
+    """Raise TooCostly if a LOCAL command would hold this node for longer than a read may."""
+    if limit_ms and work_ns > limit_ms * 1_000_000:
+        raise TooCostly("read", work_ns, limit_ms * 1_000_000)
+
+
 class ReadMeter:
     """Sum of the reads of one transaction."""
 
@@ -85,6 +91,11 @@ class WriteMeter(Struct):
     """Bytes for which the leader has made room."""
     work: int = 0
     memory: int = 0
+    """Bytes that the data has grown by at its peak."""
+    freed: int = 0
+    """Bytes of `memory` that the run has freed again, and that later writes use first."""
+    stored: dict[tuple[int, bytes], int] | None = None
+    """Bytes that estimates have charged for the present values of keys, by database and key."""
     took_ns: int = 0
     """Measured time of the writes with an estimate. It alone counts for deletes, which mostly end early."""
     keys: set[bytes] | None = None
@@ -97,10 +108,41 @@ class WriteMeter(Struct):
         """Add a cost before it arises. Raises TooCostly or LacksMemory."""
         if self.work + cost.work > self.limits.write_ns:
             raise TooCostly("write", self.work + cost.work, self.limits.write_ns)
-        total = Cost(0, self.memory + cost.memory, cost.scratch + max(0, self.held_bytes - HELD_FREE))
+        reused = min(self.freed, cost.memory)
+        scratch = cost.scratch + max(0, self.held_bytes - HELD_FREE)
+        total = Cost(0, self.memory + cost.memory - reused, scratch)
         if (cost.memory or cost.scratch) and not self.fits(total, self.promised):
             raise LacksMemory(total)
         self.work, self.memory = self.work + cost.work, total.memory
+        self.freed -= reused
+
+    def store(self, command: Command, db: Database, args: Args, now_ms: int, memory: int) -> Reply:
+        """Run a write that was charged `memory` bytes, and record them for its destination."""
+        keys = command.key_args(args)[command.grown_keys]
+        if command.grows is None or len(keys) != 1:
+            return command.handler(db, args, now_ms)
+        value, place = Sizes(db, 0).value, (db.index, keys[0])
+        old = value(keys[0])
+        reply = command.handler(db, args, now_ms)
+        if value(keys[0]) is not old:
+            stored = self.stored = self.stored or {}
+            if command.grows(args) is REPLACED:
+                self.freed += stored.pop(place, 0)
+            stored[place] = stored.get(place, 0) + memory
+        return reply
+
+    def release(self, command: Command, db: Database, args: Args) -> None:
+        """Give credit for the keys in `stored` that a write has deleted, unless their data may live on."""
+        if not self.stored:
+            return
+        keys = command.key_args(args)
+        if not keys:  # SWAPDB moves values, and FLUSHDB frees them later
+            self.stored.clear()
+        for key in keys:
+            if command.grows is not None:  # RENAME or LMOVE, for example
+                self.stored.pop((db.index, key), None)
+            elif Sizes(db, 0).value(key) is None:
+                self.freed += self.stored.pop((db.index, key), 0)
 
     def add_requests(self, requests: list[tuple[Command, Args]], size: int) -> None:
         """Add what follows from the `size` bytes of writes that add data. Raises TooCostly or LacksMemory."""

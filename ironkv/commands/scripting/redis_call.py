@@ -382,8 +382,9 @@ def carry_out_write(run: Context, row: Command, db: Database, args: Args, now_ms
     if draft.migration is not None:
         raise CommandError(READ_ONLY)
     handler, before = row.handler, draft.changes
-    if row.cost is not None and run.meter is not None and (row.costs_when is None or row.costs_when(args)):
-        handler = partial(_metered, run, run.meter, row)
+    meter = run.meter
+    if meter is not None and row.cost is not None and (row.costs_when is None or row.costs_when(args)):
+        handler, meter = partial(_metered, run, meter, row), None
     run.has_written = True
     draft.applying, draft.logged_form = True, None
     try:
@@ -394,6 +395,8 @@ def carry_out_write(run: Context, row: Command, db: Database, args: Args, now_ms
         raise
     finally:
         draft.applying = False
+    if meter is not None and meter.stored:
+        meter.release(row, db, args)
     if draft.changes != before or not row.counts_changes:
         run.changed(db.index, draft.logged_form or args)
     return reply
@@ -411,7 +414,11 @@ def _metered(run: Context, meter: WriteMeter, row: Command, db: Database, args: 
     if cost.work > LONG_WRITE_NS:
         run.before_long_write()
     began = perf_counter()
-    reply = row.handler(db, args, now_ms)
+    if cost.memory:
+        reply = meter.store(row, db, args, now_ms, cost.memory)
+    else:
+        reply = row.handler(db, args, now_ms)
+        meter.release(row, db, args)
     meter.took_ns += int(1e9 * (perf_counter() - began))
     return reply
 
