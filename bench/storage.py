@@ -18,7 +18,7 @@ from bench.loads import Pings, benchmark, facts, fill, key, load, overwrite, rat
 from bench.servers import redis
 from bench.targets import Target
 from ironkv.client.connection import Client, ErrorReply, info
-from ironkv.testing import Cluster, Node, Sections, wait_for
+from ironkv.testing import Cluster, Node, Sections, Server, wait_for
 
 LOAD_S = 4.0
 SNAPSHOTS = 3
@@ -51,8 +51,7 @@ class Storage:
 
 def measure(parent: Path, keys: int, overwrites: int, log: Callable[[str], None]) -> Storage:
     found = Storage()
-    with redis(parent) as other, Cluster(1, parent=parent, settings=QUIET) as cluster:
-        node = cluster.nodes[0]
+    with redis(parent) as other, Server(parent=parent, settings=QUIET) as node:
         log(f"writing {keys:,} keys to both")
         empty = _resident(node), _redis_resident(other.port())
         fill(node.port, keys)
@@ -195,8 +194,7 @@ def _overwrite(parent: Path, overwrites: int, found: Storage, log: Callable[[str
             "trailing_log_entries": 1 << 40,
         }
     }
-    with Cluster(1, parent=parent, settings=settings) as cluster:
-        node = cluster.nodes[0]
+    with Server(parent=parent, settings=settings) as node:
         log(f"overwriting 100,000 keys {overwrites:,} times in all")
         benchmark(node.port, overwrites, keys=100_000)
         wait_for(lambda: facts(node)["rdb_bgsave_in_progress"] == "0", "the last snapshot has ended")

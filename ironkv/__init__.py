@@ -1,3 +1,6 @@
-"""IronKV: a replicated, durable key-value store that any Redis client can use."""
+"""IronKV: a replicated, durable key-value store that any Redis client can use.
+
+PYTEST_DONT_REWRITE: without this word, pytest warns if the package was imported before it loaded our plugin.
+"""
 
 __version__ = "0.2.0"

@@ -61,6 +61,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "replication.state_machine", "resp", "snapshots", "storage", "system.process_info", "version",
     },
     "local": {"client", "diagnosis.progress", "system.process_info"},
+    "pytest_plugin": {"testing"},
     "testing": {"client", "local"},
 }  # fmt: skip
 

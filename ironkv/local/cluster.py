@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import signal
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -203,6 +204,4 @@ def _toml_table(heading: str, values: Mapping[str, TomlValue]) -> list[str]:
 
 
 def _toml(value: TomlValue) -> str:
-    if isinstance(value, bool):
-        return "true" if value else "false"
-    return f'"{value}"' if isinstance(value, str) else str(value)
+    return json.dumps(value, ensure_ascii=False)  # TOML writes these types as JSON does

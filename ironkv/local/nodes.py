@@ -13,6 +13,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, Any
+from urllib.parse import quote
 
 from ironkv.client.connection import PASSWORDS, Client, ErrorReply, ProtocolFault, info, info_of_loading
 from ironkv.diagnosis.progress import progress_of
@@ -51,7 +52,7 @@ class Settings:
 
     @classmethod
     def read(cls, path: Path) -> Settings:
-        document = tomllib.loads(path.read_text())
+        document = tomllib.loads(path.read_text(encoding="utf-8"))
         node, server, cluster = (document.get(name, {}) for name in ("node", "server", "cluster"))
         bind = server.get("bind", "127.0.0.1").split()[0].removeprefix("-")
         node_id = node.get("id", path.stem)
@@ -120,7 +121,10 @@ class Facts:
 
 
 class Node:
-    """A node on this machine. `directory` is its working directory, with its log and its pid file."""
+    """A node on this machine. `directory` is its working directory, with its log and its pid file.
+
+    Its process joins `process_group`. Without one, it gets its own session, and so outlives the terminal.
+    """
 
     def __init__(
         self,
@@ -129,7 +133,9 @@ class Node:
         *,
         command: Sequence[str] = (sys.executable, "-m", "ironkv"),
         environment: Mapping[str, str] | None = None,
+        process_group: int | None = None,
     ) -> None:
+        self._process_group = process_group
         self.settings = settings
         self.directory = directory
         self.command = tuple(command)
@@ -148,6 +154,10 @@ class Node:
         return self.settings.node_id
 
     @property
+    def host(self) -> str:
+        return self.settings.host
+
+    @property
     def port(self) -> int:
         return self.settings.port
 
@@ -155,6 +165,13 @@ class Node:
     def address(self) -> str:
         """Client address, `host:port`."""
         return f"{self.settings.host}:{self.settings.port}"
+
+    @property
+    def url(self) -> str:
+        """URL for a Redis client, with the password if there is one: `redis://127.0.0.1:6379`."""
+        login = f":{quote(self.password, safe='')}@" if self.password else ""
+        host = f"[{self.host}]" if ":" in self.host else self.host
+        return f"{'redis' if self.settings.tls is None else 'rediss'}://{login}{host}:{self.port}"
 
     @property
     def data_dir(self) -> Path:
@@ -182,7 +199,6 @@ class Node:
         return process
 
     def _launch(self, words: Sequence[str], log: IO[bytes]) -> subprocess.Popen[bytes]:
-        """Run a command in its own session, so that it outlives the terminal."""
         return subprocess.Popen(
             words,
             cwd=self.directory,
@@ -190,7 +206,8 @@ class Node:
             stdin=subprocess.DEVNULL,
             stdout=log,
             stderr=subprocess.STDOUT,
-            start_new_session=True,
+            start_new_session=self._process_group is None,
+            process_group=self._process_group,
         )
 
     def kill(self) -> None:

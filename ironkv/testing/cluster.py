@@ -2,25 +2,22 @@
 
 from __future__ import annotations
 
-import os
-import shutil
-import tempfile
 from collections.abc import Mapping
 from pathlib import Path
-from types import TracebackType
 from typing import Self
 
-from ironkv.client.connection import PASSWORDS
 from ironkv.local.cluster import NodeSet, Sections, TomlValue, node_file
-from ironkv.local.nodes import Node, Settings
+from ironkv.local.nodes import Node
 from ironkv.testing.ports import free_ports
+from ironkv.testing.workspace import Workspace, wait_until_loaded
 
 
 class Cluster(NodeSet):
-    """A temporary cluster on free ports in its own directory, which `close` deletes.
+    """Real nodes in child processes, on free ports and in a temporary directory.
 
-    `settings` go into every node's file: `{"raft": {"reads": "read_index"}}`. The HTTP ports are off unless
-    `settings` contain `{"http": {"enabled": True}}`.
+    `with Cluster(3) as cluster:` starts them and waits for a leader. At the end it kills them and deletes
+    their data. `start` brings stopped nodes back. The other arguments are those of `Server`, and hold for
+    every node.
     """
 
     def __init__(
@@ -31,23 +28,45 @@ class Cluster(NodeSet):
         settings: Sections | None = None,
         environment: Mapping[str, str] | None = None,
     ) -> None:
-        self.directory = Path(tempfile.mkdtemp(prefix="ironkv-", dir=parent))
+        if size < 1:
+            raise ValueError("a cluster needs at least one node")
+        self._workspace = Workspace(parent, environment)
+        self.directory = self._workspace.directory
         self._settings = settings or {}
-        self._environment = {**surroundings(), **(environment or {})}
         ports = free_ports(3 * size)
         members = [(f"node{i + 1}", ports[3 * i], ports[3 * i + 1]) for i in range(size)]
         http_ports = {members[i][0]: ports[3 * i + 2] for i in range(size)}
-        config = self.directory / "config"
-        config.mkdir()
-        nodes = []
-        for node_id, _, _ in members:
-            nodes.append(self._node(node_id, node_file(node_id, members, self._settings, http_ports)))
-        super().__init__(nodes)
+        super().__init__(
+            [self._node(name, node_file(name, members, self._settings, http_ports)) for name in http_ports]
+        )
 
-    def _node(self, node_id: str, file: str) -> Node:
-        path = self.directory / "config" / f"{node_id}.toml"
-        path.write_text(file)
-        return Node(Settings.read(path), self.directory, environment=self._environment)
+    def _node(self, node_id: str, text: str) -> Node:
+        workspace = self._workspace
+        return Node(
+            workspace.configure(node_id, text),
+            workspace.directory,
+            environment=workspace.environment,
+            process_group=workspace.process_group,
+        )
+
+    @property
+    def url(self) -> str:
+        """URL of the present leader. It waits for one, and raises NeverHappened."""
+        return self.wait_for_leader().url
+
+    @property
+    def addresses(self) -> list[tuple[str, int]]:
+        """Host and port of each node, as clients of Sentinel and of Redis Cluster take them."""
+        return [(node.host, node.port) for node in self.nodes]
+
+    def kill_leader(self) -> Node:
+        """Kill the leader with SIGKILL, and return it at once: the election is still to come.
+
+        Raises NeverHappened if there is no leader.
+        """
+        leader = self.wait_for_leader()
+        leader.kill()
+        return leader
 
     def newcomer(self, node_id: str, by: Node, otherwise: Mapping[str, TomlValue] | None = None) -> Node:
         """Return a new node that joins through the node `by` when it is started.
@@ -64,15 +83,18 @@ class Cluster(NodeSet):
 
     def __enter__(self) -> Self:
         try:
+            for node in self.nodes:
+                if node.process() is None:
+                    node.start()
+            for node in self.nodes:
+                wait_until_loaded(node)
             self.start()
         except BaseException:
             self.close()
             raise
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *error: object) -> None:
         self.close()
 
     def close(self) -> None:
@@ -80,13 +102,4 @@ class Cluster(NodeSet):
         for node in self.nodes:
             node.resume()
         self.kill_all()
-        shutil.rmtree(self.directory, ignore_errors=True)
-
-
-def surroundings() -> dict[str, str]:
-    """Return the environment for a throwaway node: this tool's code, and none of the user's settings."""
-    root = str(Path(__file__).resolve().parents[2])
-    theirs = ("IRONKV_", *PASSWORDS)
-    kept = {name: value for name, value in os.environ.items() if not name.startswith(theirs)}
-    path = kept.get("PYTHONPATH", "")
-    return {**kept, "PYTHONPATH": os.pathsep.join([root, path]) if path else root}
+        self._workspace.delete()

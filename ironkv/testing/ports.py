@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import random
 import socket
 from collections import deque
@@ -37,9 +38,10 @@ def free_ports(count: int) -> list[int]:
 def _reserve_block() -> None:
     """Reserve a block of ports for this process.
 
-    The first port of the block is the lock: it stays bound until this process ends.
+    The first port of the block is the lock: it stays bound until this process ends. If other processes hold
+    all blocks, the system chooses the ports, and may give one to another process while its node is stopped.
     """
-    blocks = list(range(20_000, 32_000, PORTS_IN_A_BLOCK))
+    blocks = list(range(11_000, 32_600, PORTS_IN_A_BLOCK))
     random.SystemRandom().shuffle(blocks)
     for first in blocks:
         lock = socket.socket()
@@ -51,4 +53,16 @@ def _reserve_block() -> None:
             _locks.append(lock)
             _ports.extend(range(first + 1, first + PORTS_IN_A_BLOCK))
             return
-    raise RuntimeError("other processes have reserved all ports from 20000 to 32000")
+    with contextlib.ExitStack() as held:
+        for _ in range(PORTS_IN_A_BLOCK // 3):
+            _ports.append(held.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1])
+
+
+def _forget_block() -> None:
+    """Leave the reserved ports to the parent, in a fork of this process."""
+    _ports.clear()
+    while _locks:
+        _locks.pop().close()
+
+
+os.register_at_fork(after_in_child=_forget_block)

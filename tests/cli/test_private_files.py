@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from ironkv.testing import Cluster, wait_for
+from ironkv.testing import Server, wait_for
 
 
 @pytest.fixture(autouse=True)
@@ -34,8 +34,7 @@ def readable(path: Path) -> list[str]:
 
 def test_data_directories_and_files_of_the_tools_are_private(tmp_path: Path) -> None:
     backup, exported = tmp_path / "monday.backup", tmp_path / "dump.rdb"
-    with Cluster(1, parent=tmp_path) as cluster:
-        node = cluster.nodes[0]
+    with Server(parent=tmp_path) as node:
         with node.connect() as client:
             client.call("SET", "secret", "value")
             client.call("CONFIG", "SET", "timeout", 77)

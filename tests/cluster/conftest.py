@@ -27,9 +27,3 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
 def shared_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     with Cluster(parent=tmp_path_factory.mktemp("shared"), settings=VERY_CALM) as running:
         yield running
-
-
-@pytest.fixture
-def lone_node(tmp_path: Path) -> Iterator[Cluster]:
-    with Cluster(1, parent=tmp_path) as running:
-        yield running

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import shutil
 import time
+from pathlib import Path
 
-from ironkv.testing import Cluster, wait_for
+from ironkv.testing import Cluster, Server, wait_for
 from tests.write_load import WriteLoad
 
 
@@ -57,15 +58,15 @@ def test_keys_that_expire_while_all_nodes_are_down_are_deleted(cluster: Cluster)
     wait_for(gone_everywhere, "brief is gone, lasting is not")
 
 
-def test_single_node_keeps_acknowledged_writes_after_sigkill(lone_node: Cluster) -> None:
-    node = lone_node.nodes[0]
-    with WriteLoad(lone_node.nodes, writers=16) as load:
-        load.wait_acknowledged(500)
-        node.kill()
-    lone_node.start()
-    with node.connect() as client:
-        assert load.check(client) == []
-        assert client.call("SET", "goes on", "1") == "OK"
+def test_single_node_keeps_acknowledged_writes_after_sigkill(tmp_path: Path) -> None:
+    with Server(parent=tmp_path) as node:
+        with WriteLoad([node], writers=16) as load:
+            load.wait_acknowledged(500)
+            node.kill()
+        node.start()
+        with node.connect() as client:
+            assert load.check(client) == []
+            assert client.call("SET", "goes on", "1") == "OK"
 
 
 def test_follower_whose_write_ahead_log_was_cut_forms_no_majority(cluster: Cluster) -> None:

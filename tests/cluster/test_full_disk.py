@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from ironkv.client.connection import ErrorReply
-from ironkv.testing import Cluster, Node, wait_for
+from ironkv.testing import Cluster, Node, Server, wait_for
 from tests.small_disk import small_disk
 
 SIZE_MB = 48
@@ -94,8 +94,7 @@ def test_only_writes_that_add_data_are_refused_at_the_reserve(node: Node) -> Non
 
 def test_deletes_free_space_although_the_snapshots_have_no_free_pages(disk: Path) -> None:
     settings = {**SETTINGS, "snapshot": {"after_journal_bytes": "1gb"}}
-    with Cluster(1, parent=disk, settings=settings) as cluster:
-        (node,) = cluster.nodes
+    with Server(parent=disk, settings=settings) as node:
         count, _ = fill(node, "key", 10_000)
         with node.connect(30) as client:
             client.call("DEL", *(f"key{number}" for number in range(20, count)))

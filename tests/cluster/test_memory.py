@@ -9,7 +9,7 @@ import pytest
 
 from ironkv.client.connection import Client, ErrorReply, info
 from ironkv.commands.admin.process_memory import WORTH_RETURNING
-from ironkv.testing import TIMEOUT, Cluster, Node, NodeSet, wait_for
+from ironkv.testing import TIMEOUT, Cluster, Node, NodeSet, Server, wait_for
 
 MB = 1 << 20
 COUNT = 24_000
@@ -30,8 +30,8 @@ LOADS = {
 
 @pytest.fixture(scope="module")
 def alone() -> Iterator[Node]:
-    with Cluster(1) as cluster:
-        yield cluster.nodes[0]
+    with Server() as server:
+        yield server
 
 
 def used(client: Client) -> int:

@@ -16,7 +16,7 @@ from ironkv.cli.__main__ import main
 from ironkv.config import sources
 from ironkv.http.auth import PROBES
 from ironkv.system import cgroups
-from ironkv.testing import Cluster
+from ironkv.testing import Server
 from tests.deploy.chart import CHART, PLAIN, helm, objects, plain
 from tests.deploy.test_deploy import image_environment
 
@@ -231,8 +231,7 @@ def test_command_of_the_backup_job_writes_a_backup(tmp_path: Path) -> None:
     """The test runs the job's command with other addresses and paths."""
     job = one(objects({**REQUIRED, "backup": {"enabled": True}}), "CronJob")["spec"]["jobTemplate"]
     shell, options, script = job["spec"]["template"]["spec"]["containers"][0]["command"]
-    with Cluster(1, parent=tmp_path) as lone:
-        node = lone.nodes[0]
+    with Server(parent=tmp_path) as node:
         with node.connect() as client:
             client.call("SET", "a", "b")
             client.call("CONFIG", "SET", "requirepass", "secret")

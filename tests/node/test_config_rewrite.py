@@ -13,7 +13,7 @@ import pytest
 from ironkv.config import settings as config
 from ironkv.errors import CommandError
 from ironkv.node.config_rewrite import rewrite, rewritten
-from ironkv.testing import Cluster
+from ironkv.testing import Server
 
 ROOT = Path(__file__).resolve().parents[2]
 TIMEOUT_5 = config.validate({"server": {"timeout": 5}})
@@ -81,8 +81,7 @@ def test_failed_rewrite_reports_an_error_and_changes_nothing(tmp_path: Path) -> 
 
 
 def test_node_restarts_with_the_rewritten_file(tmp_path: Path) -> None:
-    with Cluster(1, parent=tmp_path) as cluster:
-        node = cluster.nodes[0]
+    with Server(parent=tmp_path) as node:
         before = node.settings.config.read_text()
         os.chmod(node.settings.config, 0o600)
         with node.connect() as client:
@@ -94,7 +93,7 @@ def test_node_restarts_with_the_rewritten_file(tmp_path: Path) -> None:
         text = node.settings.config.read_text()
         assert tomllib.loads(text)["limits"] == {"maxclients": 500}
         node.stop()
-        cluster.start()
+        node.start()
         with node.connect() as client:
             assert client.call("CONFIG", "GET", "maxclients", "protected-mode", "timeout") == [
                 b"maxclients", b"500", b"protected-mode", b"no", b"timeout", b"0"

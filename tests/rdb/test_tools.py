@@ -19,7 +19,7 @@ from ironkv.cli.online import import_rdb, import_target
 from ironkv.keyspace.keyspace import Keyspace
 from ironkv.keyspace.values import Value
 from ironkv.rdb import file
-from ironkv.testing import Cluster, wait_for
+from ironkv.testing import Cluster, Server, wait_for
 from tests.commands.local import Local
 from tests.commands.oracle import running_oracle
 from tests.commands.wire import meaning
@@ -186,8 +186,7 @@ def test_import_needs_the_password_of_the_node(tmp_path: Path, capsys: pytest.Ca
         local.do(command)
     consumer = local.keyspace.database(0).find(b"s").groups[b"g"].consumers[b"c"]  # type: ignore[union-attr]
     consumer.active_ms -= 77_000
-    with Cluster(1, parent=tmp_path) as cluster:
-        node = cluster.nodes[0]
+    with Server(parent=tmp_path) as node:
         address = [str(_written_as_by_72(tmp_path / "in.rdb", local)), "--port", str(node.settings.port)]
         with node.connect() as client:
             client.call("CONFIG", "SET", "requirepass", "secret")

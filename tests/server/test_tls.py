@@ -4,13 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import select
 import signal
 import socket
 import ssl
-import subprocess
-import sys
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -20,9 +17,10 @@ import pytest
 import trustme
 
 from ironkv.client.connection import encode
+from ironkv.local.processes import Process
 from ironkv.peers import links
 from ironkv.system import tls
-from ironkv.testing import free_ports
+from ironkv.testing import Server, free_ports
 from tests.peers.test_links import TIMEOUT_S, End, run, until
 
 PING = b"PING\r\n"
@@ -56,32 +54,17 @@ def authority(tmp_path: Path) -> Authority:
 
 
 @contextlib.contextmanager
-def node(path: Path, files: tls.Files, **settings: str) -> Iterator[tuple[subprocess.Popen[bytes], int, int]]:
+def node(path: Path, files: tls.Files, **environment: str) -> Iterator[tuple[Process, int, int]]:
     """Run a single node and yield (process, plain port, TLS port)."""
-    plain, encrypted = free_ports(2)
-    environ = {
-        "IRONKV_NODE_DATA_DIR": str(path / "data"), "IRONKV_SERVER_PORT": str(plain),
-        "IRONKV_TLS_PORT": str(encrypted), "IRONKV_TLS_CERT_FILE": files.certificate,
-        "IRONKV_TLS_KEY_FILE": files.key, "IRONKV_TLS_CA_CERT_FILE": files.authority,
-        "IRONKV_TLS_AUTH_CLIENTS": files.clients, "IRONKV_HTTP_ENABLED": "false", **settings,
+    (encrypted,) = free_ports(1)
+    section = {
+        "port": encrypted, "cert_file": files.certificate, "key_file": files.key,
+        "ca_cert_file": files.authority, "auth_clients": files.clients,
     }  # fmt: skip
-    process = subprocess.Popen(
-        [sys.executable, "-m", "ironkv"], env={**os.environ, **environ}, stderr=subprocess.PIPE
-    )
-    try:
-        wait_for(lambda: answers(plain) or has_ended(process))
-        yield process, plain, encrypted
-    finally:
-        process.kill()
-        process.communicate()
-
-
-def has_ended(process: subprocess.Popen[bytes]) -> bool:
-    """Fail with the process's error output if it has ended."""
-    if process.poll() is not None:
-        assert process.stderr is not None
-        pytest.fail(f"the node ended with status {process.returncode}\n{process.stderr.read().decode()}")
-    return False
+    with Server(parent=path, settings={"tls": section}, environment=environment) as server:
+        process = server.process()
+        assert process is not None
+        yield process, server.port, encrypted
 
 
 def wait_for(reached: Callable[[], Any]) -> None:
@@ -141,7 +124,7 @@ def test_client_certificates_and_changes_of_tls_settings(tmp_path: Path, authori
             assert configure(plain, "tls-auth-clients", "no") == b"+OK\r\n"
             wait_for(lambda: answers(port, client(authority, stranger.files("client.example"))))
             authority.files("127.0.0.1")  # overwrites the node's files
-            process.send_signal(signal.SIGHUP)
+            process.send(signal.SIGHUP)
             wait_for(lambda: answers(port, client(authority)) not in (None, before))
             kept.sendall(PING)
             assert kept.recv(100) == b"+PONG\r\n", "who is there stays"

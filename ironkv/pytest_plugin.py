@@ -1,0 +1,48 @@
+"""Fixtures for pytest: `ironkv_url`, `ironkv_server` and `ironkv_cluster`.
+
+pytest loads this module in every run where IronKV is installed. So it lies outside `ironkv.testing`, and
+imports that package only when a test uses a fixture.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+import pytest
+
+if TYPE_CHECKING:
+    from ironkv.testing import Cluster, Sections, Server
+
+
+@pytest.fixture(scope="session")
+def ironkv_settings() -> Sections:
+    """Return the settings of `ironkv_server` and `ironkv_cluster`: none, unless this is overridden."""
+    return {}
+
+
+@pytest.fixture(scope="session")
+def ironkv_server(ironkv_settings: Sections) -> Iterator[Server]:
+    """Run one IronKV server for all tests; with xdist, one per worker. It keeps data between tests."""
+    from ironkv.testing import Server
+
+    with Server(settings=ironkv_settings) as server:
+        yield server
+
+
+@pytest.fixture
+def ironkv_url(ironkv_server: Server) -> str:
+    """Return the URL of `ironkv_server`, emptied for this test: `redis://127.0.0.1:PORT`."""
+    ironkv_server.resume()  # an earlier test may have paused or killed it
+    ironkv_server.start()
+    ironkv_server.flush()
+    return ironkv_server.url
+
+
+@pytest.fixture
+def ironkv_cluster(ironkv_settings: Sections) -> Iterator[Cluster]:
+    """Run a new IronKV cluster of three nodes for this test."""
+    from ironkv.testing import Cluster
+
+    with Cluster(3, settings=ironkv_settings) as cluster:
+        yield cluster

@@ -1,0 +1,112 @@
+"""ironkv.testing and the pytest plugin, as their users see them."""
+
+from __future__ import annotations
+
+import importlib.metadata
+import os
+import re
+import signal
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+import redis
+
+from ironkv.local.processes import Process
+from ironkv.testing import Cluster, Server, wait_for
+
+ROOT = Path(__file__).resolve().parents[2]
+EXAMPLES = re.findall(r"```python\n(.*?)```", (ROOT / "docs/guides/testing.md").read_text(), re.DOTALL)
+ABANDONING = """
+import os, sys, threading
+from pathlib import Path
+from ironkv.testing import Server
+server = Server(parent=Path(sys.argv[1]))
+starter = threading.Thread(target=server.start)
+starter.start()
+starter.join()
+server.flush()
+server.pause()
+if not os.fork():
+    os.setsid()
+    os.close(1)
+    sys.stdin.read()
+    os._exit(0)
+pid = server.process().pid
+print(pid, os.getpgid(pid), flush=True)
+if sys.argv[2] == "killed":
+    sys.stdin.read()
+"""
+"""A test run that never closes its server. The server is paused, and a fork of the run lives longer."""
+
+
+@pytest.mark.parametrize("example", EXAMPLES, ids=lambda text: re.findall(r"def (\w+)", text)[0])
+def test_examples_of_the_guide(example: str, request: pytest.FixtureRequest) -> None:
+    names: dict[str, Any] = {}
+    exec(example, names)
+    (test,) = (value for name, value in names.items() if name.startswith("test_"))
+    test(*map(request.getfixturevalue, test.__code__.co_varnames[: test.__code__.co_argcount]))
+
+
+@pytest.mark.parametrize(
+    "leave", [Server.pause, Server.kill, lambda server: None], ids=["pause", "kill", "run"]
+)
+def test_each_test_gets_an_empty_server(ironkv_url: str, ironkv_server: Server, leave: Any) -> None:
+    with redis.Redis.from_url(ironkv_url, db=3) as client:
+        assert client.incr("key") == 1
+        client.function_load("#!lua name=a\nredis.register_function('f', function() return 1 end)")
+    leave(ironkv_server)
+
+
+def test_a_cluster_has_another_leader_after_its_leader_is_killed(ironkv_cluster: Cluster) -> None:
+    ironkv_cluster.write("SET", "key", "kept")
+    killed = ironkv_cluster.kill_leader()
+    assert killed.process() is None
+    assert ironkv_cluster.url != killed.url
+    assert ironkv_cluster.write("GET", "key") == b"kept"
+
+
+@pytest.mark.parametrize("kind", [Server, Cluster])
+def test_a_failed_start_is_reported_at_once_and_leaves_nothing(kind: Any, tmp_path: Path) -> None:
+    with (
+        pytest.raises(RuntimeError, match=r"did you mean limits\.maxmemory"),
+        kind(parent=tmp_path, settings={"limits": {"maxmemmory": 1}}),
+    ):
+        pass
+    assert not any(tmp_path.iterdir())
+
+
+def test_the_url_has_the_password(tmp_path: Path) -> None:
+    password = 'a"b\\/@ é'
+    server = Server(parent=tmp_path, settings={"server": {"requirepass": password}})
+    assert redis.connection.parse_url(server.url)["password"] == password
+
+
+@pytest.mark.parametrize("end", ["killed", "returns"])
+def test_nothing_outlives_the_test_run(tmp_path: Path, end: str) -> None:
+    command = [sys.executable, "-c", ABANDONING, str(tmp_path), end]
+    with subprocess.Popen(
+        command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True
+    ) as run:
+        assert run.stdout is not None
+        node, watchdog = map(int, run.stdout.readline().split())
+        if end == "killed":
+            os.killpg(run.pid, signal.SIGKILL)
+        run.wait()
+        wait_for(lambda: not Process.seen(node) and not Process.seen(watchdog), "the processes have ended")
+        wait_for(lambda: not any(tmp_path.iterdir()), "the directory is deleted")
+
+
+def test_the_plugin_is_registered_and_imports_nothing_else() -> None:
+    assert importlib.metadata.entry_points(group="pytest11")["ironkv"].value == "ironkv.pytest_plugin"
+    code = (
+        "import sys, pytest; old = {*sys.modules}; import ironkv.pytest_plugin; print(*{*sys.modules} - old)"
+    )
+    imported = subprocess.check_output([sys.executable, "-c", code], cwd=ROOT, text=True).split()
+    assert sorted(imported) == ["ironkv", "ironkv.pytest_plugin"]
+
+
+def test_the_code_under_test_is_not_rewritten() -> None:
+    assert "@pytest_ar" not in vars(sys.modules[Server.__module__])
