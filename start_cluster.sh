@@ -2,7 +2,7 @@
 # Starts, stops and shows the three nodes of config/node*.toml on this machine: ./start_cluster.sh help
 #
 # This script finds or installs a suitable Python, then runs `ironkv cluster`.
-# IRONKV_START_PYTHON is the interpreter to use instead of .venv.
+# IRONKV_START_PYTHON is the interpreter to use instead of .venv, and IRONKV_START_DIR the directory instead of this one.
 set -euo pipefail
 
 root=$(cd -- "$(dirname -- "${BASH_SOURCE[0]}")" && pwd)
@@ -19,6 +19,7 @@ case ${1:-help} in
         ;;
 esac
 
+export IRONKV_START_DIR=${IRONKV_START_DIR:-$root}
 export PYTHONUTF8=1 PYTHONPATH=$root${PYTHONPATH:+:$PYTHONPATH}
 [[ ${1:-help} != help ]] || set -- --help
 exec "$python" -m ironkv.cli cluster "$@"

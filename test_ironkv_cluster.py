@@ -42,7 +42,8 @@ if __name__ == "__main__":
     _enter_environment()
 
 from bench import connections  # noqa: E402
-from ironkv.cli.local import smoke_test, start_cluster  # noqa: E402 - available only inside .venv
+from ironkv.cli.local import smoke_test, status  # noqa: E402 - available only inside .venv
+from ironkv.cli.local.directory import VARIABLE, ClusterDirectory  # noqa: E402
 from ironkv.client.connection import Client, Reply, encode, info  # noqa: E402
 from ironkv.local.nodes import FOLLOWER, LEADER, Node  # noqa: E402
 from ironkv.testing import Cluster, NodeSet, wait_for  # noqa: E402
@@ -560,7 +561,8 @@ def main(arguments: Sequence[str]) -> int:
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # so that the temporary cluster is stopped
     connections.descriptors()  # before the temporary nodes start, because they inherit the limit
     with contextlib.ExitStack() as stack:
-        running = None if options.own else start_cluster.configured()
+        directory = ClusterDirectory(Path(os.environ.pop(VARIABLE, "") or ROOT).resolve())
+        running = None if options.own else directory.open()
         own = running is None or not any(running.facts().values())
         if running is None or own:
             print("starting a temporary cluster …", flush=True)
@@ -570,7 +572,7 @@ def main(arguments: Sequence[str]) -> int:
             cluster = running
             if cluster.leader() is None:
                 print("✗ the running cluster has no leader; this is ./start_cluster.sh status:\n")
-                start_cluster.status([])
+                status.show(cluster)
                 return 1
         print(f"checking {', '.join(f'{node.id} at {node.address}' for node in cluster.nodes)}\n", flush=True)
         on = Subject(cluster, f"ironkv-check:{secrets.token_hex(4)}:")

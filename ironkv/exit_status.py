@@ -21,7 +21,7 @@ MEANINGS: Final = {
     USAGE: "wrong usage, or invalid settings",
     NO_INPUT: "a file or a data directory does not exist",
     UNAVAILABLE: "a node does not answer, or a port or a directory is in use",
-    FAULT: "data is damaged, or the state is in doubt",
+    FAULT: "a file is damaged or of another format, or a node's state is in doubt",
     NO_PERMISSION: "a password is missing or wrong, or a file may not be accessed",
     INTERRUPTED: "interrupted by Ctrl-C",
 }

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import argparse
+import contextlib
 import difflib
+import os
 import re
+import sys
 import textwrap
 from collections.abc import Callable, Iterable
 from pathlib import Path
@@ -48,8 +51,14 @@ class Parser(argparse.ArgumentParser):
         )
         self.set_defaults(program=prog)
 
+    def _check_value(self, action: argparse.Action, value: object) -> None:
+        if action.choices is not None and value not in action.choices:
+            choices = [*map(str, action.choices)]
+            hint = suggestion(str(value), choices) or f": choose from {', '.join(choices)}"
+            raise argparse.ArgumentError(action, f"invalid choice {value!r}{hint}")
+
     def error(self, message: str) -> NoReturn:
-        self.exit(exit_status.USAGE, f"{self.prog}: error: {message} (see `{self.prog} --help`)\n")
+        self.exit(exit_status.USAGE, f"{self.prog}: error: {one_line(message)} (see `{self.prog} --help`)\n")
 
 
 def add_command(
@@ -69,12 +78,22 @@ def add_json(parser: argparse.ArgumentParser) -> None:
     )
 
 
+def commentary(options: argparse.Namespace) -> contextlib.AbstractContextManager[object]:
+    """Return a context for printing lines for people. With --json they go to stderr."""
+    return contextlib.redirect_stdout(sys.stderr if options.json else sys.stdout)
+
+
 def add_quiet(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("-q", "--quiet", action="store_true", help="do not show progress")
 
 
 def add_directory(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("directory", type=path, metavar="DIR", help="data directory of a stopped node")
+
+
+def one_line(message: str) -> str:
+    """Escape the line breaks and other control characters that a message may quote from its input."""
+    return "".join(each if each.isprintable() else ascii(each)[1:-1] for each in message)
 
 
 def suggestion(word: str, known: Iterable[str]) -> str:
@@ -144,9 +163,13 @@ class NodeDirectories(argparse.Action):
             node, new = name(node), path(directory)
         except argparse.ArgumentTypeError:
             raise argparse.ArgumentError(self, "must have the form ID=DIR") from None
-        here, others = new.resolve(), [each.resolve() for each in nodes.values()]
+        here, others = _real(new), [_real(each) for each in nodes.values()]
         if node in nodes or here in others:
             raise argparse.ArgumentError(self, "each id and each directory may be given only once")
         if any(here in other.parents or other in here.parents for other in others):
             raise argparse.ArgumentError(self, "a directory cannot be inside another one")
         setattr(options, self.dest, {**nodes, node: new})
+
+
+def _real(path: Path) -> Path:
+    return Path(os.path.realpath(path))  # `Path.resolve` raises RuntimeError for a loop of links

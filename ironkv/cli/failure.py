@@ -9,8 +9,9 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from ironkv import exit_status
+from ironkv.cli.arguments import one_line
 from ironkv.client.access import Unreachable
-from ironkv.client.connection import ErrorReply, ProtocolFault
+from ironkv.client.connection import PASSWORDS, ErrorReply, ProtocolFault
 from ironkv.errors import IronKVError
 
 _LOGIN: Final = re.compile(r"\b(NOAUTH|WRONGPASS|NOPERM)\b")
@@ -47,11 +48,19 @@ def guarded(program: str, run: Callable[[], int]) -> int:
     except Exception as error:
         if not _is_expected(error) and sys.flags.dev_mode:
             raise
+        _flush_or_drop()
         if isinstance(error, BrokenPipeError):  # | head
-            os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
             return 0
-        print(f"{program}: error: {_describe(error)}", file=sys.stderr)
+        print(f"{program}: error: {one_line(_describe(error))}", file=sys.stderr)
         return _status_of(error)
+
+
+def _flush_or_drop() -> None:
+    """Flush stdout. If it is broken or full, drop its data, or else Python would complain again at exit."""
+    try:
+        sys.stdout.flush()
+    except OSError:
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
 def _is_of_lmdb(error: BaseException) -> bool:
@@ -74,6 +83,10 @@ def _describe(error: Exception) -> str:
         return f"{error.filename}: {error.strerror}" if error.filename else error.strerror
     if _is_other_server(str(error)):
         return "this server is Redis, not an IronKV node: name a node with -h and -p"
+    if isinstance(error, ProtocolFault):
+        return f"{error}: is this the client port of a node?"
+    if "NOAUTH" in str(error):
+        return f"the node requires a password (NOAUTH): set {PASSWORDS[0]}, or use -a or --askpass"
     return str(error)
 
 
@@ -84,12 +97,16 @@ def _causes(error: BaseException) -> Iterator[BaseException]:
     yield error
 
 
+def is_rejected_login(error: Exception) -> bool:
+    return _LOGIN.search(str(error)) is not None
+
+
 def _status_of(error: Exception) -> int:
     if isinstance(error, Refused) and error.status is not None:
         return error.status
     if not _is_expected(error):
         return exit_status.FAULT
-    if _LOGIN.search(str(error)):
+    if is_rejected_login(error):
         return exit_status.NO_PERMISSION
     for cause in _causes(error):
         match cause:

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import argparse
 import json
+import sys
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from rich.console import Console, RenderableType
-from rich.progress import BarColumn, Progress, TextColumn, TimeRemainingColumn
+from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn, TimeRemainingColumn
 from rich.table import Table
 from rich.text import Text
 
@@ -18,8 +20,11 @@ from ironkv.resp.quoting import quoted as quoted
 
 out: Final = Console(highlight=False)
 _errors: Final = Console(stderr=True, highlight=False)
-Report = Callable[[str, float], None]
-"""Receiver of progress: what is being done, and the completed share from 0 to 1."""
+Report = Callable[[str, float | None], None]
+"""Receiver of progress: the stage, with details after a colon, and its share from 0 to 1 if that is known."""
+LINE_S: Final = 5.0
+BAR_S: Final = 0.1
+"""Seconds between two lines about the progress, and between two updates of its bar."""
 
 
 def line(text: str) -> None:
@@ -32,29 +37,44 @@ def styled(marked: str, plain: str, style: str) -> Text:
     return Text.assemble((marked, style), plain)
 
 
-def must_exist(path: Path) -> Path:
-    """Return `path`. Raises FileNotFoundError if it does not exist."""
-    if not path.exists():
-        raise FileNotFoundError(f"{path}: no such file or directory")
-    return path
+class _Progress:
+    """Progress on stderr: a bar on a terminal, and otherwise a line every few seconds."""
+
+    def __init__(self, bars: Progress) -> None:
+        self._bars = bars
+        self._stage, self._task = "", bars.add_task("", visible=False)
+        self._began = time.monotonic()
+        self._next = self._began + (LINE_S if bars.disable else 0)
+
+    def __call__(self, doing: str, done: float | None) -> None:
+        now, stage = time.monotonic(), doing.partition(":")[0]
+        if stage != self._stage:
+            self._bars.remove_task(self._task)
+            self._task = self._bars.add_task(doing, total=None if done is None else 1.0)
+            self._stage, self._began = stage, now
+        if now < self._next:
+            return
+        if self._bars.disable:
+            self._next = now + LINE_S
+            left = f", {done:.0%}, {(now - self._began) * (1 / done - 1):.0f} s left" if done else ""
+            print(f"{doing}{left}", file=sys.stderr)
+        else:
+            self._next = now + BAR_S
+            self._bars.update(self._task, description=doing, completed=done or 0.0)
 
 
 @contextmanager
 def progress(quiet: bool) -> Iterator[Report]:
-    """Show a progress bar on stderr, if stderr is a terminal."""
-    if quiet or not _errors.is_terminal:
+    """Yield the receiver of a subcommand's progress. Nothing else may be printed on stdout meanwhile."""
+    if quiet:
         yield lambda doing, done: None
         return
-    columns = TextColumn("{task.description}"), BarColumn(), TextColumn("{task.percentage:.0f} %")
-    with Progress(*columns, TimeRemainingColumn(), console=_errors, transient=True) as bars:
-        tasks: dict[str, Any] = {}
-
-        def report(doing: str, done: float) -> None:
-            if doing not in tasks:
-                tasks[doing] = bars.add_task(doing, total=1.0)
-            bars.update(tasks[doing], completed=done)
-
-        yield report
+    columns = TextColumn("{task.description}", markup=False), BarColumn(), TaskProgressColumn()
+    with Progress(
+        *columns, TimeRemainingColumn(), console=_errors, transient=True, redirect_stdout=False,
+        disable=not _errors.is_terminal,
+    ) as bars:  # fmt: skip
+        yield _Progress(bars)
 
 
 def report(shown: RenderableType) -> None:
@@ -67,6 +87,14 @@ def report(shown: RenderableType) -> None:
 def as_json(document: object) -> None:
     """Print one JSON document on stdout. Bytes are quoted as in redis-cli."""
     print(json.dumps(document, indent=1, default=_plain), flush=True)
+
+
+def result(options: argparse.Namespace, text: str, **facts: object) -> None:
+    """Print the result of a subcommand: `facts` with --json, and otherwise `text`."""
+    if options.json:
+        as_json(facts)
+    else:
+        line(text)
 
 
 def _plain(value: object) -> object:

@@ -102,6 +102,17 @@ def build_parser(only: Collection[str] = SUBCOMMANDS) -> argparse.ArgumentParser
     return parser
 
 
+def subparsers(parser: argparse.ArgumentParser) -> dict[str, argparse.ArgumentParser]:
+    """Return the parsers of all subcommands by their names, such as `members` and `members add`."""
+    found = {}
+    for action in parser._actions:
+        if isinstance(action, argparse._SubParsersAction):
+            for name, command in action.choices.items():
+                found[name] = command
+                found |= {f"{name} {below}": each for below, each in subparsers(command).items()}
+    return found
+
+
 def parse(words: Sequence[str]) -> argparse.Namespace:
     """Return the options of a command line. `options.run(options)` executes it.
 

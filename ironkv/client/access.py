@@ -4,9 +4,13 @@ from __future__ import annotations
 
 import ssl
 from dataclasses import dataclass, replace
+from typing import Final
 
-from ironkv.client.connection import Client, ErrorReply, mapped, maps
+from ironkv.client.connection import Client, ErrorReply, ProtocolFault, mapped, maps
 from ironkv.system import tls
+
+CONNECT_S: Final = 10.0
+"""Maximum seconds for connecting and logging in, however long the commands may take."""
 
 
 class Unreachable(OSError):
@@ -53,11 +57,12 @@ class Access:
         where = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
         client: Client | None = None
         try:
-            client = Client(host, port, timeout, self.context, self.sni)
+            client = Client(host, port, min(timeout, CONNECT_S), self.context, self.sni)
             self._check(client, host, name or self.name)
             if self.password is not None:
                 client.authenticate(self.password, self.user)
-        except (OSError, ErrorReply) as error:
+            client.socket.settimeout(timeout)
+        except (OSError, ErrorReply, ProtocolFault) as error:
             if client is not None:
                 client.close()
             loads = isinstance(error, ErrorReply) and error.code == "LOADING"

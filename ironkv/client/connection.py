@@ -42,7 +42,7 @@ Reply = str | bytes | int | float | bool | None | ErrorReply | list["Reply"] | d
 
 def encode(arguments: Iterable[Argument]) -> bytes:
     """Encode one command as RESP."""
-    parts = [a if isinstance(a, bytes) else str(a).encode() for a in arguments]
+    parts = [a if isinstance(a, bytes) else str(a).encode("utf-8", "surrogateescape") for a in arguments]
     return b"*%d\r\n" % len(parts) + b"".join([b"$%d\r\n%b\r\n" % (len(p), p) for p in parts])
 
 
@@ -100,11 +100,20 @@ class Client:
         self.send_raw(b"".join([encode(c) for c in commands]))
 
     def send_raw(self, data: bytes) -> None:
-        self.socket.sendall(data)
+        try:
+            self.socket.sendall(data)
+        except BrokenPipeError:  # a program takes that for a closed standard output, which is no failure
+            raise ConnectionResetError("the server closed the connection") from None
 
     def read(self) -> Reply:
         """Read one reply. Error replies are returned, not raised. Raises ProtocolFault, OSError."""
         line = self._line()
+        try:
+            return self._reply(line)
+        except ValueError:
+            raise ProtocolFault(f"not a RESP reply: {line[:80]!r}") from None
+
+    def _reply(self, line: bytes) -> Reply:
         kind, rest = line[:1], line[1:]
         match kind:
             case b"+":
@@ -133,7 +142,7 @@ class Client:
                 return int(rest)
             case b"!":
                 return ErrorReply(self._exactly(int(rest)).decode("utf-8", "surrogateescape"))
-        raise ProtocolFault(f"not a RESP reply: {line[:80]!r}")
+        raise ValueError(kind)
 
     def closed_by_server(self) -> bool:
         """Wait until the server closes the connection. Return False on received data or a timeout."""
@@ -170,12 +179,16 @@ class Client:
 
 def mapped(reply: Any) -> dict[str, Any]:
     """Decode a map reply into strings. RESP2 sends a map as a flat list of keys and values."""
+    if not (isinstance(reply, dict) or (isinstance(reply, list) and len(reply) % 2 == 0)):
+        raise ProtocolFault(f"not a map: {reply!r:.80}")
     pairs = reply.items() if isinstance(reply, dict) else zip(reply[::2], reply[1::2], strict=True)
     return {_text(key): _text(value) for key, value in pairs}
 
 
 def maps(reply: Any) -> list[dict[str, Any]]:
     """Decode a list of map replies."""
+    if not isinstance(reply, list):
+        raise ProtocolFault(f"not a list: {reply!r:.80}")
     return [mapped(each) for each in reply]
 
 

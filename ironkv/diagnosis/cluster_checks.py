@@ -63,25 +63,25 @@ def _reach(nodes: Sequence[NodeStatus], up: Sequence[NodeStatus]) -> Iterator[Fi
     result = _result(len(voters), len(voters & {*hidden, *(node.id for node in up)}))
     for node in nodes:
         if node.id in hidden:
-            yield warning("reach", f"{node.id} runs, but does not answer: {node.why}")
+            yield warning("nodes", f"{node.id} runs, but does not answer: {node.why}")
         elif node.why and not seen[node.id]:
-            yield trouble("reach", f"{node.id} does not answer: {node.why}. {result}")
+            yield trouble("nodes", f"{node.id} does not answer: {node.why}. {result}")
         elif node.why:
             since = max(view.get("offline_since") or 0 for view in seen[node.id]) or None
             when = f" since {SINCE}" if since else ""
             follows = "It has no vote yet, so writes do not need it" if node.id in learners else result
-            yield trouble("reach", f"{node.id} is down{when}. {follows}. {_how_to_start(node, up)}", since)
+            yield trouble("nodes", f"{node.id} is down{when}. {follows}. {_how_to_start(node, up)}", since)
     if len(nodes) == 1:
         yield warning(
-            "reach", "this is the only node: if it fails, nothing is served, and its disk has the only copy"
+            "nodes", "this is the only node: if it fails, nothing is served, and its disk has the only copy"
         )
     elif len(voters) % 2 == 0:
         yield warning(
-            "reach",
+            "nodes",
             f"{len(voters)} nodes tolerate no more failures than {len(voters) - 1} nodes: use an odd number",
         )
     elif len(up) == len(nodes):
-        yield fine("reach", f"all {len(nodes)} nodes answer")
+        yield fine("nodes", f"all {len(nodes)} nodes answer")
 
 
 def _result(count: int, up: int) -> str:
@@ -89,7 +89,9 @@ def _result(count: int, up: int) -> str:
     spare = up - (count // 2 + 1)
     if spare < 0:
         return f"Nothing can be written: only {up} of {count} nodes {'is' if up == 1 else 'are'} up"
-    return "If one more fails, writes stop" if spare == 0 else f"Writes go on until {spare + 1} more are down"
+    return (
+        "If one more fails, writes stop" if spare == 0 else f"Writes continue until {spare + 1} more are down"
+    )
 
 
 def _how_to_start(node: NodeStatus, up: Sequence[NodeStatus]) -> str:

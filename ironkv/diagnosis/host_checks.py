@@ -43,12 +43,12 @@ def _well(subject: str, reporting: Sequence[NodeStatus]) -> str:
     if subject == "disk speed":
         worst = max(node.number("host_journal_p99_usec") for node in reporting)
         return f"99 % of the journal's writes took {worst / 1000:.1f} ms or less, flushes included"
-    if subject == "disk room":
+    if subject == "disk space":
         fullest = min(reporting, key=lambda node: node.number("host_disk_free"))
-        return f"{size(fullest.number('host_disk_free'))} free at least, {size(_reserve(fullest))} of it in reserve"
+        return f"at least {size(fullest.number('host_disk_free'))} free, of which {size(_reserve(fullest))} is reserved"
     return {"limits": "open files and address space are sufficient", "memory": "sufficient, and not swapped out",
             "disk": "/".join(sorted({node.info.get("host_disk_filesystem", "unknown") for node in reporting})),
-            "kernel": "settings are suitable", "loop": "no node is blocked"}[subject]  # fmt: skip
+            "kernel": "settings are suitable", "event loop": "no node is blocked"}[subject]  # fmt: skip
 
 
 def _limits(node: NodeStatus) -> Iterator[Finding]:
@@ -148,16 +148,18 @@ def _room(node: NodeStatus) -> Iterator[Finding]:
         return
     if free < 2 * reserve:
         yield trouble(
-            "disk room",
+            "disk space",
             f"{node.id} has {size(free)} left. Below {size(reserve)} it rejects commands that add data",
         )
     elif free < held + reserve:
         yield warning(
-            "disk room",
+            "disk space",
             f"{node.id} has {size(free)} left. The next snapshot may need {size(held)} before the last one is deleted",
         )
     elif free < 0.1 * whole:
-        yield warning("disk room", f"{node.id} has {size(free)} left, {100 * free / whole:.0f} % of the disk")
+        yield warning(
+            "disk space", f"{node.id} has {size(free)} left, {100 * free / whole:.0f} % of the disk"
+        )
 
 
 def _reserve(node: NodeStatus) -> int:
@@ -193,7 +195,7 @@ def _loop(node: NodeStatus) -> Iterator[Finding]:
     late = node.number("host_loop_late_p99_usec")
     if late > LATE_US:
         yield warning(
-            "loop",
+            "event loop",
             f"{node.id}'s event loop is often blocked for {late / 1000:.0f} ms or more. Look for slow commands (SLOWLOG GET) or a "
             "lack of processor time",
         )
@@ -204,7 +206,7 @@ CHECKS: Final[dict[str, Callable[[NodeStatus], Iterator[Finding]]]] = {
     "memory": _memory,
     "disk": _disk,
     "disk speed": _speed,
-    "disk room": _room,
+    "disk space": _room,
     "kernel": _kernel,
-    "loop": _loop,
+    "event loop": _loop,
 }

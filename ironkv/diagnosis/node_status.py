@@ -31,7 +31,7 @@ class NodeStatus:
     @property
     def role(self) -> str:
         if self.why:
-            return "out of reach"
+            return "unreachable"
         return "loading" if self.loading else self.info.get("raft_role", "unknown")
 
     @property

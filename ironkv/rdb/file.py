@@ -16,7 +16,7 @@ Reader and writer hold one key in memory at a time.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import BinaryIO, Final, NamedTuple
+from typing import TYPE_CHECKING, BinaryIO, Final, NamedTuple
 
 from ironkv.keyspace.values import Value
 from ironkv.rdb.checksum import crc64
@@ -34,6 +34,8 @@ from ironkv.rdb.versions import (
 )
 from ironkv.rdb.writer import INT64, length, string
 
+if TYPE_CHECKING:
+    from _typeshed import SupportsWrite
 MAGIC: Final = b"REDIS"
 VALKEY_MAGIC: Final = b"VALKEY"
 HEAD_BYTES: Final = 9
@@ -253,7 +255,7 @@ def verify(stream: BinaryIO) -> None:
 
 
 def write(
-    stream: BinaryIO,
+    stream: SupportsWrite[bytes],
     items: Iterable[tuple[int, bytes, Value, int | None]],
     *,
     aux: Mapping[str, str] | None = None,

@@ -11,7 +11,7 @@ import pytest
 
 from ironkv.cli.__main__ import main
 from ironkv.cli.offline import restore
-from ironkv.cli.offline.backup_file import Reader, Writer
+from ironkv.cli.offline.backup_file import Writer, opened
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.client.connection import Client, ErrorReply
 from ironkv.errors import Fault
@@ -97,7 +97,7 @@ def test_backup_and_journal_restore_a_point_in_time(
                 client.call("INCR", "counter")
         node.terminate()
         node.stop()
-        with Reader(file) as reader:
+        with opened(file) as reader:
             index = reader.header.manifest.index
         capsys.readouterr()
         words = ["--cluster", "c2", "--journal", str(node.data_dir), "--json"]
@@ -117,16 +117,16 @@ def test_backup_and_journal_restore_a_point_in_time(
         assert main(["restore", str(file), *words, "--into", f"n={tmp_path / 'r3'}"]) == 0
         assert counter(tmp_path / "r3") == b"10"
         assert (
-            main(["restore", str(file), *words, "--into", f"n={tmp_path / 'r4'}", "--at", "yesterday"]) == 70
+            main(["restore", str(file), *words, "--into", f"n={tmp_path / 'r4'}", "--at", "yesterday"]) == 64
         )
         for at in (str(index - 1), "99999", "2001-01-01T00:00:00Z"):
-            assert main(["restore", str(file), *words, "--into", f"n={tmp_path / 'r5'}", "--at", at]) == 70
+            assert main(["restore", str(file), *words, "--into", f"n={tmp_path / 'r5'}", "--at", at]) == 1
         assert not (tmp_path / "r5").exists()
     with Cluster(1, parent=tmp_path, settings={"cluster": {"name": "foreign"}}) as cluster:
         cluster.nodes[0].terminate()
         cluster.nodes[0].stop()
         words = ["--cluster", "c2", "--journal", str(cluster.nodes[0].data_dir)]
-        assert main(["restore", str(file), *words, "--into", f"n={tmp_path / 'r6'}"]) == 70
+        assert main(["restore", str(file), *words, "--into", f"n={tmp_path / 'r6'}"]) == 1
 
 
 def counter(path: Path) -> bytes:
@@ -153,7 +153,7 @@ def test_every_flipped_or_missing_byte_is_detected(file: Path, tmp_path: Path) -
     for place in range(len(data)):
         for spoiled in (data[:place], data[:place] + bytes([data[place] ^ 1]) + data[place + 1 :]):
             damaged.write_bytes(spoiled)
-            with pytest.raises(Fault), Reader(damaged) as reader:
+            with pytest.raises(Fault), opened(damaged) as reader:
                 list(reader.records())
     for place in range(len(data)):
         damaged.write_bytes(data[:place] + bytes(len(data) - place))
@@ -164,7 +164,7 @@ def test_every_flipped_or_missing_byte_is_detected(file: Path, tmp_path: Path) -
 
 def test_missing_record_is_detected_despite_valid_checksums(file: Path, tmp_path: Path) -> None:
     """All checksums of the file are valid. Only the digest of the state reveals the loss."""
-    with Reader(file) as reader:
+    with opened(file) as reader:
         header, records = reader.header, [record for batch in reader.records() for record in batch]
     for place in range(len(records)):
         lacking = tmp_path / f"lacking{place}"
@@ -179,9 +179,9 @@ def test_missing_record_is_detected_despite_valid_checksums(file: Path, tmp_path
 def test_invalid_arguments_and_occupied_directories_are_refused(file: Path, tmp_path: Path) -> None:
     into = ["--into", f"n={tmp_path / 'x'}"]
     assert main(["restore", str(tmp_path / "nowhere"), "--cluster", "c2", *into]) == 66
-    with Reader(file) as reader:
+    with opened(file) as reader:
         name = reader.header.cluster
-    assert main(["restore", str(file), "--cluster", name, *into]) == 70
+    assert main(["restore", str(file), "--cluster", name, *into]) == 1
     assert main(["restore", str(file), "--cluster", name, *into, "--same-name"]) == 0
     assert main(["restore", str(file), "--cluster", "c2", *into]) == 1, "not empty"
     shutil.rmtree(tmp_path / "x")

@@ -43,11 +43,11 @@ def test_compaction_folds_the_log_and_frees_disk_space(
     digest, applied = slot_codec.digest_of_keyspace(builder.machine.keyspace), builder.machine.applied
     path = builder.stop()
     assert main(["compact", str(path), "--dry-run"]) == 0
-    assert "would fold" in capsys.readouterr().out
+    assert "would replace" in capsys.readouterr().out
     assert main(["compact", str(path), "--json"]) == 0
     facts = json.loads(capsys.readouterr().out)
     assert facts["bytes_after"] < facts["bytes_before"] / 5
-    assert (facts["folded_up_to"], facts["entries_kept"], facts["digest"]) == (applied, 1, digest.hex())
+    assert (facts["compacted_up_to"], facts["entries_kept"], facts["digest"]) == (applied, 1, digest.hex())
     assert state(path) == (applied, digest)
     with OfflineNode(path) as node:
         assert [entry.index for entry in node.entries()] == [applied + 1], "what may be committed stays"
@@ -107,10 +107,10 @@ def test_directory_in_use_and_missing_directories_are_refused(builder: Builder, 
     assert main(["compact", str(builder.path)]) == 69
     builder.crash()
     assert main(["compact", str(tmp_path / "nowhere")]) == 66
-    assert main(["compact", str(tmp_path)]) == 70
+    assert main(["compact", str(tmp_path)]) == 66
 
 
 def test_empty_log_has_nothing_to_fold(builder: Builder, capsys: pytest.CaptureFixture[str]) -> None:
     path = builder.stop()
     assert main(["compact", str(path)]) == 0
-    assert "nothing to fold" in capsys.readouterr().out
+    assert "nothing to compact" in capsys.readouterr().out

@@ -68,7 +68,7 @@ def wrong(nodes: list[NodeStatus]) -> list[Finding]:
 def test_healthy_cluster_has_no_findings() -> None:
     assert wrong(cluster()) == []
     subjects = [finding.subject for finding in judged(cluster())]
-    assert subjects == ["reach", "leader", "links", "versions", "clocks", *host_checks.CHECKS]
+    assert subjects == ["nodes", "leader", "links", "versions", "clocks", *host_checks.CHECKS]
 
 
 @pytest.mark.parametrize(
@@ -100,7 +100,7 @@ def test_healthy_cluster_has_no_findings() -> None:
         (
             {"host_disk_free": str(100 << 20), "host_disk_reserve": str(1 << 20)},
             Level.WARNING,
-            "disk room",
+            "disk space",
             "100",
         ),
         ({"host_clock_usec": str(10**9 + 60_000_000)}, Level.WARNING, "clocks", "60.0 s ahead"),
@@ -122,13 +122,13 @@ def test_healthy_cluster_has_no_findings() -> None:
         ({"host_journal_p50_usec": "15"}, Level.WARNING, "disk speed", "a drive that lies"),
         ({"host_journal_p99_usec": "90000"}, Level.WARNING, "disk speed", "90 ms"),
         ({"host_journal_p99_usec": "400000"}, Level.TROUBLE, "disk speed", "election timeout"),
-        ({"host_disk_free": str(100 << 20)}, Level.TROUBLE, "disk room", "rejects commands"),
-        ({"host_disk_free": str(GIB)}, Level.WARNING, "disk room", "next snapshot"),
-        ({"host_disk_free": str(5 * GIB)}, Level.WARNING, "disk room", "5 % of the disk"),
+        ({"host_disk_free": str(100 << 20)}, Level.TROUBLE, "disk space", "rejects commands"),
+        ({"host_disk_free": str(GIB)}, Level.WARNING, "disk space", "next snapshot"),
+        ({"host_disk_free": str(5 * GIB)}, Level.WARNING, "disk space", "5 % of the disk"),
         ({"host_overcommit_memory": "2"}, Level.WARNING, "kernel", "overcommit"),
         ({"host_thp_defrag": "always"}, Level.WARNING, "kernel", "huge pages"),
         ({"host_somaxconn": "128"}, Level.WARNING, "kernel", "somaxconn"),
-        ({"host_loop_late_p99_usec": "150000"}, Level.WARNING, "loop", "150 ms"),
+        ({"host_loop_late_p99_usec": "150000"}, Level.WARNING, "event loop", "150 ms"),
     ],
 )
 def test_one_fact_makes_one_finding(facts: dict[str, str], level: Level, subject: str, said: str) -> None:

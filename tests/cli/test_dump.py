@@ -35,13 +35,13 @@ def test_overview_has_node_journal_snapshots_and_state(
     path = str(builder.stop())
     facts = json.loads(told(capsys, path, "--json"))
     assert (facts["node"]["node"], facts["node"]["cluster"], facts["node"]["term"]) == ("n1", "c", 1)
-    assert (facts["journal"]["last entry"], facts["journal"]["of term"]) == (builder.index, 1)
+    assert (facts["journal"]["last entry"], facts["journal"]["last term"]) == (builder.index, 1)
     assert [each["index"] for each in facts["snapshots"]] == [builder.index - 2]
     assert facts["state"]["keys"] == sum(each["keys"] for each in facts["state"]["types"])
     assert facts["state"]["with_deadline"] == 2
     assert facts["state"]["biggest"][0]["bytes"] >= facts["state"]["biggest"][-1]["bytes"]
     shown = told(capsys, path)
-    assert "certainly committed up to" in shown
+    assert "committed up to" in shown
     assert "keys by type" in shown
 
 
@@ -54,7 +54,7 @@ def test_state_can_be_shown_at_every_index_of_a_complete_journal(
     builder.disk.snapshot()
     path = str(builder.stop())
     facts = json.loads(told(capsys, path, "--json"))
-    assert facts["journal"]["state can be shown at"] == "0 to 5"
+    assert facts["journal"]["states available"] == "0 to 5"
     for index in (0, 2):
         assert json.loads(told(capsys, path, "--json", "--at", str(index)))["state"]["keys"] == index
 
@@ -88,8 +88,8 @@ def test_keys_are_shown_at_the_requested_index(builder: Builder, capsys: pytest.
     assert "(no" not in told(capsys, path, "--key", "stream")
     snapshot = str(builder.index - 2)
     assert json.loads(told(capsys, path, "--key", "key1", "--at", snapshot, "--json"))[0]["value"] == "value1"
-    assert main(["dump", path, "--key", "key1"]) == 66, "deleted since"
-    assert main(["dump", path, "--at", "3"]) == 70, "out of reach"
+    assert main(["dump", path, "--key", "key1"]) == 1, "deleted since"
+    assert main(["dump", path, "--at", "3"]) == 1, "out of reach"
     assert "out of reach" in capsys.readouterr().err
 
 
@@ -144,13 +144,13 @@ def test_closed_pipe_and_invalid_directories_are_handled(builder: Builder, tmp_p
     fill(builder, 2_000)
     assert main(["dump", str(builder.path)]) == 69, "in use"
     path = builder.stop()
-    shell = f"{sys.executable} -m ironkv.cli dump {path} --keys '*' | head -1"
+    shell = f"{sys.executable} -m ironkv.cli dump {path} -q --keys '*' | head -1"
     done = subprocess.run(
         ["bash", "-o", "pipefail", "-c", shell], capture_output=True, text=True, check=False
     )
     assert done.stderr == ""
     assert main(["dump", str(tmp_path / "nowhere")]) == 66
-    assert main(["dump", str(tmp_path)]) == 70
+    assert main(["dump", str(tmp_path)]) == 66
 
 
 def test_empty_directory_has_no_keys_and_no_log(builder: Builder, capsys: pytest.CaptureFixture[str]) -> None:

@@ -75,8 +75,8 @@ def test_possibly_committed_entries_are_kept(tmp_path: Path, capsys: pytest.Capt
     words = [str(tmp_path / "old"), "--into", str(tmp_path / "new"), "--cluster", "c2", "--json"]
     assert main(["recover", *words, "--dry-run"]) == 0
     facts = json.loads(capsys.readouterr().out)
-    assert (facts["last entry"], facts["keys"], facts["left behind"]) == (2, 2, ["n2", "n3"])
-    assert facts["unsure entries"] >= 1
+    assert (facts["last entry"], facts["keys"], facts["other nodes"]) == (2, 2, ["n2", "n3"])
+    assert facts["unconfirmed entries"] >= 1
     assert not (tmp_path / "new").exists()
     assert main(["recover", *words, "--yes"]) == 0
     capsys.readouterr()
@@ -160,8 +160,8 @@ def test_invalid_sources_and_cluster_names_are_refused(
     into = ["--into", str(tmp_path / "new"), "--yes", "--cluster"]
     assert main(["recover", str(tmp_path / "old"), *into, "c2"]) == 69, "in use"
     builder.crash()
-    assert main(["recover", str(tmp_path / "old"), *into, "c"]) == 70, "the same name"
-    assert main(["recover", str(tmp_path / "old"), *into, "c2"]) == 70, "nothing in it"
+    assert main(["recover", str(tmp_path / "old"), *into, "c"]) == 1, "the same name"
+    assert main(["recover", str(tmp_path / "old"), *into, "c2"]) == 1, "nothing in it"
     assert main(["recover", str(tmp_path / "none"), *into, "c2"]) == 66
     assert "holds no entries" in capsys.readouterr().err
     assert not (tmp_path / "new").exists()

@@ -58,7 +58,7 @@ def test_status_is_the_same_from_all_nodes(ctl: Ctl, cluster: Cluster) -> None:
     leader = told[0]["leader"]
     for each in told:
         assert each["leader"] == leader
-        assert each["wrong"] == []
+        assert each["problems"] == []
         assert [node["id"] for node in each["nodes"]] == ["node1", "node2", "node3"]
         assert [node["role"] for node in each["nodes"] if node["id"] == leader] == ["leader"]
         assert sum(node["role"] == "follower" for node in each["nodes"]) == 2
@@ -103,7 +103,7 @@ def test_all_nodes_list_members_with_data_of_the_leader(ctl: Ctl, cluster: Clust
 
 def test_removing_a_member_needs_a_confirmation(ctl: Ctl) -> None:
     status, _, err = ctl("members", "remove", "node3")
-    assert status == 1
+    assert status == 64
     assert "--yes" in err
     assert len(json.loads(ctl("members", "--json")[1])) == 3
 
@@ -153,7 +153,7 @@ def test_doctor_reports_a_healthy_cluster_as_fine(ctl: Ctl, tmp_path: Path) -> N
     found = json.loads(text)
     subjects = {each["subject"] for each in found}
     assert {
-        "reach",
+        "nodes",
         "leader",
         "links",
         "versions",
@@ -163,12 +163,12 @@ def test_doctor_reports_a_healthy_cluster_as_fine(ctl: Ctl, tmp_path: Path) -> N
         "disk",
         "this disk",
     } <= subjects
-    assert status == max(["fine", "warning", "trouble"].index(each["level"]) for each in found)
+    assert status == max(["ok", "warning", "error"].index(each["level"]) for each in found)
     # The machine may have little disk space, a fast disk and other load, so only these findings must be fine.
     of_the_cluster = [
-        e for e in found if e["subject"] in ("reach", "leader", "links", "versions", "clocks", "access")
+        e for e in found if e["subject"] in ("nodes", "leader", "links", "versions", "clocks", "access")
     ]
-    assert all(each["level"] == "fine" for each in of_the_cluster)
+    assert all(each["level"] == "ok" for each in of_the_cluster)
     assert "median" in next(each["text"] for each in found if each["subject"] == "this disk")
     assert "leader" in ctl("doctor")[1]
 

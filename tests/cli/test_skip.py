@@ -90,7 +90,7 @@ def test_other_entries_are_not_skipped_without_force(
         ([*arguments(path, poison)[:4], "2", "--checksum", checksum_of(poison)], "another entry 6"),
         (arguments(path, good), "entry 6 fails first"),
     ):
-        assert main(["skip", *wrong]) == 70
+        assert main(["skip", *wrong]) == 1
         assert why in " ".join(capsys.readouterr().err.split())
     assert main(["skip", str(path), "--index", "6"]) == 64
     assert main(["skip", *arguments(path, good), "--force"]) == 0
@@ -105,7 +105,7 @@ def test_applied_entry_is_not_skipped_and_missing_entry_needs_no_skip(
     builder.crash()
     with OfflineNode(builder.path) as node:
         covered = next(node.entries(4, 4))
-    assert main(["skip", *arguments(builder.path, covered)]) == 70
+    assert main(["skip", *arguments(builder.path, covered)]) == 1
     assert "Do not skip it on any node" in " ".join(capsys.readouterr().err.split())
     assert main(["skip", *arguments(builder.path, Entry(9, 1, EntryKind.BATCH, b""))]) == 0
     assert "it will receive the no-op" in capsys.readouterr().out

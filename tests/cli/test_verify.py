@@ -30,7 +30,7 @@ def test_undamaged_directory_passes(builder: Builder, capsys: pytest.CaptureFixt
     assert main(["verify", str(path), "--json"]) == 0
     document = json.loads(capsys.readouterr().out)
     (found,) = document["directories"]
-    assert document["well"]
+    assert document["ok"]
     assert (found["problems"], found["checked_snapshots"], found["node"]) == ([], 1, "n1")
     assert len(found["digest"]) == 32
 
@@ -84,7 +84,7 @@ def test_directory_with_a_different_entry_is_reported(
     builders[1].write("SET more x")
     paths = [str(builder.stop()) for builder in builders]
     assert main(["verify", *paths]) == 0
-    assert "they agree" in capsys.readouterr().out
+    assert "the directories agree" in capsys.readouterr().out
     stray = Builder(tmp_path / "stray", "n4", members)
     fill(stray)
     stray.write("SET another x")

@@ -16,7 +16,8 @@ from typing import Any
 
 import pytest
 
-from ironkv.cli.local import start_cluster
+from ironkv.cli.local import lifecycle, status
+from ironkv.cli.local.directory import SECRET_FILE, ClusterDirectory
 from ironkv.local.nodes import Facts
 from ironkv.local.processes import Process, port_is_free
 from ironkv.system.process_info import command_line, port_holder
@@ -41,10 +42,9 @@ class Script:
         self.cluster = cluster
         self.nodes = cluster.nodes
 
-    def run(self, *words: str, grace: str = "", password: str = "") -> subprocess.CompletedProcess[str]:
+    def run(self, *words: str, password: str = "") -> subprocess.CompletedProcess[str]:
         environment = {name: value for name, value in os.environ.items() if not name.startswith("IRONKV_")}
         environment["IRONKV_START_DIR"] = str(self.cluster.directory)
-        environment["IRONKV_START_GRACE"] = grace
         environment["IRONKV_START_PYTHON"] = sys.executable
         environment["REDISCLI_AUTH"] = password
         return subprocess.run(
@@ -78,14 +78,15 @@ def test_only_new_clusters_get_a_generated_secret(script: Script, monkeypatch: p
     assert len(secret.read_text().strip()) == 64
     with script.nodes[0].connect() as client:
         assert client.call("CONFIG", "GET", "cluster.secret_file")[1] == str(secret).encode()
-    monkeypatch.setenv("IRONKV_START_DIR", str(script.cluster.directory))
-    monkeypatch.delenv(start_cluster.SECRET_FILE, raising=False)
-    node = start_cluster.configured().nodes[0]  # as test_ironkv_cluster.py restarts nodes
+    monkeypatch.delenv(SECRET_FILE, raising=False)
+    node = (
+        ClusterDirectory(script.cluster.directory).open().nodes[0]
+    )  # as test_ironkv_cluster.py restarts nodes
     node.stop()
     node.start()
     wait_for(lambda: (facts := node.facts()) is not None and facts.all["raft_leader"], "it is let in")
     node.stop()
-    assert start_cluster.SECRET_FILE not in os.environ, "nodes that are started later have other secrets"
+    assert SECRET_FILE not in os.environ, "nodes that are started later have other secrets"
 
     assert script.run("stop").returncode == 0
     secret.unlink()
@@ -111,7 +112,7 @@ def test_a_leader_without_a_file_is_named(script: Script) -> None:
     here = next(node for node in script.nodes if node is not leader)
     began = time.monotonic()
     assert f"! {leader.id} leads, and has no file here" in script.run("restart", here.id).stdout
-    assert time.monotonic() - began < start_cluster.START_TIMEOUT
+    assert time.monotonic() - began < lifecycle.START_TIMEOUT
 
 
 def test_start_status_test_logs_and_stop_work(script: Script) -> None:
@@ -160,10 +161,10 @@ def test_status_reports_stopped_nodes_and_start_restarts_them(script: Script) ->
     assert script.run("start").returncode == 0
     script.nodes[2].kill()
     script.cluster.wait_for_leader()
-    status = script.run("status")
-    assert status.returncode == 1
-    assert status.stdout.count("✅ RUNNING") == 2
-    assert "node3    | ❌ STOPPED" in status.stdout
+    shown = script.run("status")
+    assert shown.returncode == 1
+    assert shown.stdout.count("✅ RUNNING") == 2
+    assert "node3    | ❌ STOPPED" in shown.stdout
     mended = script.run("start")
     assert mended.returncode == 0, mended
     assert mended.stdout.count("is already running") == 2
@@ -175,9 +176,9 @@ def test_status_fails_while_a_removed_node_is_running(script: Script) -> None:
     removed = script.cluster.followers(leader)[0]
     with leader.connect(60.0) as client:
         client.call("RAFT", "REMOVE", removed.id)
-    status = script.run("status")
-    assert status.returncode == 1
-    assert f"{leader.id} leads, and {removed.id} does not follow" in status.stdout
+    shown = script.run("status")
+    assert shown.returncode == 1
+    assert f"{leader.id} leads, and {removed.id} does not follow" in shown.stdout
 
 
 def test_status_waits_for_a_new_leader_after_a_crash(script: Script) -> None:
@@ -221,7 +222,7 @@ def test_process_with_a_reused_pid_is_not_killed(script: Script) -> None:
 def test_node_that_does_not_stop_in_time_is_killed(script: Script) -> None:
     assert script.run("start").returncode == 0
     script.nodes[0].pause()  # SIGTERM stays pending, so the node cannot exit by itself
-    stopped = script.run("stop", grace="1")
+    stopped = script.run("stop", "--timeout", "1")
     assert stopped.returncode == 0
     assert "node1 has not stopped" in stopped.stdout
     assert script.pids() == [None, None, None]
@@ -391,14 +392,13 @@ class Loading:
 def test_start_waits_while_a_node_loads_and_reports_it(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(start_cluster, "START_TIMEOUT", 0.3)
-    monkeypatch.setattr(start_cluster, "REPORT_INTERVAL", 0.2)
+    monkeypatch.setattr(lifecycle, "START_TIMEOUT", 0.3)
+    monkeypatch.setattr(lifecycle, "REPORT_INTERVAL", 0.2)
     slow: Any = Loading(*range(1, 10), *[10] * 50)
-    start_cluster._wait_until_whole(slow, [slow])
-    out, err = capsys.readouterr()
+    assert not lifecycle.wait_for_leader(slow, [slow])
+    out = capsys.readouterr().out
     assert re.search(r"node1 is loading, \d %, 9 s left", out)
     assert len(list(slow.percents)) > 40, "it gives up soon when nothing goes on"
-    assert "no leader" in err
 
 
 def test_status_shows_the_progress_of_a_loading_node(
@@ -406,7 +406,7 @@ def test_status_shows_the_progress_of_a_loading_node(
 ) -> None:
     node = script.nodes[0]
     facts = Loading(62).facts()["node1"]
-    start_cluster._print_table(script.cluster, [start_cluster.Row(node, 1, facts)])
+    status.print_table([status.Row(node, 1, facts)])
     out = capsys.readouterr().out
     assert "⏳ LOADING   | 62 %, 9 s left" in out
     assert "there is no leader yet: node1 is loading, 62 %, 9 s left" in out

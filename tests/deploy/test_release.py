@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+import json
 import os
-import re
 import shutil
 import subprocess
 import sys
@@ -15,8 +15,8 @@ from pathlib import Path
 import pytest
 import yaml
 
-from ironkv import __version__, exit_status
-from ironkv.testing import free_ports
+from ironkv import __version__
+from tests.cli.ports import port_for_a_cluster
 from tests.deploy.chart import CHART
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -111,35 +111,16 @@ def test_programs_of_the_wheel_work_without_a_checkout(installed: Path, tmp_path
     load = "[each.load() for each in entry_points(group='console_scripts') if each.name.startswith('ironkv')]"
     run(installed / "python", "-c", f"from importlib.metadata import entry_points\n{load}", cwd=tmp_path)
     for name in ("ironkv-server", "ironkv"):
-        assert run(installed / name, "--version", cwd=tmp_path) == f"ironkv {__version__}\n"
+        assert run(installed / name, "--version", cwd=tmp_path).startswith(f"ironkv {__version__}")
 
 
 def test_local_cluster_works_without_a_checkout(installed: Path, tmp_path: Path) -> None:
-    cluster, config = installed / "ironkv", tmp_path / "ironkv-cluster" / "config"
-    refused = subprocess.run(
-        [cluster, "cluster", "stop"], cwd=tmp_path, env=clean(), capture_output=True, text=True, check=False
-    )
-    assert refused.returncode == exit_status.NO_INPUT
-    assert "`ironkv cluster start` creates one" in refused.stderr
-    assert not config.exists()
-
-    # `start` writes these files. The test then changes the ports, which other programs may use here.
-    run(
-        installed / "python", "-c",
-        "from ironkv.cli.local.start_cluster import create_config; create_config()",
-        cwd=tmp_path,
-    )  # fmt: skip
-    standard = ("6379", "6380", "6381", "6382", "6383", "6384")
-    free = free_ports(9)
-    new = dict(zip(standard, map(str, free), strict=False))
-    files = sorted(config.iterdir())
-    assert [file.name for file in files] == ["node1.toml", "node2.toml", "node3.toml"]
-    for file, http_port in zip(files, free[6:], strict=True):
-        text = re.sub("|".join(standard), lambda match: new[match[0]], file.read_text())
-        file.write_text(text.replace("[http]\n", f"[http]\nport = {http_port}\n"))
+    ironkv, port = installed / "ironkv", port_for_a_cluster()
     try:
-        assert run(cluster, "cluster", "start", cwd=tmp_path).count("✅ RUNNING") == 3
-        assert "(100 %)" in run(cluster, "cluster", "test", cwd=tmp_path)
-        run(installed / "ironkv", "-p", new["6381"], "status", cwd=tmp_path)
+        started = run(ironkv, "cluster", "start", "--dir", "demo", "--port", str(port), cwd=tmp_path)
+        assert started.count("✅ RUNNING") == 3
+        assert "(100 %)" in run(ironkv, "cluster", "test", "--dir", "demo", cwd=tmp_path)
+        shown = json.loads(run(ironkv, "cluster", "status", "--dir", "demo", "--json", cwd=tmp_path))
+        assert [node["port"] for node in shown["nodes"]] == [port, port + 2, port + 4]
     finally:
-        run(cluster, "cluster", "stop", cwd=tmp_path)
+        run(ironkv, "cluster", "stop", "--dir", "demo", cwd=tmp_path)

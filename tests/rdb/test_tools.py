@@ -13,9 +13,10 @@ from typing import Any
 
 import pytest
 
+from ironkv.cli import output
 from ironkv.cli.__main__ import main
 from ironkv.cli.offline import export_rdb
-from ironkv.cli.online import import_rdb, import_target
+from ironkv.cli.online import import_target
 from ironkv.keyspace.keyspace import Keyspace
 from ironkv.keyspace.values import Value
 from ironkv.rdb import file
@@ -152,13 +153,13 @@ def test_redis_cli_fetches_the_state_from_any_node(cluster: Cluster, tmp_path: P
 def test_progress_is_told_in_lines_without_a_terminal(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(import_rdb, "LINE_S", 0.0)
+    monkeypatch.setattr(output, "LINE_S", 0.0)
     path = tmp_path / "in.rdb"
     with path.open("wb") as stream:
         file.write(stream, ((0, b"key:%d" % n, b"%d" % n * 300, None) for n in range(1_500)))
     into = ["--into", f"node1={tmp_path / 'node1'}"]
     assert main(["import", str(path), *into]) == 0
-    lines = capsys.readouterr().err.splitlines()
+    lines = [line for line in capsys.readouterr().err.splitlines() if line.startswith("importing")]
     assert lines[-1].startswith("importing: 1,001 keys, ")
     assert lines[-1].endswith(" s left")
 
@@ -266,7 +267,7 @@ def test_invalid_or_missing_file_is_refused(
     assert main(["import", str(path), "--port", "1"]) == 70
     assert capsys.readouterr().err.count("\n") == 1
     assert main(["import", str(tmp_path / "none.rdb")]) == 66
-    assert main(["export", str(tmp_path), str(tmp_path / "x.rdb")]) == 70
+    assert main(["export", str(tmp_path), str(tmp_path / "x.rdb")]) == 66
 
 
 def test_a_damaged_file_is_refused_before_anything_is_sent(

@@ -2,6 +2,9 @@
 
 This package needs only the standard library, so `status` and `stop` work before anything is installed.
 
-    start_cluster   start, stop, restart, status, test, logs
+    start_cluster   the subcommands and their arguments
+    directory       the files of a cluster: find, create, read, lock
+    lifecycle       start and stop nodes
+    status          the table of the nodes
     smoke_test      the checks of `test`
 """

@@ -1,4 +1,4 @@
-"""`start_cluster.sh test`: runs real commands on the cluster for a few seconds and prints a score.
+"""`ironkv cluster test`: runs real commands on the cluster for a few seconds and prints a score.
 
 The docstrings of the checks are their titles in the output.
 """
@@ -171,26 +171,26 @@ CHECKS: tuple[Callable[[Subject], None], ...] = (
 )
 
 
-def run(cluster: NodeSet) -> int:
-    """Run all checks and print one line each, then the score. Return 0 if all passed, else 1."""
-    passed = 0
+def run(cluster: NodeSet) -> dict[str, str]:
+    """Run all checks and print one line each, then the score. Return the problem by check; empty: passed."""
     leader = cluster.leader()
     if leader is None:
-        print("✗ no node reports to be the leader: see the status")
+        print("✗ there is no leader: see the status")
         print(f"score: 0 of {len(CHECKS)}")
-        return 1
+        return {check.__name__: "there is no leader" for check in CHECKS}
     print(f"leader: {leader.id} at {leader.address}")
+    problems = {}
     with _prepared(cluster, leader) as subject:
         for check in CHECKS:
             began = time.perf_counter()
-            problem = _problem(check, subject)
+            problem = problems[check.__name__] = _problem(check, subject)
             took = (time.perf_counter() - began) * 1000
-            passed += not problem
             print(f"{'✅' if not problem else '❌'} {check.__doc__:<48} {took:7.1f} ms", flush=True)
             if problem:
                 print(f"   {problem}")
+    passed = sum(not problem for problem in problems.values())
     print(f"score: {passed} of {len(CHECKS)} ({100 * passed // len(CHECKS)} %)")
-    return 0 if passed == len(CHECKS) else 1
+    return problems
 
 
 def _problem(check: Callable[[Subject], None], on: Subject) -> str:

@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from ironkv.cli.offline.create import load_libraries
-from ironkv.cli.offline.data_dir import Progress
 from ironkv.cli.offline.export_rdb import items
+from ironkv.cli.output import Report
 from ironkv.commands.admin import source_commands
 from ironkv.commands.arguments import database_index
 from ironkv.commands.scripting.redis_call import Context
@@ -47,7 +47,7 @@ class AppendOnlyReading:
     """Contents of an append-only directory or file. It has the attributes of `rdb.file.Reading`."""
 
     def __init__(
-        self, path: Path, on_unsupported: Callable[[file.UnsupportedKey], object] | None, report: Progress
+        self, path: Path, on_unsupported: Callable[[file.UnsupportedKey], object] | None, report: Report
     ) -> None:
         """Read everything into memory. Raises Corrupt, OSError."""
         self.offset = 0

@@ -11,18 +11,22 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from hashlib import sha256
 from pathlib import Path
 from struct import Struct
-from typing import Any, BinaryIO, Final, Self
+from typing import TYPE_CHECKING, Any, BinaryIO, Final
 
 from isal.isal_zlib import crc32
 
+from ironkv.cli.files import reading
 from ironkv.errors import Fault
 from ironkv.message_pack import UnpackError, pack, unpack
 from ironkv.snapshots.store import Manifest, Record
 
+if TYPE_CHECKING:
+    from _typeshed import SupportsWrite
 MAGIC: Final = b"IRONKV BACKUP 1\n"
 _HEAD: Final = Struct(">II")
 FRAME_MAX: Final = 1 << 30
@@ -40,7 +44,7 @@ class Header:
 class Writer:
     """Backup writer: writes frames to a stream. The file is complete after `finish`."""
 
-    def __init__(self, out: BinaryIO, header: Header) -> None:
+    def __init__(self, out: SupportsWrite[bytes], header: Header) -> None:
         self._out = out
         self._out.write(MAGIC)
         self._sum, self.records = sha256(), 0
@@ -68,39 +72,35 @@ class Writer:
 
 
 class Reader:
-    """Backup reader: verifies every frame. Raises Fault if the file is damaged or incomplete."""
+    """Backup reader: verifies every frame. Raises Fault if the file is damaged or incomplete.
 
-    def __init__(self, path: Path) -> None:
-        self._path = path
-        self._file = path.open("rb")
+    It reads `stream` once and in order, so that may be a pipe. `name` is for messages.
+    """
+
+    def __init__(self, stream: BinaryIO, name: str) -> None:
+        self.name = name
+        self._file = stream
         self._sum = sha256()
-        try:
-            if self._file.read(len(MAGIC)) != MAGIC:
-                raise Fault(f"{path} is not an IronKV backup")
-            self.header = self._header(self._frame())
-        except BaseException:
-            self._file.close()
-            raise
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._file.close()
+        if stream.read(len(MAGIC)) != MAGIC:
+            raise Fault(f"{name} is not an IronKV backup")
+        self.offset = len(MAGIC)
+        """Number of bytes that have been read."""
+        self.header = self._header(self._frame())
 
     def _frame(self) -> Any:
-        at = self._file.tell()
+        at = self.offset
         head = self._file.read(_HEAD.size)
         if len(head) < _HEAD.size:
-            raise Fault(f"{self._path} is cut short at byte {at}: the backup is incomplete")
+            raise Fault(f"{self.name} is cut short at byte {at}: the backup is incomplete")
         length, crc = _HEAD.unpack(head)
         body = self._file.read(length) if length <= FRAME_MAX else b""
+        self.offset += _HEAD.size + len(body)
         if len(body) < length or crc32(body) != crc:
-            raise Fault(f"{self._path} is damaged at byte {at} (checksum)")
+            raise Fault(f"{self.name} is damaged at byte {at} (checksum)")
         try:
             content = unpack(body)
         except (ValueError, UnpackError) as error:  # the crc of an empty frame matches zeros
-            raise Fault(f"{self._path} is damaged at byte {at}: {error}") from error
+            raise Fault(f"{self.name} is damaged at byte {at}: {error}") from error
         if type(content) is not dict or "sha256" not in content:
             self._sum.update(body)
         return content
@@ -110,7 +110,7 @@ class Reader:
             manifest = Manifest.unpacked(plain["manifest"])
             return Header(manifest, plain["cluster"], plain["version"], plain["made_ms"])
         except (TypeError, LookupError) as error:
-            raise Fault(f"{self._path} does not begin with a backup header") from error
+            raise Fault(f"{self.name} does not begin with a backup header") from error
 
     def records(self) -> Iterator[list[Record]]:
         """Yield all records in batches. Raises Fault after the last batch if the file is not complete."""
@@ -122,9 +122,16 @@ class Reader:
             count += len(content) // 2
             yield list(zip(content[::2], content[1::2], strict=True))
         if content.get("records") != count or content.get("sha256") != self._sum.digest():
-            raise Fault(f"{self._path} is not whole: the record count or the hash at its end does not match")
+            raise Fault(f"{self.name} is incomplete: the record count or the hash at its end does not match")
         if self._file.read(1):
-            raise Fault(f"{self._path} holds more data after its last frame")
+            raise Fault(f"{self.name} holds more data after its last frame")
+
+
+@contextmanager
+def opened(path: Path | None) -> Iterator[Reader]:
+    """Open a backup; None: standard input. Raises Fault, Refused, OSError."""
+    with reading(path) as stream:
+        yield Reader(stream, "standard input" if path is None else str(path))
 
 
 def now_ms() -> int:

@@ -19,8 +19,8 @@ import lmdb
 
 from ironkv.cli import arguments, output
 from ironkv.cli.offline.create import verify_parts, write_snapshot
-from ironkv.cli.offline.data_dir import OfflineNode, Progress
-from ironkv.cli.output import as_json, line, size
+from ironkv.cli.offline.data_dir import OfflineNode
+from ironkv.cli.output import Report, as_json, line, size
 from ironkv.errors import IronKVError
 from ironkv.raft.messages import Entry, Persist, WriteId
 from ironkv.snapshots import slot_codec
@@ -50,7 +50,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    path = output.must_exist(options.directory)
+    path: Path = options.directory
     with OfflineNode(path) as node, output.progress(options.quiet) as report:
         before, free = sum(_sizes(path).values()), _free(node)
         kept = max(0, node.last - node.committed)
@@ -58,18 +58,18 @@ def run(options: argparse.Namespace) -> int:
         if not options.dry_run and node.committed:
             digest = compact(node, report)
         after = sum(_sizes(path).values())
-        folded = node.committed
+        compacted = node.committed
     if options.json:
-        facts = {"directory": str(path), "folded_up_to": folded, "entries_kept": kept, "digest": digest}
+        facts = {"directory": str(path), "compacted_up_to": compacted, "entries_kept": kept, "digest": digest}
         as_json({**facts, "bytes_before": before, "free_before": free, "bytes_after": after})
-    elif not folded:
-        line(f"{path}: no entry is known to be committed here, so there is nothing to fold")
+    elif not compacted:
+        line(f"{path}: no entry is known to be committed here, so there is nothing to compact")
     elif options.dry_run:
         line(f"{path}: {size(before)}, {size(free)} of it free pages")
-        line(f"would fold the log up to entry {folded:,} into a snapshot, and keep {kept:,} entries")
+        line(f"would replace the log up to entry {compacted:,} by a snapshot, and keep {kept:,} entries")
     else:
         line(f"{path}: {size(before)} before, {size(after)} after")
-        line(f"folded up to entry {folded:,}, kept {kept:,} entries; state {digest}")
+        line(f"compacted up to entry {compacted:,}, kept {kept:,} entries; state {digest}")
     return 0
 
 
@@ -83,7 +83,7 @@ def _free(node: OfflineNode) -> int:
     return int(node.journal.view()["bytes_free"]) + snapshots
 
 
-def compact(node: OfflineNode, report: Progress, step: Callable[[str], None] = lambda name: None) -> str:
+def compact(node: OfflineNode, report: Report, step: Callable[[str], None] = lambda name: None) -> str:
     """Compact the directory, and return the state's digest in hexadecimal.
 
     Tests pass `step`, which is called with the name of each step before it begins.
@@ -99,7 +99,7 @@ def compact(node: OfflineNode, report: Progress, step: Callable[[str], None] = l
         raise
 
 
-def _compacted(node: OfflineNode, temporary: Path, report: Progress, step: Callable[[str], None]) -> str:
+def _compacted(node: OfflineNode, temporary: Path, report: Report, step: Callable[[str], None]) -> str:
     machine = node.state(progress=report)
     digest = slot_codec.digest_of_keyspace(machine.keyspace)
     step("snapshots")

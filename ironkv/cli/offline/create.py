@@ -19,7 +19,7 @@ from typing import Final
 
 import lmdb
 
-from ironkv.cli.offline.data_dir import Progress
+from ironkv.cli.output import Report
 from ironkv.commands.scripting.function_libraries import function_load
 from ironkv.commands.scripting.redis_call import Context
 from ironkv.errors import Fault, IronKVError
@@ -64,7 +64,7 @@ def build(
     term: int,
     nodes: dict[str, Path],
     cluster: str,
-    report: Progress,
+    report: Report,
     members: Configuration,
     beside: Path | None = None,
 ) -> Manifest:
@@ -72,8 +72,8 @@ def build(
 
     The directory of the file `beside` need not be empty: a node may take over the `dir` of Redis.
     """
-    home = beside and beside.absolute().parent.resolve()
-    shared = [path for path in nodes.values() if path.resolve() == home]
+    home = beside and os.path.realpath(beside.absolute().parent)
+    shared = [path for path in nodes.values() if os.path.realpath(path) == home]
     must_be_empty({name: path for name, path in nodes.items() if path not in shared})
     for path in shared:
         if taken := [part for part in PARTS if os.path.lexists(path / part)]:
@@ -91,7 +91,7 @@ def lay_out(
     members: Configuration,
     source: Path,
     manifest: Manifest,
-    report: Progress,
+    report: Report,
 ) -> None:
     """Make the directories from the snapshot in the LMDB environment `source`.
 
@@ -152,7 +152,7 @@ def load_libraries(machine: StateMachine, texts: Iterable[bytes]) -> None:
 
 
 def write_snapshot(
-    path: Path, machine: StateMachine, term: int, report: Progress, *, received: bool = False
+    path: Path, machine: StateMachine, term: int, report: Report, *, received: bool = False
 ) -> Manifest:
     """Write the machine's whole state as the only snapshot of a new environment in `path`. Raises Fault."""
     path.mkdir(parents=True)
@@ -188,7 +188,7 @@ def write_snapshot(
         snapshots.close()
 
 
-def verify_parts(path: Path, index: int, digest: bytes, report: Progress) -> None:
+def verify_parts(path: Path, index: int, digest: bytes, report: Report) -> None:
     """Open the new snapshot and journal in `path`, and compare them with the expected state. Raises Fault."""
     snapshots, journal = (
         SnapshotStore(path / "snapshots", readonly=True),

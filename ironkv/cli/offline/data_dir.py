@@ -10,10 +10,14 @@ have been acknowledged. The tools mark them as unsure.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Self
 
+from ironkv import exit_status
+from ironkv.cli.failure import Refused
+from ironkv.cli.files import must_exist
+from ironkv.cli.output import Report
 from ironkv.errors import Fault
 from ironkv.raft.messages import Entry
 from ironkv.replication.state_machine import StateMachine
@@ -23,24 +27,25 @@ from ironkv.storage.directory import READABLE, first_of, locked, release
 from ironkv.storage.integrity_check import check_files
 from ironkv.storage.journal import AFTER_A_LOSS, Journal
 
-Progress = Callable[[str, float], None]
 
-
-def _silent(doing: str, done: float) -> None:
+def _silent(doing: str, done: float | None) -> None:
     pass
 
 
 class OfflineNode:
     """Data directory of a stopped node: journal, snapshots and identity.
 
-    The constructor raises Fault if the path is not a data directory, is damaged, or is in use by a node.
+    The constructor raises Refused if the path is not a data directory or is in use, and Fault for damage.
     With `accept_loss`, a journal that has lost its last writes is opened all the same (`loss`).
     """
 
     def __init__(self, path: Path, *, writable: bool = False, accept_loss: bool = False) -> None:
         self.path = path
-        if not (path / "identity").is_file():
-            raise Fault(f"{path} is no data directory of an IronKV node: it has no identity file")
+        if not (must_exist(path) / "identity").is_file():
+            why = f"{path} is not the data directory of an IronKV node: it has no identity file"
+            if (path / "journal").exists() or (path / "snapshots").exists():
+                raise Fault(why)
+            raise Refused(why, exit_status.NO_INPUT)
         self.identity = _identity(path / "identity")
         self.first = first_of(self.identity)
         """Members of the cluster when the directory was created."""
@@ -103,6 +108,14 @@ class OfflineNode:
             return self.journal.first_index - 1, self.last
         return min(joined), self.last
 
+    def must_reach(self, index: int | None) -> None:
+        """Raise Refused if the user has named an entry at which the state cannot be rebuilt."""
+        first, last = self.reach
+        if index not in (None, *(each.index for each in self.manifests)) and index not in range(
+            first, last + 1
+        ):
+            raise Refused(f"--at {index} is out of reach: {self.path} has the states from {first} to {last}")
+
     def _joins(self, manifest: Manifest) -> bool:
         """Return True if the journal continues the snapshot without a gap."""
         return self.journal.first_index <= manifest.index + 1
@@ -114,7 +127,7 @@ class OfflineNode:
                 return
             yield entry
 
-    def state(self, index: int | None = None, progress: Progress = _silent) -> StateMachine:
+    def state(self, index: int | None = None, progress: Report = _silent) -> StateMachine:
         """Return the state machine as of entry `index` (default: `committed`). Raises Fault."""
         index = self.committed if index is None else index
         machine = StateMachine()
@@ -165,6 +178,6 @@ def _taken(path: Path) -> list[int]:
     try:
         return locked(path, make=False)
     except BlockingIOError as error:
-        raise Fault(f"{path} is in use: stop its node first") from error
+        raise Refused(f"{path} is in use: stop its node first", exit_status.UNAVAILABLE) from error
     except OSError as error:
         raise Fault(f"{path}: {error.strerror}") from error

@@ -14,6 +14,7 @@ from itertools import islice
 from typing import Any
 
 from ironkv.cli import arguments, output
+from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.offline import key_listing
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.offline.key_listing import Key
@@ -27,6 +28,7 @@ from ironkv.raft.messages import Entry, EntryKind
 from ironkv.replication import entry_codec
 from ironkv.replication.state_machine import StateMachine
 
+NO_LIMIT = 1 << 62
 BIGGEST = 10
 VALUE_SHOWN = 200
 """Maximum bytes or elements of a value that are shown without --full."""
@@ -58,7 +60,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--from", type=arguments.index, default=0, dest="first", metavar="I", help="first entry of --log"
     )
     parser.add_argument(
-        "--to", type=arguments.index, default=1 << 62, dest="last", metavar="J", help="last entry of --log"
+        "--to", type=arguments.index, default=NO_LIMIT, dest="last", metavar="J", help="last entry of --log"
     )
     parser.add_argument("--at", type=arguments.index, metavar="INDEX", help="the state as of this entry")
     parser.add_argument(
@@ -78,7 +80,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    with OfflineNode(output.must_exist(options.directory), accept_loss=options.accept_loss) as node:
+    if options.log and options.at is not None:
+        raise WrongUsage("--at chooses a state: use --from and --to with --log")
+    if not options.log and (options.first, options.last) != (0, NO_LIMIT):
+        raise WrongUsage("--from and --to need --log")
+    if options.first > options.last:
+        raise WrongUsage("--from must not be above --to")
+    with OfflineNode(options.directory, accept_loss=options.accept_loss) as node:
         if options.log:
             _log(node, options)
         else:
@@ -164,6 +172,7 @@ def _time(ms: int) -> str:
 
 
 def _state(node: OfflineNode, options: argparse.Namespace) -> None:
+    node.must_reach(options.at)
     with output.progress(options.quiet) as report:
         machine = node.state(options.at, report)
     pattern = b"*" if options.keys is None else options.keys.encode("utf-8", "surrogateescape")
@@ -171,7 +180,7 @@ def _state(node: OfflineNode, options: argparse.Namespace) -> None:
         name = options.key.encode("utf-8", "surrogateescape")
         found = [key for key in key_listing.keys(machine.keyspace, options.db) if key.name == name]
         if not found:
-            raise FileNotFoundError(f"no key {shown(name)} at entry {machine.applied}")
+            raise Refused(f"no key {shown(name)} at entry {machine.applied}")
         _values(found, options)
     elif options.format == "resp":
         if options.at is None and machine.applied < node.last:
@@ -222,7 +231,7 @@ def _keys(keys: Iterable[Key], options: argparse.Namespace) -> None:
         writer.writerow(["db", "key", "type", "encoding", "elements", "bytes", "deadline_ms"])
         writer.writerows(_row(key).values() for key in keys)
     else:
-        rows = table("", "db", "key", "type", "encoding", ">elements", ">bytes", "dies")
+        rows = table("", "db", "key", "type", "encoding", ">elements", ">bytes", "expires")
         for key in keys:
             row = _row(key)
             output.row(
@@ -308,7 +317,9 @@ def _overview(node: OfflineNode, machine: StateMachine, options: argparse.Namesp
     state = facts["state"]
     where = f" at entry {state['index']:,}, {_time(state['stamp_ms'])}: {state['keys']:,} keys"
     out.print(styled("state", where, "bold"))
-    out.print(f"{state['with_deadline']:,} with a deadline, {state['dead']:,} expired but not purged yet\n")
+    out.print(
+        f"{state['with_deadline']:,} with an expiry time, {state['dead']:,} expired but not purged yet\n"
+    )
     rows = table("keys by type", "db", "type", ">keys", ">elements", ">bytes")
     for each in state["types"]:
         output.row(
@@ -351,19 +362,19 @@ def overview(node: OfflineNode, machine: StateMachine) -> dict[str, Any]:
             "cluster": node.identity.get("cluster"),
             "members": _members(machine.membership[1]),
             "term": journal.term_now,
-            "voted for": journal.voted_for or "nobody",
-            "fresh": "yes: it does not vote yet" if hard is not None and hard.recovering else "no",
+            "voted for": journal.voted_for or "none",
+            "recovering": "yes: it does not vote yet" if hard is not None and hard.recovering else "no",
         },
         "journal": {
             "first entry": journal.first_index,
             "last entry": journal.last_index,
-            "of term": node.last_term,
-            "certainly committed up to": node.committed,
-            "state can be shown at": f"{node.reach[0]} to {node.reach[1]}",
+            "last term": node.last_term,
+            "committed up to": node.committed,
+            "states available": f"{node.reach[0]} to {node.reach[1]}",
             "bytes": int(view["bytes_used"]),
-            "bytes free in it": int(view["bytes_free"]),
+            "bytes free": int(view["bytes_free"]),
             "bytes of snapshots": node.snapshots.view()["bytes_used"] if node.snapshots else 0,
-            "bytes free in these": node.snapshots.view()["bytes_free"] if node.snapshots else 0,
+            "bytes free in snapshots": node.snapshots.view()["bytes_free"] if node.snapshots else 0,
         },
         "snapshots": [
             {

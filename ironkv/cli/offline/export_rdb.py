@@ -8,20 +8,20 @@ outcome.
 from __future__ import annotations
 
 import argparse
-import json
 import sys
 import time
 from collections.abc import Iterator
 
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused
+from ironkv.cli.files import Destination
 from ironkv.cli.offline import key_listing
 from ironkv.cli.offline.data_dir import OfflineNode
+from ironkv.cli.output import Report
 from ironkv.keyspace.keyspace import Keyspace
 from ironkv.rdb import file
 from ironkv.rdb.file import Item
 from ironkv.rdb.values import FORMATS, VERSION, VERSION_FIELDS, VERSION_MAX, VERSION_VALKEY
-from ironkv.storage.directory import replacing
 
 
 def items(keyspace: Keyspace) -> Iterator[Item]:
@@ -34,7 +34,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.description = "Write the data of a stopped node as an RDB file that Redis or Valkey can load."
     parser.epilog = "The directory is not changed. Export from the last leader: a follower may lack writes."
     arguments.add_directory(parser)
-    parser.add_argument("file", type=arguments.path, metavar="FILE", help="file to write, such as dump.rdb")
+    parser.add_argument(
+        "file",
+        type=arguments.path_or_stream,
+        metavar="FILE",
+        help="file to write, such as dump.rdb; - for standard output",
+    )
     upto = parser.add_mutually_exclusive_group()
     upto.add_argument(
         "--at", type=arguments.index, metavar="INDEX", help="the state as of this entry of the log"
@@ -68,6 +73,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def _index(node: OfflineNode, options: argparse.Namespace) -> int:
     if options.certain:
         return node.committed
+    node.must_reach(options.at)
     return node.last if options.at is None else int(options.at)
 
 
@@ -92,31 +98,29 @@ def _version(keyspace: Keyspace, options: argparse.Namespace) -> int:
 def run(options: argparse.Namespace) -> int:
     """Export the state, and return the exit status. Raises Fault, Refused, OSError."""
     began = time.monotonic()
-    if options.file.exists() and not options.force:
-        raise FileExistsError(f"{options.file} exists already (--force replaces it)")
-    with OfflineNode(output.must_exist(options.directory)) as node:
-        with output.progress(options.quiet) as report:
-            machine = node.state(_index(node, options), report)
+    destination = Destination(options.file, force=options.force)
+    with OfflineNode(options.directory) as node, output.progress(options.quiet) as report:
+        machine = node.state(_index(node, options), report)
         aux = {"redis-ver": "7.2.0", "redis-bits": "64", "ctime": str(int(time.time()))}
         aux |= {"ironkv-node": str(node.identity["node"]), "ironkv-index": str(machine.applied)}
         libraries = [library.text for library in machine.keyspace.libraries]
         version = _version(machine.keyspace, options)
-        with replacing(options.file) as stream:
-            count = file.write(stream, items(machine.keyspace), aux=aux, libraries=libraries, version=version)
+        with destination.open() as stream:
+            keys = _reported(machine.keyspace, report)
+            count = file.write(stream, keys, aux=aux, libraries=libraries, version=version)
     seconds = time.monotonic() - began
-    if options.json:
-        size = options.file.stat().st_size
-        print(
-            json.dumps(
-                {
-                    "keys": count,
-                    "index": machine.applied,
-                    "bytes": size,
-                    "rdb_version": version,
-                    "seconds": round(seconds, 3),
-                }
-            )
-        )
-    else:
-        print(f"{count:,} keys as of entry {machine.applied:,} written to {options.file} in {seconds:.1f} s")
+    with destination.report():
+        output.result(
+            options,
+            f"{count:,} keys at entry {machine.applied:,} written to {destination.name} in {seconds:.1f} s",
+            keys=count, index=machine.applied, bytes=destination.written, rdb_version=version,
+            seconds=round(seconds, 3),
+        )  # fmt: skip
     return 0
+
+
+def _reported(keyspace: Keyspace, report: Report) -> Iterator[Item]:
+    total = sum(map(len, keyspace.used()))
+    for number, item in enumerate(items(keyspace)):
+        report("writing the file", number / total)
+        yield item

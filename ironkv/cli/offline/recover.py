@@ -6,11 +6,10 @@ import argparse
 from pathlib import Path
 
 from ironkv.cli import arguments, output
-from ironkv.cli.failure import WrongUsage
+from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.offline.create import build
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.output import as_json, line
-from ironkv.errors import Fault
 from ironkv.raft.configuration import Configuration
 
 EPILOG = """\
@@ -59,32 +58,39 @@ def run(options: argparse.Namespace) -> int:
     into: Path = options.into
     if into.exists():
         raise FileExistsError(f"{into} exists already")
-    node = OfflineNode(output.must_exist(options.directory), accept_loss=options.accept_loss)
-    with node, output.progress(options.quiet) as report:
+    node = OfflineNode(options.directory, accept_loss=options.accept_loss)
+    with node:
         name, old = str(node.identity["node"]), node.identity.get("cluster")
         if old == options.cluster:
-            raise Fault(
+            raise Refused(
                 f"the old cluster is named {old!r} too, and its nodes could join: choose another name"
             )
         if not node.last:
-            raise Fault(f"{options.directory} holds no entries")
+            raise Refused(f"{options.directory} holds no entries")
         hard = node.journal.hard
         if hard is not None and hard.recovering:
-            raise Fault(f"{options.directory} is recovering and lacks entries: use another node's directory")
-        machine = node.state(node.last, report)
+            raise Refused(
+                f"{options.directory} is recovering and lacks entries: use another node's directory"
+            )
+        with output.progress(options.quiet) as report:
+            machine = node.state(node.last, report)
         members = sorted(machine.membership[1].everybody - {name})
         facts = {
-            "node": name, "cluster": options.cluster, "was": old, "left behind": members,
-            "last entry": node.last, "of term": node.last_term, "unsure entries": node.last - node.committed,
+            "node": name, "cluster": options.cluster, "old cluster": old, "other nodes": members,
+            "last entry": node.last, "last term": node.last_term,
+            "unconfirmed entries": node.last - node.committed,
             "keys": sum(len(database) for database in machine.keyspace.used()),
         }  # fmt: skip
         if node.loss is not None:
             facts["accepted loss"] = node.loss
         _print(options, facts)
-        if options.dry_run or not (options.yes or _agreed(options.cluster)):
-            return 0 if options.dry_run else 1
+        if options.dry_run:
+            return 0
+        if not (options.yes or _agreed(options.cluster)):
+            raise Refused("not confirmed, so nothing was created (--yes skips the question)")
         alone = Configuration(frozenset({name}))
-        manifest = build(machine, node.last_term, {name: into}, options.cluster, report, alone)
+        with output.progress(options.quiet) as report:
+            manifest = build(machine, node.last_term, {name: into}, options.cluster, report, alone)
     if options.json:
         as_json({**facts, "directory": str(into), "digest": manifest.digest.hex()})
     else:
@@ -98,13 +104,13 @@ def _print(options: argparse.Namespace, facts: dict[str, object]) -> None:
             as_json(facts)
         return
     for name, value in facts.items():
-        line(f"{name:>15}  {', '.join(value) if isinstance(value, list) else value}")
-    line("Entries that only the other nodes hold are lost. Unsure entries become committed.")
+        line(f"{name:>19}  {', '.join(value) if isinstance(value, list) else value}")
+    line("Entries that only the other nodes hold are lost. Unconfirmed entries become committed.")
 
 
 def _agreed(cluster: str) -> bool:
     """Return True if the user confirms by typing the new name."""
     try:
-        return input(f"Type the new cluster's name ({cluster}) to go on: ").strip() == cluster
+        return input(f"Type the new cluster's name ({cluster}) to continue: ").strip() == cluster
     except EOFError:
         return False

@@ -7,22 +7,24 @@ from dataclasses import replace
 from datetime import datetime
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from typing import Final
 
 from ironkv.cli import arguments, output
-from ironkv.cli.failure import WrongUsage
-from ironkv.cli.offline.backup_file import Reader
+from ironkv.cli.failure import Refused, WrongUsage
+from ironkv.cli.offline.backup_file import Reader, opened
 from ironkv.cli.offline.create import founders, lay_out, must_be_empty, parent_of, write_snapshot
-from ironkv.cli.offline.data_dir import OfflineNode, Progress
-from ironkv.cli.output import as_json, line
-from ironkv.errors import Fault
+from ironkv.cli.offline.data_dir import OfflineNode
+from ironkv.cli.output import Report, as_json, line
 from ironkv.raft.messages import Entry, EntryKind
 from ironkv.replication import entry_codec
 from ironkv.replication.state_machine import StateMachine
 from ironkv.snapshots.store import Manifest, SnapshotStore
 
+UNLIMITED: Final = 1 << 62
+
 EPILOG = """\
 examples:
-  ironkv restore monday.backup --cluster shop2 --into node1=data/node1 --into node2=data/node2 ...
+  ironkv restore monday.backup --cluster shop2 --into a=data/a --into b=data/b --into c=data/c
   ironkv restore monday.backup --cluster shop2 --into a=data/a --journal old/a --at 2026-11-23T10:15:00Z
 
 The new cluster needs another name, so that no node of the old cluster can join it. Set `cluster.name` and the
@@ -33,7 +35,12 @@ time)."""
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.epilog = EPILOG
-    parser.add_argument("file", type=arguments.path, metavar="FILE", help="file of `ironkv backup`")
+    parser.add_argument(
+        "file",
+        type=arguments.path_or_stream,
+        metavar="FILE",
+        help="file of `ironkv backup`; - for standard input",
+    )
     parser.add_argument(
         "--into", action=arguments.NodeDirectories, required=True, metavar="ID=DIR",
         help="a node and the data directory to create; repeat it for each node",
@@ -48,7 +55,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--journal", type=arguments.path, metavar="DIR", help="a stopped node with entries after the backup"
     )
     parser.add_argument(
-        "--at", metavar="INDEX|TIME", help="with --journal: the last entry or time to restore"
+        "--at", type=_limit, metavar="INDEX|TIME", help="with --journal: the last entry or time to restore"
     )
     arguments.add_json(parser)
     arguments.add_quiet(parser)
@@ -59,18 +66,20 @@ def run(options: argparse.Namespace) -> int:
         raise WrongUsage("--at needs --journal: a backup holds the state as of one entry only")
     nodes: dict[str, Path] = options.into
     must_be_empty(nodes)
-    with Reader(output.must_exist(options.file)) as reader, output.progress(options.quiet) as report:
+    with opened(options.file) as reader, output.progress(options.quiet) as report:
         header = reader.header
         if header.cluster == options.cluster and not options.same_name:
-            raise Fault(
+            raise Refused(
                 f"the backup is of a cluster named {options.cluster!r} too, and its nodes could join: choose "
                 "another name (or --same-name if the old cluster is gone)"
             )
         with TemporaryDirectory(prefix="ironkv-restore-", dir=parent_of(nodes)) as scratch:
             source = Path(scratch) / "snapshots"
-            manifest = _unpack(reader, source)
+            manifest = _unpack(reader, source, report)
             if options.journal:
-                manifest, source = _wind_on(source, manifest, header.cluster, options, Path(scratch), report)
+                manifest, source = _replay_journal(
+                    source, manifest, header.cluster, options, Path(scratch), report
+                )
             lay_out(nodes, options.cluster, founders(nodes), source, manifest, report)
     if options.json:
         directories = {name: str(path) for name, path in nodes.items()}
@@ -82,13 +91,14 @@ def run(options: argparse.Namespace) -> int:
     return 0
 
 
-def _unpack(reader: Reader, path: Path) -> Manifest:
+def _unpack(reader: Reader, path: Path, report: Report) -> Manifest:
     """Write the backup's snapshot to a new LMDB environment in `path`."""
     path.mkdir()
     snapshots = SnapshotStore(path)
     try:
         for records in reader.records():
             snapshots.put_records(records)
+            report(f"reading the backup: {output.size(reader.offset)}", None)
         manifest = replace(reader.header.manifest, base=reader.header.manifest.index)
         snapshots.finish(manifest)
         return manifest
@@ -96,7 +106,7 @@ def _unpack(reader: Reader, path: Path) -> Manifest:
         snapshots.close()
 
 
-def _load(path: Path, manifest: Manifest, report: Progress) -> StateMachine:
+def _load(path: Path, manifest: Manifest, report: Report) -> StateMachine:
     snapshots = SnapshotStore(path, readonly=True)
     try:
         machine = StateMachine()
@@ -108,37 +118,37 @@ def _load(path: Path, manifest: Manifest, report: Progress) -> StateMachine:
         snapshots.close()
 
 
-def _wind_on(
+def _replay_journal(
     source: Path,
     manifest: Manifest,
     cluster: str,
     options: argparse.Namespace,
     scratch: Path,
-    report: Progress,
+    report: Report,
 ) -> tuple[Manifest, Path]:
     """Apply later entries from a stopped node's journal, up to an index or a time.
 
-    Returns the manifest and the path of the new snapshot. Raises Fault.
+    Returns the manifest and the path of the new snapshot. Raises Refused, Fault.
     """
     machine = _load(source, manifest, report)
     term = manifest.term
-    with OfflineNode(output.must_exist(options.journal)) as node:
+    with OfflineNode(options.journal) as node:
         if node.identity.get("cluster") != cluster:
-            raise Fault(
+            raise Refused(
                 f"{options.journal} is of cluster {node.identity.get('cluster')!r}, the backup of {cluster!r}"
             )
         if node.journal.first_index > manifest.index + 1:
-            raise Fault(
+            raise Refused(
                 f"{options.journal} begins at entry {node.journal.first_index}, the backup ends at "
                 f"{manifest.index}: entries are missing between them"
             )
         if node.journal.last_index >= manifest.index and node.journal.term(manifest.index) != manifest.term:
-            raise Fault(f"{options.journal} and the backup have different entries {manifest.index}")
-        index, until_ms = _limit(options.at)
+            raise Refused(f"{options.journal} and the backup have different entries {manifest.index}")
+        index, until_ms = options.at or (UNLIMITED, UNLIMITED)
         if index < manifest.index or until_ms < manifest.stamp_ms:
-            raise Fault(f"--at {options.at} is before the backup: use an older backup")
-        if node.committed < index < 1 << 62:
-            raise Fault(
+            raise Refused("--at is before the backup: use an older backup")
+        if node.committed < index < UNLIMITED:
+            raise Refused(
                 f"{options.journal} is committed only up to {node.committed}: {index} is out of reach"
             )
         for entry in node.entries(manifest.index + 1, min(index, node.committed)):
@@ -146,6 +156,7 @@ def _wind_on(
                 break
             machine.apply(entry)
             term = entry.term
+            report(f"replaying the journal: entry {entry.index:,}", None)
     path = scratch / "later"
     return write_snapshot(path, machine, term, report), path
 
@@ -154,17 +165,16 @@ def _stamp(entry: Entry) -> int:
     return entry_codec.decode(entry.data)[0] if entry.kind is EntryKind.BATCH else 0
 
 
-def _limit(at: str | None) -> tuple[int, int]:
+def _limit(at: str) -> tuple[int, int]:
     """Return (last index, last timestamp in ms).
 
     A number below 10^11 is an index. A larger number is a time in ms.
     """
-    unlimited = 1 << 62
-    if at is None:
-        return unlimited, unlimited
     if at.isdecimal() and at.isascii():
-        return (int(at), unlimited) if int(at) < 10**11 else (unlimited, int(at))
+        return (int(at), UNLIMITED) if int(at) < 10**11 else (UNLIMITED, int(at))
     try:
-        return unlimited, int(datetime.fromisoformat(at).timestamp() * 1000)
-    except ValueError as error:
-        raise Fault(f"--at {at}: must be an entry or a time such as 2026-11-23T10:15:00Z") from error
+        return UNLIMITED, int(datetime.fromisoformat(at).timestamp() * 1000)
+    except (ValueError, OverflowError):
+        raise argparse.ArgumentTypeError(
+            "must be a log index, or a time such as 2026-11-23T10:15:00Z"
+        ) from None

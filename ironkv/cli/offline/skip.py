@@ -17,10 +17,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from ironkv.cli import arguments, output
-from ironkv.cli.failure import WrongUsage
+from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.offline.dump import lines_of
-from ironkv.cli.output import as_json, line
 from ironkv.errors import Fault
 from ironkv.raft.messages import Entry, EntryKind
 from ironkv.storage.codec import checksum_of
@@ -66,6 +65,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="seconds after which an entry counts as impossible to apply (default: %(default)g)",
     )  # fmt: skip
     arguments.add_json(parser)
+    arguments.add_quiet(parser)
 
 
 def run(options: argparse.Namespace) -> int:
@@ -86,9 +86,9 @@ def skipped_checksum(entry: Entry) -> str | None:
 
 
 def _find(options: argparse.Namespace) -> int:
-    with OfflineNode(output.must_exist(options.directory)):
+    with OfflineNode(options.directory):
         pass  # raises if a node uses the directory
-    failure = first_failure(options.directory, options.timeout)
+    failure = first_failure(options.directory, options.timeout, options.quiet)
     if failure is None:
         _print(options, "every entry can be applied: there is nothing to skip", found=None)
         return 0
@@ -105,14 +105,14 @@ def _find(options: argparse.Namespace) -> int:
     text = [f"entry {entry.index} of term {entry.term} cannot be applied: {failure.why}"]
     text += [f"  {each}" for each in _contents(entry)]
     text += [
-        "To lose these writes and go on, stop all nodes and run this for each node's directory:",
+        "To lose these writes and continue, stop all nodes and run this for each node's directory:",
         f"  {command}",
     ]
     _print(options, "\n".join(text), found=found)
     return 1
 
 
-def first_failure(directory: Path, timeout_s: float) -> Failure | None:
+def first_failure(directory: Path, timeout_s: float, quiet: bool = True) -> Failure | None:
     """Return the first entry that cannot be applied, or None. Raises Fault.
 
     A child process applies the log, because it may crash or hang as the node does.
@@ -124,13 +124,15 @@ def first_failure(directory: Path, timeout_s: float) -> Failure | None:
     child.start()
     sender.close()
     index, since = 0, time.monotonic()
-    while not receiver.poll(0.05):
-        if applying.value != index:
-            index, since = applying.value, time.monotonic()
-        elif index and time.monotonic() - since > timeout_s:
-            child.kill()
-            child.join()
-            return Failure(index, f"it takes longer than {timeout_s:g} s")
+    with output.progress(quiet) as report:  # after the fork, because it has a thread
+        while not receiver.poll(0.05):
+            report(f"replaying the journal: entry {index:,}", None)
+            if applying.value != index:
+                index, since = applying.value, time.monotonic()
+            elif index and time.monotonic() - since > timeout_s:
+                child.kill()
+                child.join()
+                return Failure(index, f"it takes longer than {timeout_s:g} s")
     try:
         why = receiver.recv()
     except EOFError:
@@ -178,15 +180,15 @@ def _contents(entry: Entry) -> list[str]:
 
 def _skip(options: argparse.Namespace) -> int:
     index, name = options.index, options.directory
-    with OfflineNode(output.must_exist(name)) as node:
+    with OfflineNode(name) as node:
         entry = _checked(node, options)
     if entry is None:
         return 0
     if not options.force:
-        failure = first_failure(name, options.timeout)
+        failure = first_failure(name, options.timeout, options.quiet)
         if failure is None or failure.index != index:
             what = f"entry {failure.index} fails first" if failure else "every entry can be applied"
-            raise Fault(f"{name}: {what}. Do not skip entry {index} (--force skips it anyway)")
+            raise Refused(f"{name}: {what}. Do not skip entry {index} (--force skips it anyway)")
     with OfflineNode(name, writable=True) as node:
         record = SKIPPED + checksum_of(entry).encode()
         node.journal.replace(Entry(index, entry.term, EntryKind.NOOP, record))
@@ -197,12 +199,12 @@ def _skip(options: argparse.Namespace) -> int:
 def _checked(node: OfflineNode, options: argparse.Namespace) -> Entry | None:
     """Return the entry to skip, or None if this node needs no change.
 
-    Raises Fault if the entry must not be skipped.
+    Raises Refused if the entry must not be skipped.
     """
     index, name = options.index, options.directory
     newest = node.manifests[-1].index if node.manifests else 0
     if index <= max(newest, node.journal.first_index - 1):
-        raise Fault(
+        raise Refused(
             f"{name} has applied entry {index}: its snapshot at {newest} includes it. Do not skip it on any "
             "node. This node's version can apply it: run that version on the other nodes"
         )
@@ -217,16 +219,13 @@ def _checked(node: OfflineNode, options: argparse.Namespace) -> Entry | None:
         _print(options, f"{name}: entry {index} is already skipped", skipped=True)
         return None
     if (entry.term, checksum_of(entry)) != (options.term, options.checksum):
-        raise Fault(
+        raise Refused(
             f"{name} holds another entry {index}: of term {entry.term}, with checksum {checksum_of(entry)}"
         )
     if entry.kind is not EntryKind.BATCH:
-        raise Fault(f"entry {index} holds no commands: it belongs to Raft and cannot be skipped")
+        raise Refused(f"entry {index} holds no commands: it belongs to Raft and cannot be skipped")
     return entry
 
 
 def _print(options: argparse.Namespace, text: str, **facts: object) -> None:
-    if options.json:
-        as_json({"directory": str(options.directory), **facts})
-    else:
-        line(text)
+    output.result(options, text, directory=str(options.directory), **facts)

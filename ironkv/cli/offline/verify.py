@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import os
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -11,9 +12,10 @@ from typing import Any
 from rich.text import Text
 
 from ironkv.cli import arguments, output
-from ironkv.cli.offline.data_dir import OfflineNode, Progress
+from ironkv.cli.failure import WrongUsage
+from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.offline.skip import skipped_checksum
-from ironkv.cli.output import as_json, out, styled
+from ironkv.cli.output import Report, as_json, out, styled
 from ironkv.errors import Fault
 from ironkv.keyspace.keyspace import Keyspace
 from ironkv.snapshots import slot_codec
@@ -56,25 +58,27 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace) -> int:
     directories: list[Path] = options.directories
+    if len({os.path.realpath(each) for each in directories}) < len(directories):
+        raise WrongUsage("a directory is named twice")
     found: list[Findings] = []
     differences: list[str] = []
     with output.progress(options.quiet) as report:
         for directory in directories:
-            found.append(check(output.must_exist(directory), report))
+            found.append(check(directory, report))
         if len(found) > 1 and not any(each.problems for each in found):
             differences = compare(directories, found, report)
-    well = not differences and not any(each.problems for each in found)
+    ok = not differences and not any(each.problems for each in found)
     if options.json:
         plain = [{name: getattr(each, name) for name in Findings.__slots__} for each in found]
-        as_json({"well": well, "directories": plain, "disagreements": differences})
+        as_json({"ok": ok, "directories": plain, "disagreements": differences})
     else:
         _print(found, differences)
-    return 0 if well else 1
+    return 0 if ok else 1
 
 
 def _print(found: Sequence[Findings], differences: Sequence[str]) -> None:
     for each in found:
-        verdict = ("DAMAGED", "red") if each.problems else ("well", "green")
+        verdict = ("DAMAGED", "red") if each.problems else ("ok", "green")
         of = f"  node {each.node}, cluster {each.cluster}, {each.checked_entries:,} entries, "
         upto = f"{each.checked_snapshots} snapshots, committed up to {each.committed:,} of {each.last:,}"
         out.print(Text.assemble(f"{each.directory}: ", verdict, of + upto), soft_wrap=True)
@@ -86,20 +90,18 @@ def _print(found: Sequence[Findings], differences: Sequence[str]) -> None:
             out.print(f"  note: {note}", soft_wrap=True, markup=False)
     if len(found) > 1:
         for difference in differences:
-            out.print(styled("they differ:", f" {difference}", "red"), soft_wrap=True)
+            out.print(styled("the directories differ:", f" {difference}", "red"), soft_wrap=True)
         if not differences and not any(each.problems for each in found):
             common = min(each.committed for each in found)
-            out.print(styled("they agree", f" up to entry {common:,}", "green"))
+            out.print(styled("the directories agree", f" up to entry {common:,}", "green"))
 
 
-def check(directory: Path, report: Progress) -> Findings:
-    """Read and check the whole directory. Raises Fault only if it is in use or is not a data directory."""
+def check(directory: Path, report: Report) -> Findings:
+    """Read and check the whole directory. Raises Refused if it is in use or is not a data directory."""
     found = Findings(str(directory))
     try:
         node = OfflineNode(directory, accept_loss=True)
     except Fault as fault:
-        if "in use" in str(fault) or "no data directory" in str(fault):
-            raise
         found.problems.append(str(fault))
         return found
     with node:
@@ -116,7 +118,7 @@ def check(directory: Path, report: Progress) -> Findings:
     return found
 
 
-def _check_journal(node: OfflineNode, found: Findings, report: Progress) -> None:
+def _check_journal(node: OfflineNode, found: Findings, report: Report) -> None:
     journal = node.journal
     newest = node.manifests[-1] if node.manifests else None
     if journal.first_index > (newest.index if newest else 0) + 1:
@@ -156,7 +158,7 @@ def _check_journal(node: OfflineNode, found: Findings, report: Progress) -> None
         )
 
 
-def _check_snapshots(node: OfflineNode, found: Findings, report: Progress) -> None:
+def _check_snapshots(node: OfflineNode, found: Findings, report: Report) -> None:
     for manifest in node.manifests:
         assert node.snapshots is not None
         keyspace = Keyspace()
@@ -182,7 +184,7 @@ def _check_snapshots(node: OfflineNode, found: Findings, report: Progress) -> No
 # -- several directories
 
 
-def compare(directories: Sequence[Path], found: Sequence[Findings], report: Progress) -> list[str]:
+def compare(directories: Sequence[Path], found: Sequence[Findings], report: Report) -> list[str]:
     """Return the first difference of each directory from the first one."""
     clusters = {each.cluster for each in found}
     if len(clusters) > 1:
@@ -198,7 +200,7 @@ def compare(directories: Sequence[Path], found: Sequence[Findings], report: Prog
     return differences
 
 
-def _first_difference(one: OfflineNode, other: OfflineNode, report: Progress) -> str | None:
+def _first_difference(one: OfflineNode, other: OfflineNode, report: Report) -> str | None:
     common = min(one.committed, other.committed)
     low = max(one.journal.first_index, other.journal.first_index)
     for mine, its in zip(one.entries(low, common), other.entries(low, common), strict=False):

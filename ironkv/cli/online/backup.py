@@ -8,21 +8,27 @@ from itertools import chain, groupby
 from pathlib import Path
 from typing import Any, Final
 
+from ironkv import exit_status
 from ironkv.cli import arguments, output
-from ironkv.cli.offline.backup_file import Header, Reader, Writer, now_ms
-from ironkv.cli.offline.data_dir import Progress
+from ironkv.cli.failure import Refused
+from ironkv.cli.files import Destination
+from ironkv.cli.offline.backup_file import Header, Writer, now_ms, opened
 from ironkv.cli.online.connection import access, add_options
-from ironkv.cli.output import as_json, line, size
-from ironkv.client.connection import Client, ErrorReply
+from ironkv.cli.output import Report, size
+from ironkv.client.connection import Client, ErrorReply, ProtocolFault
 from ironkv.errors import Fault
 from ironkv.keyspace.keyspace import Keyspace
 from ironkv.snapshots.slot_codec import GROUPS
 from ironkv.snapshots.store import Group, Manifest, Record, SnapshotStore, check_whole, loading
-from ironkv.storage.directory import replacing
 
 TIMEOUT_S: Final = 600.0
 
 EPILOG = """\
+examples:
+  ironkv backup monday.backup -p 7000 --leader
+  ironkv backup monday.backup --verify
+  ironkv backup - -p 7000 | ssh vault 'cat > monday.backup'
+
 Any node can be backed up, and it serves clients meanwhile. The backup holds everything that the node had
 applied at the time of the request. With --leader, that includes every acknowledged write. `ironkv restore`
 makes data directories from the file."""
@@ -30,7 +36,12 @@ makes data directories from the file."""
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.epilog = EPILOG
-    parser.add_argument("file", type=arguments.path, metavar="FILE", help="the backup")
+    parser.add_argument(
+        "file",
+        type=arguments.path_or_stream,
+        metavar="FILE",
+        help="the backup; - for standard output, or with --verify for standard input",
+    )
     parser.add_argument(
         "--leader", action="store_true", help="back up the leader, which has every acknowledged write"
     )
@@ -42,36 +53,41 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    return _verify(options) if options.verify else make(options)
+    return _verify(options) if options.verify else _make(options)
 
 
-def make(options: argparse.Namespace) -> int:
-    """Back up a node into `options.file`. Raises Fault, OSError."""
-    if options.file.exists() and not options.force:
-        raise FileExistsError(f"{options.file} exists already (--force replaces it)")
+def _make(options: argparse.Namespace) -> int:
+    destination = Destination(options.file, force=options.force)
     began = time.monotonic()
     way = access(options)
     if options.leader:
         found = way.to_leader()
         if found is None:
-            raise Fault(f"{way.host}:{way.port} does not know a leader: retry, or omit --leader")
+            why = f"{way.host}:{way.port} does not know a leader: retry, or omit --leader"
+            raise Refused(why, exit_status.UNAVAILABLE)
         way = found
     with output.progress(options.quiet) as report:
         try:
             with way.connect(timeout=TIMEOUT_S) as client:
-                manifest = fetch(client, options.file, report)
+                manifest = _fetch(client, destination, report)
         except ErrorReply as error:
-            raise Fault(f"{way.host}:{way.port} replied: {error}") from error
-    _print(options, manifest, f"backed up in {time.monotonic() - began:.1f} s")
+            raise Refused(f"{way.host}:{way.port} replied: {error}") from error
+    with destination.report():
+        took = f"backed up in {time.monotonic() - began:.1f} s"
+        _print(options, destination.name, destination.written, manifest, took)
     return 0
 
 
-def fetch(client: Client, path: Path, report: Progress) -> Manifest:
-    """Let the node take a snapshot, and write its records to the file `path`."""
-    packed, cluster, version = _begin(client)
+def _fetch(client: Client, destination: Destination, report: Report) -> Manifest:
+    """Let the node take a snapshot, and write its records."""
+    report("waiting for the snapshot", None)
+    begun = _begin(client)
+    if not isinstance(begun, list) or len(begun) != 3:
+        raise ProtocolFault(f"not a reply to IRONKV BACKUP: {begun!r:.80}")
+    packed, cluster, version = begun
     manifest = Manifest.unpacked(packed)
     header = Header(manifest, cluster.decode(), version.decode(), now_ms())
-    with replacing(path) as out:
+    with destination.open() as out:
         writer = Writer(out, header)
         after = b""
         while True:
@@ -99,17 +115,17 @@ def _begin(client: Client) -> Any:
 
 
 def _verify(options: argparse.Namespace) -> int:
-    with Reader(output.must_exist(options.file)) as reader, output.progress(options.quiet) as report:
+    with opened(options.file) as reader, output.progress(options.quiet) as report:
         manifest, keyspace = reader.header.manifest, Keyspace()
         images = groupby(
             chain.from_iterable(reader.records()), lambda record: SnapshotStore.group_of(record[0])
         )
-        held = (_whole(options.file, group, list(records)) for group, records in images)
-        for done, _ in enumerate(loading(options.file, manifest, held, keyspace, {})):
+        held = (_whole(Path(reader.name), group, list(records)) for group, records in images)
+        for done, _ in enumerate(loading(Path(reader.name), manifest, held, keyspace, {})):
             report("verifying", min(0.99, done / (GROUPS * max(len(keyspace.used()), 1))))
     if (keys := sum(map(len, keyspace.used()))) != manifest.keys:
-        raise Fault(f"{options.file} holds {keys} keys, but was made with {manifest.keys}")
-    _print(options, manifest, "whole")
+        raise Fault(f"{reader.name} holds {keys} keys, but was made with {manifest.keys}")
+    _print(options, reader.name, reader.offset, manifest, "ok")
     return 0
 
 
@@ -118,18 +134,11 @@ def _whole(path: Path, group: Group, records: list[Record]) -> list[Record]:
     return records
 
 
-def _print(options: argparse.Namespace, manifest: Manifest, what: str) -> None:
-    written = options.file.stat().st_size
-    if options.json:
-        as_json(
-            {
-                "file": str(options.file), "index": manifest.index, "term": manifest.term,
-                "keys": manifest.keys, "stamp_ms": manifest.stamp_ms, "digest": manifest.digest.hex(),
-                "bytes": written,
-            }
-        )  # fmt: skip
-    else:
-        line(
-            f"{options.file}: {what}; entry {manifest.index:,}, {manifest.keys:,} keys, {size(written)}, "
-            f"state {manifest.digest.hex()}"
-        )
+def _print(options: argparse.Namespace, name: str, length: int, manifest: Manifest, what: str) -> None:
+    digest = manifest.digest.hex()
+    output.result(
+        options,
+        f"{name}: {what}; entry {manifest.index:,}, {manifest.keys:,} keys, {size(length)}, state {digest}",
+        file=str(options.file or arguments.STANDARD_STREAM), index=manifest.index, term=manifest.term,
+        keys=manifest.keys, stamp_ms=manifest.stamp_ms, digest=digest, bytes=length,
+    )  # fmt: skip

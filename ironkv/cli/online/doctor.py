@@ -9,6 +9,8 @@ from typing import Final
 from rich.markup import escape
 
 from ironkv.cli import arguments, output
+from ironkv.cli.failure import WrongUsage, is_rejected_login
+from ironkv.cli.files import must_exist
 from ironkv.cli.online import disk
 from ironkv.cli.online.connection import access, add_options
 from ironkv.cli.online.node_status import read_status
@@ -16,6 +18,7 @@ from ironkv.client.access import Unreachable
 from ironkv.diagnosis import cluster_checks, host_checks
 from ironkv.diagnosis.findings import Finding, Level, trouble
 
+LEVELS: Final = {Level.FINE: "ok", Level.WARNING: "warning", Level.TROUBLE: "error"}
 MARKS: Final = {
     Level.FINE: "[green]✓[/green]",
     Level.WARNING: "[yellow]![/yellow]",
@@ -37,17 +40,21 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(options: argparse.Namespace) -> int:
     """Run all checks, print the findings and return the highest level."""
     way = access(options)
+    if options.data_dir is not None and not must_exist(options.data_dir).is_dir():
+        raise WrongUsage(f"--data-dir: {options.data_dir} is not a directory")
     found: list[Finding] = []
     try:
         nodes = read_status(
             way, "default", "host", parameters=(*cluster_checks.PARAMETERS, *host_checks.PARAMETERS)
         )
     except Unreachable as error:
-        found.append(trouble("reach", f"the node does not answer: {error}"))
+        if is_rejected_login(error):
+            raise
+        found.append(trouble("nodes", f"the node does not answer: {error}"))
     else:
         found += [*cluster_checks.judge(nodes), *host_checks.judge(nodes)]
     if options.data_dir is not None:
-        found += disk.judge(output.must_exist(options.data_dir))
+        found += disk.judge(options.data_dir)
     _print(found, options.json)
     return max(finding.level for finding in found)
 
@@ -55,7 +62,7 @@ def run(options: argparse.Namespace) -> int:
 def _print(found: Sequence[Finding], as_json: bool) -> None:
     if as_json:
         output.as_json(
-            [{**each._asdict(), "level": each.level.name.lower(), "text": each.shown()} for each in found]
+            [{**each._asdict(), "level": LEVELS[each.level], "text": each.shown()} for each in found]
         )
         return
     for each in found:

@@ -17,22 +17,19 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final, TypeAlias
 
-from rich.console import Console
-from rich.progress import BarColumn, Progress, TaskID, TaskProgressColumn, TextColumn, TimeRemainingColumn
-
-from ironkv.cli import arguments
-from ironkv.cli.failure import Refused
+from ironkv.cli import arguments, output
+from ironkv.cli.failure import Refused, WrongUsage
+from ironkv.cli.files import reading
 from ironkv.cli.offline.append_only import AppendOnlyReading, is_append_only
 from ironkv.cli.offline.create import build, founders, load_libraries
 from ironkv.cli.online.connection import access, add_options
 from ironkv.cli.online.import_target import BATCH_KEYS, Cluster, Import
+from ironkv.cli.output import Report
 from ironkv.errors import CommandError
 from ironkv.rdb import file
 from ironkv.rdb.corrupt import Corrupt, Unsupported
 from ironkv.replication.state_machine import StateMachine
 
-LINE_S: Final = 10.0
-"""Seconds between two lines about the progress, if stderr is not a terminal."""
 SHOWN_MAX: Final = 100
 """Maximum skipped keys that are listed. All are counted."""
 
@@ -50,6 +47,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument(
         "file",
+        type=arguments.path_or_stream,
         metavar="FILE",
         help="RDB file, append-only file or directory; - for an RDB file on standard input",
     )
@@ -92,60 +90,27 @@ class Skipped:
             print("skipped: more keys, which are only counted", file=sys.stderr)
 
 
-class ProgressView:
-    """Progress on stderr: a bar on a terminal, otherwise a line every few seconds."""
-
-    def __init__(self, bars: Progress, task: TaskID, quiet: bool) -> None:
-        self._bars, self._task, self._quiet = bars, task, quiet
-        self._began = self._shown = time.monotonic()
-
-    def show(self, doing: str, keys: int, share: float | None) -> None:
-        """Show the number of keys that are in, and the completed share from 0 to 1, or None if unknown."""
-        self._bars.update(self._task, description=doing, keys=keys, completed=share or 0.0)
-        now = time.monotonic()
-        if self._quiet or not self._bars.disable or now - self._shown < LINE_S:
-            return
-        self._shown = now
-        left = f", {share:.0%}, {(now - self._began) * (1 / share - 1):.0f} s left" if share else ""
-        print(f"{doing}: {keys:,} keys{left}", file=sys.stderr)
-
-
 @contextlib.contextmanager
-def _progress(quiet: bool) -> Iterator[ProgressView]:
-    columns = (
-        TextColumn("{task.description}: {task.fields[keys]:,} keys"),
-        BarColumn(),
-        TaskProgressColumn(),
-        TimeRemainingColumn(),
-    )
-    console = Console(stderr=True)
-    hidden = quiet or not console.is_terminal
-    with Progress(*columns, console=console, transient=True, disable=hidden) as bars:
-        yield ProgressView(bars, bars.add_task("importing", total=1.0, keys=0), quiet)
-
-
-@contextlib.contextmanager
-def _opened(options: argparse.Namespace, skipped: Skipped, view: ProgressView) -> Iterator[Contents]:
-    """Check the checksum of a file, then open it. Standard input is not checked. Raises Corrupt, OSError."""
+def _opened(options: argparse.Namespace, skipped: Skipped, report: Report) -> Iterator[Contents]:
+    """Check the checksum of a file, then open it. A pipe is checked as it is read. Raises Corrupt."""
     on_unsupported = skipped.add if options.skip_unknown else None
-    if options.file == "-":
-        yield file.read(sys.stdin.buffer, on_unsupported)
+    path: Path | None = options.file
+    if path is not None and not path.is_fifo() and is_append_only(path):
+        yield AppendOnlyReading(path, on_unsupported, report)
         return
-    path = Path(options.file)
-    if is_append_only(path):
-        yield AppendOnlyReading(path, on_unsupported, lambda doing, share: view.show(doing, 0, share))
-        return
-    with path.open("rb") as stream:
-        file.verify(stream)
-        stream.seek(0)
+    with reading(path) as stream:
+        if path is not None and path.is_file():
+            report("checking the file", None)
+            file.verify(stream)
+            stream.seek(0)
         yield file.read(stream, on_unsupported)
 
 
 def _items(
-    options: argparse.Namespace, contents: Contents, view: ProgressView, keys: Callable[[], int]
+    options: argparse.Namespace, contents: Contents, report: Report, keys: Callable[[], int]
 ) -> Iterator[file.Item]:
     """Yield the keys and show the progress. `keys` returns how many are in."""
-    size = 0 if options.file == "-" else Path(options.file).stat().st_size
+    size = 0 if options.file is None else options.file.stat().st_size
     for number, item in enumerate(contents):
         yield item
         if number % BATCH_KEYS == 0:
@@ -154,7 +119,7 @@ def _items(
                 share = number / max(contents.keys, 1)
             else:
                 share = contents.offset / size if size else None
-            view.show("importing", keys(), share)
+            report(f"importing: {keys():,} keys", share)
 
 
 def _into_cluster(options: argparse.Namespace) -> int:
@@ -163,10 +128,10 @@ def _into_cluster(options: argparse.Namespace) -> int:
     todo = Import(cluster, replace=options.replace)
     try:
         with (
-            _progress(options.quiet or options.json) as view,
-            _opened(options, skipped, view) as contents,
+            output.progress(options.quiet) as report,
+            _opened(options, skipped, report) as contents,
         ):
-            for item in _items(options, contents, view, lambda: todo.keys):
+            for item in _items(options, contents, report, lambda: todo.keys):
                 todo.add(item)
             todo.flush()
             todo.load(contents.libraries)
@@ -186,8 +151,8 @@ def _into_directories(options: argparse.Namespace) -> int:
     nodes: dict[str, Path] = options.into
     machine, expired, skipped = StateMachine(), 0, Skipped()
     machine.keyspace.advance(time.time_ns() // 1_000_000)
-    with _progress(options.quiet or options.json) as view, _opened(options, skipped, view) as contents:
-        for item in _items(options, contents, view, lambda: sum(map(len, machine.keyspace.used()))):
+    with output.progress(options.quiet) as report, _opened(options, skipped, report) as contents:
+        for item in _items(options, contents, report, lambda: sum(map(len, machine.keyspace.used()))):
             if item.deadline_ms is not None and item.deadline_ms <= machine.keyspace.stamp_ms:
                 expired += 1
             else:
@@ -197,8 +162,8 @@ def _into_directories(options: argparse.Namespace) -> int:
     except CommandError as error:
         raise Refused(f"a function library cannot be loaded: {error}") from None
     machine.skip(1)
-    source = None if options.file == "-" else Path(options.file)
-    manifest = build(machine, 1, nodes, options.cluster, lambda doing, done: None, founders(nodes), source)
+    with output.progress(options.quiet) as report:
+        manifest = build(machine, 1, nodes, options.cluster, report, founders(nodes), options.file)
     seconds = round(time.monotonic() - began, 3)
     if options.json:
         counts = {"written": manifest.keys, "expired": expired, "skipped": skipped.count}
@@ -255,6 +220,8 @@ def _report(done: Import, contents: Contents, skipped: Skipped, seconds: float, 
 
 def run(options: argparse.Namespace) -> int:
     """Run the import and return the exit status. Raises Refused, Corrupt, OSError."""
+    if "url" in options and options.url.database:
+        raise WrongUsage("-u must not name a database: each key goes into the one that it has in the file")
     try:
         return _into_directories(options) if options.into else _into_cluster(options)
     except Unsupported as error:

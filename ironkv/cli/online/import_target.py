@@ -63,7 +63,7 @@ class Cluster:
         """Nodes to ask for the leader, the next one first."""
         self._client: Client | None = None
         self._has_worked = False
-        """Whether a node has accepted a connection and the password."""
+        """Whether a node has accepted the password and answered."""
         self._db = 0
         self._give_up = 0.0
 
@@ -100,8 +100,8 @@ class Cluster:
         try:
             if self._client is None:
                 self._client, self._db = self._way.connect(timeout=CLIENT_TIMEOUT_S), 0
-                self._has_worked = True
                 self._learn_nodes(self._client)
+                self._has_worked = True
             if db != self._db:
                 self._client.call("SELECT", db)
                 self._db = db

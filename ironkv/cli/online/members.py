@@ -11,6 +11,7 @@ from rich.markup import escape
 
 from ironkv.cli import arguments, output
 from ironkv.cli.arguments import add_command
+from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.online import connection
 from ironkv.cli.online.connection import access, add_options
 from ironkv.cli.online.node_status import call_leader, read_status
@@ -68,7 +69,7 @@ def run(options: argparse.Namespace) -> int:
 
 def _table(members: Sequence[Mapping[str, Any]]) -> Any:
     table = output.table(
-        "", "node", "address", ">cluster port", "vote", "role", "state", ">on its disk", ">heard"
+        "", "node", "address", ">cluster port", "vote", "role", "state", ">match index", ">last contact"
     )
     table.title = None
     for each in members:
@@ -87,33 +88,31 @@ def add(options: argparse.Namespace) -> int:
     call_leader(
         access(options), "RAFT", "ADD", options.id, options.node_host, options.node_port, options.cluster_port
     )
-    name = escape(options.id)
-    output.out.print(
-        f"{name} is a member now. A new member gets its vote when it has caught up", soft_wrap=True
-    )
+    text = f"{options.id} is a member now. A new member votes once it has caught up"
+    output.result(options, text, added=options.id)
     return 0
 
 
 def promote(options: argparse.Namespace) -> int:
     call_leader(access(options), "RAFT", "PROMOTE", options.id)
-    output.out.print(f"{escape(options.id)} has a vote")
+    output.result(options, f"{options.id} is a voter now", promoted=options.id)
     return 0
 
 
 def remove(options: argparse.Namespace) -> int:
     if not options.yes and not _sure(f"Remove {options.id} from the cluster? It loses its vote at once."):
-        return 1
+        raise Refused("not confirmed, so nothing was changed")
     call_leader(access(options), "RAFT", "REMOVE", options.id)
-    output.out.print(
-        f"{escape(options.id)} is removed from the cluster. Stop it, and keep its data until you are sure"
-    )
+    text = f"{options.id} is removed from the cluster. Stop it, and keep its data until you are sure"
+    output.result(options, text, removed=options.id)
     return 0
 
 
 def _sure(question: str) -> bool:
     if not sys.stdin.isatty():
-        raise OSError("cannot ask for confirmation without a terminal: use --yes")
-    return input(f"{question} [y/N] ").strip().lower() in ("y", "yes")
+        raise WrongUsage("cannot ask for confirmation without a terminal: use --yes")
+    print(f"{question} [y/N] ", end="", file=sys.stderr, flush=True)
+    return sys.stdin.readline().strip().lower() in ("y", "yes")
 
 
 def transfer(options: argparse.Namespace) -> int:
@@ -121,7 +120,7 @@ def transfer(options: argparse.Namespace) -> int:
     way = access(options)
     before = _leader(way)
     if before is not None and before == options.id:
-        output.out.print(f"{escape(before)} is already the leader")
+        output.result(options, f"{before} is already the leader", leader=before)
         return 0
     call_leader(way, "RAFT", "TRANSFER", *([options.id] if options.id else []))
 
@@ -132,9 +131,8 @@ def transfer(options: argparse.Namespace) -> int:
     try:
         now = wait_for(led, "another leader", TIMEOUT_S, 0.05)
     except NeverHappened:
-        output.out.print(f"[red]{escape(str(before))} is still the leader: the transfer failed[/red]")
-        return 1
-    output.out.print(f"{escape(now)} leads")
+        raise Refused(f"the transfer failed: {before} is still the leader") from None
+    output.result(options, f"{now} leads", leader=now)
     return 0 if options.id in (None, now) else 1
 
 

@@ -20,7 +20,7 @@ from dataclasses import replace
 from typing import Any, Final
 from urllib.parse import quote
 
-from ironkv.cli import output
+from ironkv.cli import arguments, output
 from ironkv.cli.failure import WrongUsage
 from ironkv.cli.online import connection, scan_source
 from ironkv.cli.online.connection import access, add_options
@@ -69,21 +69,35 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--force", action="store_true", help="with --finish: continue if the source cannot refuse writes"
     )
+    arguments.add_json(parser)
     add_options(parser)
 
 
 def run(options: argparse.Namespace) -> int:
-    """Run the step that the options name. Raises OSError, ErrorReply."""
-    target = Target(access(options))
+    """Run the step that the options name. Raises Refused, OSError, ErrorReply."""
+    with arguments.commentary(options):
+        state = _run_step(Target(access(options)), options)
+    if options.json:
+        output.as_json({"state": state})
+    return 0
+
+
+def _run_step(target: Target, options: argparse.Namespace) -> str:
+    """Run the step, and return the state in which it leaves the migration."""
     if options.abort:
-        return _abort(target)
+        _abort(target)
+        return "aborted"
     if options.release_source:
-        return _release(_source(options))
+        _release(_source(options))
+        return "released"
     if options.mode == "scan":
-        return _scan(target, options)
-    if options.finish:
-        return _finish(target, options)
-    return _begin(target, options)
+        _scan(target, options)
+    elif options.finish:
+        _finish(target, options)
+    else:
+        _begin(target, options)
+        return "following"
+    return "finished"
 
 
 # -- source and cluster
@@ -176,7 +190,7 @@ def _check_source(source: Access) -> Status:
     return fields
 
 
-def _begin(target: Target, options: argparse.Namespace) -> int:
+def _begin(target: Target, options: argparse.Namespace) -> None:
     """Start the migration, and show it until the cluster follows the source."""
     source = _source(options)
     fields = _check_source(source)
@@ -209,7 +223,6 @@ def _begin(target: Target, options: argparse.Namespace) -> int:
     given = vars(options)
     address = "".join(f" --{name} {given[name]}" for name in ("host", "port") if name in given)
     output.line(f"Reads work here. To move the writes: ironkv migrate{address} --finish")
-    return 0
 
 
 def _product(fields: Status) -> str:
@@ -244,11 +257,11 @@ def _progress(status: Status) -> str:
     return f"{keys:,}{of} keys, {size}, {rate:,} keys/s" + (f", {left} s left" if left >= 0 else "")
 
 
-def _scan(target: Target, options: argparse.Namespace) -> int:
+def _scan(target: Target, options: argparse.Namespace) -> None:
     """Take over the data of a source that refuses PSYNC."""
+    source = _source(options)
     if target.status().get("migration_state") != "none":
         raise OSError("the cluster follows a server already: see --abort")
-    source = _source(options)
     _check_source(source)
     cluster = Cluster(target.leader())
     try:
@@ -258,13 +271,12 @@ def _scan(target: Target, options: argparse.Namespace) -> int:
     address = f"{source.host}:{source.port}"
     _explain(target, address)
     fence.explain(address)
-    return 0
 
 
 # -- finish
 
 
-def _finish(target: Target, options: argparse.Namespace) -> int:
+def _finish(target: Target, options: argparse.Namespace) -> None:
     """Make the switch."""
     status = target.status()
     if status.get("migration_state") != "following":
@@ -285,7 +297,6 @@ def _finish(target: Target, options: argparse.Namespace) -> int:
     output.line(f"this cluster accepts writes. No server accepted writes for {took:.2f} s")
     _explain(target, status["migration_source"])
     fence.explain(status["migration_source"])
-    return 0
 
 
 def _same_server(source: Client, status: Status) -> bool:
@@ -336,7 +347,7 @@ def _explain(target: Target, source: str) -> None:
 # -- abort and release
 
 
-def _abort(target: Target) -> int:
+def _abort(target: Target) -> None:
     """Delete what has arrived, and stop following."""
     if target.status().get("migration_state") != "none":
         target.call("IRONKV", "FOLLOW", "NO", "ONE", "DISCARD")
@@ -345,12 +356,10 @@ def _abort(target: Target) -> int:
     else:
         raise OSError("there is no migration to abort")
     output.line("the migration is aborted, and the cluster is empty. The source was not changed")
-    return 0
 
 
-def _release(source: Access) -> int:
+def _release(source: Access) -> None:
     """Let the source accept writes again."""
     with source.connect() as client:
         release(client)
     output.line(f"{source.host}:{source.port} accepts writes again")
-    return 0

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import argparse
 import time
+from dataclasses import replace
 
-from ironkv.cli import output
+from ironkv.cli import arguments, output
 from ironkv.cli.online.connection import access, add_options
 from ironkv.client.connection import Client, ErrorReply, maps
 
@@ -14,32 +15,43 @@ TIMEOUT_S = 600.0
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--all", action="store_true", help="take one on every node, one after the other")
+    arguments.add_json(parser)
+    arguments.add_quiet(parser)
     add_options(parser)
 
 
 def run(options: argparse.Namespace) -> int:
     """Take snapshots one at a time, because simultaneous ones would slow down the whole cluster."""
     way = access(options)
-    if not options.all:
-        with way.connect(timeout=TIMEOUT_S) as client:
-            _take(client, f"{way.host}:{way.port}")
-        return 0
+    nodes = {f"{way.host}:{way.port}": way}
     with way.connect() as client:
         members = maps(client.call("RAFT", "MEMBERS"))
-    for each in members:
-        with way.connect(each["host"], each["port"], each["id"], TIMEOUT_S) as client:
-            _take(client, str(each["id"]))
+    if options.all:
+        nodes = {
+            each["id"]: replace(way, host=each["host"], port=each["port"], name=each["id"])
+            for each in members
+        }
+    taken = []
+    for name, node in nodes.items():
+        with node.connect(timeout=TIMEOUT_S) as client, output.progress(options.quiet) as report:
+            report(f"taking a snapshot on {name}", None)
+            seconds = _take(client)
+        taken.append({"node": name, "seconds": round(seconds, 3)})
+        if not options.json:
+            output.line(f"{name}: snapshot taken in {seconds:.1f} s")
+    if options.json:
+        output.as_json(taken)
     return 0
 
 
-def _take(client: Client, name: str) -> None:
+def _take(client: Client) -> float:
+    """Take a snapshot, and return the seconds that this took."""
     began = time.monotonic()
     while True:
         try:
             client.call("RAFT", "SNAPSHOT")
-            break
+            return time.monotonic() - began
         except ErrorReply as error:  # a snapshot in progress lacks the newest writes: take another one
             if "in progress" not in str(error) or time.monotonic() - began > TIMEOUT_S:
                 raise
         time.sleep(0.2)
-    output.out.print(f"{name}: snapshot taken in {time.monotonic() - began:.1f} s", markup=False)

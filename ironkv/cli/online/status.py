@@ -23,12 +23,12 @@ from ironkv.diagnosis.node_status import LEADER, NodeStatus, leader_of, refused_
 
 COLUMNS: Final = (
     "node", "address", "role", ">term", ">applied", ">lag", ">ops/s", ">clients", ">keys", ">memory",
-    ">journal", ">up",
+    ">journal", ">uptime",
 )  # fmt: skip
 DISPENSABLE: Final = frozenset({">term", ">clients", ">journal"})
 """Columns to omit on a narrow terminal."""
 WIDE: Final = 110
-STYLES: Final = {LEADER: "bold green", "follower": "", "out of reach": "bold red"}
+STYLES: Final = {LEADER: "bold green", "follower": "", "unreachable": "bold red"}
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -51,7 +51,7 @@ def run(options: argparse.Namespace) -> int:
         output.as_json(document(nodes))
     else:
         output.report(_shown(nodes))
-    return 0 if not wrong(nodes) else 1
+    return 0 if not problems(nodes) else 1
 
 
 def _watch(way: Access, every_s: float, *, as_json: bool) -> int:
@@ -65,7 +65,7 @@ def _watch(way: Access, every_s: float, *, as_json: bool) -> int:
         with live or contextlib.nullcontext():
             while True:
                 nodes, known, why = _read_again(known)
-                status = 1 if not nodes or wrong(nodes) else 0
+                status = 1 if not nodes or problems(nodes) else 0
                 shown = _shown(nodes) if nodes else Text(why, "bold red")
                 if as_json:
                     output.as_json(document(nodes))
@@ -102,7 +102,7 @@ def _towards(way: Access, node: NodeStatus) -> Access:
 # -- problems and JSON
 
 
-def wrong(nodes: Sequence[NodeStatus]) -> list[str]:
+def problems(nodes: Sequence[NodeStatus]) -> list[str]:
     """Return the problems of the cluster as a whole, and then those of its nodes."""
     found = [] if leader_of(nodes) else ["there is no leader, so nothing can be written"]
     return found + [f"{node.id}: {what}" for node in nodes if (what := remark(node))]
@@ -114,7 +114,7 @@ def document(nodes: Sequence[NodeStatus]) -> dict[str, Any]:
     return {
         "leader": leader.id if leader else None,
         "term": leader.number("raft_term") if leader else None,
-        "wrong": wrong(nodes),
+        "problems": problems(nodes),
         "refused_scripts": max(refused_scripts(nodes), 0),
         "migration": leader.info.get("migration_state") if leader else None,
         "nodes": [
@@ -154,16 +154,17 @@ def _is_database(name: str) -> bool:
 
 
 def _shown(nodes: Sequence[NodeStatus]) -> Group:
-    leader, found = leader_of(nodes), wrong(nodes)
+    leader, found = leader_of(nodes), problems(nodes)
     if leader and not found:
-        others = f", all {len(nodes)} nodes are healthy" if len(nodes) > 1 else " and is healthy"
-        well = f"✓ {leader.id} leads in term {leader.number('raft_term')}{others}"
-        verdict = Text(well, "green")
+        others = f", and all {len(nodes)} nodes are healthy" if len(nodes) > 1 else " and is healthy"
+        healthy = f"✓ {leader.id} leads in term {leader.number('raft_term')}{others}"
+        verdict = Text(healthy, "green")
     else:
         verdict = Text("\n".join(f"! {each}" for each in found), "yellow" if leader else "bold red")
     if (count := refused_scripts(nodes)) > 0:
         verdict.append(
-            f"\n! {count} refused, see IRONKV REFUSED-SCRIPTS: scripts that ended a node", "yellow"
+            f"\n! scripts that are refused because they crashed a node: {count} (see IRONKV REFUSED-SCRIPTS)",
+            "yellow",
         )
     if leader and (moving := migrate.summary(leader.info)):
         verdict.append(f"\n! {moving}", "yellow")
@@ -201,7 +202,7 @@ def _cells(node: NodeStatus, leader: NodeStatus | None) -> dict[str, str | Text]
         "keys": f"{keys(node):,}",
         "memory": output.size(max(node.number("used_memory"), 0)),
         "journal": output.size(max(node.number("aof_current_size"), 0)),
-        "up": age(node.number("uptime_in_seconds")),
+        "uptime": age(node.number("uptime_in_seconds")),
     }
 
 

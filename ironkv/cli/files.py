@@ -1,0 +1,75 @@
+"""Files that the subcommands read and write. `None` in place of a path is standard input or output."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import os
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import BinaryIO
+
+from ironkv.cli.failure import Refused, WrongUsage
+from ironkv.storage.directory import replacing
+
+
+def must_exist(path: Path) -> Path:
+    """Return `path`. Raises OSError if it does not exist."""
+    path.stat()
+    return path
+
+
+@contextlib.contextmanager
+def reading(path: Path | None) -> Iterator[BinaryIO]:
+    """Open a file, or standard input. Raises WrongUsage, OSError."""
+    if path is not None:
+        with path.open("rb") as stream:
+            yield stream
+    elif sys.stdin is None or sys.stdin.isatty():
+        raise WrongUsage("- reads a file from standard input: redirect it, or name the file")
+    else:
+        yield sys.stdin.buffer
+
+
+class Destination:
+    """A file to write, or standard output. The constructor checks it, before long work begins.
+
+    Raises Refused, OSError.
+    """
+
+    def __init__(self, path: Path | None, *, force: bool) -> None:
+        self._path = path
+        self.name = "standard output" if path is None else str(path)
+        if path is None:
+            if sys.stdout.isatty():
+                raise WrongUsage("- writes binary data to standard output: redirect it, or name a file")
+            self._stdout = sys.stdout.buffer
+        elif not must_exist(path.parent).is_dir():
+            raise NotADirectoryError(errno.ENOTDIR, os.strerror(errno.ENOTDIR), str(path.parent))
+        elif path.exists() and not path.is_file():  # the new file would replace a device such as /dev/null
+            raise WrongUsage(f"{path} is not a regular file: name a file, or - for standard output")
+        elif path.exists() and not force:
+            raise Refused(f"{path} exists already (--force replaces it)")
+        self.written = 0
+        """Number of bytes so far."""
+
+    @contextlib.contextmanager
+    def open(self) -> Iterator[Destination]:
+        """Accept writes during the block. A file appears only when it is complete and on disk."""
+        try:
+            with contextlib.nullcontext(self._stdout) if self._path is None else replacing(self._path) as out:
+                self._out = out
+                yield self
+                out.flush()
+        except BrokenPipeError:  # not a success, as it is for `| head`
+            raise Refused(f"{self.name} was closed before the end, so the data is incomplete") from None
+
+    def write(self, data: bytes) -> int:
+        self._out.write(data)
+        self.written += len(data)
+        return len(data)
+
+    def report(self) -> contextlib.AbstractContextManager[object]:
+        """Return a context for printing the result, which goes to stderr if stdout carries the data."""
+        return contextlib.redirect_stdout(sys.stderr if self._path is None else sys.stdout)

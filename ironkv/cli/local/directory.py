@@ -1,0 +1,144 @@
+"""Directory of a local cluster: the nodes' settings in config/, their data in data/, logs and pid files."""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import os
+import secrets
+import shlex
+import sys
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from ironkv import exit_status
+from ironkv.cli.failure import Refused, WrongUsage
+from ironkv.local.cluster import NodeSet, Sections, node_file
+from ironkv.local.nodes import HTTP_ABOVE, Node, Settings
+from ironkv.local.processes import port_is_free
+from ironkv.system.process_info import port_holder
+
+VARIABLE: Final = "IRONKV_START_DIR"
+DEFAULT: Final = Path("ironkv-cluster")
+SECRET_FILE: Final = "IRONKV_CLUSTER_SECRET_FILE"
+HOST: Final = "127.0.0.1"
+PORT_MAX: Final = 65535
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterDirectory:
+    """A directory that holds a cluster, or will hold one. Each file config/node*.toml is a node."""
+
+    path: Path
+
+    @classmethod
+    def find(cls, given: Path | None) -> ClusterDirectory:
+        """Return the given directory, that of the environment, a checkout that we are in, or the default."""
+        # Removed from the environment, because the nodes would inherit it as an unknown setting.
+        from_environment = os.environ.pop(VARIABLE, "")
+        fallback = Path() if Path("config/node1.toml").exists() else DEFAULT
+        return cls(Path(os.path.realpath(given or from_environment or fallback)))
+
+    def command(self, words: str) -> str:
+        """Return the command line for a subcommand on this cluster, for messages."""
+        if (self.path / "start_cluster.sh").is_file():
+            return f"./start_cluster.sh {words}"
+        return f"ironkv cluster {words} --dir {shlex.quote(str(self.path))}"
+
+    def files(self) -> list[Path]:
+        return sorted((self.path / "config").glob("node*.toml"))
+
+    def create(self, port: int, count: int) -> None:
+        """Write the files of `count` nodes, with the client ports `port`, `port` + 2 and so on.
+
+        The port after each is for the other nodes. Raises Refused, and then nothing is written: the user can
+        try again with another port.
+        """
+        ports = range(port, port + 2 * count)
+        if ports[-1] > PORT_MAX:
+            raise WrongUsage(f"--port must be at most {PORT_MAX + 1 - len(ports)}: each node needs two ports")
+        for each in ports:
+            if not port_is_free(HOST, each):
+                raise Refused(
+                    f"port {each} is taken by {port_holder(each)}, "
+                    f"and the cluster needs {port} to {ports[-1]}: choose others with --port",
+                    exit_status.UNAVAILABLE,
+                )
+        members = [(f"node{number}", each, each + 1) for number, each in enumerate(ports[::2], 1)]
+        http_ports: dict[str, int] = {}
+        for name, client_port, _ in members:
+            http_ports[name] = _http_port(client_port, [*ports, *http_ports.values()])
+        settings: Sections = {"cluster": {"name": "ironkv"}, "http": {"enabled": True}}
+        config = self.path / "config"
+        config.mkdir(parents=True, exist_ok=True)
+        for name in http_ports:
+            (config / f"{name}.toml").write_text(node_file(name, members, settings, http_ports))
+        print(f"· created the settings of {count} node{'s' * (count > 1)} in {config}")
+
+    def open(self) -> NodeSet:
+        """Return the nodes. Raises Refused if there are none, or if a file is invalid."""
+        files = self.files()
+        if not files:
+            why = f"there is no cluster in {self.path}: `{self.command('start')}` creates one"
+            raise Refused(why, exit_status.NO_INPUT)
+        installed = Path(sys.executable).with_name("ironkv-server")
+        command = (str(installed),) if installed.exists() else (sys.executable, "-m", "ironkv")
+        cluster = NodeSet([Node(_settings(file), self.path, command=command) for file in files])
+        share_secret(cluster, make=False)
+        return cluster
+
+    @contextlib.contextmanager
+    def locked(self) -> Iterator[None]:
+        """Lock the directory, so that only one start or stop runs at a time."""
+        (self.path / "data").mkdir(exist_ok=True)
+        with (self.path / "data" / "start_cluster.lock").open("w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            yield
+
+
+def _http_port(client_port: int, reserved: Sequence[int]) -> int:
+    """Return a node's usual HTTP port, or the next free one if another program has that."""
+    usual = client_port + HTTP_ABOVE
+    candidates: list[int] = [*range(usual, PORT_MAX + 1), *range(client_port - HTTP_ABOVE, 1024, -1)]
+    for port in candidates:
+        if port not in reserved and port_is_free(HOST, port):
+            return port
+    raise Refused("no port is free for HTTP", exit_status.UNAVAILABLE)
+
+
+def _settings(file: Path) -> Settings:
+    """Read the few settings that this program needs. The node checks all of them. Raises WrongUsage."""
+    try:
+        settings = Settings.read(file)
+    except ValueError as error:
+        raise WrongUsage(f"{file} is not valid TOML: {error}") from None
+    except (TypeError, AttributeError):
+        raise WrongUsage(f"{file} has a setting of the wrong type") from None
+    ports = settings.port, settings.cluster_port, settings.http_port or 1
+    if not all(type(each) is int and 1 <= each <= PORT_MAX for each in ports):
+        raise WrongUsage(f"{file}: a port must be an integer from 1 to {PORT_MAX}")
+    return settings
+
+
+def share_secret(cluster: NodeSet, *, make: bool) -> None:
+    """Pass a shared secret to the nodes in their environment, unless their settings contain one.
+
+    `make`: create the secret if the cluster is new and has no nodes elsewhere. An existing cluster without a
+    secret stays without one: nodes with a secret and nodes without one do not connect.
+    """
+    given = any(os.environ.get(name) for name in ("IRONKV_CLUSTER_SECRET", SECRET_FILE))
+    members = {member for node in cluster.nodes for member in node.settings.members}
+    elsewhere = members - {node.id for node in cluster.nodes}
+    if given or not members or any(node.settings.has_secret for node in cluster.nodes):
+        return
+    path = cluster.nodes[0].directory / "data" / "cluster.secret"
+    if not path.exists():
+        if not make or elsewhere or any((node.data_dir / "identity").exists() for node in cluster.nodes):
+            return
+        draft = path.with_suffix(".new")
+        draft.write_text(secrets.token_hex(32) + "\n")
+        draft.replace(path)
+    for node in cluster.nodes:
+        node.environment = {**os.environ, SECRET_FILE: str(path)}

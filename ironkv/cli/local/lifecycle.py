@@ -1,0 +1,135 @@
+"""Starting and stopping the nodes of a local cluster."""
+
+from __future__ import annotations
+
+import os
+import sys
+import time
+from collections.abc import Sequence
+
+from ironkv import exit_status
+from ironkv.cli.failure import Refused
+from ironkv.cli.local.directory import ClusterDirectory, share_secret
+from ironkv.cli.local.status import leader_elsewhere, loading_nodes, wrong_password
+from ironkv.local.cluster import NodeSet
+from ironkv.local.nodes import Node
+from ironkv.local.processes import port_is_free
+from ironkv.system.process_info import port_holder
+
+START_TIMEOUT = 60.0
+"""Seconds for which `start` waits for a leader. They begin again while a node loads its state."""
+REPORT_INTERVAL = 2.0
+"""Seconds between two reports on nodes that load their state."""
+PASSWORD_TIMEOUT = 1.0
+"""Seconds for which a node may reject the password: after an absence, it may not know a new one yet."""
+# All nodes get the same environment, and these settings must differ between them.
+PER_NODE = ("IRONKV_SERVER_PORT", "IRONKV_CLUSTER_PORT", "IRONKV_NODE_ID", "IRONKV_NODE_DATA_DIR")
+
+
+def start(directory: ClusterDirectory, cluster: NodeSet, wanted: Sequence[Node]) -> None:
+    """Start those of the wanted nodes that do not run, and wait for a leader. Raises Refused."""
+    absent = [node for node in wanted if node.process() is None]
+    for node in wanted:
+        if node not in absent:
+            print(f"· {node.id} is already running")
+    if not absent:
+        return
+    _check_ports(absent)
+    for name in PER_NODE:
+        if os.environ.pop(name, None) is not None:
+            print(f"· ignoring {name}: it cannot apply to all nodes")
+    share_secret(cluster, make=True)
+    command = directory.command("start {id}")
+    for node in absent:
+        node.environment = {"IRONKV_NODE_START_COMMAND": command, **(node.environment or os.environ)}
+        print(f"· starting {node.id} on {node.address}", flush=True)
+        node.start()
+    if not wait_for_leader(cluster, absent):
+        # No exception: the status table that follows shows what is missing, and so does the exit status.
+        print(f"✗ no leader within {START_TIMEOUT:g} s: see `{directory.command('logs')}`", file=sys.stderr)
+    first = absent[0].settings
+    if first.http_port is not None and first.tls is None:
+        host = f"[{first.host}]" if ":" in first.host else first.host
+        print(f"· the console is at http://{host}:{first.http_port}/")
+
+
+def _check_ports(nodes: Sequence[Node]) -> None:
+    for node in nodes:
+        settings = node.settings
+        wanted = [
+            (settings.port, "clients", "server.port"),
+            (settings.cluster_port, "the other nodes", "cluster.port"),
+        ]
+        if settings.http_port is not None:
+            wanted.append((settings.http_port, "HTTP", "http.port"))
+        for port, purpose, setting in wanted:
+            if not port_is_free(settings.host, port):
+                raise Refused(
+                    f"port {port}, which {node.id} needs for {purpose} ({setting} on {settings.host}), is "
+                    f"taken by {port_holder(port)}. Nothing was started",
+                    exit_status.UNAVAILABLE,
+                )
+
+
+def wait_for_leader(cluster: NodeSet, started: Sequence[Node]) -> bool:
+    """Wait until there is a leader, and the nodes that run answer and are not recovering.
+
+    While the nodes of a new cluster recover, all of them are needed: the others would wait for what a missing
+    one might know. A node that loads its state may take as long as it progresses. Returns False after
+    the timeout. Raises Refused if a node ends or rejects the password.
+    """
+    # Other nodes may be stopped on purpose, so only nodes that run are expected to answer.
+    expected = [node for node in cluster.nodes if node in started or node.process() is not None]
+    print("· waiting for a leader", end="", flush=True)
+    deadline = time.monotonic() + START_TIMEOUT
+    let_in = reported = time.monotonic()
+    loading = ""
+    try:
+        while time.monotonic() < deadline:
+            for node in expected:
+                if node.process() is None:
+                    why = f"{node.id} did not stay up: {node.log_tail(1)} (see {node.log_path})"
+                    raise Refused(why, max(node.last_status, exit_status.FAILED))
+            facts = cluster.facts()
+            here = [found for node in expected if (found := facts[node.id]) is not None]
+            locked = wrong_password(expected, facts)
+            if not locked:
+                let_in = time.monotonic()
+            elif time.monotonic() - let_in > PASSWORD_TIMEOUT:
+                raise Refused(locked, exit_status.NO_PERMISSION)
+            now, before, loading = time.monotonic(), loading, loading_nodes(facts)
+            if len(here) == len(expected) and not locked and not loading:
+                leads = cluster.leader() or leader_elsewhere(facts)
+                if leads and not any(each.recovering for each in here):
+                    return True
+                if 2 * len(expected) <= len(cluster.nodes):
+                    return True  # without a majority there cannot be a leader
+            if loading and loading != before:
+                deadline = now + START_TIMEOUT
+            if loading and now - reported > REPORT_INTERVAL:
+                reported = now
+                print(f"\n· {loading} ", end="", flush=True)
+            elif not loading:
+                print(".", end="", flush=True)
+            time.sleep(0.1)
+    finally:
+        print()
+    return False
+
+
+def stop(nodes: Sequence[Node], grace_s: float) -> list[Node]:
+    """Stop the nodes, with SIGKILL after `grace_s` seconds. Return those that were running."""
+    running = [node for node in nodes if node.process() is not None]
+    for node in nodes:
+        if node not in running:
+            node.pid_path.unlink(missing_ok=True)
+            print(f"· {node.id} is not running")
+    for node in running:
+        print(f"· stopping {node.id}", flush=True)
+        node.terminate()
+    for node in running:
+        process = node.process()
+        if process is not None and not process.wait_gone(grace_s):
+            print(f"· {node.id} has not stopped within {grace_s:g} s: killing it")
+        node.stop(grace=0)
+    return running

@@ -1,0 +1,177 @@
+"""Status of a local cluster: one row for each node, and a verdict."""
+
+from __future__ import annotations
+
+import json
+import time
+import unicodedata
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+
+from ironkv import exit_status
+from ironkv.local.cluster import NodeSet
+from ironkv.local.nodes import CANDIDATE, FOLLOWER, LEADER, LOADING, LOCKED, Facts, Node
+from ironkv.system.process_info import port_holder
+
+ELECTION_TIMEOUT = 2.0
+"""Seconds for which `status` waits until an election is over and all nodes follow the leader."""
+ROLES = {
+    LEADER: "👑 LEADER",
+    FOLLOWER: "📋 FOLLOWER",
+    CANDIDATE: "🗳️ CANDIDATE",
+    LOADING: "⏳ LOADING",
+    LOCKED: "🔒 LOCKED",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Row:
+    """One line of the status table."""
+
+    node: Node
+    pid: int | None
+    facts: Facts | None
+
+    @property
+    def is_up(self) -> bool:
+        return self.facts is not None and self.facts.role in (LEADER, FOLLOWER)
+
+
+def show(cluster: NodeSet, *, as_json: bool = False) -> int:
+    """Print the state of all nodes, and return the exit status for it."""
+    rows = _read_settled(cluster)
+    if as_json:
+        print(json.dumps(_document(rows), indent=1))
+    else:
+        print_table(rows)
+    if _is_healthy(rows):
+        return 0
+    locked = wrong_password(cluster.nodes, {row.node.id: row.facts for row in rows})
+    return exit_status.NO_PERMISSION if locked else exit_status.FAILED
+
+
+def _document(rows: Sequence[Row]) -> dict[str, object]:
+    return {
+        "ok": _is_healthy(rows),
+        "leader": next((row.node.id for row in rows if _role(row) == LEADER), None),
+        "nodes": [
+            {
+                "id": row.node.id, "host": row.node.settings.host, "port": row.node.port,
+                "http_port": row.node.settings.http_port, "pid": row.pid, "role": _role(row) or None,
+                "term": row.facts and row.facts.term, "commit": row.facts and row.facts.commit,
+                "applied": row.facts and row.facts.applied, "log": str(row.node.log_path),
+            }
+            for row in rows
+        ],
+    }  # fmt: skip
+
+
+def _read_status(cluster: NodeSet) -> list[Row]:
+    facts = cluster.facts()
+    rows = []
+    for node in cluster.nodes:
+        process = node.process()
+        rows.append(Row(node, process.pid if process else None, facts[node.id]))
+    return rows
+
+
+def _read_settled(cluster: NodeSet) -> list[Row]:
+    """Query the nodes, and wait for up to ELECTION_TIMEOUT until an election is over."""
+    rows = _read_status(cluster)
+    deadline = time.monotonic() + ELECTION_TIMEOUT
+    while (_is_electing(rows) or _not_following(rows)) and time.monotonic() < deadline:
+        time.sleep(0.1)
+        rows = _read_status(cluster)
+    return rows
+
+
+def _is_healthy(rows: Sequence[Row]) -> bool:
+    leads = sum(_role(row) == LEADER for row in rows) == 1
+    return leads and all(row.is_up for row in rows) and not _not_following(rows)
+
+
+def _not_following(rows: Sequence[Row]) -> list[str]:
+    """Return ids of running nodes that do not follow the leader, because of a lost link or their removal."""
+    leaders = [row.node.id for row in rows if _role(row) == LEADER]
+    return [
+        row.node.id
+        for row in rows
+        if leaders and row.facts and row.facts.role == FOLLOWER
+        and (row.facts.all.get("raft_leader") not in leaders or row.facts.all.get("raft_member") == "0")
+    ]  # fmt: skip
+
+
+def _is_electing(rows: Sequence[Row]) -> bool:
+    """Check whether a leader is likely soon: a majority answers, and none of them leads yet."""
+    roles = [_role(row) for row in rows]
+    able = sum(role in (FOLLOWER, CANDIDATE) for role in roles)
+    return LEADER not in roles and 2 * able > len(rows)
+
+
+def _role(row: Row) -> str:
+    return row.facts.role if row.facts else ""
+
+
+def print_table(rows: Sequence[Row]) -> None:
+    for row in rows:
+        facts = row.facts
+        up = row.pid is not None or (facts is not None and facts.role in ROLES)
+        cells = [
+            _padded(row.node.id, 8),
+            _padded("✅ RUNNING" if up else "❌ STOPPED", 11),
+            _padded("✅ LISTENING" if facts else "❌ NOT LISTENING" if up else "❌ CLOSED", 14),
+            _padded(ROLES.get(facts.role, "❔ UNKNOWN") if facts else "—", 12),
+        ]
+        if facts and facts.progress:
+            cells.append(facts.progress.removeprefix("loading, "))
+        elif facts and facts.term >= 0:
+            cells += [f"term {facts.term}", f"commit {facts.commit}", f"applied {facts.applied}"]
+        print(" | ".join(cells).rstrip())
+    for row in rows:
+        if row.pid is None and row.facts is not None:
+            port = row.node.port
+            print(f"· {row.node.id} was not started from here: port {port} is served by {port_holder(port)}")
+    leaders = [row.node for row in rows if _role(row) == LEADER]
+    loading = loading_nodes({row.node.id: row.facts for row in rows})
+    if _is_healthy(rows):
+        tls = leaders[0].settings.tls or {}
+        how = " --tls" * bool(tls) + (f" --cacert {tls['ca_cert_file']}" if tls.get("ca_cert_file") else "")
+        print(f"✓ the cluster is up: write to {leaders[0].id}, redis-cli{how} -p {leaders[0].port}")
+    elif all(row.is_up for row in rows) and (astray := _not_following(rows)):
+        print(f"! {leaders[0].id} leads, and {', '.join(astray)} does not follow: its log says why")
+    elif leaders and loading:
+        print(f"! {leaders[0].id} leads; {loading}")
+    elif leaders:
+        print(f"! {leaders[0].id} leads, and not all nodes are up")
+    elif locked := wrong_password([row.node for row in rows], {row.node.id: row.facts for row in rows}):
+        print(f"✗ {locked}")
+    elif loading:
+        print(f"✗ there is no leader yet: {loading}")
+    elif elsewhere := leader_elsewhere({row.node.id: row.facts for row in rows}):
+        print(f"! {elsewhere} leads, and has no file here")
+    else:
+        print("✗ there is no leader")
+
+
+def _padded(text: str, width: int) -> str:
+    """Pad text to a width in terminal columns. Most emoji take two."""
+    columns = sum(0 if c == "\ufe0f" else 2 if unicodedata.east_asian_width(c) == "W" else 1 for c in text)
+    columns += text.count("\ufe0f")  # the variation selector makes the character before it wide
+    return text + " " * (width - columns)
+
+
+def leader_elsewhere(facts: Mapping[str, Facts | None]) -> str:
+    """Return the leader that the nodes follow if it has no file here, else an empty string."""
+    followed = {seen.all.get("raft_leader", "") for seen in facts.values() if seen}
+    return "".join(followed - facts.keys()) if len(followed) == 1 else ""
+
+
+def loading_nodes(facts: Mapping[str, Facts | None]) -> str:
+    """Return the progress of the nodes that load their state; empty if there are none."""
+    return "; ".join(f"{name} is {seen.progress}" for name, seen in facts.items() if seen and seen.progress)
+
+
+def wrong_password(nodes: Sequence[Node], facts: Mapping[str, Facts | None]) -> str:
+    """Return an error message if nodes reject the password, else an empty string."""
+    names = [node.id for node in nodes if (seen := facts[node.id]) is not None and seen.role == LOCKED]
+    return f"{', '.join(names)}: wrong password; set REDISCLI_AUTH" if names else ""

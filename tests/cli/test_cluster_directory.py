@@ -1,0 +1,49 @@
+"""The directory that `ironkv cluster start` creates. tests/deploy/test_release.py starts its nodes."""
+
+from __future__ import annotations
+
+import socket
+from pathlib import Path
+
+import pytest
+
+from ironkv.cli.__main__ import main
+from ironkv.cli.local.directory import VARIABLE, ClusterDirectory
+from ironkv.config.sources import load
+from tests.cli.ports import port_for_a_cluster
+
+
+@pytest.mark.parametrize("count", [1, 5])
+def test_nodes_have_every_second_port(count: int, tmp_path: Path) -> None:
+    port, directory = port_for_a_cluster(), ClusterDirectory(tmp_path / "new" / "cluster")
+    directory.create(port, count)
+    loaded = [load(["--config", str(file)], {}) for file in directory.files()]
+    assert [each.server.port for each in loaded] == [port + 2 * number for number in range(count)]
+    assert {each.cluster.enabled for each in loaded} == {count > 1}
+
+
+def test_a_taken_http_port_is_passed_over(tmp_path: Path) -> None:
+    port, directory = port_for_a_cluster(), ClusterDirectory(tmp_path)
+    with socket.create_server(("127.0.0.1", port + 2000)):
+        directory.create(port, 2)
+    assert [node.settings.http_port for node in directory.open().nodes] == [port + 2001, port + 2002]
+
+
+def test_options_that_contradict_the_directory_are_refused(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    port = port_for_a_cluster()
+    ClusterDirectory(tmp_path).create(port, 3)
+    for other in (["--port", str(port + 1)], ["--nodes", "5"]):
+        assert main(["cluster", "start", "--dir", str(tmp_path), *other]) == 64
+        assert f"holds a cluster with --port {port} --nodes 3" in capsys.readouterr().err
+
+
+def test_the_directory_is_found(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv(VARIABLE, "named")
+    assert ClusterDirectory.find(None).path == tmp_path / "named"
+    assert ClusterDirectory.find(None).path == tmp_path / "ironkv-cluster"
+    ClusterDirectory(tmp_path).create(port_for_a_cluster(), 1)
+    assert ClusterDirectory.find(None).path == tmp_path
+    assert ClusterDirectory.find(Path("given")).path == tmp_path / "given"
