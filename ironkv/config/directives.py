@@ -66,7 +66,10 @@ NO_EFFECT: Final = {
         hash-seed extended-redis-compatibility array-slice-size array-sparse-kmax array-sparse-kmin
         stream-idmp-duration stream-idmp-maxsize vset-force-single-threaded-execution rdma-bind
         rdma-completion-vector rdma-rx-size tls-auto-reload-interval tls-prefer-server-ciphers
-        tls-session-cache-size tls-session-cache-timeout tls-session-caching""",
+        tls-session-cache-size tls-session-cache-timeout tls-session-caching
+        backupdirname backup-sealed-ttl hash-min-template-entries hash-max-template-entries
+        hash-rdb-load-min-template-entries hash-rdb-load-max-template-entries
+        hash-rdb-load-template-disassembly-threshold""",
     "IronKV always takes the safest choice": """
         enable-module-command enable-protected-configs sanitize-dump-payload""",
 }
@@ -90,6 +93,7 @@ UNSUPPORTED: Final[dict[str, tuple[tuple[str, ...], str]]] = {
     "socket-mark-id": (("0",), "sockets carry no mark"),
     "unixsocketgroup": (("",), "the socket has the group of the node, or of a directory with the setgid bit"),
     "import-mode": (("no",), "use `ironkv migrate` or `ironkv import`"),
+    "preload-file": (("",), "load the file with `ironkv import`"),
     "rdma-port": (("0",), "IronKV has no RDMA"),
     "tls-ca-cert-dir": (("",), "put the certificates into one file, and name it in tls-ca-cert-file"),
     "tls-key-file-pass": (("",), "the key must not be encrypted"),
@@ -99,6 +103,7 @@ UNSUPPORTED: Final[dict[str, tuple[tuple[str, ...], str]]] = {
     "tls-ciphers": (("",), _CIPHERS),
     "tls-ciphersuites": (("",), _CIPHERS),
     "tls-dh-params-file": (("",), _CIPHERS),
+    "tls-expected-peer-name": (("",), "nodes check certificates against cluster.nodes"),
     "tls-auth-clients-user": (("off",), "clients log in with AUTH"),
 }
 """Directive -> the values with which Redis behaves as IronKV does, and the advice for any other value."""

@@ -8,6 +8,7 @@ import re
 import signal
 import subprocess
 import sys
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -53,7 +54,9 @@ def test_examples_of_the_guide(example: str, request: pytest.FixtureRequest) -> 
 @pytest.mark.parametrize(
     "leave", [Server.pause, Server.kill, lambda server: None], ids=["pause", "kill", "run"]
 )
-def test_each_test_gets_an_empty_server(ironkv_url: str, ironkv_server: Server, leave: Any) -> None:
+def test_each_test_gets_an_empty_server(
+    ironkv_url: str, ironkv_server: Server, leave: Callable[[Server], None]
+) -> None:
     with redis.Redis.from_url(ironkv_url, db=3) as client:
         assert client.incr("key") == 1
         client.function_load("#!lua name=a\nredis.register_function('f', function() return 1 end)")
@@ -69,7 +72,9 @@ def test_a_cluster_has_another_leader_after_its_leader_is_killed(ironkv_cluster:
 
 
 @pytest.mark.parametrize("kind", [Server, Cluster])
-def test_a_failed_start_is_reported_at_once_and_leaves_nothing(kind: Any, tmp_path: Path) -> None:
+def test_a_failed_start_is_reported_at_once_and_leaves_nothing(
+    kind: type[Server | Cluster], tmp_path: Path
+) -> None:
     with (
         pytest.raises(RuntimeError, match=r"did you mean limits\.maxmemory"),
         kind(parent=tmp_path, settings={"limits": {"maxmemmory": 1}}),
