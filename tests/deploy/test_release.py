@@ -13,6 +13,7 @@ import zipfile
 from pathlib import Path
 
 import pytest
+import redis
 import yaml
 
 from ironkv import __version__
@@ -105,16 +106,20 @@ def installed(release: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     return bin_
 
 
-def test_programs_of_the_wheel_work_without_a_checkout(installed: Path, tmp_path: Path) -> None:
+def test_programs_of_the_wheel_work_without_a_checkout(
+    release: Path, installed: Path, tmp_path: Path
+) -> None:
     scripts = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["scripts"]
     assert {path.name for path in installed.glob("ironkv*")} == set(scripts)
     load = "[each.load() for each in entry_points(group='console_scripts') if each.name.startswith('ironkv')]"
     run(installed / "python", "-c", f"from importlib.metadata import entry_points\n{load}", cwd=tmp_path)
     for name in ("ironkv-server", "ironkv"):
-        assert run(installed / name, "--version", cwd=tmp_path).startswith(f"ironkv {__version__}")
+        assert (
+            run(installed / name, "--version", cwd=tmp_path) == f"ironkv {__version__}+{commit_of(release)}\n"
+        )
 
 
-def test_local_cluster_works_without_a_checkout(installed: Path, tmp_path: Path) -> None:
+def test_local_cluster_works_without_a_checkout(release: Path, installed: Path, tmp_path: Path) -> None:
     ironkv, port = installed / "ironkv", port_for_a_cluster()
     try:
         started = run(ironkv, "cluster", "start", "--dir", "demo", "--port", str(port), cwd=tmp_path)
@@ -122,5 +127,7 @@ def test_local_cluster_works_without_a_checkout(installed: Path, tmp_path: Path)
         assert "(100 %)" in run(ironkv, "cluster", "test", "--dir", "demo", cwd=tmp_path)
         shown = json.loads(run(ironkv, "cluster", "status", "--dir", "demo", "--json", cwd=tmp_path))
         assert [node["port"] for node in shown["nodes"]] == [port, port + 2, port + 4]
+        with redis.Redis(port=port) as client:
+            assert client.info()["ironkv_version"] == f"{__version__}+{commit_of(release)}"
     finally:
         run(ironkv, "cluster", "stop", "--dir", "demo", cwd=tmp_path)

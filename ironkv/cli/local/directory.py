@@ -70,7 +70,11 @@ class ClusterDirectory:
         http_ports: dict[str, int] = {}
         for name, client_port, _ in members:
             http_ports[name] = _http_port(client_port, [*ports, *http_ports.values()])
-        settings: Sections = {"cluster": {"name": "ironkv"}, "http": {"enabled": True}}
+        settings: Sections = {
+            "server": {"on_follower_write": "forward"},  # so that the first write works on any of the ports
+            "cluster": {"name": "ironkv"},
+            "http": {"enabled": True},
+        }
         config = self.path / "config"
         config.mkdir(parents=True, exist_ok=True)
         for name in http_ports:

@@ -55,7 +55,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         each.add_argument("ids", nargs="*", default=[], metavar="NODE", help="id of a node (default: all)")
     starting.epilog = (
         "If the directory holds no cluster, this creates one. Its nodes have the client ports PORT, PORT+2 "
-        "and so on, and use the port after each among themselves. Their HTTP ports are 2000 higher."
+        "and so on, and use the port after each among themselves. Their HTTP ports are 2000 higher. "
+        "Followers forward writes to the leader."
     )
     starting.add_argument(
         "-p", "--port", type=arguments.port, help=f"first client port of a new cluster (default: {PORT})"

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import argparse
+import shlex
+from collections.abc import Mapping
 from dataclasses import replace
 from datetime import datetime
 from pathlib import Path
@@ -88,7 +90,19 @@ def run(options: argparse.Namespace) -> int:
         names = ", ".join(f"{name} in {path}" for name, path in nodes.items())
         line(f"cluster {options.cluster}: {names}; entry {manifest.index:,}, {manifest.keys:,} keys")
         line(f"state {manifest.digest.hex()}")
+        line(_next_step(options.cluster, nodes))
     return 0
+
+
+def _next_step(cluster: str, nodes: Mapping[str, Path]) -> str:
+    """Say how to start the nodes, which refuse their directories under another id or cluster name."""
+    if len(nodes) > 1:
+        return (
+            f'To start the nodes, set cluster.name = "{cluster}" and node.data_dir in the settings of each.'
+        )
+    ((name, path),) = nodes.items()
+    words = ["ironkv", "serve", "--dir", str(path), "--node-id", name, "--cluster.name", cluster]
+    return f"To start the server: {shlex.join(words)}"
 
 
 def _unpack(reader: Reader, path: Path, report: Report) -> Manifest:

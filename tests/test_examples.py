@@ -1,0 +1,118 @@
+"""The shell examples of the README and of docs/get-started/, run in an empty folder as a reader runs them.
+
+Each command must succeed, unless the page shows a line of its output that begins with `!` or `✗`. Replies of
+redis-cli must be those on the page. A comment `<!-- not run here: … -->` before a block names what
+covers it instead. A block of Python that begins with a file name in a comment is saved under that name.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import shlex
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from ironkv.testing import wait_for
+from tests.cli.ports import port_for_a_cluster
+from tests.redis_programs import ANY_REDIS
+
+ROOT = Path(__file__).resolve().parents[1]
+BLOCK = re.compile(
+    r"(?:<!-- not run here: (\S+) .*?-->\n)?^```(bash|console)\n(.*?)^```", re.MULTILINE | re.DOTALL
+)
+PYTHON_FILE = re.compile(r"^```python\n# (\w+\.py)\n(.*?)^```", re.MULTILINE | re.DOTALL)
+FIRST_PORT = 7000
+
+
+def examples(text: str) -> Iterator[tuple[str, str]]:
+    """Yield each command of a page, with the output that the page shows for it."""
+    for covered_by, language, block in BLOCK.findall(text):
+        if covered_by:
+            assert (ROOT / covered_by).is_file()
+        elif language == "bash":
+            yield from ((line, "") for line in block.splitlines())
+        else:
+            yield from (each.partition("\n")[::2] for each in re.split(r"(?m)^\$ ", block)[1:])
+
+
+PAGES = [
+    page.relative_to(ROOT).as_posix()
+    for page in (ROOT / "README.md", *sorted((ROOT / "docs" / "get-started").glob("*.md")))
+    if any(examples(page.read_text()))
+]
+
+
+class Terminal:
+    """Shell of a reader, with IronKV and redis-cli installed. Variables last from one command to the next."""
+
+    def __init__(self, home: Path) -> None:
+        self.folder = home / "empty"
+        self.folder.mkdir()
+        self._variables = home / "variables"
+        self._variables.touch()
+        self._environment = {
+            **{
+                name: value
+                for name, value in os.environ.items()
+                if not name.startswith(("IRONKV_", "REDISCLI_", "PYTEST_"))
+            },
+            "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+            "IRONKV_RAFT_ELECTION_TIMEOUT_MS": "3000",  # a busy machine must not cause an election
+        }
+        self._redis_cli = shlex.quote(str(ANY_REDIS.require().program("cli")))
+        self._servers: list[subprocess.Popen[bytes]] = []
+
+    def run(self, command: str) -> subprocess.CompletedProcess[str]:
+        variables = shlex.quote(str(self._variables))
+        script = f"""
+            redis-cli() {{ {self._redis_cli} --no-raw "$@"; }}
+            . {variables}; set -a; trap 'export -p >{variables}' EXIT
+            {command}
+        """
+        return subprocess.run(
+            ["bash", "-o", "pipefail", "-c", script], cwd=self.folder, env=self._environment,
+            stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=120, check=False,
+        )  # fmt: skip
+
+    def serve(self, command: str, port: int) -> None:
+        """Start a server that a reader leaves running in another terminal."""
+        self._servers.append(subprocess.Popen(shlex.split(command), cwd=self.folder, env=self._environment))
+
+        def is_ready() -> bool:
+            assert self._servers[-1].poll() is None, command
+            return "(integer)" in self.run(f"redis-cli -p {port} DBSIZE").stdout
+
+        wait_for(is_ready, "the server is ready")
+
+    def close(self) -> None:
+        for server in self._servers:
+            server.kill()
+            server.wait()
+        for pid_file in self.folder.glob("*/ironkv_node1.pid"):
+            self.run(f"ironkv cluster stop --dir {pid_file.parent.name}")
+
+
+@pytest.mark.parametrize("page", PAGES)
+def test_examples_work_as_shown(page: str, tmp_path: Path) -> None:
+    port = port_for_a_cluster()
+    text = re.sub(
+        r"\b700\d\b", lambda shown: str(port + int(shown[0]) - FIRST_PORT), (ROOT / page).read_text()
+    )
+    with contextlib.closing(Terminal(tmp_path)) as terminal:
+        for name, code in PYTHON_FILE.findall(text):
+            (terminal.folder / name).write_text(code)
+        for command, shown in examples(text):
+            if command.startswith("ironkv serve"):
+                terminal.serve(command, port)
+                continue
+            done = terminal.run(command)
+            fails = re.search("^[!✗] ", shown, re.MULTILINE) is not None
+            assert done.returncode == int(fails), f"$ {command}\n{done.stdout}{done.stderr}"
+            if command.startswith("redis-cli"):
+                assert done.stdout == shown, command
