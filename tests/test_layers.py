@@ -1,13 +1,14 @@
 """Import rules: imports point one way, towards pure code (see ARCHITECTURE.md).
 
 A rule names what a part of the package may import from the package. Each part may import itself. Imports that
-only the type checker sees do not count.
+only the type checker sees do not count for these rules, but they do for cycles.
 """
 
 from __future__ import annotations
 
 import ast
 import sys
+from collections.abc import Mapping
 from functools import cache
 from graphlib import TopologicalSorter
 from pathlib import Path
@@ -64,6 +65,14 @@ MAY_IMPORT: dict[str, set[str]] = {
     "pytest_plugin": {"testing"},
     "testing": {"client", "local"},
 }  # fmt: skip
+
+CYCLE_MAX = 3
+"""Maximum files that import each other, imports for types included."""
+PROTOCOL_MAX = 15
+"""Maximum members of a protocol."""
+EXEMPT: set[str] = set()
+"""Packages and modules that may exceed these two limits."""
+EXEMPT |= {"server", "node", "replication", "features", "commands.session"}
 
 # Pure: no I/O, no clock, no awaiting. C code that only computes is allowed.
 PURE = (
@@ -180,14 +189,83 @@ def test_one_module_chooses_the_message_pack_library() -> None:
     assert [name_of(path) for path in modules() if uses_a_library(path)] == ["ironkv.message_pack"]
 
 
-def test_imports_have_no_cycles() -> None:
+def import_graph(*, typing: bool) -> dict[str, set[str]]:
+    """Return the modules of the package that each module imports, also within functions."""
     names = {name_of(path) for path in modules()}
     graph: dict[str, set[str]] = {}
     for path in modules():
         # `from ironkv.raft import messages` means a module, `from ironkv.errors import Fault` a name in one.
-        targets = (name if name in names else name.rpartition(".")[0] for name in imports(path))
+        targets = (
+            name if name in names else name.rpartition(".")[0] for name in imports(path, typing=typing)
+        )
         graph[name_of(path)] = {t for t in targets if t in names and t != name_of(path)}
-    TopologicalSorter(graph).prepare()  # raises CycleError, which names the cycle
+    return graph
+
+
+def cycles(graph: Mapping[str, set[str]]) -> set[frozenset[str]]:
+    """Return the groups of modules in which each reaches all others."""
+    reached: dict[str, set[str]] = {}
+    for start in graph:
+        found, pending = reached.setdefault(start, set()), [start]
+        while pending:
+            new = graph.get(pending.pop(), set()) - found
+            found |= new
+            pending += new
+    return {
+        frozenset(other for other in found if name in reached.get(other, ()))
+        for name, found in reached.items()
+        if name in found
+    }
+
+
+def is_exempt(name: str) -> bool:
+    return f"{name}.".startswith(tuple(f"ironkv.{each}." for each in EXEMPT))
+
+
+def test_imports_have_no_cycles() -> None:
+    TopologicalSorter(import_graph(typing=False)).prepare()  # raises CycleError, which names the cycle
+
+
+def test_cycles_are_found() -> None:
+    graph = {"a": {"b"}, "b": {"c", "d"}, "c": {"a"}, "d": {"e"}, "e": {"d"}, "f": {"a"}}
+    assert cycles(graph) == {frozenset("abc"), frozenset("de")}
+
+
+def test_imports_for_types_form_only_small_cycles() -> None:
+    """Files that import each other can only be understood together."""
+    graph = {name: found for name, found in import_graph(typing=True).items() if not is_exempt(name)}
+    assert not [sorted(cycle) for cycle in cycles(graph) if len(cycle) > CYCLE_MAX]
+
+
+def members_of(protocol: ast.ClassDef) -> set[str]:
+    """Return the names of the attributes and methods that a class declares."""
+    found = set()
+    for node in protocol.body:
+        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+            found.add(node.name)
+        elif isinstance(node, ast.AnnAssign):
+            found.add(ast.unparse(node.target))
+    return found
+
+
+def test_protocols_are_small() -> None:
+    """A protocol that copies a class hides a dependency instead of removing it. Inherited members count."""
+    protocols = [
+        (name_of(path), node)
+        for path in modules()
+        for node in ast.walk(tree_of(path))
+        if isinstance(node, ast.ClassDef)
+        and any(ast.unparse(base).partition("[")[0] in ("Protocol", "typing.Protocol") for base in node.bases)
+    ]
+
+    def all_members(protocol: ast.ClassDef) -> set[str]:
+        names = {ast.unparse(base).partition("[")[0].rpartition(".")[2] for base in protocol.bases}
+        bases = [other for _, other in protocols if other.name in names and other is not protocol]
+        return members_of(protocol).union(*map(all_members, bases))
+
+    sizes = {f"{name}.{node.name}": len(all_members(node)) for name, node in protocols if not is_exempt(name)}
+    assert sizes
+    assert not {name: size for name, size in sizes.items() if size > PROTOCOL_MAX}
 
 
 def test_packages_have_no_cycles_even_for_types() -> None:

@@ -17,7 +17,7 @@ from ironkv.commands.costs.meter import check_local
 from ironkv.commands.key_specs import key_specs, keys_and_uses, statuses
 from ironkv.commands.patterns import compile_ns, matcher
 from ironkv.commands.session import Session
-from ironkv.commands.table import TABLE, Args, Command, Route, command, commands
+from ironkv.commands.table import CATEGORIES, TABLE, Args, Command, Route, command, commands
 from ironkv.errors import CommandError, SyntaxFault
 from ironkv.resp.replies import Members, Reply
 
@@ -27,13 +27,6 @@ FLAGS: Final = (
     "no_multi", "movablekeys", "allow_busy",
 )  # fmt: skip
 """Command flags in the order of COMMAND INFO."""
-
-CATEGORIES: Final = (
-    "keyspace", "read", "write", "set", "sortedset", "list", "hash", "string", "bitmap", "hyperloglog", "geo",
-    "stream", "pubsub", "admin", "fast", "slow", "blocking", "dangerous", "connection", "transaction",
-    "scripting",
-)  # fmt: skip
-"""ACL categories in the order of COMMAND INFO."""
 
 DOCS_FIELDS: Final = (
     "summary", "since", "group", "complexity", "doc_flags", "deprecated_since", "replaced_by", "arguments",

@@ -106,6 +106,13 @@ READ: Final = Route.READ
 WRITE: Final = Route.WRITE
 """The members again, because reading `Route.READ` takes ten times as long."""
 
+CATEGORIES: Final = (
+    "keyspace", "read", "write", "set", "sortedset", "list", "hash", "string", "bitmap", "hyperloglog", "geo",
+    "stream", "pubsub", "admin", "fast", "slow", "blocking", "dangerous", "connection", "transaction",
+    "scripting",
+)  # fmt: skip
+"""ACL categories in the order of ACL CAT and COMMAND INFO."""
+
 NO_KEYS: Final = (0, 0, 0)
 ONE_KEY: Final = (1, 1, 1)
 TWO_KEYS: Final = (1, 2, 1)

@@ -1,7 +1,7 @@
 """Values: the interface that the generic key commands need from every type.
 
 A string is plain `bytes`. Every other type is a class that implements `Structure`. So TYPE, SCAN TYPE, OBJECT
-ENCODING and COPY work without knowing the class.
+ENCODING and COPY work without knowing the class. `value_types` lists the types.
 """
 
 from __future__ import annotations
@@ -10,8 +10,6 @@ import re
 from collections.abc import Iterator
 from typing import Any, ClassVar, Final, Protocol, Self, TypeAlias, TypeVar
 
-from ironkv.keyspace.field_expiry import ExpiringHash
-from ironkv.keyspace.hashes import Hash
 from ironkv.message_pack import pack_fast, unpack_trusted
 
 T = TypeVar("T")
@@ -82,17 +80,6 @@ def encoding(value: Value) -> bytes:
 def is_int64(text: bytes) -> bool:
     """Return whether the text is a canonical signed 64-bit integer, which Redis may store as a number."""
     return _looks_like_int(text) is not None and -INT64_MAX - 1 <= int(text) <= INT64_MAX
-
-
-def copied(value: Value) -> Value:
-    """Return an equal value that can be stored at a second key. It shares no strings (see `unshared`)."""
-    if type(value) is bytes:
-        return bytes(memoryview(value))
-    new = value.copy()
-    kind = type(new)
-    if isinstance(new, ExpiringHash) and not new.has_deadlines():
-        kind = Hash  # its pieces are those of a plain hash
-    return kind.from_pieces(new.encoding(), [item for piece in new.pieces(4096) for item in unshared(piece)])
 
 
 def unshared(items: list[T]) -> list[T]:

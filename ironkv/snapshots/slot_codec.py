@@ -8,7 +8,7 @@ A slot's image has one or more parts. Each is a msgpack array of at most about `
 
     value = bytes (a string) | [type, encoding, [item, …]]         the items: `Structure.pieces`
 
-The type is that of the TYPE command, or `EXPIRING` for a hash with field deadlines.
+The type is that of the TYPE command, or that of a hash with field deadlines (`value_types.stored_name`).
 
 An image is canonical: replicas with the same slot produce the same bytes. Keys are in the slot's own order,
 which is part of the state (K4). An image contains no wall-clock time and no random numbers. The state outside
@@ -26,17 +26,13 @@ from ironkv.errors import Fault
 from ironkv.keyspace.encoding_limits import EncodingLimits
 from ironkv.keyspace.feature_level import LOWEST, check_supported
 from ironkv.keyspace.field_expiry import ExpiringHash
-from ironkv.keyspace.hashes import Hash
 from ironkv.keyspace.keyspace import Database, Keyspace
 from ironkv.keyspace.libraries import Libraries, Library
-from ironkv.keyspace.lists import List
 from ironkv.keyspace.migration import Migration
-from ironkv.keyspace.sets import Set
 from ironkv.keyspace.slots import SLOTS
-from ironkv.keyspace.streams import Stream
 from ironkv.keyspace.users import User
+from ironkv.keyspace.value_types import STRUCTURES, stored_name
 from ironkv.keyspace.values import Structure, Value
-from ironkv.keyspace.zsets import SortedSet
 from ironkv.message_pack import ReusablePacker, UnpackError, unpack
 
 PART_BYTES: Final = 256 << 10
@@ -50,24 +46,19 @@ GROUP_SLOTS: Final = 8
 """Slots stored together: few enough that a change writes little, many enough to fill a disk's pages."""
 GROUPS: Final = SLOTS // GROUP_SLOTS
 
-EXPIRING: Final = b"hash with deadlines"
 _WHOLE, _BEGIN, _PIECE = range(3)
-_STRUCTURES: Final[dict[bytes, type[Structure]]] = {
-    EXPIRING: ExpiringHash,
-    **{kind.type_name: kind for kind in (Hash, List, Set, SortedSet, Stream)},
-}
 _LONGEST: Final = 2**32 - 1
 
 Values = dict[bytes, Value]
 Deadlines = dict[bytes, int] | None
 
 
-def _kind(value: Structure) -> bytes:
-    return EXPIRING if type(value) is ExpiringHash and value.has_deadlines() else value.type_name
-
-
 def _plain(value: Structure) -> tuple[bytes, bytes, list[Any]]:
-    return _kind(value), value.encoding(), [item for piece in value.pieces(PIECE_ITEMS) for item in piece]
+    return (
+        stored_name(value),
+        value.encoding(),
+        [item for piece in value.pieces(PIECE_ITEMS) for item in piece],
+    )
 
 
 _pack = ReusablePacker(_plain).pack
@@ -131,7 +122,7 @@ def _in_pieces(key: bytes, value: Value, deadline_ms: int | None) -> Iterator[by
         for at in range(0, len(value), PART_BYTES):
             yield _pack((_PIECE, value[at : at + PART_BYTES]))
         return
-    yield _pack((_BEGIN, key, _kind(value), value.encoding(), deadline_ms))
+    yield _pack((_BEGIN, key, stored_name(value), value.encoding(), deadline_ms))
     for piece in value.pieces(PIECE_ITEMS):
         yield from _split(piece)
 
@@ -194,9 +185,9 @@ def _load_whole(
 
 
 def _rebuilt(kind: bytes, encoding: bytes, items: list[Any]) -> Structure:
-    if kind not in _STRUCTURES:
+    if kind not in STRUCTURES:
         raise Fault(f"a value is of type {kind!r}, which this version does not know: upgrade this node")
-    return _STRUCTURES[kind].from_pieces(encoding, items)
+    return STRUCTURES[kind].from_pieces(encoding, items)
 
 
 class _Unfinished:

@@ -23,21 +23,23 @@ from ironkv.raft.messages import Entry, EntryKind
 
 ENTRY_FORMAT: Final = 1
 HARD_FORMAT: Final = 2
-"""Format of the hard state. Format 1 had no flags; it is read as if none were set."""
+"""Format of the hard state."""
 HARD_WITH_WAL: Final = 4
 """Format of the hard state while the write-ahead log may hold newer records.
 
 Older versions cannot read that file. They refuse this format, so that they do not lose these records.
 """
 HARD_WITH_UNSTAMPED_WAL: Final = 3
-"""The same for a write-ahead log of the format before (`wal_format.read_unstamped`). It is only read."""
+"""The same for a write-ahead log of the format before (`wal_format.read_unstamped`). It is only read.
+
+A node of commit 63d25b5 that was killed leaves this format, and its directory must still start.
+"""
 WAL_FORMAT: Final = 1
 BASE_FORMAT: Final = 1
 Buffer: TypeAlias = bytes | memoryview
 _CRC: Final = Struct("<I")
 _ENTRY: Final = Struct("<BBQ")
 _HARD: Final = Struct("<BQQB")
-_HARD_1: Final = Struct("<BQQ")
 _BASE: Final = Struct("<BQQI")
 _WAL: Final = Struct("<BQQ")
 WAL_BYTES: Final = _CRC.size + _WAL.size
@@ -139,12 +141,9 @@ def encode_hard(hard: Hard, version: int = HARD_FORMAT) -> bytes:
 def decode_hard(record: bytes) -> Hard:
     """Decode the hard state. Raises Fault if it is damaged or has an unknown format."""
     body = record[_CRC.size :]
-    if len(body) < _HARD_1.size or crc32(body) != int.from_bytes(record[: _CRC.size], "little"):
+    if len(body) < _HARD.size or crc32(body) != int.from_bytes(record[: _CRC.size], "little"):
         raise Fault("the journal's record of term and vote is damaged: this node must not vote any more")
-    if body[0] == 1:
-        _, term, commit = _HARD_1.unpack_from(body)
-        return Hard(term, _name(body[_HARD_1.size :]), commit)
-    if body[0] not in (HARD_FORMAT, HARD_WITH_WAL, HARD_WITH_UNSTAMPED_WAL) or len(body) < _HARD.size:
+    if body[0] not in (HARD_FORMAT, HARD_WITH_WAL, HARD_WITH_UNSTAMPED_WAL):
         raise Fault(f"the journal has format {body[0]}, this ironkv reads {HARD_FORMAT}")
     _, term, commit, flags = _HARD.unpack_from(body)
     return Hard(term, _name(body[_HARD.size :]), commit, bool(flags & _RECOVERING))

@@ -30,8 +30,6 @@ from ironkv.storage.flush import flush, sync_directory
 log = logging.getLogger(__name__)
 
 FORMAT: Final = 3
-READABLE: Final = (2, 3)
-"""Formats that can be read. Format 2 had no `incarnation`; the node adds one."""
 
 
 class DataDirectory:
@@ -86,9 +84,8 @@ class DataDirectory:
             raise Fault(f"{file} cannot be read: {error}") from error
         if not isinstance(found, dict):
             raise Fault(f"{file} cannot be read: it holds no JSON object")
-        old = found.get("format") == 2
         for key, value in mine.items():
-            if found.get(key) != value and not (old and key == "format"):
+            if found.get(key) != value:
                 raise Fault(
                     f"data directory {self.path} belongs to {key} {found.get(key)!r}, this is {key} {value!r}"
                 )
@@ -97,7 +94,7 @@ class DataDirectory:
         except Fault as fault:
             raise Fault(f"{file} cannot be read: {fault}") from fault
         # Without its journal, the node has forgotten its promises, so this is a new incarnation.
-        if old or not (self.path / "journal" / "data.mdb").exists():
+        if not (self.path / "journal" / "data.mdb").exists():
             self._identity(node_id, cluster)
         elif type(found.get("birth")) is int:
             self.incarnation = found["birth"]
@@ -116,7 +113,7 @@ class DataDirectory:
 
 
 def _warn_if_readable(path: Path) -> None:
-    """Log a warning if other users can read the data. Earlier versions left that to the umask."""
+    """Log a warning if other users can read the data."""
     files = [path / part / "data.mdb" for part in ("journal", "snapshots")]
     readable = any(file.exists() and file.stat().st_mode & stat.S_IROTH for file in files)
     if readable and path.stat().st_mode & stat.S_IXOTH:

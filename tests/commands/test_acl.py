@@ -8,8 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from ironkv.commands.acl.permissions import permissions_of
-from ironkv.commands.acl.rules import CATEGORIES
-from ironkv.commands.table import TABLE, commands, find
+from ironkv.commands.table import CATEGORIES, TABLE, commands, find
 from ironkv.errors import CommandError
 from ironkv.keyspace.keyspace import Keyspace
 from ironkv.keyspace.users import DEFAULT_USER, User

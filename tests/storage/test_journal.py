@@ -474,15 +474,6 @@ def test_the_fresh_flag_lasts_until_a_write_clears_it(journal: Journal) -> None:
     assert not journal.hard.recovering
 
 
-def test_the_old_format_without_flags_is_read(journal: Journal, path: Path) -> None:
-    journal.write(persist(*entries(1, 3)))
-    journal.close()
-    hard = b"\x01" + (7).to_bytes(8, "little") + (2).to_bytes(8, "little") + b"node2"
-    change(path, b"node", b"hard", codec._CRC.pack(codec.crc32(hard)) + hard)
-    journal.__init__(path, MAP)  # type: ignore[misc]
-    assert journal.hard == codec.Hard(7, "node2", 2)
-
-
 def test_missing_entries_at_the_beginning_are_noticed(journal: Journal, path: Path) -> None:
     journal.write(persist(*entries(1, 5)))
     journal.close()

@@ -23,7 +23,7 @@ from ironkv.raft.messages import Entry
 from ironkv.replication.state_machine import StateMachine
 from ironkv.snapshots.journal_check import find_mismatch
 from ironkv.snapshots.store import Manifest, SnapshotStore
-from ironkv.storage.directory import READABLE, first_of, locked, release
+from ironkv.storage.directory import FORMAT, first_of, locked, release
 from ironkv.storage.integrity_check import check_files
 from ironkv.storage.journal import AFTER_A_LOSS, Journal
 
@@ -169,8 +169,8 @@ def _identity(file: Path) -> dict[str, Any]:
         raise Fault(f"{file} cannot be read: {error}") from error
     if not isinstance(found, dict) or "node" not in found:
         raise Fault(f"{file} is not an identity file of an IronKV node")
-    if found.get("format") not in READABLE:
-        raise Fault(f"{file} has format {found.get('format')!r}, this ironkv reads {READABLE[-1]}")
+    if found.get("format") != FORMAT:
+        raise Fault(f"{file} has format {found.get('format')!r}, this ironkv reads {FORMAT}")
     return found
 
 

@@ -15,6 +15,7 @@ from ironkv.keyspace.keyspace import Keyspace
 from ironkv.keyspace.lists import List
 from ironkv.keyspace.sets import Set
 from ironkv.keyspace.stream_blocks import ID_MAX
+from ironkv.keyspace.value_types import type_of
 from ironkv.keyspace.values import Value, encoding, type_name
 from ironkv.keyspace.zsets import SortedSet
 from ironkv.rdb import payload
@@ -107,26 +108,13 @@ def commands(key: Key) -> Iterator[list[bytes]]:
 
     Streams need Redis 7.0, and deadlines of hash fields Redis 7.4.
     """
-    name, value = key.name, key.value
+    name, value, kind = key.name, key.value, type_of(key.value)
     if type(value) is bytes:
         yield [b"SET", name, value]
-    elif isinstance(value, Hash):
-        yield from _batches(
-            b"HSET", name, [part for pair in value.pairs().items() for part in pair], 2 * BATCH
-        )
-        yield from field_deadlines(name, value)
-    elif isinstance(value, List):
-        yield from _batches(b"RPUSH", name, list(value), BATCH)
-    elif isinstance(value, Set):
-        yield from _batches(b"SADD", name, value.members(), BATCH)
-    elif isinstance(value, SortedSet):
-        scored = value.scored(0, len(value))
-        yield from _batches(
-            b"ZADD",
-            name,
-            [part for member, score in scored for part in (format_float(score), member)],
-            2 * BATCH,
-        )
+    elif kind.add_command is not None:
+        yield from _batches(kind.add_command, name, list(kind.arguments(value)), kind.items_each * BATCH)
+        if isinstance(value, Hash):
+            yield from field_deadlines(name, value)
     else:
         # No command can restore the state of a stream's consumers.
         yield [b"RESTORE", name, b"0", payload.dump(value), b"REPLACE"]

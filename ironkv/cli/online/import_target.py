@@ -22,6 +22,7 @@ from ironkv.client.access import Access, Unreachable
 from ironkv.client.connection import Client, ErrorReply, ProtocolFault, maps
 from ironkv.keyspace.hashes import Hash
 from ironkv.keyspace.sets import Set
+from ironkv.keyspace.value_types import type_of
 from ironkv.keyspace.values import Value, type_name
 from ironkv.rdb import file, payload
 from ironkv.rdb.corrupt import Corrupt
@@ -43,7 +44,6 @@ UNKNOWN: Final = "UNKNOWN"
 """Code of the error for a write that may or may not have happened."""
 TEMPORARY: Final = b"ironkv-import:"
 """Prefix of a large key until all its parts are there."""
-_ADDED_BY: Final = {b"list": b"RPUSH", b"set": b"SADD", b"hash": b"HSET", b"zset": b"ZADD"}
 _is_there = re.compile(r"Library '\w+' already exists").search
 _leader_in = re.compile(r"(?:the leader is (\S+) at|^MOVED \d+) (\S+):(\d+)$").search
 
@@ -312,7 +312,8 @@ def parts(key: bytes, value: Value) -> Iterator[Command]:
         for at in range(0, len(value), PART_BYTES):
             yield [b"APPEND", key, value[at : at + PART_BYTES]]
         return
-    name = _ADDED_BY[value.type_name]
+    name = type_of(value).add_command
+    assert name is not None
     pieces = Hash.pieces(value, PART_ITEMS) if isinstance(value, Hash) else value.pieces(PART_ITEMS)
     words = (word for piece in pieces for word in piece)
     command, size = [name, key], 0

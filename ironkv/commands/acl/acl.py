@@ -9,11 +9,11 @@ import secrets
 from typing import Any, Final
 
 from ironkv.commands.acl.permissions import permissions_of
-from ironkv.commands.acl.rules import CATEGORIES, changed, merged, without_passwords
+from ironkv.commands.acl.rules import changed, merged, without_passwords
 from ironkv.commands.arguments import integer
 from ironkv.commands.containers import container, wrong_subcommand
 from ironkv.commands.session import Session
-from ironkv.commands.table import Args, Command, Route, command, commands, find
+from ironkv.commands.table import CATEGORIES, Args, Command, Route, command, commands, find
 from ironkv.errors import CommandError
 from ironkv.keyspace.keyspace import Database
 from ironkv.keyspace.users import DEFAULT_NAME, DEFAULT_USER, Selector, User

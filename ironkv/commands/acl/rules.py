@@ -12,18 +12,11 @@ from dataclasses import replace
 from hashlib import sha256
 from typing import Final
 
-from ironkv.commands.table import TABLE, Command
+from ironkv.commands.table import CATEGORIES, TABLE, Command
 from ironkv.errors import CommandError
 from ironkv.keyspace.users import READ, WRITE, Selector, User
 from ironkv.resp.inline import split_words
 from ironkv.resp.quoting import decode_text
-
-CATEGORIES: Final = (
-    "keyspace", "read", "write", "set", "sortedset", "list", "hash", "string", "bitmap", "hyperloglog", "geo",
-    "stream", "pubsub", "admin", "fast", "slow", "blocking", "dangerous", "connection", "transaction",
-    "scripting",
-)  # fmt: skip
-"""ACL categories in the order of ACL CAT."""
 
 UNKNOWN: Final = "Unknown command or category name in ACL"
 SYNTAX: Final = "Syntax error"

@@ -14,6 +14,7 @@ from ironkv.commands.table import SECOND, Args, Route, command
 from ironkv.errors import SyntaxFault
 from ironkv.keyspace.field_expiry import LiveFields
 from ironkv.keyspace.keyspace import Database
+from ironkv.keyspace.value_types import type_of
 from ironkv.keyspace.values import Value
 from ironkv.resp.replies import OK, Reply, Verbatim
 
@@ -82,13 +83,8 @@ def footprint(value: Value, samples: int) -> int:
         total += sum(ITEM_BYTES + getsizeof(item) for item in looked_at)
         if samples and seen >= 2 * samples:
             break
-    items = max(len(value) * _items_each(value), count)
+    items = max(len(value) * type_of(value).items_each, count)
     return getsizeof(value) + (total * items // seen if seen else 0)
-
-
-def _items_each(value: Any) -> int:
-    """Return the number of items that an element has in the value's pieces."""
-    return 2 if value.type_name in (b"hash", b"zset") else 1
 
 
 @command("MEMORY|STATS", 2, Route.LOCAL, "+harmless")

@@ -7,17 +7,15 @@ writes that are not applied yet. So it reads sizes through `Sizes`, which adds w
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from itertools import chain
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from msgspec import Struct
 
 from ironkv.errors import CommandError
-from ironkv.keyspace.hashes import Hash
 from ironkv.keyspace.slots import slot_of
 from ironkv.keyspace.streams import Stream
+from ironkv.keyspace.value_types import type_of
 from ironkv.keyspace.values import Value
-from ironkv.keyspace.zsets import SortedSet
 
 if TYPE_CHECKING:
     from ironkv.commands.table import Args, Command
@@ -136,12 +134,7 @@ class Sizes:
 
 def words_of(value: Value | None) -> Iterable[bytes]:
     """Return the elements of a list or of either kind of set, or the fields and values of a hash."""
-    if value is None or type(value) is bytes or type(value) is Stream:
-        return ()
-    if isinstance(value, Hash):
-        return chain(value.fields(), value.values())
-    words: Iterable[bytes] = value.members(0, len(value)) if type(value) is SortedSet else value
-    return words
+    return () if value is None else type_of(value).words(value)
 
 
 def cost_of_request(row: Command, args: Args) -> Cost:

@@ -14,12 +14,11 @@ from ironkv.commands.table import ALL_KEYS, ONE_KEY, TWO_KEYS, Args, Route, comm
 from ironkv.errors import CommandError, SyntaxFault
 from ironkv.keyspace.keyspace import DATABASES, Database
 from ironkv.keyspace.slots import slot_of
-from ironkv.keyspace.values import Value, copied, type_name
+from ironkv.keyspace.value_types import VALUE_TYPES, copied
+from ironkv.keyspace.values import Value, type_name
 from ironkv.resp.replies import OK, Reply, Status
 
-_TYPE_REPLIES: Final = {
-    name: Status(name) for name in (b"none", b"string", b"list", b"set", b"zset", b"hash", b"stream")
-}
+_TYPE_REPLIES: Final = {name: Status(name) for name in (b"none", *VALUE_TYPES)}
 
 
 # -- deleting and testing
