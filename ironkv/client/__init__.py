@@ -1,1 +1,5 @@
-"""Small blocking Redis client for `--join` and the tools."""
+"""Small blocking Redis client for `--join` and the tools.
+
+It never repeats a command by itself, so a caller always knows whether a write may have been sent. Read
+`connection` (requests and replies) first, then `access` (address, password and TLS).
+"""

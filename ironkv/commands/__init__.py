@@ -1,5 +1,18 @@
-"""Redis commands: `table` holds one row per command, and one module per data type holds the handlers.
+"""Redis commands: one row of the command table and one handler for each.
 
-Handlers are pure: they get the database, the arguments and a time. They return a plain value
-(`resp.replies`) or raise `CommandError`. Importing `registry` fills the table.
+Guarantees
+    A handler of a READ or WRITE gets the database, the arguments and a time, and nothing else from outside.
+    So every replica computes the same result. It returns a plain value (`resp.replies`), or raises
+    CommandError before its first change. A write is checked before it is logged.
+    Every fact about a command is a field of its row.
+
+Reading order
+    table, traits     the row, and how a request finds it
+    strings/strings   typical handlers; every other type has a module or a folder like this
+    arguments         parsers that the handlers share, with Redis's error texts
+    registry          imports all handlers, which fills the table
+    key_specs, fills  which keys a request uses, and which it fills for blocked clients
+    bulk              runs of one command, applied at once
+    costs/            estimates of work and memory, made before a command runs
+    scripting/        EVAL and FCALL, and the effects that the log holds in their place
 """

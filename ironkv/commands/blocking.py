@@ -41,21 +41,21 @@ def timeout_ms(text: bytes) -> int:
     return wait_ms
 
 
-def wait_ms(row: Command, args: Args) -> int | None:
+def wait_ms(command: Command, args: Args) -> int | None:
     """Return the timeout of a checked command in milliseconds: 0 waits forever, None does not wait."""
-    if "stream" in row.acl_categories:
+    if "stream" in command.acl_categories:
         return parse_read(args).block_ms
-    return timeout_ms(args[1] if row.timeout_first else args[-1])
+    return timeout_ms(args[1] if command.timeout_first else args[-1])
 
 
-def same_request(row: Command, args: Args, other_row: Command, other_args: Args) -> bool:
+def same_request(command: Command, args: Args, other_command: Command, other_args: Args) -> bool:
     """Return whether two commands do the same with a key for which both wait."""
-    if row is not other_row:
+    if command is not other_command:
         return False
-    if row.keys == BUT_LAST:
+    if command.keys == BUT_LAST:
         return True
-    if row.timeout_first:  # compare the side and the count
-        mine, other = (each[3 + len(row.key_args(each)) :] for each in (args, other_args))
+    if command.timeout_first:  # compare the side and the count
+        mine, other = (each[3 + len(command.key_args(each)) :] for each in (args, other_args))
     else:  # compare the destination and the sides
         mine, other = args[2:-1], other_args[2:-1]
     return [word.upper() for word in mine[1:]] == [word.upper() for word in other[1:]] and (

@@ -28,7 +28,7 @@ class KeySpec(NamedTuple):
     begin: str
     """A position, `WORD@n`, or `?`."""
     find: str
-    """`range last step limit`, `keynum place first step`, or `?`."""
+    """`range last step limit`, `keynum index first step`, or `?`."""
     flags: tuple[str, ...]
 
     def positions(self, args: Args) -> Iterator[int]:
@@ -54,7 +54,7 @@ class KeySpec(NamedTuple):
         word, at, start = self.begin.partition("@")
         if not at:
             return int(word) if word != "?" else None
-        found = (place + 1 for place in range(int(start), len(args)) if args[place].upper() == word.encode())
+        found = (index + 1 for index in range(int(start), len(args)) if args[index].upper() == word.encode())
         return next(found, None)
 
     def described(self, note: str = "") -> dict[bytes, Reply]:
@@ -91,17 +91,17 @@ def statuses(words: Iterable[str]) -> Members:
     return Members(Status(word.encode()) for word in words)
 
 
-def key_specs(row: Command) -> list[KeySpec]:
+def key_specs(command: Command) -> list[KeySpec]:
     """Return the key specifications of a command."""
-    texts = row.key_specs.split("; ") if row.key_specs else _regular(row)
+    texts = command.key_specs.split("; ") if command.key_specs else _regular(command)
     return [_parse(text) for text in texts]
 
 
-def _regular(row: Command) -> list[str]:
-    first, last, step = row.keys
+def _regular(command: Command) -> list[str]:
+    first, last, step = command.keys
     if first:
-        return [f"{first} range {last - first if last > 0 else last} {step} 0: {row.key_flags}"]
-    return [f"? ?: {row.key_flags}"] if row.find_keys is not None else []
+        return [f"{first} range {last - first if last > 0 else last} {step} 0: {command.key_flags}"]
+    return [f"? ?: {command.key_flags}"] if command.find_keys is not None else []
 
 
 def _parse(text: str) -> KeySpec:
@@ -110,21 +110,21 @@ def _parse(text: str) -> KeySpec:
     return KeySpec(begin, find, tuple(flags.split()))
 
 
-def keys_and_uses(row: Command, args: Args) -> list[tuple[bytes, tuple[str, ...]]]:
+def keys_and_uses(command: Command, args: Args) -> list[tuple[bytes, tuple[str, ...]]]:
     """Return the keys of a request, each with its flags. A malformed request has none."""
-    specs = key_specs(row)
+    specs = key_specs(command)
     try:
         found = [
-            (args[place], _flags_now(row, spec, args)) for spec in specs for place in spec.positions(args)
+            (args[index], _flags_now(command, spec, args)) for spec in specs for index in spec.positions(args)
         ]
         # Only the command's own parser finds some keys, such as SORT's STORE. The last specification gives
         # their flags. Such a key may already be among `found` for another use (SORT a STORE a).
-        further = Counter(row.key_args(args)) - Counter(key for key, _ in found)
+        further = Counter(command.key_args(args)) - Counter(key for key, _ in found)
         return found + [(key, specs[-1].flags) for key in further.elements()]
     except (CommandError, ValueError, IndexError):
         return []
 
 
-def _flags_now(row: Command, spec: KeySpec, args: Args) -> tuple[str, ...]:
+def _flags_now(command: Command, spec: KeySpec, args: Args) -> tuple[str, ...]:
     """Return the key flags of this request. The options of SET, DELEX and BITFIELD decide on them."""
-    return spec.flags if row.key_flags_of is None else tuple(row.key_flags_of(args).split())
+    return spec.flags if command.key_flags_of is None else tuple(command.key_flags_of(args).split())

@@ -9,17 +9,17 @@ from ironkv.commands.table import Args
 from ironkv.errors import CommandError, NotInteger, SyntaxFault
 
 
-def numbered_keys(place: int) -> Callable[[Args], list[bytes]]:
-    """Return a function that finds the keys of a command whose `numkeys` is argument `place`.
+def numbered_keys(index: int) -> Callable[[Args], list[bytes]]:
+    """Return a function that finds the keys of a command whose `numkeys` is argument `index`.
 
-    Arguments before `place` are keys, too: destinations. The function raises CommandError.
+    Arguments before `index` are keys, too: destinations. The function raises CommandError.
     """
 
     def find_keys(args: Args) -> list[bytes]:
-        count = integer(args[place])
-        if not 0 <= count < len(args) - place:
+        count = integer(args[index])
+        if not 0 <= count < len(args) - index:
             raise SyntaxFault
-        return args[1:place] + args[place + 1 : place + 1 + count]
+        return args[1:index] + args[index + 1 : index + 1 + count]
 
     return find_keys
 

@@ -74,45 +74,45 @@ def _regex(pattern: bytes) -> bytes:
 def _pieces(pattern: bytes) -> list[bytes]:
     """Return regular expressions for the pieces between the stars. A run of stars counts as one."""
     pieces: list[list[bytes]] = [[]]
-    place, end = 0, len(pattern)
-    while place < end:
-        char = pattern[place : place + 1]
-        place += 1
+    index, end = 0, len(pattern)
+    while index < end:
+        char = pattern[index : index + 1]
+        index += 1
         if char == b"*":
             if pieces[-1] or len(pieces) == 1:
                 pieces.append([])
         elif char == b"?":
             pieces[-1].append(b".")
         elif char == b"[":
-            one_byte, place = _class(pattern, place)
+            one_byte, index = _class(pattern, index)
             pieces[-1].append(one_byte)
         else:
-            if char == b"\\" and place < end:
-                char = pattern[place : place + 1]
-                place += 1
+            if char == b"\\" and index < end:
+                char = pattern[index : index + 1]
+                index += 1
             pieces[-1].append(re.escape(char))
     return [b"".join(piece) for piece in pieces]
 
 
-def _class(pattern: bytes, place: int) -> tuple[bytes, int]:
+def _class(pattern: bytes, index: int) -> tuple[bytes, int]:
     """Return the regular expression of the class that begins after `[`, and the index after the class."""
     end = len(pattern)
-    negated = pattern[place : place + 1] == b"^"
+    negated = pattern[index : index + 1] == b"^"
     if negated:
-        place += 1
+        index += 1
     wanted = bytearray(256)
-    while place < end and pattern[place] != ord("]"):
-        if pattern[place] == ord("\\") and end - place >= 2:
-            wanted[pattern[place + 1] ^ _SIGN] = 1
-            place += 2
-        elif end - place >= 3 and pattern[place + 1] == ord("-"):
-            first, last = sorted((pattern[place] ^ _SIGN, pattern[place + 2] ^ _SIGN))
+    while index < end and pattern[index] != ord("]"):
+        if pattern[index] == ord("\\") and end - index >= 2:
+            wanted[pattern[index + 1] ^ _SIGN] = 1
+            index += 2
+        elif end - index >= 3 and pattern[index + 1] == ord("-"):
+            first, last = sorted((pattern[index] ^ _SIGN, pattern[index + 2] ^ _SIGN))
             wanted[first : last + 1] = b"\1" * (last + 1 - first)
-            place += 3
+            index += 3
         else:
-            wanted[pattern[place] ^ _SIGN] = 1
-            place += 1
+            wanted[pattern[index] ^ _SIGN] = 1
+            index += 1
     # Ranges compile ten times as fast as their single bytes.
     runs = re.finditer(b"\0+" if negated else b"\1+", wanted[_SIGN:] + wanted[:_SIGN])
     members = b"".join(b"\\x%02x-\\x%02x" % (run.start(), run.end() - 1) for run in runs)
-    return (b"[%b]" % members if members else MATCHES_NOTHING), place + 1
+    return (b"[%b]" % members if members else MATCHES_NOTHING), index + 1

@@ -42,7 +42,7 @@ from ironkv.commands.table import TABLE, Handler, Route
 from ironkv.commands.costs import estimates  # noqa: F401  (it adds to the rows above)
 
 WRITE_HANDLERS: Final[dict[bytes, Handler]] = {
-    name: row.handler
-    for name, row in TABLE.items()
-    if row.route is Route.WRITE and not row.subcommands and not row.runs_on_leader
+    name: command.handler
+    for name, command in TABLE.items()
+    if command.route is Route.WRITE and not command.subcommands and not command.runs_on_leader
 } | {EFFECTS: apply_effects}

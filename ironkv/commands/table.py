@@ -296,12 +296,12 @@ command_named: Final = TABLE.get
 
 def commands() -> list[Command]:
     """Return the top-level rows, sorted by name."""
-    return sorted({row.name: row for row in TABLE.values()}.values(), key=lambda row: row.name)
+    return sorted(set(TABLE.values()), key=lambda command: command.name)
 
 
 def every() -> list[Command]:
     """Return all rows, sorted by name. Subcommands follow their container."""
-    return [each for row in commands() for each in (row, *row.subcommands.values())]
+    return [each for command in commands() for each in (command, *command.subcommands.values())]
 
 
 def command(
@@ -330,7 +330,7 @@ def command(
     """
 
     def enter(handler: F) -> F:
-        row = Command(
+        command = Command(
             name,
             arity,
             route,
@@ -349,10 +349,10 @@ def command(
         )
         container, _, sub = name.encode().partition(b"|")
         if sub:
-            TABLE[container].subcommands[sub] = row
+            TABLE[container].subcommands[sub] = command
             TABLE[container].is_simple = False
         else:
-            TABLE[container] = TABLE[container.lower()] = row
+            TABLE[container] = TABLE[container.lower()] = command
         return handler
 
     return enter
@@ -379,8 +379,8 @@ def noop_when(name: str, reply: Reply, *, minimum: int) -> Callable[[F], F]:
     """
 
     def enter(sees: F) -> F:
-        row = TABLE[name.encode()]
-        row.noop_check, row.noop_args_min = (sees, reply), minimum
+        command = TABLE[name.encode()]
+        command.noop_check, command.noop_args_min = (sees, reply), minimum
         return sees
 
     return enter
@@ -392,8 +392,8 @@ def cost_of(
     """Add the estimate for these commands. `when` and `deletes` are `Command.costs_when` and `deletes`."""
 
     def enter(estimate: Estimate) -> Estimate:
-        for row in map(_row, names):
-            row.cost, row.costs_when, row.deletes = estimate, when, deletes
+        for command in map(_named, names):
+            command.cost, command.costs_when, command.deletes = estimate, when, deletes
         return estimate
 
     return enter
@@ -403,14 +403,14 @@ def growth_of(*names: str, keys: slice = slice(None)) -> Callable[[Grows], Grows
     """Add a function that returns what one of these writes may add to each of these `keys`."""
 
     def enter(grows: Grows) -> Grows:
-        for row in map(_row, names):
-            row.grows, row.grown_keys = grows, keys
+        for command in map(_named, names):
+            command.grows, command.grown_keys = grows, keys
         return grows
 
     return enter
 
 
-def _row(name: str) -> Command:
+def _named(name: str) -> Command:
     container, _, sub = name.encode().partition(b"|")
     return TABLE[container].subcommands[sub] if sub else TABLE[container]
 
@@ -418,19 +418,19 @@ def _row(name: str) -> Command:
 def find(args: Args) -> Command:
     """Return the row for a request, and check the arity. Raises CommandError with Redis's texts."""
     name = args[0]
-    row = TABLE.get(name) or TABLE.get(name.upper())
-    if row is None:
+    command = TABLE.get(name) or TABLE.get(name.upper())
+    if command is None:
         if type(name) is Refused:
             raise name.error
         raise CommandError(_unknown(name, args[1:]))
-    if row.subcommands and len(args) > 1:
-        sub = row.subcommands.get(args[1].upper())
+    if command.subcommands and len(args) > 1:
+        sub = command.subcommands.get(args[1].upper())
         if sub is None:
-            raise CommandError(f"ERR unknown subcommand '{c_text(args[1][:128])}'. Try {row.name} HELP.")
-        row = sub
-    if not row.minimum <= len(args) <= row.maximum:
-        raise row.wrong_arity()
-    return row
+            raise CommandError(f"ERR unknown subcommand '{c_text(args[1][:128])}'. Try {command.name} HELP.")
+        command = sub
+    if not command.minimum <= len(args) <= command.maximum:
+        raise command.wrong_arity()
+    return command
 
 
 def logged_handler(args: Args) -> Handler:
@@ -439,16 +439,16 @@ def logged_handler(args: Args) -> Handler:
     It is not the client's mistake: the leader has checked the write, and other nodes may have applied it.
     """
     try:
-        row = find(args)
+        command = find(args)
     except CommandError as error:
         name = c_text(args[0])
         text = (
             f"the log holds the command {name}, which this version of IronKV does not know: upgrade this node"
         )
         raise Fault(text) from error
-    if row.runs_on_leader:
-        raise Fault(f"the log holds the command {row.name} instead of its effects")
-    return row.handler
+    if command.runs_on_leader:
+        raise Fault(f"the log holds the command {command.name} instead of its effects")
+    return command.handler
 
 
 def check_failed(args: Args) -> None:
@@ -457,9 +457,9 @@ def check_failed(args: Args) -> None:
     It is not the client's mistake, because the leader has checked the write.
     """
     try:
-        row = find(args)
-        if row.check is not None and len(args) != row.unchecked_size:
-            row.check(args[:])  # a check may hide passwords in its arguments, as this node's settings say
+        command = find(args)
+        if command.check is not None and len(args) != command.unchecked_size:
+            command.check(args[:])  # a check may hide passwords in its arguments, as this node's settings say
     except CommandError as error:
         text = f"the log holds a form of {c_text(args[0])} that this version of IronKV does not know"
         raise Fault(f"{text} ({error}): upgrade this node") from error

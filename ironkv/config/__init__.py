@@ -1,5 +1,8 @@
 """Settings of a node, and where they come from.
 
+Every value is checked before a node uses it, and an error names the setting and its source. Read in this
+order:
+
 settings      types, limits and defaults
 validation    one message for each invalid setting
 parameters    the settings under the names of Redis

@@ -92,9 +92,9 @@ def find(value: bytes, bit: int, first: int, last: int) -> int | None:
     return found if found is not None and found <= last else None
 
 
-def _first_one(place: int, byte: int) -> int | None:
-    """Return the offset of the first 1 in the byte at index `place`, or None."""
-    return 8 * place + 8 - byte.bit_length() if byte else None
+def _first_one(index: int, byte: int) -> int | None:
+    """Return the offset of the first 1 in the byte at index `index`, or None."""
+    return 8 * index + 8 - byte.bit_length() if byte else None
 
 
 def _chunks(value: bytes, start: int, stop: int) -> Iterator[tuple[int, bytes]]:

@@ -78,7 +78,7 @@ class _FieldDeadlinesBelow(Deadlines):
 class DraftDatabase(Database):
     """One database of a draft."""
 
-    __slots__ = ("_below", "_is_plain", "_owned")
+    __slots__ = ("_below", "_owned", "_shares_slots")
 
     keyspace: Draft
     is_draft = True
@@ -96,7 +96,7 @@ class DraftDatabase(Database):
         self.expiry_index = cast(ExpiryIndex, _NoExpiryIndex())
         self.field_deadlines = _FieldDeadlinesBelow(below.field_deadlines)
         self.accesses = below.accesses
-        self._is_plain = below.accesses is None and not below.field_deadlines.by_name
+        self._shares_slots = below.accesses is None and not below.field_deadlines.by_name
         """Whether unchanged slots are those below, and have neither records of uses nor field deadlines."""
 
     def find(self, key: bytes) -> Value | None:
@@ -109,7 +109,7 @@ class DraftDatabase(Database):
             if values.get(key) is value:
                 return value
         slot, below = slot_of(key) if BRACE in key else crc_hqx(key, 0) & 0x3FFF, self._below
-        if self._is_plain and not self.write_seen[slot]:
+        if self._shares_slots and not self.write_seen[slot]:
             found = below.values[slot].get(key)
             if found is None:
                 return None
@@ -123,7 +123,7 @@ class DraftDatabase(Database):
 
     def touch(self, slot: int) -> None:
         """Copy a slot's dicts before their first change."""
-        source = self._below if self._is_plain else self
+        source = self._below if self._shares_slots else self
         values, deadlines = source.values[slot], source.deadlines[slot]
         self.values[slot] = layered(values)
         self.deadlines[slot] = None if deadlines is None else layered(deadlines)
@@ -131,7 +131,7 @@ class DraftDatabase(Database):
 
     def mark_all(self) -> None:
         """Mark every slot: the contents are about to be replaced by those of another database, or cleared."""
-        self._is_plain = False
+        self._shares_slots = False
         self._owned.clear()
         super().mark_all()
 

@@ -2,7 +2,8 @@
 
 The encoding shows in more than OBJECT ENCODING: the order of HGETALL and the choice of SPOP depend on it. So
 replicas must agree, and the limits are part of the state. A log entry changes them, and snapshots keep them.
-Before an entry is applied, `active` is set to the limits of its keyspace. Values read `active`.
+Before an entry is applied, `active` is set to the limits of its keyspace. Values read `active`, because
+they do not know their keyspace, and an argument would have to accompany every change of every element.
 """
 
 from __future__ import annotations

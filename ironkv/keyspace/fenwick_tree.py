@@ -21,10 +21,10 @@ class FenwickTree:
 
     def __init__(self, sizes: Iterable[int]) -> None:
         tree = [0, *sizes]
-        for place in range(1, len(tree)):
-            parent = place + (place & -place)
+        for position in range(1, len(tree)):
+            parent = position + (position & -position)
             if parent < len(tree):
-                tree[parent] += tree[place]
+                tree[parent] += tree[position]
         self._tree = tree
         self._top = 1 << len(tree).bit_length() - 1
         """The largest power of two that is a valid index."""
@@ -37,10 +37,10 @@ class FenwickTree:
 
     def add(self, block: int, amount: int) -> None:
         """Add `amount`, which may be negative, to the size of a block."""
-        tree, place = self._tree, block + 1
-        while place < len(tree):
-            tree[place] += amount
-            place += place & -place
+        tree, position = self._tree, block + 1
+        while position < len(tree):
+            tree[position] += amount
+            position += position & -position
 
     def before(self, block: int) -> int:
         """Count the elements in the blocks before this one."""

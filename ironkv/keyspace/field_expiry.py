@@ -26,12 +26,12 @@ DEADLINE_MAX: Final = (1 << 46) - 1
 """Latest deadline of a field, in ms, as in Redis (HFE_MAX_ABS_TIME_MSEC)."""
 NEVER: Final = 1 << 62
 """Later than every deadline."""
-Place = tuple[int, bytes]
+Position = tuple[int, bytes]
 """(deadline in ms, name)."""
-NONE: Final[Place] = 0, b""
-"""Place that comes before all others. It stands for a missing one."""
+NONE: Final[Position] = 0, b""
+"""Position that comes before all others. It stands for a missing one."""
 FEW: Final = 8
-"""Outdated places that the order may always hold."""
+"""Outdated positions that the order may always hold."""
 COUNTED: Final = 256
 """Number of deadlines from which `Deadlines` also counts them by bucket."""
 
@@ -39,8 +39,8 @@ COUNTED: Final = 256
 class Deadlines:
     """Deadlines by name, with the earliest first.
 
-    The order is a heap. It keeps the place of a deadline that was changed or removed until that place comes
-    first, or until most places are outdated.
+    The order is a heap. It keeps the position of a deadline that was changed or removed until that position
+    comes first, or until most positions are outdated.
     """
 
     __slots__ = ("_by_bucket", "_latest", "_order", "by_name")
@@ -87,15 +87,15 @@ class Deadlines:
                 self._add_to_bucket(self.by_name[name], -1)
             self._add_to_bucket(deadline_ms, 1)
         self.by_name[name] = deadline_ms
-        place = deadline_ms, name
-        if place > self._latest:
-            self._latest = place
-        self._put_in_order(place)
+        position = deadline_ms, name
+        if position > self._latest:
+            self._latest = position
+        self._put_in_order(position)
         if self._by_bucket is None and len(self.by_name) > COUNTED:
             self._count_buckets()
 
-    def _put_in_order(self, place: Place) -> None:
-        heappush(self._order, place)
+    def _put_in_order(self, position: Position) -> None:
+        heappush(self._order, position)
         self._tidy()
 
     def _count_buckets(self) -> None:
@@ -126,13 +126,13 @@ class Deadlines:
         return True
 
     def _tidy(self) -> None:
-        if not self.by_name:  # no purge calls `first` now, so an outdated place would cause ticks for ever
+        if not self.by_name:  # no purge calls `first` now, so an outdated position would cause ticks for ever
             self._order = []
         elif len(self._order) > 2 * len(self.by_name) + FEW:
             self._order = [(deadline_ms, name) for name, deadline_ms in self.by_name.items()]
             heapify(self._order)
 
-    def first(self) -> Place:
+    def first(self) -> Position:
         """Return the earliest deadline and its name; NEVER if there is none. Only a write may call this."""
         order, by_name = self._order, self.by_name
         while order and by_name.get(order[0][1]) != order[0][0]:
@@ -164,16 +164,18 @@ class Deadlines:
         """
         order, by_name = self._order, self.by_name
         found: dict[bytes, int] = {}
-        places = [0]
-        for _ in range(2 * (2 * COUNTED + FEW) + 2):  # enough for all places if the buckets are not counted
-            if not places:
+        positions = [0]
+        for _ in range(
+            2 * (2 * COUNTED + FEW) + 2
+        ):  # enough for all positions if the buckets are not counted
+            if not positions:
                 return len(found), max(found.values(), default=0)
-            place = places.pop()
-            if place < len(order) and order[place][0] <= now_ms:
-                deadline_ms, name = order[place]
+            position = positions.pop()
+            if position < len(order) and order[position][0] <= now_ms:
+                deadline_ms, name = order[position]
                 if by_name.get(name) == deadline_ms:
                     found[name] = deadline_ms
-                places += 2 * place + 1, 2 * place + 2  # a heap: no child is earlier than its parent
+                positions += 2 * position + 1, 2 * position + 2  # a heap: no child is earlier than its parent
         assert self._by_bucket is not None
         current = now_ms >> BUCKET_BITS
         buckets = range(order[0][0] >> BUCKET_BITS, current)
@@ -190,7 +192,7 @@ class _ForkedDeadlines(Deadlines):
 
     __slots__ = ()
 
-    def _put_in_order(self, place: Place) -> None:
+    def _put_in_order(self, position: Position) -> None:
         """Do nothing: the order belongs to the original."""
 
     def _tidy(self) -> None:
@@ -231,7 +233,7 @@ class ExpiringHash(Hash):
         return new
 
     def pieces(self, maximum: int) -> Iterator[list[Any]]:
-        """Yield the pairs as a `Hash` does, then (place, deadline) for each deadline, and their number.
+        """Yield the pairs as a `Hash` does, then (position, deadline) for each deadline, and their number.
 
         Without deadlines, the pieces are those of a `Hash`.
         """
@@ -241,9 +243,9 @@ class ExpiringHash(Hash):
             return
         placed = [
             number
-            for place, field in enumerate(self.fields())
+            for position, field in enumerate(self.fields())
             if field in deadlines
-            for number in (place, deadlines[field])
+            for number in (position, deadlines[field])
         ]
         placed.append(len(placed) // 2)
         for at in range(0, len(placed), maximum):
@@ -255,7 +257,7 @@ class ExpiringHash(Hash):
         new = super().from_pieces(encoding, items[:end])
         fields = new.fields()
         placed = zip(items[end:-1:2], items[end + 1 : -1 : 2], strict=True)
-        new.deadlines = Deadlines({fields[place]: deadline_ms for place, deadline_ms in placed})
+        new.deadlines = Deadlines({fields[position]: deadline_ms for position, deadline_ms in placed})
         return new
 
     # -- deadlines
@@ -373,9 +375,9 @@ class LiveFields(ExpiringHash):
         return islice(self._live_pairs(super().random_pairs(sys.maxsize, rng)), count)
 
     def distinct_pairs(self, count: int, rng: random.Random) -> Iterator[Pair]:
-        names, values, size = self._by_place()
-        places = range(size) if count >= size else random_sample(size, size, rng)
-        return islice(self._live_pairs((names[place], values[place]) for place in places), count)
+        names, values, size = self._by_position()
+        positions = range(size) if count >= size else random_sample(size, size, rng)
+        return islice(self._live_pairs((names[position], values[position]) for position in positions), count)
 
     # -- writing
 

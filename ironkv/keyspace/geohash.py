@@ -134,7 +134,7 @@ def _unsigned(score: float) -> int:
 def text_of(point: Point) -> bytes:
     """Return the standard geohash: 11 letters, with latitudes up to the poles."""
     bits = cell_of(point, latitude_max=90.0).bits
-    letters = [_ALPHABET[bits >> 52 - 5 * place & 31] for place in range(1, 11)]
+    letters = [_ALPHABET[bits >> 52 - 5 * index & 31] for index in range(1, 11)]
     return bytes(letters) + b"0"  # 52 bits make ten letters and two bits
 
 

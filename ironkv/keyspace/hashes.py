@@ -82,8 +82,8 @@ class Hash:
     def get(self, field: bytes) -> bytes | None:
         if self._names is None:
             return self._table.get(field)
-        place = self._table.get(field)
-        return None if place is None else self._values[place]
+        position = self._table.get(field)
+        return None if position is None else self._values[position]
 
     def get_all(self, fields: list[bytes]) -> list[bytes | None]:
         """Return the value of each field."""
@@ -115,23 +115,23 @@ class Hash:
         names, values = self._names, self._values
         if names is None:
             return 0, list(self._table.items())
-        places = walk(len(names), cursor, maximum)
-        return places.start, [(names[place], values[place]) for place in reversed(places)]
+        positions = walk(len(names), cursor, maximum)
+        return positions.start, [(names[position], values[position]) for position in reversed(positions)]
 
     def random_pairs(self, count: int, rng: random.Random) -> Iterator[Pair]:
         """Yield `count` random pairs with repetition, all about equally likely."""
-        names, values, size = self._by_place()
+        names, values, size = self._by_position()
         for _ in range(count):
-            place = random_index(size, rng)
-            yield names[place], values[place]
+            position = random_index(size, rng)
+            yield names[position], values[position]
 
     def distinct_pairs(self, count: int, rng: random.Random) -> Iterator[Pair]:
         """Return `count` different random pairs, or all pairs in order if there are fewer."""
-        names, values, size = self._by_place()
-        places = range(size) if count >= size else random_sample(size, count, rng)
-        return ((names[place], values[place]) for place in places)
+        names, values, size = self._by_position()
+        positions = range(size) if count >= size else random_sample(size, count, rng)
+        return ((names[position], values[position]) for position in positions)
 
-    def _by_place(self) -> tuple[list[bytes], list[bytes], int]:
+    def _by_position(self) -> tuple[list[bytes], list[bytes], int]:
         if self._names is None:
             return list(self._table), list(self._table.values()), len(self._table)
         return self._names, self._values, len(self._names)
@@ -151,9 +151,9 @@ class Hash:
                 return is_new
             self._index()
             return Hash.set(self, field, value)
-        place = table.get(field)
-        if place is not None:
-            self._values[place] = value
+        position = table.get(field)
+        if position is not None:
+            self._values[position] = value
             return False
         table[field] = len(self._names)
         self._names.append(field)
@@ -194,12 +194,12 @@ class Hash:
         """Remove a field and return whether it existed."""
         if self._names is None:
             return self._table.pop(field, None) is not None
-        place = swap_remove(self._names, self._table, field)
-        if place is None:
+        position = swap_remove(self._names, self._table, field)
+        if position is None:
             return False
         last = self._values.pop()
-        if place < len(self._values):
-            self._values[place] = last
+        if position < len(self._values):
+            self._values[position] = last
         return True
 
     def _index(self) -> None:

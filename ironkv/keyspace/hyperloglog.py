@@ -121,13 +121,13 @@ class Dense:
     def raise_to(self, index: int, value: int) -> bool:
         """Raise a register to at least `value`, and return whether it was lower."""
         packed = self._packed
-        place, shift = divmod(6 * index, 8)
-        window = int.from_bytes(packed[place : place + 2], "little")
+        position, shift = divmod(6 * index, 8)
+        window = int.from_bytes(packed[position : position + 2], "little")
         old = window >> shift & 63
         if value <= old:
             return False
         window += value - old << shift
-        packed[place : place + 2] = window.to_bytes(min(2, len(packed) - place), "little")
+        packed[position : position + 2] = window.to_bytes(min(2, len(packed) - position), "little")
         return True
 
     def encoded(self) -> bytes:
@@ -143,49 +143,49 @@ class Sparse:
         """The index after the last register of each run."""
         self._size = len(body)
 
-    def raise_to(self, index: int, value: int, room: int) -> bool | None:
+    def raise_to(self, index: int, value: int, sparse_max: int) -> bool | None:
         """Raise a register to at least `value`, and return whether it was lower.
 
         Return None if the result needs the dense format: `value` does not fit into a run, or the runs do not
-        fit into `room` bytes. Raises Corrupt.
+        fit into `sparse_max` bytes. Raises Corrupt.
         """
         if value > _VALUE_MAX:
             return None
-        place = bisect_right(self._ends, index)
-        if place == len(self._runs):
+        position = bisect_right(self._ends, index)
+        if position == len(self._runs):
             raise Corrupt
-        run = self._runs[place]
+        run = self._runs[position]
         if _is_long(run) and len(run) == 1:
             raise Corrupt
         if _value(run) >= value:
             return False
-        first, end = self._ends[place - 1] if place else 0, self._ends[place]
+        first, end = self._ends[position - 1] if position else 0, self._ends[position]
         cut = [_run(_value(run), index - first), _run(value, 1), _run(_value(run), end - index - 1)]
         ends = [index, index + 1, end]
         parts = [(part, until) for part, until in zip(cut, ends, strict=True) if part]
         growth = sum(len(part) for part, _ in parts) - len(run)
-        if growth > 0 and self._size + growth > room:
+        if growth > 0 and self._size + growth > sparse_max:
             return None
         self._size += growth
-        self._runs[place : place + 1] = [part for part, _ in parts]
-        self._ends[place : place + 1] = [until for _, until in parts]
-        self._join(max(place - 1, 0))
+        self._runs[position : position + 1] = [part for part, _ in parts]
+        self._ends[position : position + 1] = [until for _, until in parts]
+        self._join(max(position - 1, 0))
         return True
 
-    def _join(self, place: int) -> None:
+    def _join(self, position: int) -> None:
         """Merge adjacent runs of the same value. Like Redis, check five positions only."""
         runs = self._runs
         for _ in range(5):
-            if place + 1 >= len(runs):
+            if position + 1 >= len(runs):
                 return
-            value, following = _value(runs[place]), runs[place + 1]
-            both = _length(runs[place]) + _length(following)
+            value, following = _value(runs[position]), runs[position + 1]
+            both = _length(runs[position]) + _length(following)
             if value and value == _value(following) and both <= _VALUES_MAX:
-                runs[place : place + 2] = [_run(value, both)]
-                del self._ends[place]
+                runs[position : position + 2] = [_run(value, both)]
+                del self._ends[position]
                 self._size -= 1
             else:
-                place += 1
+                position += 1
 
     def encoded(self) -> bytes:
         return b"".join(self._runs)
@@ -223,17 +223,17 @@ def _run(value: int, length: int) -> bytes:
 class HyperLogLog:
     """A HyperLogLog while it is changed."""
 
-    def __init__(self, value: bytes, room: int) -> None:
-        """Decode `value`. `room` is the maximum size in bytes of the sparse format."""
+    def __init__(self, value: bytes, sparse_max: int) -> None:
+        """Decode `value`. `sparse_max` is the maximum size in bytes of the sparse format."""
         self._header = value[:HEADER]
-        self._room = room - HEADER
+        self._sparse_max = sparse_max - HEADER
         body = value[HEADER:]
         self._registers: Dense | Sparse = Dense(body) if value[4] == DENSE else Sparse(body)
 
     def raise_to(self, index: int, value: int) -> bool:
         """Raise a register to at least `value`, and return whether it was lower. Raises Corrupt."""
         if isinstance(self._registers, Sparse):
-            done = self._registers.raise_to(index, value, self._room)
+            done = self._registers.raise_to(index, value, self._sparse_max)
             if done is not None:
                 return done
             self.become_dense()
@@ -302,7 +302,7 @@ def _unpacked(packed: bytes) -> bytes:
 
 
 def _packed(values: bytes) -> bytes:
-    first, second, third, fourth = (values[place::4] for place in range(4))
+    first, second, third, fourth = (values[position::4] for position in range(4))
     found = bytearray(REGISTERS * 6 // 8)
     found[::3] = _either(first, second.translate(_UP[6]))
     found[1::3] = _either(second.translate(_DOWN[2]), third.translate(_UP[4]))

@@ -532,10 +532,10 @@ class Database:
         """Return a random live key, or None. Raises ExpiryNotLogged (reads only)."""
         ends = list(accumulate(map(len, self.values)))
         for _ in range(TRIES if ends[-1] else 0):
-            place = random_index(ends[-1], choose)
-            slot = bisect_right(ends, place)
+            index = random_index(ends[-1], choose)
+            slot = bisect_right(ends, index)
             values = self.values[slot]
-            key = next(islice(values, place - (ends[slot] - len(values)), None))
+            key = next(islice(values, index - (ends[slot] - len(values)), None))
             if self.lives(key):
                 return key
         return next(self.keys(), None)

@@ -147,15 +147,15 @@ class List:
         return chain.from_iterable(self._blocks)
 
     def __getitem__(self, index: int) -> bytes:
-        block, place = self._locate(index)
-        return self._blocks[block][place]
+        block, position = self._locate(index)
+        return self._blocks[block][position]
 
     def range(self, start: int, stop: int) -> list[bytes]:
         """Return the elements from `start` to before `stop`."""
         if start >= stop:
             return []
-        block, place = self._locate(start)
-        found = self._blocks[block][place : place + stop - start]
+        block, position = self._locate(start)
+        found = self._blocks[block][position : position + stop - start]
         while len(found) < stop - start:
             block += 1
             found += self._blocks[block][: stop - start - len(found)]
@@ -169,7 +169,7 @@ class List:
         start = 0
         for block in self._blocks:
             if item in block:
-                yield from (start + place for place, other in enumerate(block) if other == item)
+                yield from (start + position for position, other in enumerate(block) if other == item)
             start += len(block)
             if start >= maximum:
                 return
@@ -204,7 +204,7 @@ class List:
     def push_left(self, items: Sequence[bytes]) -> None:
         """Insert the elements before the first one, one after the other."""
         if not self._is_quicklist:
-            self._make_room(items)
+            self._prepare_for(items)
         blocks = self._blocks
         first = blocks[0]
         if len(items) == 1 and len(first) < BLOCK:
@@ -225,7 +225,7 @@ class List:
     def push_right(self, items: Sequence[bytes]) -> None:
         """Append the elements."""
         if not self._is_quicklist:
-            self._make_room(items)
+            self._prepare_for(items)
         blocks = self._blocks
         last = blocks[-1]
         at = 0
@@ -241,7 +241,7 @@ class List:
 
     def insert(self, pivot: bytes, item: bytes, *, after: bool) -> bool:
         """Insert the element next to the first `pivot`. Return False if there is none."""
-        self._make_room((item,))
+        self._prepare_for((item,))
         for number, block in enumerate(self._blocks):
             if pivot in block:
                 self._blocks[number].insert(block.index(pivot) + after, item)
@@ -252,16 +252,16 @@ class List:
 
     def replace(self, index: int, item: bytes) -> None:
         """Replace the element at `index`."""
-        self._make_room((item,))
-        block, place = self._locate(index)
-        old, self._blocks[block][place] = self._blocks[block][place], item
+        self._prepare_for((item,))
+        block, position = self._locate(index)
+        old, self._blocks[block][position] = self._blocks[block][position], item
         if self._size is not None:
             self._size += entry_size(item)
         self._has_shrunk((old,))
 
     def expect(self, item: bytes) -> None:
         """Convert as if the element were added, although it will not be: Redis converts the list first."""
-        self._make_room((item,))
+        self._prepare_for((item,))
 
     def _split(self, number: int) -> None:
         block = self._blocks[number]
@@ -270,7 +270,7 @@ class List:
             del block[BLOCK:]
             self._positions = None
 
-    def _make_room(self, items: Sequence[bytes]) -> None:
+    def _prepare_for(self, items: Sequence[bytes]) -> None:
         """Convert to a quicklist if a listpack might be too small (listTypeTryConversionAppend)."""
         if not self._is_quicklist:
             assert self._size is not None, "L4: the size of a listpack is known"
@@ -356,8 +356,8 @@ class List:
         """
         left = abs(count) or self._length
         removed = 0
-        places = range(len(self._blocks))
-        for number in reversed(places) if count < 0 else places:
+        positions = range(len(self._blocks))
+        for number in reversed(positions) if count < 0 else positions:
             block = self._blocks[number]
             here = block.count(item)
             if here > left - removed:
@@ -412,6 +412,6 @@ class List:
 
 
 def _remove_some(block: list[bytes], item: bytes, count: int, *, from_end: bool) -> None:
-    places = [place for place, other in enumerate(block) if other == item]
-    for place in reversed(places[-count:] if from_end else places[:count]):
-        del block[place]
+    positions = [position for position, other in enumerate(block) if other == item]
+    for position in reversed(positions[-count:] if from_end else positions[:count]):
+        del block[position]

@@ -198,16 +198,16 @@ class OverlayList(MutableSequence[T]):
     def __getitem__(self, index: int | slice) -> T | MutableSequence[T]:
         if isinstance(index, slice):
             return self._part(index)
-        place = index + (self._start if index >= 0 else self._stop + len(self._tail))
-        if place < self._start:
+        position = index + (self._start if index >= 0 else self._stop + len(self._tail))
+        if position < self._start:
             raise IndexError(index)
-        if place >= self._stop:
-            return self._tail[place - self._stop]
-        if place in self._changed:
-            return self._changed[place]
-        value = self._base[place]
+        if position >= self._stop:
+            return self._tail[position - self._stop]
+        if position in self._changed:
+            return self._changed[position]
+        value = self._base[position]
         if self._copied is not None:
-            value = self._changed[place] = self._copied(value)
+            value = self._changed[position] = self._copied(value)
         return value
 
     def first(self) -> T:
@@ -224,9 +224,9 @@ class OverlayList(MutableSequence[T]):
         start, stop = self._start + first, self._start + max(first, end)
         part = self._base[start : min(stop, self._stop)]
         held = range(start, start + len(part))
-        for place in self._changed if len(self._changed) < len(held) else held:
-            if place in held and place in self._changed:
-                part[place - start] = self._changed[place]
+        for position in self._changed if len(self._changed) < len(held) else held:
+            if position in held and position in self._changed:
+                part[position - start] = self._changed[position]
         part += self._tail[max(0, start - self._stop) : max(0, stop - self._stop)]
         return part
 
@@ -243,11 +243,11 @@ class OverlayList(MutableSequence[T]):
             changed[index] = value
             self._rest_on(changed)
             return
-        place = self._start + (index if index >= 0 else self._from_start(index))
-        if place >= self._stop:
-            self._tail[place - self._stop] = value
+        position = self._start + (index if index >= 0 else self._from_start(index))
+        if position >= self._stop:
+            self._tail[position - self._stop] = value
         else:
-            self._changed[place] = value
+            self._changed[position] = value
 
     def __delitem__(self, index: int | slice) -> None:
         length, held = len(self), self._stop - self._start

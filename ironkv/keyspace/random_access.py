@@ -3,10 +3,10 @@
 So a random name, and the next few names of a scan, are found without counting through the others.
 
 Invariants between two commands
-    N1  names[places[name]] == name, for every name; both hold the same names
+    N1  names[positions[name]] == name, for every name; both hold the same names
     N2  the order of `names` is part of the state and the same on all replicas: random choices and scans rely
         on it. A new name is appended; the last name takes the position of a removed one. Snapshots preserve
-        the order. The order within `places` has no effect.
+        the order. The order within `positions` has no effect.
 
 A scan moves from the last position to the first. Its cursor is the number of positions still to visit. A
 removal moves a name from the end, where the scan began, towards the start. So a name that exists during the
@@ -24,18 +24,18 @@ def index(names: list[bytes]) -> dict[bytes, int]:
     return dict(zip(names, range(len(names)), strict=True))
 
 
-def swap_remove(names: list[bytes], places: dict[bytes, int], name: bytes) -> int | None:
+def swap_remove(names: list[bytes], positions: dict[bytes, int], name: bytes) -> int | None:
     """Remove a name and return its position, or None if it does not exist.
 
     The last name has moved to that position.
     """
-    place = places.pop(name, None)
-    if place is not None:
+    position = positions.pop(name, None)
+    if position is not None:
         last = names.pop()
-        if place < len(names):
-            names[place] = last
-            places[last] = place
-    return place
+        if position < len(names):
+            names[position] = last
+            positions[last] = position
+    return position
 
 
 def walk(size: int, cursor: int, maximum: int) -> range:

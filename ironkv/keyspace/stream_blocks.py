@@ -157,10 +157,10 @@ class Block:
         new.ms, new.sequences, new.packed = array("Q", ms), array("Q", sequences), packed
         return new
 
-    def id_at(self, place: int) -> Id:
-        return self.ms[place] << 64 | self.sequences[place]
+    def id_at(self, index: int) -> Id:
+        return self.ms[index] << 64 | self.sequences[index]
 
-    def place_of(self, id_: Id) -> int:
+    def position_of(self, id_: Id) -> int:
         """Return the position of the first entry with an id of at least `id_`."""
         ms = id_ >> 64
         low = bisect_left(self.ms, ms)
@@ -168,14 +168,14 @@ class Block:
             return low
         return bisect_left(self.sequences, id_ & HALF_MAX, low, bisect_right(self.ms, ms, low))
 
-    def entry(self, place: int) -> Entry:
-        values: list[Any] = unpack(self.packed[place])
+    def entry(self, index: int) -> Entry:
+        values: list[Any] = unpack(self.packed[index])
         if values[0] is None:
             del values[0]
-            return self.id_at(place), values
+            return self.id_at(index), values
         items = [b""] * (2 * len(values))
         items[::2], items[1::2] = self.fields, values
-        return self.id_at(place), items
+        return self.id_at(index), items
 
     def add(self, id_: Id, words: list[bytes]) -> None:
         """Append an entry. `words` are field, value, field, value, and so on."""
@@ -310,7 +310,7 @@ class Entries:
             block = self._blocks[at]
             if block.key > last:
                 return
-            yield from map(block.entry, self._places(block, first, last))
+            yield from map(block.entry, self._positions(block, first, last))
         yield from self._fresh_between(first, last)
 
     def between_backwards(self, first: Id, last: Id) -> Iterator[Entry]:
@@ -320,7 +320,7 @@ class Entries:
             block = self._blocks[at]
             if block.top < first:
                 return
-            yield from map(block.entry, reversed(self._places(block, first, last)))
+            yield from map(block.entry, reversed(self._positions(block, first, last)))
 
     def _fresh_between(self, first: Id, last: Id) -> list[Entry]:
         fresh = self._fresh
@@ -329,9 +329,9 @@ class Entries:
         low, high = (bisect_left(fresh, limit, key=_id_of_entry) for limit in (first, last + 1))
         return [(id_, words[:]) for id_, words in fresh[low:high]]
 
-    def _places(self, block: Block, first: Id, last: Id) -> range:
-        low = block.place_of(first) if first > block.key else 0
-        return range(low, len(block) if last >= block.top else block.place_of(last + 1))
+    def _positions(self, block: Block, first: Id, last: Id) -> range:
+        low = block.position_of(first) if first > block.key else 0
+        return range(low, len(block) if last >= block.top else block.position_of(last + 1))
 
     def _block_of(self, id_: Id) -> int:
         """Return the index of the block that would hold the id, or 0 if the id is below all blocks."""
@@ -342,9 +342,9 @@ class Entries:
         if self._blocks:
             number = self._block_of(id_)
             block = self._blocks[number]
-            place = block.place_of(id_)
-            if place < len(block) and block.id_at(place) == id_:
-                return number, place
+            index = block.position_of(id_)
+            if index < len(block) and block.id_at(index) == id_:
+                return number, index
         return None
 
     # -- writing
@@ -383,8 +383,8 @@ class Entries:
         found = self._locate(id_)
         if found is None:
             return False
-        number, place = found
-        self._blocks[number].drop(place, place + 1)
+        number, index = found
+        self._blocks[number].drop(index, index + 1)
         self._length -= 1
         if not self._blocks[number].packed:
             del self._blocks[number], self._keys[number]
@@ -405,8 +405,8 @@ class Entries:
             is_last = block.top >= cut.minimum if cut.maximum is None else held > length - cut.maximum
             if is_last and cut.roughly and level < AS_REDIS_8:
                 break
-            for place in range(held):
-                id_ = block.id_at(place)
+            for index in range(held):
+                id_ = block.id_at(index)
                 if cut.is_done(self._length - len(found), id_):
                     break
                 if may_remove(id_):
@@ -436,7 +436,7 @@ class Entries:
                 emptied += 1
                 continue
             if not cut.roughly:
-                count = block.place_of(cut.minimum) if surplus is None else surplus
+                count = block.position_of(cut.minimum) if surplus is None else surplus
                 self._blocks[emptied].drop(0, count)
                 self._length -= count
             break

@@ -7,7 +7,7 @@ beside them. So scores, random members and scans are O(1). Ranks and ranges are 
 Invariants between two commands
     Z1  the blocks hold exactly the names, each with its score, in order
     Z2  no block is empty or has more than 2 * BLOCK members; `_tops` holds the last (score, member) of each
-    Z3  `_positions` is None or matches the sizes of the blocks
+    Z3  `_ranks` is None or matches the sizes of the blocks
     Z4  no score is NaN
 
 The order of the names is part of the state (N2). So is the encoding, `listpack` or `skiplist`. With too many
@@ -69,8 +69,8 @@ class SortedSet:
         "_blocks",
         "_is_skiplist",
         "_names",
-        "_places",
         "_positions",
+        "_ranks",
         "_scores",
         "_tops",
     )
@@ -80,12 +80,12 @@ class SortedSet:
     def __init__(self) -> None:
         self._is_skiplist = False
         self._names: list[bytes] = []
-        self._places: dict[bytes, int] = {}
+        self._positions: dict[bytes, int] = {}
         self._scores = array("d")
         self._blocks: list[list[bytes]] = []
         self._block_scores: list[array[float]] = []
         self._tops: list[tuple[float, bytes]] = []
-        self._positions: FenwickTree | None = None
+        self._ranks: FenwickTree | None = None
 
     @classmethod
     def rebuilt(cls, encoding: bytes, scored: Iterable[Scored]) -> Self:
@@ -94,7 +94,7 @@ class SortedSet:
         new._is_skiplist = encoding == b"skiplist"
         pairs = list(scored)
         new._names = [member for member, _ in pairs]
-        new._places = index(new._names)
+        new._positions = index(new._names)
         new._scores = array("d", [score for _, score in pairs])
         order = sorted((score, member) for member, score in pairs)
         for at in range(0, len(order), BLOCK):
@@ -119,23 +119,23 @@ class SortedSet:
     def copy(self) -> Self:
         new = type(self)()
         new._is_skiplist = self._is_skiplist
-        new._names, new._places = self._names[:], self._places.copy()
+        new._names, new._positions = self._names[:], self._positions.copy()
         new._scores, new._tops = self._scores[:], self._tops[:]
         new._blocks = [block[:] for block in self._blocks]
         new._block_scores = [scores[:] for scores in self._block_scores]
         return new
 
     def fork(self) -> Self:
-        positions = self._positions
-        if positions is None and len(self._blocks) > 1:  # stored here, so that the next fork can use them
-            positions = self._positions = FenwickTree(map(len, self._blocks))
+        ranks = self._ranks
+        if ranks is None and len(self._blocks) > 1:  # stored here, so that the next fork can use them
+            ranks = self._ranks = FenwickTree(map(len, self._blocks))
         new = self.__class__.__new__(self.__class__)
         new._is_skiplist = self._is_skiplist
-        new._names, new._places = layered_list(self._names), layered(self._places)
+        new._names, new._positions = layered_list(self._names), layered(self._positions)
         new._scores, new._tops = layered_list(self._scores), layered_list(self._tops)
         new._blocks = layered_blocks(self._blocks, list.copy)
         new._block_scores = layered_blocks(self._block_scores, array.__copy__)
-        new._positions = None if positions is None else positions.fork()
+        new._ranks = None if ranks is None else ranks.fork()
         return new
 
     def pieces(self, maximum: int) -> Iterator[list[Any]]:
@@ -155,25 +155,25 @@ class SortedSet:
         return len(self._names)
 
     def __contains__(self, member: bytes) -> bool:
-        return member in self._places
+        return member in self._positions
 
-    def by_place(self) -> Iterator[Scored]:
+    def by_position(self) -> Iterator[Scored]:
         """Return an iterator over all members with their scores, in the order of the names."""
         return zip(self._names, self._scores, strict=True)
 
     def score(self, member: bytes) -> float | None:
         """Return the member's score, or None if it does not exist."""
-        place = self._places.get(member)
-        return None if place is None else self._scores[place]
+        position = self._positions.get(member)
+        return None if position is None else self._scores[position]
 
     def rank(self, member: bytes) -> int | None:
         """Return the number of members before this one, or None if it does not exist."""
-        place = self._places.get(member)
-        if place is None:
+        position = self._positions.get(member)
+        if position is None:
             return None
-        score = self._scores[place]
+        score = self._scores[position]
         block = bisect_left(self._tops, (score, member))
-        return self._before(block) + self._place_in(block, score, member)
+        return self._before(block) + self._position_in(block, score, member)
 
     def members(self, start: int, stop: int) -> list[bytes]:
         """Return the members of a range."""
@@ -200,21 +200,23 @@ class SortedSet:
         """Return the next cursor and the next members. A small set returns all members at once, in order."""
         if not self._is_skiplist:
             return 0, self.scored(0, len(self))
-        places = walk(len(self._names), cursor, maximum)
-        return places.start, [(self._names[place], self._scores[place]) for place in reversed(places)]
+        positions = walk(len(self._names), cursor, maximum)
+        return positions.start, [
+            (self._names[position], self._scores[position]) for position in reversed(positions)
+        ]
 
     def random_members(self, count: int, rng: random.Random) -> Iterator[Scored]:
         """Yield `count` random members with repetition, all about equally likely."""
         size = len(self._names)
-        places = (random_index(size, rng) for _ in range(count))
-        return ((self._names[place], self._scores[place]) for place in places)
+        positions = (random_index(size, rng) for _ in range(count))
+        return ((self._names[position], self._scores[position]) for position in positions)
 
     def distinct_members(self, count: int, rng: random.Random) -> Iterable[Scored]:
         """Return `count` different random members, or all members in order if there are fewer."""
         if count >= len(self._names):
             return self.scored(0, len(self))
-        places = random_sample(len(self._names), count, rng)
-        return ((self._names[place], self._scores[place]) for place in places)
+        positions = random_sample(len(self._names), count, rng)
+        return ((self._names[position], self._scores[position]) for position in positions)
 
     # -- ranks at which ranges begin and end
 
@@ -283,22 +285,22 @@ class SortedSet:
 
     def set(self, member: bytes, score: float) -> float | None:
         """Set the member's score. Return its old score, or None if the member is new."""
-        place = self._places.get(member)
-        if place is None:
+        position = self._positions.get(member)
+        if position is None:
             limits = encoding_limits.active
             if len(self._names) >= limits.zset_entries or len(member) > limits.zset_value:
                 self._is_skiplist = True
             score = self._kept(score)
-            self._places[member] = len(self._names)
+            self._positions[member] = len(self._names)
             self._names.append(member)
             self._scores.append(score)
             self._link(score, member)
             return None
-        old = self._scores[place]
+        old = self._scores[position]
         if old != score:
             score = self._kept(score)
             self._unlink(old, member)
-            self._scores[place] = score
+            self._scores[position] = score
             self._link(score, member)
         return old
 
@@ -313,10 +315,10 @@ class SortedSet:
 
     def remove(self, member: bytes) -> bool:
         """Remove a member and return whether it existed."""
-        place = self._places.get(member)
-        if place is None:
+        position = self._positions.get(member)
+        if position is None:
             return False
-        self._unlink(self._scores[place], member)
+        self._unlink(self._scores[position], member)
         self._forget(member)
         return True
 
@@ -324,8 +326,8 @@ class SortedSet:
         """Remove a range, and return its members with their scores."""
         taken = self.scored(start, stop)
         if len(taken) == len(self._names):  # everything was removed
-            self._names, self._places, self._scores = [], {}, array("d")
-            self._blocks, self._block_scores, self._tops, self._positions = [], [], [], None
+            self._names, self._positions, self._scores = [], {}, array("d")
+            self._blocks, self._block_scores, self._tops, self._ranks = [], [], [], None
             return taken
         for block, first, end in reversed(list(self._parts(start, stop))):
             del self._blocks[block][first:end], self._block_scores[block][first:end]
@@ -336,10 +338,10 @@ class SortedSet:
 
     def _forget(self, member: bytes) -> None:
         """Remove the member from the names and from the scores by position."""
-        place = swap_remove(self._names, self._places, member)
+        position = swap_remove(self._names, self._positions, member)
         last = self._scores.pop()
-        if place is not None and place < len(self._scores):
-            self._scores[place] = last
+        if position is not None and position < len(self._scores):
+            self._scores[position] = last
 
     # -- blocks
 
@@ -347,11 +349,11 @@ class SortedSet:
         """Count the members before a block."""
         if block == 0:
             return 0
-        if self._positions is None:
-            self._positions = FenwickTree(map(len, self._blocks))
-        return self._positions.before(block)
+        if self._ranks is None:
+            self._ranks = FenwickTree(map(len, self._blocks))
+        return self._ranks.before(block)
 
-    def _place_in(self, block: int, score: float, member: bytes) -> int:
+    def _position_in(self, block: int, score: float, member: bytes) -> int:
         """Return the position of the member in a block, or where it would be inserted."""
         scores = self._block_scores[block]
         low = bisect_left(scores, score)
@@ -379,17 +381,17 @@ class SortedSet:
         from_end = len(self._names) - rank
         if from_end <= len(blocks[-1]):
             return len(blocks) - 1, len(blocks[-1]) - from_end
-        if self._positions is None:
-            self._positions = FenwickTree(map(len, blocks))
-        return self._positions.find(rank)
+        if self._ranks is None:
+            self._ranks = FenwickTree(map(len, blocks))
+        return self._ranks.find(rank)
 
     def _link(self, score: float, member: bytes) -> None:
         tops = self._tops
         block = bisect_left(tops, (score, member))
         if block < len(tops):
-            place = self._place_in(block, score, member)
-            self._blocks[block].insert(place, member)
-            self._block_scores[block].insert(place, score)
+            position = self._position_in(block, score, member)
+            self._blocks[block].insert(position, member)
+            self._block_scores[block].insert(position, score)
         elif tops:
             block -= 1
             self._blocks[block].append(member)
@@ -399,10 +401,10 @@ class SortedSet:
             self._blocks.append([member])
             self._block_scores.append(array("d", (score,)))
             tops.append((score, member))
-            self._positions = None
+            self._ranks = None
             return
-        if self._positions is not None:
-            self._positions.add(block, 1)
+        if self._ranks is not None:
+            self._ranks.add(block, 1)
         if len(self._blocks[block]) > 2 * BLOCK:
             self._split(block)
 
@@ -412,16 +414,16 @@ class SortedSet:
         self._block_scores.insert(block + 1, scores[BLOCK:])
         del members[BLOCK:], scores[BLOCK:]
         self._tops.insert(block, (scores[-1], members[-1]))
-        self._positions = None
+        self._ranks = None
 
     def _unlink(self, score: float, member: bytes) -> None:
         block = bisect_left(self._tops, (score, member))
         members, scores = self._blocks[block], self._block_scores[block]
-        place = self._place_in(block, score, member)
-        del members[place], scores[place]
-        if place < len(members) and len(members) >= BLOCK // 4:
-            if self._positions is not None:
-                self._positions.add(block, -1)
+        position = self._position_in(block, score, member)
+        del members[position], scores[position]
+        if position < len(members) and len(members) >= BLOCK // 4:
+            if self._ranks is not None:
+                self._ranks.add(block, -1)
         else:
             self._has_lost(block, 1)
 
@@ -430,15 +432,15 @@ class SortedSet:
         members, scores = self._blocks[block], self._block_scores[block]
         if not members:
             del self._blocks[block], self._block_scores[block], self._tops[block]
-            self._positions = None
+            self._ranks = None
             return
         self._tops[block] = (scores[-1], members[-1])
-        if self._positions is not None:
-            self._positions.add(block, -count)
+        if self._ranks is not None:
+            self._ranks.add(block, -count)
         if len(members) < BLOCK // 4 and block + 1 < len(self._blocks):
             following = self._blocks[block + 1]
             if len(members) + len(following) <= BLOCK:
                 members += following
                 scores += self._block_scores[block + 1]
                 del self._blocks[block + 1], self._block_scores[block + 1], self._tops[block]
-                self._positions = None
+                self._ranks = None

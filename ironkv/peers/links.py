@@ -217,7 +217,7 @@ class Links:
         frame, packed = b"", None
         for peer, outgoing in by_peer.items():
             link = self._dialled.get(peer) or self._inbound.get(peer)
-            if link is not None and link.room():
+            if link is not None and link.can_send():
                 content = wire.plain(outgoing)
                 if content != packed:  # followers mostly get the same content
                     frame = wire.raft_messages(content, clock.wall_ms(), cluster_ms, self.cluster_id)
@@ -231,7 +231,7 @@ class Links:
     def send_frame(self, peer: str, frame: bytes) -> bool:
         """Send a frame. Return False if the peer is unreachable or does not read."""
         link = self._dialled.get(peer) or self._inbound.get(peer)
-        if link is None or not link.room():
+        if link is None or not link.can_send():
             return False
         link.transport.write(frame)
         return True
@@ -397,7 +397,7 @@ class Links:
         self._unidentified.pop(link, None)
         if self._inbound.get(link.peer) is link:
             del self._inbound[link.peer]
-        if link.mailed:
+        if link.has_carried:
             self.events.on_disconnect(link.peer)
 
     async def close(self) -> None:
@@ -453,9 +453,9 @@ class _Link(asyncio.Protocol):
         self.number = links.number()
         self.made_ms = int(clock.wall_ms())
         self.peer = ""
-        self.mailed = False
+        self.has_carried = False
         """Whether it carried messages. The loss of a connection that only carried probes means nothing."""
-        self._over = False
+        self._has_hung_up = False
         self._frames = wire.Frames(links.frame_max)
         self._hello_timer: asyncio.TimerHandle | None = None
         self.mine = links.own_hello()
@@ -469,21 +469,21 @@ class _Link(asyncio.Protocol):
         _notice_silence(sock)
         self._hello_timer = asyncio.get_running_loop().call_later(HELLO_S, self.transport.abort)
 
-    def room(self) -> bool:
+    def can_send(self) -> bool:
         return self.transport.get_write_buffer_size() < QUEUED_MAX
 
     def hang_up(self) -> None:
         """Close the connection, ignore its remaining data, and do not report its end."""
-        self._over, self.mailed = True, False
+        self._has_hung_up, self.has_carried = True, False
         self.transport.abort()
 
     def data_received(self, data: bytes) -> None:
-        if self._over:
+        if self._has_hung_up:
             return
         try:
             for body in self._frames.feed(data):
                 frame = wire.parse(body, self.peer, self.links.node_id)
-                if type(frame) is wire.RaftMessages and self.mailed:
+                if type(frame) is wire.RaftMessages and self.has_carried:
                     self.links.events.on_raft_messages(self.peer, frame)
                 elif isinstance(frame, wire.Hello):
                     self._greeted(frame)
@@ -504,8 +504,8 @@ class _Link(asyncio.Protocol):
                 elif isinstance(frame, wire.ScriptCrash):
                     self.links.events.on_script_crash(self.peer, frame)
                 else:
-                    if not self.mailed:
-                        self.mailed = True
+                    if not self.has_carried:
+                        self.has_carried = True
                         self._spoke()
                     if isinstance(frame, wire.RaftMessages):
                         self.links.events.on_raft_messages(self.peer, frame)

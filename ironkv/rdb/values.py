@@ -162,7 +162,7 @@ def _encode_zset(value: SortedSet, version: int) -> bytes:
             for part in (listpack.element(member), _score_element(score))
         ]
         return _typed(ZSET_LISTPACK, string(listpack.framed(elements)))
-    pairs = (string(member) + DOUBLE.pack(score) for member, score in value.by_place())
+    pairs = (string(member) + DOUBLE.pack(score) for member, score in value.by_position())
     return _typed(ZSET_2, length(len(value)), *pairs)
 
 

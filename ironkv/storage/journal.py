@@ -377,7 +377,7 @@ class Journal:
         size = self._size_in_wal(persist)
         if size is None:
             return False
-        if not self._wal.has_room(size):
+        if not self._wal.has_space(size):
             self._commit(None, TRIM_ALONG)
         try:
             self._wal.append(self._encode(persist))
@@ -400,7 +400,7 @@ class Journal:
         `end` must follow before any other write. Raises OSError; the next write must then be `write`.
         """
         size = self._size_in_wal(persist)
-        if size is None or self._failed or not self._wal.has_room(size):
+        if size is None or self._failed or not self._wal.has_space(size):
             return False
         self._started = perf_counter()
         try:

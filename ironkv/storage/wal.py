@@ -114,7 +114,7 @@ class WriteAheadLog:
         # LMDB at the same time. Then no majority could write.
         self._end = int(self.size * uniform(0.6, 1))
 
-    def has_room(self, length: int) -> bool:
+    def has_space(self, length: int) -> bool:
         """Return whether a payload of `length` bytes fits before the next checkpoint."""
         return length <= PAYLOAD_MAX and self._at + 2 * copy_bytes(length) <= self._end
 

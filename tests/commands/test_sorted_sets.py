@@ -79,16 +79,16 @@ changes = st.one_of(
 def check_invariants(zset: SortedSet) -> None:
     scored = zset.scored(0, len(zset))
     assert scored == sorted(scored, key=lambda pair: (pair[1], pair[0])), "Z1"
-    assert sorted(scored) == sorted(zset.by_place()), "Z1"
+    assert sorted(scored) == sorted(zset.by_position()), "Z1"
     assert all(zset._blocks), "Z2"
     assert all(len(block) <= 2 * zsets.BLOCK for block in zset._blocks), "Z2"
     tops = [(scores[-1], block[-1]) for block, scores in zip(zset._blocks, zset._block_scores, strict=True)]
     assert zset._tops == tops, "Z2"
-    if zset._positions is not None:
+    if zset._ranks is not None:
         sizes = list(map(len, zset._blocks))
         for block in range(len(sizes) + 1):
-            assert zset._positions.before(block) == sum(sizes[:block]), "Z3"
-    assert [zset._places[name] for name in zset._names] == list(range(len(zset))), "N1"
+            assert zset._ranks.before(block) == sum(sizes[:block]), "Z3"
+    assert [zset._positions[name] for name in zset._names] == list(range(len(zset))), "N1"
 
 
 @settings(max_examples=EXAMPLES, deadline=None)
@@ -101,10 +101,10 @@ def test_sorted_sets_behave_like_sorted_lists(steps: list[Any], block: int, list
         for step in steps:
             _do(zset, model, *step)
             check_invariants(zset)
-            assert dict(zset.by_place()) == model
+            assert dict(zset.by_position()) == model
         again = zset.copy()
         check_invariants(again)
-        assert (list(again.by_place()), again.encoding()) == (list(zset.by_place()), zset.encoding())
+        assert (list(again.by_position()), again.encoding()) == (list(zset.by_position()), zset.encoding())
 
 
 def _do(zset: SortedSet, model: dict[bytes, float], what: str, *given: Any) -> None:
@@ -148,7 +148,7 @@ def test_lex_ranges_of_unequal_scores_do_not_depend_on_the_blocks() -> None:
     grown = SortedSet()
     for _ in range(3_000):
         grown.set(b"m%d" % random.randrange(10**6), random.randrange(5))
-    restored = SortedSet.rebuilt(grown.encoding(), grown.by_place())
+    restored = SortedSet.rebuilt(grown.encoding(), grown.by_position())
     bounds = LexBound(b"m3"), LexBound(b"m5")
     assert grown.lex_range(*bounds) == restored.lex_range(*bounds)
 
@@ -159,7 +159,7 @@ def test_scans_return_every_member_that_stays() -> None:
         zset = SortedSet()
         for n in range(300):
             zset.set(b"%d" % n, float(rng.randrange(9)))
-        always, found, cursor = {name for name, _ in zset.by_place()}, set(), 0
+        always, found, cursor = {name for name, _ in zset.by_position()}, set(), 0
         while True:
             cursor, scored = zset.scan(cursor, 10)
             found.update(name for name, _ in scored)

@@ -267,7 +267,7 @@ def test_commands_do_not_iterate_over_a_million_entries(monkeypatch: pytest.Monk
     entries = _million()
     assert len(entries) == 1_000_000
     calls: Counter[str] = Counter()
-    for method in (Block.entry, Block.place_of):
+    for method in (Block.entry, Block.position_of):
         monkeypatch.setattr(Block, method.__name__, _counted(method, calls))
 
     middle = id_of(5_000, 50)
@@ -281,7 +281,7 @@ def test_commands_do_not_iterate_over_a_million_entries(monkeypatch: pytest.Monk
     entries.add(id_of(20_000, 0), [b"f", b"v"])
     assert (entries.first(), entries.last()) == (id_of(3, 0), id_of(20_000, 0))
     assert calls["entry"] <= 21
-    assert calls["place_of"] <= 12
+    assert calls["position_of"] <= 12
 
 
 def _counted(method: Callable[[Block, int], Any], calls: Counter[str]) -> Callable[[Block, int], Any]:

@@ -249,7 +249,7 @@ SORTED_SET: list[Step] = [
     lambda value, one, other: value.scored(*_ends(value, one, other)),
     lambda value, one, other: [*value.each_scored(*_ends(value, one, other))],
     lambda value, one, other: value.lex_range(LexBound(word(one)), LexBound(word(other), exclusive=True)),
-    lambda value, one, other: [*value.by_place()],
+    lambda value, one, other: [*value.by_position()],
     lambda value, one, other: value.scan(one, other % 5 + 1),
     lambda value, one, other: [*value.random_members(one, rng(other))] if len(value) else None,
     lambda value, one, other: [*value.distinct_members(one, rng(other))],

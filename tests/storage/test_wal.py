@@ -151,7 +151,7 @@ def test_records_of_an_earlier_pass_or_another_journal_are_ignored(
 
 
 def fill(log: WriteAheadLog) -> None:
-    while log.has_room(PAYLOAD_MAX):
+    while log.has_space(PAYLOAD_MAX):
         log.append(bytes(PAYLOAD_MAX))
 
 
@@ -332,7 +332,7 @@ def test_nodes_with_equal_records_move_them_at_different_times(tmp_path: Path) -
         (tmp_path / name).mkdir()
         log = created(tmp_path / name)
         counts.append(0)
-        while log.has_room(1):
+        while log.has_space(1):
             log.append(b"x")
             counts[-1] += 1
         log.close()

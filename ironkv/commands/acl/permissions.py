@@ -63,27 +63,27 @@ class Rules:
         self._any = [matcher(pattern) for _, pattern in selector.keys]
         self._channels = [matcher(pattern) for pattern in selector.channels]
 
-    def allows(self, row: Command, args: Args) -> bool:
-        if "no_auth" in row.flags:
+    def allows(self, command: Command, args: Args) -> bool:
+        if "no_auth" in command.flags:
             return True
-        known = self._commands.get(row, ...)
+        known = self._commands.get(command, ...)
         if known is ... or known is None:
-            return self._look_up(row, args)
+            return self._look_up(command, args)
         return bool(known)
 
-    def _look_up(self, row: Command, args: Args) -> bool:
+    def _look_up(self, command: Command, args: Args) -> bool:
         """Return whether the last rule that matches the command allows it.
 
         The result is cached unless it depends on the arguments.
         """
-        begins = (f"+{row.lower_name}|".encode(), f"-{row.lower_name}|".encode())
+        begins = (f"+{command.lower_name}|".encode(), f"-{command.lower_name}|".encode())
         allowed = self._selector.all_commands
         for word in reversed(self._selector.commands):
-            if matches(word, row, args):
+            if matches(word, command, args):
                 allowed = word[:1] == b"+"
                 break
         if not any(word.startswith(begins) for word in self._selector.commands):
-            self._commands[row] = allowed
+            self._commands[command] = allowed
         return allowed
 
     def forbidden_key(self, needed: Sequence[tuple[bytes, int]]) -> int | None:
@@ -91,18 +91,18 @@ class Rules:
         if self._selector.all_keys:
             return None
         lists = (self._any, self._readable, self._writable, self._both)
-        for place, (key, uses) in enumerate(needed):
+        for index, (key, uses) in enumerate(needed):
             if not any(fits(key) for fits in lists[uses]):
-                return place
+                return index
         return None
 
-    def allowed_keys(self, row: Command, uses: int) -> Sequence[bytes] | None:
+    def allowed_keys(self, command: Command, uses: int) -> Sequence[bytes] | None:
         """Return the key patterns with which a command is allowed, whatever its other arguments are.
 
         None means that it is allowed with every key.
         """
-        allowed = self.allows(row, [row.wire_name])
-        depends = self._commands.get(row) is None and "no_auth" not in row.flags
+        allowed = self.allows(command, [command.wire_name])
+        depends = self._commands.get(command) is None and "no_auth" not in command.flags
         if depends or not allowed:
             return ()
         if self._selector.all_keys:
@@ -121,14 +121,14 @@ class Rules:
         """
         if self._selector.all_channels:
             return None
-        for place, channel in enumerate(channels):
+        for index, channel in enumerate(channels):
             allowed = (
                 channel in self._selector.channels
                 if patterns
                 else any(fits(channel) for fits in self._channels)
             )
             if not allowed:
-                return place
+                return index
         return None
 
 
@@ -142,7 +142,7 @@ class Permissions:
         """(requests) -> True if a quick check allows all of them. False requires the full check."""
         self._keys_of: dict[Command, Callable[[Args], Sequence[tuple[bytes, int]]]] = {}
 
-    def denial(self, row: Command, args: Args) -> Denial | None:
+    def denial(self, command: Command, args: Args) -> Denial | None:
         """Return why the request is denied, or None.
 
         The reason is that of the selector that passes most checks.
@@ -151,44 +151,44 @@ class Permissions:
         if user.unrestricted:
             return None
         needed: Sequence[tuple[bytes, int]] | None = None
-        channels = _channels(row, args)
+        channels = _channels(command, args)
         key = channel = -1
         for rules in self._selectors:
-            if not rules.allows(row, args):
+            if not rules.allows(command, args):
                 continue
             if needed is None:
-                needed = self._keys(row)(args)
-            place = rules.forbidden_key(needed)
-            if place is not None:
-                key = max(key, place)
+                needed = self._keys(command)(args)
+            index = rules.forbidden_key(needed)
+            if index is not None:
+                key = max(key, index)
                 continue
-            place = rules.forbidden_channel(channels, patterns=row.takes_patterns)
-            if place is None:
+            index = rules.forbidden_channel(channels, patterns=command.takes_patterns)
+            if index is None:
                 return None
-            channel = max(channel, place)
+            channel = max(channel, index)
         if channel >= 0:
             return Denial(user.name, Reason.CHANNEL, channels[channel])
         if needed is not None:
             return Denial(user.name, Reason.KEY, needed[key][0])
-        return Denial(user.name, Reason.COMMAND, row.lower_name.encode())
+        return Denial(user.name, Reason.COMMAND, command.lower_name.encode())
 
-    def refusal(self, row: Command, args: Args) -> tuple[CommandError, Denial | None] | None:
+    def refusal(self, command: Command, args: Args) -> tuple[CommandError, Denial | None] | None:
         """Return the error for the client and the denial for ACL LOG, or None if the request is allowed."""
-        denial = self.denial(row, args)
+        denial = self.denial(command, args)
         if denial is not None:
             return denial.error(), denial
-        if row.reads_by_pattern and not self._may_sort_by_any_key(row, args):
+        if command.reads_by_pattern and not self._may_sort_by_any_key(command, args):
             for option in _names_keys(args):
                 return CommandError(
                     f"ERR {option} option of SORT denied due to insufficient ACL permissions."
                 ), None
         return None
 
-    def _may_sort_by_any_key(self, row: Command, args: Args) -> bool:
+    def _may_sort_by_any_key(self, command: Command, args: Args) -> bool:
         """Return whether a selector that allows this SORT also allows it to read all keys."""
-        needed = self._keys(row)(args)
+        needed = self._keys(command)(args)
         return any(
-            rules.reads_all_keys() and rules.allows(row, args) and rules.forbidden_key(needed) is None
+            rules.reads_all_keys() and rules.allows(command, args) and rules.forbidden_key(needed) is None
             for rules in self._selectors
         )
 
@@ -196,10 +196,10 @@ class Permissions:
         """Return whether one selector allows all of these channels or patterns."""
         return any(rules.forbidden_channel(channels, patterns=patterns) is None for rules in self._selectors)
 
-    def _keys(self, row: Command) -> Callable[[Args], Sequence[tuple[bytes, int]]]:
-        found = self._keys_of.get(row)
+    def _keys(self, command: Command) -> Callable[[Args], Sequence[tuple[bytes, int]]]:
+        found = self._keys_of.get(command)
         if found is None:
-            found = self._keys_of[row] = _finder(row)
+            found = self._keys_of[command] = _finder(command)
         return found
 
 
@@ -210,21 +210,21 @@ def permissions_of(user: User) -> Permissions:
 
 
 @lru_cache(1024)
-def _finder(row: Command) -> Callable[[Args], Sequence[tuple[bytes, int]]]:
+def _finder(command: Command) -> Callable[[Args], Sequence[tuple[bytes, int]]]:
     """Return a function that finds the keys of a request and their uses."""
-    specs = key_specs(row)
-    if not specs and row.find_keys is None:
+    specs = key_specs(command)
+    if not specs and command.find_keys is None:
         return lambda args: ()
-    first, last, step = row.keys
-    if first and len(specs) == 1 and "variable_flags" not in specs[0].flags and row.find_keys is None:
+    first, last, step = command.keys
+    if first and len(specs) == 1 and "variable_flags" not in specs[0].flags and command.find_keys is None:
         if "not_key" in specs[0].flags:
             return lambda args: ()
         uses = _uses(specs[0].flags)
         if (first, last, step) == (1, 1, 1):
             return lambda args: ((args[1], uses),)
-        return lambda args: [(key, uses) for key in row.key_args(args)]
+        return lambda args: [(key, uses) for key in command.key_args(args)]
     return lambda args: [
-        (key, _uses(flags)) for key, flags in keys_and_uses(row, args) if "not_key" not in flags
+        (key, _uses(flags)) for key, flags in keys_and_uses(command, args) if "not_key" not in flags
     ]
 
 
@@ -236,10 +236,10 @@ def _uses(flags: Sequence[str]) -> int:
     return READ * ("access" in flags) | WRITE * (not _CHANGES.isdisjoint(flags))
 
 
-def _channels(row: Command, args: Args) -> Sequence[bytes]:
-    if row.publishes:
+def _channels(command: Command, args: Args) -> Sequence[bytes]:
+    if command.publishes:
         return args[1:2]
-    if row.subscribes:
+    if command.subscribes:
         return args[1:]
     return ()
 
@@ -247,8 +247,8 @@ def _channels(row: Command, args: Args) -> Sequence[bytes]:
 def _names_keys(args: Args) -> list[str]:
     """Return the options of a SORT that make it read keys which it does not name."""
     found = []
-    for place in range(2, len(args) - 1):
-        option, pattern = args[place].upper(), args[place + 1]
+    for index in range(2, len(args) - 1):
+        option, pattern = args[index].upper(), args[index + 1]
         if (option == b"BY" and b"*" in pattern) or option == b"GET":
             found.append(option.decode())
     return found
@@ -282,10 +282,10 @@ class PlainPermissions:
         fits = self._fits.get(name)
         if fits is not None:
             return any(one(key) for one in fits)
-        row = TABLE.get(name)
-        if row is None:  # also for a name in mixed case: caching all of these would take too much memory
+        command = TABLE.get(name)
+        if command is None:  # also for a name in mixed case: caching all of these would take too much memory
             return False
-        patterns = self._patterns(row)
+        patterns = self._patterns(command)
         if patterns is None:
             self._begins[name], self._fits[name] = (b"",), []
         else:
@@ -294,16 +294,21 @@ class PlainPermissions:
             self._fits[name] = [matcher(pattern) for pattern, each in beginnings.items() if each is None]
         return self.allow([args])
 
-    def _patterns(self, row: Command) -> list[bytes] | None:
+    def _patterns(self, command: Command) -> list[bytes] | None:
         """Return the key patterns that always allow a command, or None if every key does."""
-        specs = key_specs(row)
-        if row.subcommands or row.find_keys is not None or row.keys != (1, 1, 1) or len(specs) != 1:
+        specs = key_specs(command)
+        if (
+            command.subcommands
+            or command.find_keys is not None
+            or command.keys != (1, 1, 1)
+            or len(specs) != 1
+        ):
             return []
-        if row.reads_by_pattern or "not_key" in specs[0].flags:
+        if command.reads_by_pattern or "not_key" in specs[0].flags:
             return []
         # If the use depends on the arguments, only a pattern for both reading and writing is sufficient.
         uses = READ | WRITE if "variable_flags" in specs[0].flags else self._uses_of(specs[0].flags)
-        allowed = [rules.allowed_keys(row, uses) for rules in self._selectors]
+        allowed = [rules.allowed_keys(command, uses) for rules in self._selectors]
         if None in allowed:
             return None
         return [pattern for patterns in allowed for pattern in patterns or ()]

@@ -210,15 +210,15 @@ def _with_command(commands: tuple[bytes, ...], word: bytes) -> tuple[bytes, ...]
 
 def _check_name(word: bytes) -> None:
     container, bar, rest = word[1:].partition(b"|")
-    row = TABLE.get(container.upper())
-    if row is None:
+    command = TABLE.get(container.upper())
+    if command is None:
         raise Wrong(UNKNOWN)
     if not bar:
         return
     if b"|" in rest:
-        raise Wrong(NO_SUBCOMMAND if rest.partition(b"|")[0].upper() in row.subcommands else UNKNOWN)
-    if row.subcommands:
-        if rest and rest.upper() not in row.subcommands:
+        raise Wrong(NO_SUBCOMMAND if rest.partition(b"|")[0].upper() in command.subcommands else UNKNOWN)
+    if command.subcommands:
+        if rest and rest.upper() not in command.subcommands:
             raise Wrong(UNKNOWN)
     elif word[:1] == b"-":  # rules can allow a single first argument, but not deny one
         raise Wrong(UNKNOWN)
@@ -226,15 +226,15 @@ def _check_name(word: bytes) -> None:
         raise Wrong(SYNTAX)
 
 
-def matches(word: bytes, row: Command, args: list[bytes]) -> bool:
+def matches(word: bytes, command: Command, args: list[bytes]) -> bool:
     """Return whether a rule `+…` or `-…` applies to this request."""
     name = decode_text(word[1:])
     if name[0] == "@":
-        return name[1:] in row.acl_categories
-    if name == row.lower_name:
+        return name[1:] in command.acl_categories
+    if name == command.lower_name:
         return True
     container, bar, _ = name.partition("|")
     if not bar:
-        return row.lower_name.partition("|")[0] == name
+        return command.lower_name.partition("|")[0] == name
     # The first argument of a command without subcommands: `+select|0`.
-    return container == row.lower_name and len(args) > 1 and args[1].lower() == word[2 + len(container) :]
+    return container == command.lower_name and len(args) > 1 and args[1].lower() == word[2 + len(container) :]

@@ -180,8 +180,8 @@ def read_only(handlers: Mapping[bytes, Handler]) -> Callable[[bytes], Handler | 
     """Return a function that finds the handler of a logged command, or one that refuses a client's write."""
 
     def find(name: bytes) -> Handler | None:
-        row = TABLE.get(name)
-        is_allowed = name == effects.EFFECTS or (row is not None and row.during_migration)
+        command = TABLE.get(name)
+        is_allowed = name == effects.EFFECTS or (command is not None and command.during_migration)
         return handlers.get(name) if is_allowed else _refuse
 
     return find

@@ -37,26 +37,29 @@ class Form(NamedTuple):
     """Takes the place of the row's handler."""
 
 
-def is_write(row: Command) -> bool:
+def is_write(command: Command) -> bool:
     """Return whether the source may send a command to change keys or libraries, without running any code."""
-    return row.wire_name in _FORMS or (
-        row.route is WRITE and "admin" not in row.flags and not row.runs_on_leader and row.name != "EXEC"
+    return command.wire_name in _FORMS or (
+        command.route is WRITE
+        and "admin" not in command.flags
+        and not command.runs_on_leader
+        and command.name != "EXEC"
     )
 
 
-def loads_library(row: Command) -> bool:
+def loads_library(command: Command) -> bool:
     """Return whether a command runs the code of function libraries, which only the leader may do."""
-    return row.wire_name == b"FUNCTION" and row.runs_on_leader
+    return command.wire_name == b"FUNCTION" and command.runs_on_leader
 
 
-def normalized(row: Command, args: Args) -> Args:
+def normalized(command: Command, args: Args) -> Args:
     """Return a command that `is_write` or `loads_library` as it is logged. Raises CommandError."""
-    args[0] = row.wire_name
+    args[0] = command.wire_name
     try:
-        if row.check is not None and len(args) != row.unchecked_size:
-            row.check(args)
+        if command.check is not None and len(args) != command.unchecked_size:
+            command.check(args)
     except CommandError:
-        form = _FORMS.get(row.wire_name)
+        form = _FORMS.get(command.wire_name)
         if form is None or form.rewrite is None:
             raise
         return form.rewrite(args)
@@ -71,17 +74,17 @@ def apply(db: Database, item: Args, now_ms: int) -> None:
 
 def change_libraries(context: Context, db: Database, args: Args, now_ms: int) -> None:
     """Run a subcommand of FUNCTION. `context` gets the effects of loading. Raises CommandError."""
-    row = find(args)
-    if loads_library(row):
-        row.handler(db, args, now_ms, context=context)
+    command = find(args)
+    if loads_library(command):
+        command.handler(db, args, now_ms, context=context)
     else:
-        row.handler(db, args, now_ms)
+        command.handler(db, args, now_ms)
 
 
 def _checked(args: Args) -> Args:
-    row = find(args)
-    if row.check is not None:
-        row.check(args)
+    command = find(args)
+    if command.check is not None:
+        command.check(args)
     return args
 
 
@@ -135,7 +138,7 @@ def _georadiusbymember(args: Args) -> Args:
 def _exact_trim(args: Args) -> Args:
     """Remove the LIMIT of XADD and XTRIM. The source replaces `~` by the exact result, but keeps LIMIT."""
     options = parse_trimming(args, adding=args[0] == b"XADD")
-    cut, rest = options.cut, args[options.place :]
+    cut, rest = options.cut, args[options.end :]
     if rest and rest[0].upper() in (b"IDMP", b"IDMPAUTO"):
         raise CommandError(f"IronKV does not have the option {rest[0].upper().decode()}")
     if cut is None or cut.roughly:

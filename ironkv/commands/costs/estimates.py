@@ -180,12 +180,12 @@ def _pfadd(sizes: Sizes, args: Args) -> Cost:
 
 @cost_of("PFCOUNT", "PFMERGE", "PFDEBUG")
 def _registers(sizes: Sizes, args: Args) -> Cost:
-    row = find(args)
-    keys = row.key_args(args)
+    command = find(args)
+    keys = command.key_args(args)
     sparse = _named(sizes, keys, _sparse_bytes)
-    merged = len(keys) if len(keys) > 1 or row.adds_data else 0
-    work = 600 * sparse + REGISTERS * (20 + 120 * merged + 1_000 * row.adds_data)
-    return Cost(work, DENSE_SIZE * row.adds_data, 100 * max(_sparse_bytes(sizes, key) for key in {*keys}))
+    merged = len(keys) if len(keys) > 1 or command.adds_data else 0
+    work = 600 * sparse + REGISTERS * (20 + 120 * merged + 1_000 * command.adds_data)
+    return Cost(work, DENSE_SIZE * command.adds_data, 100 * max(_sparse_bytes(sizes, key) for key in {*keys}))
 
 
 growth_of("PFADD")(lambda args: Growth(bytes=3 * len(args)))
@@ -442,11 +442,11 @@ cost_of("GEORADIUSBYMEMBER", "GEORADIUSBYMEMBER_RO")(_geo(geo_search.parse_geora
     "SDIFFSTORE", "ZUNION", "ZINTER", "ZDIFF", "ZINTERCARD", "ZUNIONSTORE", "ZINTERSTORE", "ZDIFFSTORE",
 )  # fmt: skip
 def _combining(sizes: Sizes, args: Args) -> Cost:
-    row = find(args)
-    name = row.name
+    command = find(args)
+    name = command.name
     is_sorted, stores = name[0] == "Z", name.endswith("STORE")
     step = 400 if is_sorted else 150
-    keys = row.key_args(args)[stores:]
+    keys = command.key_args(args)[stores:]
     if not keys:
         return FREE
     counts = {key: sizes.count(key) for key in keys}

@@ -47,11 +47,11 @@ class LacksMemory(BaseException):
         self.cost = cost
 
 
-def check_read(limits: Limits, row: Command, db: Database, args: Args, spent_ns: int = 0) -> int:
+def check_read(limits: Limits, command: Command, db: Database, args: Args, spent_ns: int = 0) -> int:
     """Return the work of a read in ns. Raises TooCostly if it exceeds the limit, together with `spent_ns`."""
-    if row.cost is None or (row.costs_when is not None and not row.costs_when(args)):
+    if command.cost is None or (command.costs_when is not None and not command.costs_when(args)):
         return 0
-    work = cost_of_state(row, Sizes(db, limits.read_ns), args).work
+    work = cost_of_state(command, Sizes(db, limits.read_ns), args).work
     if spent_ns + work > limits.read_ns:
         raise TooCostly("read", spent_ns + work, limits.read_ns)
     return work
@@ -74,10 +74,10 @@ class ReadMeter:
         self._counted: dict[object, int] = {}
         """Nanoseconds by read. A transaction begins again if it meets an expired key."""
 
-    def add(self, read: object, row: Command, db: Database, args: Args) -> None:
+    def add(self, read: object, command: Command, db: Database, args: Args) -> None:
         """Add a read before it runs. Raises TooCostly."""
         self._spent_ns -= self._counted.pop(read, 0)
-        self._counted[read] = work = check_read(self._limits, row, db, args, self._spent_ns)
+        self._counted[read] = work = check_read(self._limits, command, db, args, self._spent_ns)
         self._spent_ns += work
 
 
@@ -121,14 +121,14 @@ class WriteMeter(Struct):
         keys = command.key_args(args)[command.grown_keys]
         if command.grows is None or len(keys) != 1:
             return command.handler(db, args, now_ms)
-        value, place = Sizes(db, 0).value, (db.index, keys[0])
+        value, index = Sizes(db, 0).value, (db.index, keys[0])
         old = value(keys[0])
         reply = command.handler(db, args, now_ms)
         if value(keys[0]) is not old:
             stored = self.stored = self.stored or {}
             if command.grows(args) is REPLACED:
-                self.freed += stored.pop(place, 0)
-            stored[place] = stored.get(place, 0) + memory
+                self.freed += stored.pop(index, 0)
+            stored[index] = stored.get(index, 0) + memory
         return reply
 
     def release(self, command: Command, db: Database, args: Args) -> None:
@@ -148,11 +148,11 @@ class WriteMeter(Struct):
         """Add what follows from the `size` bytes of writes that add data. Raises TooCostly or LacksMemory."""
         keys = self.keys = self.keys or set()
         words = memory = 0
-        for row, args in requests:
+        for command, args in requests:
             words += len(args)
             if args[1] not in keys:
                 keys.add(args[1])
-                memory += row.key_bytes + WORD_BYTES
+                memory += command.key_bytes + WORD_BYTES
         self.add(Cost(size + WORD_NS * words, memory + size + WORD_BYTES * (words - 2 * len(requests)), size))
 
     def hold(self, reply: Reply) -> None:

@@ -76,16 +76,16 @@ class Growths:
         self.is_unknown = False
         """Whether any key may get any value."""
 
-    def add(self, row: Command, args: Args) -> None:
+    def add(self, command: Command, args: Args) -> None:
         """Add a valid write."""
-        if row.runs_lua:
+        if command.runs_lua:
             self.is_unknown = True
-        elif row.grows is not None or row.adds_data:
-            growth = Growth(len(args), sum(map(len, args))) if row.grows is None else row.grows(args)
+        elif command.grows is not None or command.adds_data:
+            growth = Growth(len(args), sum(map(len, args))) if command.grows is None else command.grows(args)
             if growth is None:
                 self.is_unknown = True
                 return
-            for key in row.key_args(args)[row.grown_keys]:
+            for key in command.key_args(args)[command.grown_keys]:
                 self.by_key[key] = self.by_key[key] + growth if key in self.by_key else growth
 
 
@@ -137,19 +137,19 @@ def words_of(value: Value | None) -> Iterable[bytes]:
     return () if value is None else type_of(value).words(value)
 
 
-def cost_of_request(row: Command, args: Args) -> Cost:
+def cost_of_request(command: Command, args: Args) -> Cost:
     """Return the part of a write's cost that follows from the size of its request."""
-    if not row.adds_data:
+    if not command.adds_data:
         return FREE
     size, words = sum(map(len, args)), len(args)
-    return Cost(size + WORD_NS * words, size + WORD_BYTES * words + row.key_bytes, 3 * size)
+    return Cost(size + WORD_NS * words, size + WORD_BYTES * words + command.key_bytes, 3 * size)
 
 
-def cost_of_state(row: Command, sizes: Sizes, args: Args) -> Cost:
+def cost_of_state(command: Command, sizes: Sizes, args: Args) -> Cost:
     """Return the part of a command's cost that its request does not bound."""
-    if row.cost is None:
+    if command.cost is None:
         return FREE
     try:
-        return row.cost(sizes, args)
+        return command.cost(sizes, args)
     except CommandError:  # the handler fails in the same way
         return FREE

@@ -31,11 +31,11 @@ def lindex(db: Database, args: Args, now_ms: int) -> Reply:
     items = list_at(db, args[1])
     if items is None:
         return None
-    index = _place(integer(args[2]), len(items))
+    index = _from_start(integer(args[2]), len(items))
     return None if index is None else items[index]
 
 
-def _place(index: int, size: int) -> int | None:
+def _from_start(index: int, size: int) -> int | None:
     """Return an index counted from 0, or None if it is out of range. A negative index counts from the end."""
     if index < 0:
         index += size
@@ -131,7 +131,7 @@ def lset(db: Database, args: Args, now_ms: int) -> Reply:
     items = list_at(db, args[1])
     if items is None:
         raise CommandError("ERR no such key")
-    index = _place(integer(args[2]), len(items))
+    index = _from_start(integer(args[2]), len(items))
     if index is None:
         items.expect(args[3])
         raise CommandError("ERR index out of range")

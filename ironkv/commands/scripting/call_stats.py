@@ -48,19 +48,19 @@ class CallStats:
     def publish(self) -> None:
         """Move all calls to the node's statistics. Only the event loop may do this."""
         self._add_up()
-        for row, total in self._totals.items():
-            row.usage.took(int(1e9 * total.seconds), total.calls)
-            row.usage.failed += total.failures
+        for command, total in self._totals.items():
+            command.usage.took(int(1e9 * total.seconds), total.calls)
+            command.usage.failed += total.failures
         self._totals.clear()
 
     def _add_up(self) -> None:
         durations: defaultdict[Command, list[float]] = defaultdict(list)
-        for row, seconds in zip(self.rows, self.seconds, strict=True):
-            durations[row].append(seconds)
-        for row, each in durations.items():
-            total = self._totals[row]
+        for command, seconds in zip(self.rows, self.seconds, strict=True):
+            durations[command].append(seconds)
+        for command, each in durations.items():
+            total = self._totals[command]
             total.calls += len(each)
             total.seconds += sum(each)
-        for row in self.failed:
-            self._totals[row].failures += 1
+        for command in self.failed:
+            self._totals[command].failures += 1
         self.keep_first(0, 0)

@@ -54,9 +54,11 @@ def apply_effects(db: Database, item: list[Any], now_ms: int) -> Reply:
             if each != db.index:
                 db = keyspace.database(each)
             continue
-        row = command_named(each[0])
+        command = command_named(each[0])
         try:
-            (handler_of(each) if row is None or row.subcommands else row.handler)(db, each, now_ms)
+            (handler_of(each) if command is None or command.subcommands else command.handler)(
+                db, each, now_ms
+            )
         except (Fault, MemoryError, RecursionError):
             raise
         except Exception as error:
@@ -70,9 +72,9 @@ def apply_effects(db: Database, item: list[Any], now_ms: int) -> Reply:
 
 def handler_of(item: list[Any]) -> Handler:
     """Return the handler of an effect. Raises Fault if this version does not know it."""
-    row = command_named(item[0])
-    if row is not None and not row.subcommands:
-        return row.handler
+    command = command_named(item[0])
+    if command is not None and not command.subcommands:
+        return command.handler
     return HANDLERS.get(item[0]) or logged_handler(item)
 
 

@@ -76,12 +76,12 @@ def fcall_ro(db: Database, args: Args, now_ms: int, context: Context | None = No
     return _call(context, db, args, now_ms, True)
 
 
-def cannot_write(keyspace: Keyspace, row: Command, args: Args) -> bool:
+def cannot_write(keyspace: Keyspace, command: Command, args: Args) -> bool:
     """Return whether a script or function has the flag `no-writes`, or does not exist."""
-    if row.name == "FCALL":
+    if command.name == "FCALL":
         found = keyspace.libraries.find(args[1])
         return found is None or "no-writes" in found[1].flags
-    text = args[1] if row.name == "EVAL" else keyspace.scripts.get(args[1].lower())
+    text = args[1] if command.name == "EVAL" else keyspace.scripts.get(args[1].lower())
     if text is None:
         return True
     try:
@@ -90,8 +90,8 @@ def cannot_write(keyspace: Keyspace, row: Command, args: Args) -> bool:
         return False
 
 
-def needs_no_log(keyspace: Keyspace, row: Command, args: Args) -> bool:
+def needs_no_log(keyspace: Keyspace, command: Command, args: Args) -> bool:
     """Return whether a script or function changes nothing. The first EVAL of a script caches it."""
-    return cannot_write(keyspace, row, args) and (
-        row.name != "EVAL" or script_of(args[1]).sha in keyspace.scripts
+    return cannot_write(keyspace, command, args) and (
+        command.name != "EVAL" or script_of(args[1]).sha in keyspace.scripts
     )

@@ -69,7 +69,7 @@ class PassedOn(CommandError):
 
 
 STATE: Final = 0
-"""Place of the script's state in `ScriptActivity.memory`."""
+"""Index of the script's state in `ScriptActivity.memory`."""
 IDLE, IN_LUA, IN_COMMAND = range(3)
 """States of the script. A command may take as long as it needs, but Lua must poll."""
 
@@ -111,7 +111,7 @@ class ScriptEnv(Protocol):
     def subscribers(self, sharded: bool, channel: bytes) -> int:
         """Return the number of subscribers of a channel, or of a shard channel, on this node."""
 
-    def describe(self, client: Any, row: Command, args: Args) -> Reply:
+    def describe(self, client: Any, command: Command, args: Args) -> Reply:
         """Run a command that `describes_node` for a client. Any thread may call this. Raises CommandError."""
 
 
@@ -178,7 +178,7 @@ class Context(Struct):
         self._check_size(self.size)
         if self.meter is not None:
             writes = [(find(each), each) for each in commands if each[0] in TABLE]
-            adding = [(row, args) for row, args in writes if row.adds_data]
+            adding = [(command, args) for command, args in writes if command.adds_data]
             size = sum(sum(map(length_hint, args)) for _, args in adding)
             try:
                 self.meter.add_requests(adding, size)
@@ -272,33 +272,41 @@ class ScriptCalls:
         run = self._context
         self._memory[STATE] = IN_COMMAND
         began = perf_counter()
-        row = None if self._is_checked or began > run.polls_at_s else command_named(args[0])
+        command = None if self._is_checked or began > run.polls_at_s else command_named(args[0])
         try:
-            if row is None or not row.is_simple or not row.minimum <= len(args) <= row.maximum:
-                row = None  # a rejected command does not count as a call
-                row = self._admit(args, began)
-                if row.route is not WRITE:
-                    return self._read(row, args) if row.route is READ else self._answer_local(row, args)
-            if row.route is READ:
-                if row.cost is not None and run.meter is not None:
-                    check_read(run.meter.limits, row, self.db, args)
-                handler = row.handler  # Python 3.11 would look for a method of this name at every call
+            if (
+                command is None
+                or not command.is_simple
+                or not command.minimum <= len(args) <= command.maximum
+            ):
+                command = None  # a rejected command does not count as a call
+                command = self._admit(args, began)
+                if command.route is not WRITE:
+                    return (
+                        self._read(command, args)
+                        if command.route is READ
+                        else self._answer_local(command, args)
+                    )
+            if command.route is READ:
+                if command.cost is not None and run.meter is not None:
+                    check_read(run.meter.limits, command, self.db, args)
+                handler = command.handler  # Python 3.11 would look for a method of this name at every call
                 return handler(self.db, args, self.now_ms)
-            if row.is_checked and not row.checks_first and len(args) != row.unchecked_size:
-                row.verify(args, self.db.keyspace)
-            args[0] = row.wire_name
+            if command.is_checked and not command.checks_first and len(args) != command.unchecked_size:
+                command.verify(args, self.db.keyspace)
+            args[0] = command.wire_name
             self._may_add = True
-            return carry_out_write(run, row, self.db, args, self.now_ms)
+            return carry_out_write(run, command, self.db, args, self.now_ms)
         except CommandError as error:
-            if row is not None:
-                self._stats.failed.append(row)
+            if command is not None:
+                self._stats.failed.append(command)
             if len(run.errors) < ERRORS_MAX:
                 run.errors.append(error)
             raise
         finally:
-            if row is not None:
+            if command is not None:
                 self._stats.seconds.append(perf_counter() - began)
-                self._stats.rows.append(row)
+                self._stats.rows.append(command)
             self._memory[STATE] = IN_LUA
 
     def may(self, args: Args) -> bool | None:
@@ -306,16 +314,16 @@ class ScriptCalls:
 
         Raises CommandError for a wrong number of arguments.
         """
-        row = TABLE.get(args[0].upper())
-        if row is not None and row.subcommands and len(args) > 1:
-            row = row.subcommands.get(args[1].upper())
-        if row is not None and not row.minimum <= len(args) <= row.maximum:
+        command = TABLE.get(args[0].upper())
+        if command is not None and command.subcommands and len(args) > 1:
+            command = command.subcommands.get(args[1].upper())
+        if command is not None and not command.minimum <= len(args) <= command.maximum:
             raise CommandError("Wrong number of args for redis.acl_check_cmd()")
         permissions = self._context.permissions
-        if row is None or permissions is None:
-            return None if row is None else True
+        if command is None or permissions is None:
+            return None if command is None else True
         try:
-            return permissions.denial(row, args) is None
+            return permissions.denial(command, args) is None
         except (CommandError, IndexError):
             return True  # too few arguments to contain keys, so no key is forbidden
 
@@ -326,53 +334,53 @@ class ScriptCalls:
             run.polls_at_s, run.has_polled = now_s + POLL_S, True
             self.poll()
             run.check_size()
-        row = _row_of(args)
+        command = _command_of(args)
         try:
-            self._check(row, args)
+            self._check(command, args)
         except CommandError:
-            row.usage.rejected += 1
+            command.usage.rejected += 1
             raise
         if run.shown is not None:
             run.shown.append((self.db.index, list(args)))
-        return row
+        return command
 
-    def _check(self, row: Command, args: Args) -> None:
-        if "noscript" in row.flags:
+    def _check(self, command: Command, args: Args) -> None:
+        if "noscript" in command.flags:
             raise _not_allowed()
         permissions = self._context.permissions
         if permissions is not None:
-            refusal = permissions.refusal(row, args)
+            refusal = permissions.refusal(command, args)
             if refusal is not None:
                 error, denial = refusal
                 if denial is None:
                     raise error
                 raise CommandError(f"NOPERM ACL failure in script: {str(error).partition(' ')[2]}")
-        if self._read_only and ("write" in row.flags or row.may_replicate):
+        if self._read_only and ("write" in command.flags or command.may_replicate):
             raise CommandError("ERR Write commands are not allowed from read-only scripts.")
-        if not self._may_add and "denyoom" in row.flags:
+        if not self._may_add and "denyoom" in command.flags:
             raise CommandError(str(self._context.no_room))
 
-    def _answer_local(self, row: Command, args: Args) -> Reply:
-        answer = _OF_THE_CONNECTION.get(row.name)
+    def _answer_local(self, command: Command, args: Args) -> Reply:
+        answer = _OF_THE_CONNECTION.get(command.name)
         if answer is not None:
             return answer(self, args)
-        if self._context.env is not None and TABLE[row.wire_name].describes_node:
-            return self._context.env.describe(self._context.client, row, args)
+        if self._context.env is not None and TABLE[command.wire_name].describes_node:
+            return self._context.env.describe(self._context.client, command, args)
         raise _not_allowed()
 
-    def _read(self, row: Command, args: Args) -> Reply:
+    def _read(self, command: Command, args: Args) -> Reply:
         """Run a read, and record its keys if the client tracks them."""
         if self._context.meter is not None:
-            check_read(self._context.meter.limits, row, self.db, args)
+            check_read(self._context.meter.limits, command, self.db, args)
         if self._context.reads is not None:  # an error such as WRONGTYPE also tells about the key
-            self._context.reads.update(dict.fromkeys(row.key_args(args), self.db.index))
+            self._context.reads.update(dict.fromkeys(command.key_args(args), self.db.index))
         try:
-            return row.handler(self.db, args, self.now_ms)
+            return command.handler(self.db, args, self.now_ms)
         except WouldBlock:  # a script never waits
             return NULL_ARRAY
 
 
-def carry_out_write(run: Context, row: Command, db: Database, args: Args, now_ms: int) -> Reply:
+def carry_out_write(run: Context, command: Command, db: Database, args: Args, now_ms: int) -> Reply:
     """Run a write on a draft, and record it unless it changed nothing.
 
     Raises CommandError if the command has failed without a change. After any other exception the draft may
@@ -381,33 +389,39 @@ def carry_out_write(run: Context, row: Command, db: Database, args: Args, now_ms
     draft = db.keyspace
     if draft.migration is not None:
         raise CommandError(READ_ONLY)
-    handler, before = row.handler, draft.changes
+    handler, before = command.handler, draft.changes
     meter = run.meter
-    if meter is not None and row.cost is not None and (row.costs_when is None or row.costs_when(args)):
-        handler, meter = partial(_metered, run, meter, row), None
+    if (
+        meter is not None
+        and command.cost is not None
+        and (command.costs_when is None or command.costs_when(args))
+    ):
+        handler, meter = partial(_metered, run, meter, command), None
     run.has_written = True
     draft.applying, draft.logged_form = True, None
     try:
         reply = handler(db, args, now_ms)
     except CommandError as error:
         if draft.changes != before:
-            raise RuntimeError(f"{row.lower_name} has failed after a change") from error
+            raise RuntimeError(f"{command.lower_name} has failed after a change") from error
         raise
     finally:
         draft.applying = False
     if meter is not None and meter.stored:
-        meter.release(row, db, args)
-    if draft.changes != before or not row.counts_changes:
+        meter.release(command, db, args)
+    if draft.changes != before or not command.counts_changes:
         run.changed(db.index, draft.logged_form or args)
     return reply
 
 
-def _metered(run: Context, meter: WriteMeter, row: Command, db: Database, args: Args, now_ms: int) -> Reply:
+def _metered(
+    run: Context, meter: WriteMeter, command: Command, db: Database, args: Args, now_ms: int
+) -> Reply:
     """Run a write that has an estimate. Raises Abandoned or LacksMemory first if it exceeds a limit."""
-    cost = cost_of_state(row, Sizes(db, meter.limits.write_ns), args)
+    cost = cost_of_state(command, Sizes(db, meter.limits.write_ns), args)
     try:
         meter.check_time()
-        if not row.deletes:
+        if not command.deletes:
             meter.add(cost)
     except TooCostly as error:
         raise Abandoned(error) from None
@@ -415,24 +429,24 @@ def _metered(run: Context, meter: WriteMeter, row: Command, db: Database, args: 
         run.before_long_write()
     began = perf_counter()
     if cost.memory:
-        reply = meter.store(row, db, args, now_ms, cost.memory)
+        reply = meter.store(command, db, args, now_ms, cost.memory)
     else:
-        reply = row.handler(db, args, now_ms)
-        meter.release(row, db, args)
+        reply = command.handler(db, args, now_ms)
+        meter.release(command, db, args)
     meter.took_ns += int(1e9 * (perf_counter() - began))
     return reply
 
 
-def _row_of(args: Args) -> Command:
+def _command_of(args: Args) -> Command:
     """Return the row for a call. Raises CommandError with Redis's texts for scripts."""
-    row = TABLE.get(args[0]) or TABLE.get(args[0].upper())
-    if row is not None and row.subcommands and len(args) > 1:
-        row = row.subcommands.get(args[1].upper())
-    if row is None:
+    command = TABLE.get(args[0]) or TABLE.get(args[0].upper())
+    if command is not None and command.subcommands and len(args) > 1:
+        command = command.subcommands.get(args[1].upper())
+    if command is None:
         raise CommandError("ERR Unknown Redis command called from script")
-    if not row.minimum <= len(args) <= row.maximum:
+    if not command.minimum <= len(args) <= command.maximum:
         raise CommandError("ERR Wrong number of args calling Redis command from script")
-    return row
+    return command
 
 
 def _not_allowed() -> CommandError:

@@ -189,7 +189,7 @@ def _parse_sunioncard(args: Args) -> tuple[list[bytes], int]:
     """Parse SUNIONCARD numkeys key [key ...] [APPROX] [LIMIT limit] -> (keys, limit)."""
     count = integer_between(args[1], 1, INT64_MAX, "ERR numkeys should be greater than 0")
     options = args[2 + count :]
-    approximate = [place for place, word in enumerate(options) if word.upper() == b"APPROX"]
+    approximate = [index for index, word in enumerate(options) if word.upper() == b"APPROX"]
     if approximate:
         del options[approximate[0]]
     return parse_sintercard(args[: 2 + count] + options)

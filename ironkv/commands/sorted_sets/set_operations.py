@@ -64,7 +64,7 @@ class Source(NamedTuple):
     def scored(self) -> Iterable[tuple[bytes, float]]:
         """Return the members with their scores, before the weight is applied."""
         if isinstance(self.value, SortedSet):
-            scored = self.value.by_place()
+            scored = self.value.by_position()
             return ((member, 1.0) for member, _ in scored) if self.counts else scored
         return () if self.value is None else zip(self.value, repeat(1.0))
 
@@ -78,12 +78,12 @@ class Source(NamedTuple):
 # -- parsing
 
 
-def _key_count(args: Args, place: int) -> int:
-    count = integer(args[place])
+def _key_count(args: Args, index: int) -> int:
+    count = integer(args[index])
     if count < 1:
         name = args[0].decode().lower()
         raise CommandError(f"ERR at least 1 input key is needed for '{name}' command")
-    if count >= len(args) - place:
+    if count >= len(args) - index:
         raise SyntaxFault
     return count
 
@@ -143,14 +143,14 @@ def parse_zdiffstore(args: Args) -> None:
     _parse_options(args[3 + count :], count, NOTHING)
 
 
-def _gather(db: Database, args: Args, place: int, allowed: frozenset[bytes]) -> tuple[list[Source], Options]:
-    """Return the sources and the options. `place` is the index of `numkeys`.
+def _gather(db: Database, args: Args, index: int, allowed: frozenset[bytes]) -> tuple[list[Source], Options]:
+    """Return the sources and the options. `index` is the index of `numkeys`.
 
     As in Redis, the keys are checked before the options.
     """
-    count = _key_count(args, place)
-    values = [_set_at(db, key) for key in args[place + 1 : place + 1 + count]]
-    options = _parse_options(args[place + 1 + count :], count, allowed)
+    count = _key_count(args, index)
+    values = [_set_at(db, key) for key in args[index + 1 : index + 1 + count]]
+    options = _parse_options(args[index + 1 + count :], count, allowed)
     counts = options.aggregate is _count
     return [Source(*pair, counts) for pair in zip(values, options.weights, strict=True)], options
 

@@ -266,16 +266,16 @@ def _parse_pending(args: Args) -> Wanted | None:
         return None
     if not 6 <= len(args) <= 9:
         raise SyntaxFault
-    place, idle_ms = 3, 0
+    index, idle_ms = 3, 0
     if args[3].upper() == b"IDLE":
         idle_ms = integer(args[4])
         if len(args) < 8:
             raise SyntaxFault
-        place = 5
-    count = integer(args[place + 2])
-    first, last = parse_start(args[place]), parse_stop(args[place + 1])
+        index = 5
+    count = integer(args[index + 2])
+    first, last = parse_start(args[index]), parse_stop(args[index + 1])
     # Redis ignores arguments after the consumer.
-    return Wanted(first, last, max(0, count), idle_ms, args[place + 3] if place + 3 < len(args) else None)
+    return Wanted(first, last, max(0, count), idle_ms, args[index + 3] if index + 3 < len(args) else None)
 
 
 @command("XPENDING", -3, Route.READ, "readonly @stream +heavy", keys=ONE_KEY)

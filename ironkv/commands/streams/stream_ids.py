@@ -17,8 +17,8 @@ from ironkv.resp.replies import Reply
 TEXT_MAX: Final = 127
 
 _number = re.compile(rb"[ \t\n\v\f\r]*([+-]?)([0-9]+)\Z").match
-_is_plain_negative = re.compile(rb"-[1-9][0-9]*\Z").match
-_is_plain = re.compile(rb"[0-9]{1,19}\Z").match
+_is_negative_number = re.compile(rb"-[1-9][0-9]*\Z").match
+_is_short_number = re.compile(rb"[0-9]{1,19}\Z").match
 
 
 def stream_at(db: Database, key: bytes) -> Stream | None:
@@ -66,10 +66,10 @@ def _half(text: bytes) -> int:
 
     As in strtoull, blanks, signs and leading zeros are allowed.
     """
-    if _is_plain(text):
+    if _is_short_number(text):
         return int(text)
     match = _number(text)
-    if match is None or (_is_plain_negative(text) and int(text) >= -(2**63)):
+    if match is None or (_is_negative_number(text) and int(text) >= -(2**63)):
         raise invalid_id()
     number = int(match[2])
     if number > HALF_MAX:

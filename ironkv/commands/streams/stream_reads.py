@@ -70,10 +70,10 @@ def _range(db: Database, args: Args, first: Id, last: Id, *, backwards: bool) ->
 def _parse_count(words: Args) -> int | None:
     """Parse [COUNT count]. If it is given twice, the last one counts."""
     count = None
-    for place in range(0, len(words), 2):
-        if words[place].upper() != b"COUNT" or place + 1 == len(words):
+    for index in range(0, len(words), 2):
+        if words[index].upper() != b"COUNT" or index + 1 == len(words):
             raise SyntaxFault
-        count = integer(words[place + 1])
+        count = integer(words[index + 1])
     return count
 
 
@@ -105,30 +105,30 @@ def parse_read(args: Args) -> ReadRequest:
     """
     of_group = args[0].upper() == b"XREADGROUP"
     count, block_ms, group, consumer, noack, claim_ms = 0, None, None, b"", False, None
-    place = 1
+    index = 1
     while True:
-        more, width = len(args) - place - 1, 2
-        option = args[place].upper() if more >= 0 else b""
+        more, width = len(args) - index - 1, 2
+        option = args[index].upper() if more >= 0 else b""
         if option == b"STREAMS" and more:
             break
         if option == b"BLOCK" and more:
-            block_ms = _parse_block(args[place + 1])
+            block_ms = _parse_block(args[index + 1])
         elif option == b"COUNT" and more:
-            count = integer(args[place + 1])
+            count = integer(args[index + 1])
         elif option == b"GROUP" and more > 1:
             _only_of_group(option, of_group)
-            group, consumer = args[place + 1 : place + 3]
+            group, consumer = args[index + 1 : index + 3]
             width = 3
         elif option == b"CLAIM" and more:
             _only_of_group(option, of_group)
-            claim_ms = _parse_claim(args[place + 1])
+            claim_ms = _parse_claim(args[index + 1])
         elif option == b"NOACK":
             _only_of_group(option, of_group)
             noack, width = True, 1
         else:
             raise SyntaxFault
-        place += width
-    keys, ids = _parse_streams(args, place + 1)
+        index += width
+    keys, ids = _parse_streams(args, index + 1)
     if of_group and group is None:
         raise CommandError("ERR Missing GROUP option for XREADGROUP")
     return ReadRequest(keys, ids, count if count > 0 else None, block_ms, group, consumer, noack, claim_ms)
@@ -161,27 +161,27 @@ def _parse_block(text: bytes) -> int:
     return block_ms
 
 
-def _parse_streams(args: Args, place: int) -> tuple[list[bytes], list[bytes]]:
+def _parse_streams(args: Args, index: int) -> tuple[list[bytes], list[bytes]]:
     """Parse key [key ...] id [id ...] -> (keys, ids)."""
-    count, odd = divmod(len(args) - place, 2)
+    count, odd = divmod(len(args) - index, 2)
     if odd:
         name = args[0].decode().lower()
         allowed = "an ID or '>'" if name == "xreadgroup" else "an ID, '+', or '$'"
         raise CommandError(
             f"ERR Unbalanced '{name}' list of streams: for each stream key {allowed} must be specified."
         )
-    return args[place : place + count], args[place + count :]
+    return args[index : index + count], args[index + count :]
 
 
 def find_keys(args: Args) -> list[bytes]:
     """Return the keys even if other arguments are invalid. Raises CommandError."""
     widths = {b"BLOCK": 2, b"COUNT": 2, b"GROUP": 3}
-    place = 1
-    while place < len(args) and (word := args[place].upper()) != b"STREAMS":
-        place += widths.get(word, 1)
-    if place >= len(args):
+    index = 1
+    while index < len(args) and (word := args[index].upper()) != b"STREAMS":
+        index += widths.get(word, 1)
+    if index >= len(args):
         raise SyntaxFault
-    return args[place + 1 : place + 1 + (len(args) - place - 1) // 2]
+    return args[index + 1 : index + 1 + (len(args) - index - 1) // 2]
 
 
 def check_timeout(request: ReadRequest, now_ms: int) -> None:

@@ -46,7 +46,7 @@ class Trimming(NamedTuple):
     limit: int | None
     make: bool
     """False for NOMKSTREAM."""
-    place: int
+    end: int
     """Index of the first argument after the options."""
     references: bytes = KEEP_REFERENCES
 
@@ -78,29 +78,29 @@ def parse_trimming(args: Args, *, adding: bool) -> Trimming:
     cut: Cut | None = None
     limit: int | None = None
     references: bytes | None = None
-    make, place = True, 2
-    while place < len(args):
-        word, more = args[place].upper(), place + 1 < len(args)
+    make, index = True, 2
+    while index < len(args):
+        word, more = args[index].upper(), index + 1 < len(args)
         if word in (b"MAXLEN", b"MINID") and more:
             if cut is not None:
                 raise CommandError(INCOMPATIBLE)
-            cut, place = _parse_cut(args, place)
+            cut, index = _parse_cut(args, index)
         elif word == b"LIMIT" and more:
-            limit = integer(args[place + 1])
+            limit = integer(args[index + 1])
             if limit < 0:
                 raise CommandError("ERR The LIMIT argument must be >= 0.")
-            place += 2
+            index += 2
         elif word in REFERENCES and references is None:
             references = word
-            place += 1
+            index += 1
         elif adding and word == b"NOMKSTREAM":
             make = False
-            place += 1
+            index += 1
         elif adding:
             break
         else:
             raise SyntaxFault
-    return Trimming(cut, limit, make, place, references or KEEP_REFERENCES)
+    return Trimming(cut, limit, make, index, references or KEEP_REFERENCES)
 
 
 @lru_cache(64)
@@ -109,18 +109,18 @@ def _parse_limit(sign: bytes, maximum: bytes, _node_entries: int) -> Cut | None:
     return parse_trimming([b"", b"", b"MAXLEN", sign, maximum, b"*"], adding=True).limited()
 
 
-def _parse_cut(args: Args, place: int) -> tuple[Cut, int]:
+def _parse_cut(args: Args, index: int) -> tuple[Cut, int]:
     """Parse MAXLEN | MINID [= | ~] threshold -> (cut, index of the next argument)."""
-    by_length = args[place].upper() == b"MAXLEN"
-    has_sign = args[place + 1] in _SIGNS and place + 2 < len(args)
-    roughly = has_sign and args[place + 1] == b"~"
-    place += 2 if has_sign else 1
+    by_length = args[index].upper() == b"MAXLEN"
+    has_sign = args[index + 1] in _SIGNS and index + 2 < len(args)
+    roughly = has_sign and args[index + 1] == b"~"
+    index += 2 if has_sign else 1
     if not by_length:
-        return Cut(None, parse_id(args[place]), roughly), place + 1
-    maximum = integer(args[place])
+        return Cut(None, parse_id(args[index]), roughly), index + 1
+    maximum = integer(args[index])
     if maximum < 0:
         raise CommandError("ERR The MAXLEN argument must be >= 0.")
-    return Cut(maximum, 0, roughly), place + 1
+    return Cut(maximum, 0, roughly), index + 1
 
 
 # -- XADD
@@ -140,15 +140,15 @@ def parse_xadd(args: Args) -> tuple[Cut | None, bool, IdPattern | None, int]:
     elif args[2] == b"MAXLEN" and args[3] in _SIGNS and args[5] == b"*" and len(args) > 6:
         return _parse_limit(args[3], args[4], encoding_limits.active.stream_entries), True, None, 6
     options = parse_trimming(args, adding=True)
-    place = options.place
-    pattern = parse_pattern(args[place]) if place < len(args) and args[place] != b"*" else None
+    index = options.end
+    pattern = parse_pattern(args[index]) if index < len(args) and args[index] != b"*" else None
     cut = options.limited()
-    place += 1
-    if len(args) - place < 2 or (len(args) - place) % 2:
+    index += 1
+    if len(args) - index < 2 or (len(args) - index) % 2:
         raise CommandError("ERR wrong number of arguments for 'xadd' command")
     if pattern == (0, 0):
         raise CommandError("ERR The ID specified in XADD must be greater than 0-0")
-    return cut, options.make, pattern, place
+    return cut, options.make, pattern, index
 
 
 def check_xadd(args: Args) -> None:
@@ -176,7 +176,7 @@ def xadd(db: Database, args: Args, now_ms: int) -> Reply:
     XADD key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [(MAXLEN | MINID) [= | ~] threshold [LIMIT count]]
     (id | *) field value [field value ...]
     """
-    cut, make, pattern, place = parse_xadd(args)
+    cut, make, pattern, index = parse_xadd(args)
     key = args[1]
     stream = stream_at(db, key)
     if stream is None:
@@ -191,7 +191,7 @@ def xadd(db: Database, args: Args, now_ms: int) -> Reply:
         id_ = _id_after(last, pattern)
     elif (id_ := now_ms << 64) <= last:
         id_ = last + 1
-    stream.add(id_, args[place:])
+    stream.add(id_, args[index:])
     db.notify(b"xadd", key)
     if cut is not None and stream.trim(cut, db.keyspace.feature_level):
         db.publish_event(b"xtrim", key)
@@ -249,19 +249,19 @@ def parse_deletion(words: Args) -> Deletion:
     """Parse [KEEPREF | DELREF | ACKED] IDS numids id [id ...]. The last IDS counts. Raises CommandError."""
     references: bytes | None = None
     lists: list[Args] = []
-    place = 0
-    while place < len(words):
-        option = words[place].upper()
+    index = 0
+    while index < len(words):
+        option = words[index].upper()
         if option in REFERENCES and references is None:
             references = option
-            place += 1
-        elif option == b"IDS" and place + 1 < len(words):
+            index += 1
+        elif option == b"IDS" and index + 1 < len(words):
             complaint = "ERR Number of IDs must be a positive integer"
-            count, place = number_between(words[place + 1], 1, INT64_MAX, complaint), place + 2
-            if count > len(words) - place:
+            count, index = number_between(words[index + 1], 1, INT64_MAX, complaint), index + 2
+            if count > len(words) - index:
                 raise CommandError("ERR The `numids` parameter must match the number of arguments")
-            lists.append(words[place : place + count])
-            place += count
+            lists.append(words[index : index + count])
+            index += count
         else:
             raise SyntaxFault
     if not lists:

@@ -83,22 +83,22 @@ def parse_bitfield(args: Args) -> list[Step]:
     """Parse the subcommands of BITFIELD and BITFIELD_RO. Raises CommandError."""
     steps: list[Step] = []
     overflow = b"WRAP"
-    place = 2
-    while place < len(args):
-        name = args[place].upper()
-        if name == b"OVERFLOW" and place + 1 < len(args):
-            overflow = args[place + 1].upper()
+    index = 2
+    while index < len(args):
+        name = args[index].upper()
+        if name == b"OVERFLOW" and index + 1 < len(args):
+            overflow = args[index + 1].upper()
             if overflow not in OVERFLOWS:
                 raise CommandError("ERR Invalid OVERFLOW type specified")
-            place += 2
+            index += 2
             continue
         needed = ARGUMENTS.get(name)
-        if needed is None or place + needed >= len(args):
+        if needed is None or index + needed >= len(args):
             raise SyntaxFault
-        field = _field(args[place + 1], args[place + 2])
-        number = integer(args[place + 3]) if needed == 3 else 0
+        field = _field(args[index + 1], args[index + 2])
+        number = integer(args[index + 3]) if needed == 3 else 0
         steps.append(Step(name, field, number, overflow))
-        place += 1 + needed
+        index += 1 + needed
     return steps
 
 

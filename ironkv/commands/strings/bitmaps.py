@@ -43,17 +43,17 @@ def setbit(db: Database, args: Args, now_ms: int) -> Reply:
     """
     offset, bit = parse_setbit(args)
     value = db.string(args[1])
-    place = offset >> 3
-    if value is not None and place < len(value):
+    index = offset >> 3
+    if value is not None and index < len(value):
         old = bits.bit_at(value, offset)
         if old == bit:
             return old
         parts = memoryview(value)
-        byte = value[place] ^ 0x80 >> (offset & 7)
-        value = b"".join((parts[:place], bytes((byte,)), parts[place + 1 :]))
+        byte = value[index] ^ 0x80 >> (offset & 7)
+        value = b"".join((parts[:index], bytes((byte,)), parts[index + 1 :]))
     else:
         old = 0
-        value = (value or b"").ljust(place, b"\0") + bytes((bit << (~offset & 7),))
+        value = (value or b"").ljust(index, b"\0") + bytes((bit << (~offset & 7),))
     db.update(args[1], value)
     db.notify(b"setbit", args[1])
     return old

@@ -76,7 +76,7 @@ def lcs(db: Database, args: Args, now_ms: int) -> Reply:
     matches = list(walk(one, other))
     if options.ranges:
         return {b"matches": _range_replies(matches, options), b"len": len(matches)}
-    return bytes(one[place] for place, _ in reversed(matches))
+    return bytes(one[index] for index, _ in reversed(matches))
 
 
 def _range_replies(matches: list[tuple[int, int]], options: LcsOptions) -> list[Reply]:
@@ -91,9 +91,9 @@ def _range_replies(matches: list[tuple[int, int]], options: LcsOptions) -> list[
 def _ranges(matches: list[tuple[int, int]]) -> Iterator[tuple[int, int, int]]:
     """Join adjacent matches to (start in one, start in other, size), the last range first."""
     size = 0
-    for place, (i, j) in enumerate(matches):
+    for index, (i, j) in enumerate(matches):
         size += 1
-        if matches[place + 1 : place + 2] != [(i - 1, j - 1)]:
+        if matches[index + 1 : index + 2] != [(i - 1, j - 1)]:
             yield i, j, size
             size = 0
 

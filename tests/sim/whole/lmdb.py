@@ -267,9 +267,9 @@ class WriteAheadLog(wal.WriteAheadLog):
         super().end_checkpoint()
         self._end = self.size
 
-    def has_room(self, length: int) -> bool:
+    def has_space(self, length: int) -> bool:
         is_first = self._at == START  # it always fits, as in the real file
-        return is_first or (super().has_room(length) and self.number - self._checkpoint < self.PLACES)
+        return is_first or (super().has_space(length) and self.number - self._checkpoint < self.PLACES)
 
     def append(self, payload: bytes) -> None:
         place, record = self.number - self._checkpoint, (self.identity, self.number + 1, payload)
