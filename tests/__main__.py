@@ -41,6 +41,7 @@ LONG = (
 
 NIGHT = {
     "whole nodes in virtual time, fresh seeds": ("tools/sim", "--minutes", "120"),
+    "whole nodes in virtual time, seeds that have failed": ("tools/sim", "--failed"),
     "the Raft core in virtual time": (sys.executable, "-m", "tests.sim", "1", "20000"),
     "real nodes under kills, beside one Redis": (sys.executable, "-m", "tests.serial", "--minutes", "30"),
     "real nodes under faults": ("tools/chaos", "--minutes", "30"),
@@ -50,7 +51,7 @@ NIGHT = {
     "every state of the disk in a power cut": ("tools/test", "tests/storage/test_power_cuts.py"),
 }
 MORE = {
-    "CI": "", "HYPOTHESIS_PROFILE": "local", "IRONKV_EXAMPLES": "3000", "IRONKV_FRESH_S": "600",
+    "CI": "", "HYPOTHESIS_PROFILE": "local", "IRONKV_EXAMPLES": "3000",
     "IRONKV_HOSTILE_SCRIPTS": "200", "IRONKV_KILLS": "50", "POWER_CUTS": "100000",
 }  # fmt: skip
 

@@ -1,39 +1,32 @@
-"""Simulated runs of whole nodes (`tests.sim.whole`): new seeds, and every seed that ever failed."""
+"""Simulated runs of whole nodes (`tests.sim.whole`) with fixed seeds. The nightly run tries new ones."""
 
 from __future__ import annotations
 
-import itertools
 import os
-import random
+import re
 import subprocess
 import sys
-import time
-from collections.abc import Iterator
-from pathlib import Path
-
-import pytest
 
 from tests.redis_programs import REDIS
-from tests.serial import server
-from tests.sim.whole import knobs, seeds
-from tests.sim.whole.cluster import run
+from tests.sim.whole import knobs
 
-FRESH_S = float(os.environ.get("IRONKV_FRESH_S", "10"))
-"""Seconds for which new seeds run; `tools/test --nightly` runs them for hours."""
+NEWEST = 6
+"""Number of the seeds that have failed which run with each change."""
 
 
-@pytest.fixture(scope="module")
-def redis() -> Iterator[Path | None]:
-    """Return the server of the serial oracle. Outside of CI, the seeds also run without one."""
-    with server.running(REDIS.require() if os.environ.get("CI") else REDIS.find()) as path:
-        yield path
-
-
-def run_one(seed: int, redis: Path | None) -> None:
-    try:
-        run(seed, redis=redis)
-    except Exception as error:
-        pytest.fail(f"{type(error).__name__}: {error}\nreplay: ./tools/sim --replay {seed}", pytrace=False)
+def simulate(*words: str, hash_seed: str = "0") -> str:
+    """Return the output of `tools/sim`. Outside of CI, the seeds also run without the serial oracle."""
+    if os.environ.get("CI"):
+        REDIS.require()
+    done = subprocess.run(
+        [sys.executable, "-m", "tests.sim.whole", "--jobs", "1", "--failures", os.devnull, *words],
+        env={**os.environ, "PYTHONHASHSEED": hash_seed},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert done.returncode == 0, done.stdout[-3_000:] + done.stderr
+    return done.stdout
 
 
 def test_each_drawn_constant_exists() -> None:
@@ -41,29 +34,17 @@ def test_each_drawn_constant_exists() -> None:
         assert knobs.holders(path)
 
 
-def test_seeds_that_failed_before(redis: Path | None) -> None:
-    for seed in seeds.FAILED:
-        run_one(seed, redis)
-
-
-def test_fresh_seeds(redis: Path | None) -> None:
-    first, until = random.SystemRandom().randrange(1 << 40), time.monotonic() + FRESH_S
-    for seed in itertools.count(first):
-        run_one(seed, redis)
-        if time.monotonic() > until:
-            break
+def test_seeds_that_failed_before() -> None:
+    simulate("--failed", "--seeds", str(NEWEST))
 
 
 def test_a_seed_always_gives_the_same_run() -> None:
-    """A failure can be replayed only if the run does not depend on how Python hashes strings."""
-    traces = [
-        subprocess.run(
-            [sys.executable, "-m", "tests.sim.whole", "--replay", "17"],
-            env={**os.environ, "PYTHONHASHSEED": salt},
-            capture_output=True,
-            check=True,
-            timeout=120,
-        ).stdout
-        for salt in ("1", "2")
+    """Clients get the same bytes in a campaign and in a replay, however Python hashes strings.
+
+    The first seed has the clients of the serial oracle, and the second one has scenes with tight limits.
+    """
+    (in_campaign,) = re.findall(r"mark (\w{8})", simulate("--first", "1011", "--seeds", "2", hash_seed="1"))[
+        -1:
     ]
-    assert traces[0] == traces[1]
+    replays = [simulate("--replay", seed, hash_seed="2").split()[-1] for seed in ("1011", "1012")]
+    assert sum(int(mark, 16) for mark in replays) % 2**32 == int(in_campaign, 16)

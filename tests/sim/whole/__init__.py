@@ -5,6 +5,7 @@ journal, snapshots and their transfer, recovery, compaction and the state machin
 simulated:
 
     world       time and random numbers: clocks that drift and jump, an event queue
+    outside     the clocks and random numbers of all modules, so that a seed repeats its run
     knobs       the thresholds that each seed draws: sizes of batches, chunks and buffers, often tiny
     script_time the drawn time of scripts, which moves some of them to the thread
     lmdb        LMDB in memory, on disks that fail, fill up, and lose unsynced data
@@ -16,6 +17,7 @@ simulated:
     clients     clients, their commands, and the checks of the replies
     serial_clients  other clients, whose replies a real Redis judges (`tests.serial`)
     bystanders  clients that monitor, subscribe, pause, kill and break the protocol beside these
+    scenes      connections that act together, and requests that reach the limits of work and memory
     source      the source of a migration
     caches      what clients have cached, and the check that it is not stale
     membership  operators that change the members, and nodes that ask to join

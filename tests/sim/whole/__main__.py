@@ -12,6 +12,7 @@ import signal
 import sys
 import time
 import traceback
+from collections.abc import Sequence
 from dataclasses import astuple, dataclass
 from multiprocessing import get_context
 from multiprocessing.queues import Queue
@@ -20,7 +21,7 @@ from pathlib import Path
 from tests import hot_path_check
 from tests.redis_programs import REDIS
 from tests.serial import server
-from tests.sim.whole import branches, cluster
+from tests.sim.whole import branches, cluster, seeds
 
 hot_path_check.install()
 
@@ -45,6 +46,8 @@ class Tally:
     evicted: int = 0
     cache_hits: int = 0
     compared: int = 0
+    marks: int = 0
+    """Sum of the checksums of what clients were sent. Equal runs have equal sums."""
 
     def __add__(self, other: Tally) -> Tally:
         return Tally(*(a + b for a, b in zip(astuple(self), astuple(other), strict=True)))
@@ -70,6 +73,7 @@ def one(seed: int, redis: Path | None) -> tuple[int, str | None, Tally]:
         run.evicted,
         run.cache_hits,
         run.serial.compared if run.serial else 0,
+        run.mark,
     )
     return seed, None, tally
 
@@ -92,27 +96,36 @@ def replay(seed: int) -> int:
     except Exception:
         traceback.print_exc(file=sys.stdout)
         return 1
-    print(f"no violation; {len(run.checks.log)} entries; the run's mark is {run.chance.getrandbits(32):08x}")
+    print(f"no violation; {len(run.checks.log)} entries; the run's mark is {run.mark:08x}")
     return 0
 
 
 def work(
-    seeds: range, until: float, results: Queue[tuple[int, str | None, Tally] | None], measure: bool
+    share: Sequence[int], until: float, results: Queue[tuple[int, str | None, Tally] | None], measure: bool
 ) -> None:
-    """Run seeds in a separate process."""
+    """Run seeds, each in a new process: statistics, caches and the Lua state would carry over to the next."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # so that its redis-server ends, too
-    with server.running(REDIS.find()) as redis, branches.measured() if measure else contextlib.nullcontext():
-        for seed in seeds:
+
+    def alone(seed: int, redis: Path | None) -> None:
+        with branches.measured() if measure else contextlib.nullcontext():
+            results.put(one(seed, redis))
+
+    with server.running(REDIS.find()) as redis:
+        for seed in share:
             if time.monotonic() > until:
                 break
-            results.put(one(seed, redis))
+            process = get_context("fork").Process(target=alone, args=(seed, redis), daemon=True)
+            process.start()
+            process.join()
+            if process.exitcode:
+                results.put((seed, f"its process has ended with status {process.exitcode}", Tally(runs=1)))
     results.put(None)
 
 
 def many(
-    first: int, runs: int, minutes: float, jobs: int, failures: Path, *, only_one: bool, measure: bool
+    chosen: Sequence[int], minutes: float, jobs: int, failures: Path, *, only_one: bool, measure: bool
 ) -> int:
-    """Run seeds from `first` on, until the number of runs or the time is reached.
+    """Run the chosen seeds, until the time is reached.
 
     Each seed that fails is appended to `failures`, as a line for `failed_seeds.txt`.
     """
@@ -124,7 +137,7 @@ def many(
     processes = [
         context.Process(
             target=work,
-            args=(range(first + job, first + runs, jobs), started + minutes * 60, results, measure),
+            args=(chosen[job::jobs], started + minutes * 60, results, measure),
         )
         for job in range(jobs)
     ]
@@ -169,6 +182,7 @@ def report(total: Tally, failed: int, seconds: float, end: str = "\n") -> None:
         f"{total.disks_lost:,} disks lost, {total.changes:,} changes of members "
         f"({total.orders:,} orders done), {total.evicted:,} keys evicted, "
         f"{total.cache_hits:,} cached values compared, {total.compared:,} replies equal to Redis's; "
+        f"mark {total.marks & 0xFFFFFFFF:08x}; "
         f"{seconds:.0f} s, {speed:.0f} times real time",
         end=end,
         flush=True,
@@ -182,6 +196,9 @@ def main() -> int:
     parser.add_argument("--seeds", type=int, default=1_000_000_000, metavar="N", help="how many runs")
     parser.add_argument("--minutes", type=float, default=0, metavar="M", help="stop after M minutes")
     parser.add_argument("--first", type=int, metavar="SEED", help="where to begin (else anywhere)")
+    parser.add_argument(
+        "--failed", action="store_true", help="run the seeds that have failed; with --seeds, the newest"
+    )
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="processes (else one per core)")
     parser.add_argument("--replay", type=int, metavar="SEED", help="one run, with its trace")
     parser.add_argument(
@@ -195,13 +212,12 @@ def main() -> int:
     if asked.replay is not None:
         return replay(asked.replay)
     first = asked.first if asked.first is not None else random.SystemRandom().randrange(1 << 40)
-    minutes = asked.minutes or (float("inf") if asked.seeds < 1_000_000_000 else 1)
-    print(f"from seed {first} on, {asked.jobs} processes")
+    chosen = seeds.FAILED[-asked.seeds :] if asked.failed else range(first, first + asked.seeds)
+    minutes = asked.minutes or (float("inf") if len(chosen) < 1_000_000_000 else 1)
+    print(f"from seed {chosen[0]} on, {asked.jobs} processes")
     if asked.coverage:
         branches.forget()
-    status = many(
-        first, asked.seeds, minutes, asked.jobs, asked.failures, only_one=asked.x, measure=asked.coverage
-    )
+    status = many(chosen, minutes, asked.jobs, asked.failures, only_one=asked.x, measure=asked.coverage)
     if asked.coverage:
         branches.report()
     return status

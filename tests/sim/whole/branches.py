@@ -1,4 +1,4 @@
-"""The branches of `replication/` and `server/` that the runs reach, measured with coverage.py."""
+"""The branches of `replication/`, `server/` and `features/` that the runs reach, by coverage.py."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import coverage
 
 ROOT: Final = Path(__file__).resolve().parents[3]
 PLACE: Final = ROOT / "build" / "sim-coverage"
-PACKAGES: Final = ("replication", "server")
+PACKAGES: Final = ("replication", "server", "features")
 
 
 def _measurement(*, of_a_process: bool) -> coverage.Coverage:

@@ -7,6 +7,8 @@ A restricted user also tries to write another key, and the oracle would find tha
 
 from __future__ import annotations
 
+import random
+import re
 import shlex
 from functools import cache
 from typing import TYPE_CHECKING, Final
@@ -15,6 +17,7 @@ from tests.sim.checks import must
 from tests.sim.whole.callers import Caller, Wire, encode
 
 if TYPE_CHECKING:
+    from tests.sim.whole.cluster import Cluster
     from tests.sim.whole.serial_clients import SerialClients
 
 BYSTANDERS: Final = 3
@@ -112,40 +115,32 @@ WITH_KEYS: Final = (
 
 @cache
 def _requests(step: str) -> list[list[str]]:
-    return [each.split() if "!raw" in each else shlex.split(each) for each in step.split(";") if each.strip()]
+    requests: list[list[str]] = []
+    for each in filter(str.strip, step.split(";")):
+        times, request = repeated.groups() if (repeated := re.match(r"\s*(\d+)\*(.*)", each)) else (1, each)
+        requests += [request.split() if "!raw" in request else shlex.split(request)] * int(times)
+    return requests
 
 
-class Bystander(Caller):
-    def __init__(self, clients: SerialClients, number: int) -> None:
-        super().__init__(clients.cluster, f"bystander {number}")
-        self.host = f"127.0.1.{number}"  # protected mode refuses other hosts
-        self._chance = chance = clients.cluster.knobs.chance(self.name)
-        self._episodes = WITHOUT_KEYS + (() if clients.workload.migrates else WITH_KEYS)
-        self._pause_ms = chance.choice((25, 60, 150))
-        self._steps: list[str] = []
+class Actor(Caller):
+    """A connection that sends the steps of episodes. It checks only that no reply is an internal error."""
+
+    def __init__(self, cluster: Cluster, name: str, chance: random.Random) -> None:
+        super().__init__(cluster, name)
+        self._chance = chance
         self._heard = b""
         """Replies since the last step."""
-        self._must_hear: bytes | None = None
+        self.last_number = "0"
+        """Reply to the last CLIENT ID."""
+        self._asks_id = False
 
-    def go_on(self) -> None:
-        """Send the next pipeline of an episode, without waiting for the replies to the last one."""
-        cluster, chance = self.cluster, self._chance
-        if self._must_hear is not None and self._heard != self._must_hear:
-            self._steps = []  # it would write among the keys of the other clients
-        if not self._steps or self.computer is None:
-            self.hang_up()
-            if cluster.world.now > cluster.calm_from + 1500:
-                return
-            self.connect(chance.choice([*cluster.leaders(), chance.choice([*cluster.computers.values()])]))
-            episode = chance.choice(self._episodes)
-            self._steps = ["SELECT 5"] * (episode in WITH_KEYS) + episode.split("|")
-        step, self._heard = self._steps.pop(0), b""
-        self._must_hear = b"+OK\r\n" if step.strip() in ("AUTH guest secret", "SELECT 5") else None
+    def play(self, step: str) -> None:
+        """Send the pipeline of a step, without waiting for the replies to the last one."""
+        self._heard, self._asks_id = b"", "CLIENT ID" in step
         if self.computer is not None:
-            cluster.tell(f"{self.name} → {self.computer.name} {step}")
+            self.cluster.tell(f"{self.name} → {self.computer.name} {step}")
             if (data := b"".join(map(self._do, _requests(step)))) and self._transport is not None:
                 self._transport.send(data)
-        cluster.world.after(chance.expovariate(1 / self._pause_ms), self.go_on)
 
     def _do(self, words: list[str]) -> bytes:
         """Return the bytes of a request, or do what a word with `!` says."""
@@ -175,15 +170,55 @@ class Bystander(Caller):
         if word == "<id>":
             return [b"%d" % self._chance.choice([*self.computer.process.dispatch.connections, 1])]
         if word == "<setting>":
-            return [each.encode() for each in shlex.split(self._chance.choice(SETTINGS))]
+            # The clients beside scenes cannot handle BUSY or LIMITED as the reply to a SELECT or a MULTI.
+            harmless = [each for each in SETTINGS if not re.search("busy|limit_user", each)]
+            usable = harmless if self.cluster.has_scenes else SETTINGS
+            return [each.encode() for each in shlex.split(self._chance.choice(usable))]
         if word == "<large>":
             is_cheap = not {"server.client_state.OUT_SLICE", "server.forwarding.channel.FRAME_BYTES"} & {
                 *self.cluster.knobs.constants
             }
-            return [b"x" * (self._chance.choice((2_000, 20_000, 1_100_000)) if is_cheap else 2_000)]
+            sizes = (
+                (2_000, 2_000, 20_000, 20_000, 300_000)
+                if self.cluster.has_scenes
+                else (2_000, 20_000, 1_100_000)
+            )
+            return [b"x" * (self._chance.choice(sizes) if is_cheap else 2_000)]
         return [word.encode()]
 
     def told(self, transport: Wire, data: bytes) -> None:
         if transport is self._transport:
             must(b"-ERR internal error" not in data, f"{self.name} is told {data[:200]!r}")
             self._heard = (self._heard + data)[:100]
+            if self._asks_id and (numbers := re.findall(rb"^:(\d+)\r", self._heard, re.MULTILINE)):
+                self.last_number = max(numbers, key=int).decode()
+
+
+class Bystander(Actor):
+    """An actor that plays random episodes alone."""
+
+    def __init__(self, clients: SerialClients, number: int) -> None:
+        chance = clients.cluster.knobs.chance(f"bystander {number}")
+        super().__init__(clients.cluster, f"bystander {number}", chance)
+        self.host = f"127.0.1.{number}"  # protected mode refuses other hosts
+        self._episodes = WITHOUT_KEYS + (() if clients.workload.migrates else WITH_KEYS)
+        self._pause_ms = chance.choice((25, 60, 150))
+        self._steps: list[str] = []
+        self._must_hear: bytes | None = None
+
+    def go_on(self) -> None:
+        """Send the next pipeline of an episode, without waiting for the replies to the last one."""
+        cluster, chance = self.cluster, self._chance
+        if self._must_hear is not None and self._heard != self._must_hear:
+            self._steps = []  # it would write among the keys of the other clients
+        if not self._steps or self.computer is None:
+            self.hang_up()
+            if cluster.world.now > cluster.calm_from + 1500:
+                return
+            self.connect(chance.choice([*cluster.leaders(), chance.choice([*cluster.computers.values()])]))
+            episode = chance.choice(self._episodes)
+            self._steps = ["SELECT 5"] * (episode in WITH_KEYS) + episode.split("|")
+        step = self._steps.pop(0)
+        self._must_hear = b"+OK\r\n" if step.strip() in ("AUTH guest secret", "SELECT 5") else None
+        self.play(step)
+        cluster.world.after(chance.expovariate(1 / self._pause_ms), self.go_on)

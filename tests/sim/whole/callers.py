@@ -53,6 +53,7 @@ class Wire(Transport):
 
     def write(self, data: bytes) -> None:
         assert not self.closed
+        self._caller.cluster.note(data)
         if self.stuck:
             super().write(data)
         else:

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from tests.node.virtual import Error
 from tests.sim.checks import must
+from tests.sim.whole import scenes
 from tests.sim.whole.caches import Cache
 from tests.sim.whole.callers import FIRST_PORT, Caller, Request, Wire
 from tests.sim.whole.history import LIMIT, LOCK_MS, Op
@@ -72,6 +73,7 @@ class Client(Caller):
         super().__init__(cluster, f"client {number}")
         self.number = number
         self._values = 0
+        self._refusals = NOT_YET + scenes.REFUSALS * cluster.has_scenes
         self._watched: list[tuple[bytes, Any]] = []
         """The key that this connection watches, if any, and its value after WATCH."""
         self.cache = Cache(self)
@@ -206,7 +208,7 @@ class Client(Caller):
         if not isinstance(reply, Error):
             op.ended, op.reply = self.cluster.world.now, reply
             self.cluster.checks.served(self.computer, op.began)
-        elif str(reply).startswith(NOT_DONE) or any(text in str(reply) for text in NOT_YET):
+        elif str(reply).startswith(NOT_DONE) or any(text in str(reply) for text in self._refusals):
             history.did_not_happen(op)
         else:
             must(str(reply).startswith("UNKNOWN"), f"{self.name} is told {reply}")

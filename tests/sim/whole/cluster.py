@@ -11,6 +11,7 @@ import gc
 import logging
 import shutil
 import tempfile
+import zlib
 from collections.abc import Iterator
 from dataclasses import replace
 from itertools import count
@@ -22,7 +23,7 @@ from ironkv.config.settings import Settings, validate
 from ironkv.raft.configuration import Configuration
 from tests import versions
 from tests.sim.checks import Violation, must
-from tests.sim.whole import seeds, serial_clients, source, threads, troubles
+from tests.sim.whole import scenes, seeds, serial_clients, source, threads, troubles
 from tests.sim.whole.callers import FIRST_PORT, Caller, Request
 from tests.sim.whole.checks import Checks
 from tests.sim.whole.clients import CACHE, CACHED_KEYS, Client
@@ -71,6 +72,19 @@ class Cluster:
         """Whether the clients are those of the serial oracle."""
         if self.is_serial:
             self.weather = self.storm = serial_clients.fitting(self.weather)
+        staging = self.knobs.chance("scenes")
+        self.has_scenes = seed not in seeds.PLAIN and not self.is_serial and staging.random() < 0.6
+        self.is_tight = self.has_scenes and staging.random() < 0.5
+        """Whether the limits of work and memory are so low that small requests reach them."""
+        if self.has_scenes and staging.random() < 0.7:  # few scenes get far without a leader
+            self.weather = self.storm = replace(
+                self.weather, trouble_every=1500, delay=min(self.weather.delay, 5)
+            )
+        if self.is_tight:
+            self.knobs.settings |= scenes.TIGHT_SETTINGS
+            self.knobs.constants |= scenes.TIGHT_CONSTANTS
+        self.mark = 0
+        """Checksum of all bytes that clients were sent."""
         self.stormy = True
         self.calm_from = STORM_MS
         self.cuts: set[tuple[str, str]] = set()
@@ -125,7 +139,10 @@ class Cluster:
         self.mode = "forward" if bits in (3, 5, 11) else "redirect" if bits in (4, 14) else "reject"
         if self.is_serial:
             self.mode = self.knobs.chance("mode").choice(("forward", "reject"))
-        self.evicting = seed % 17 in (0, 2, 6, 12) and self.mode != "redirect" and not self.is_serial
+        if self.has_scenes:
+            self.mode = staging.choice(("forward", "forward", self.mode))
+        evicts = seed % 17 in (0, 2, 6, 12) or (self.is_tight and staging.random() < 0.5)
+        self.evicting = evicts and self.mode != "redirect" and not self.is_serial
         """Whether clients use a second database, from which keys are evicted. Redis Cluster has only one.
 
         No seed that ever failed is one of these.
@@ -141,6 +158,12 @@ class Cluster:
     def tell(self, line: str) -> None:
         if self.trace:
             print(f"{self.world.now:9.2f}  {line.replace(str(self.path), '')}")
+
+    def note(self, data: bytes) -> None:
+        """Add bytes that a client is sent to `mark`."""
+        self.mark = zlib.crc32(data, self.mark)
+        if self.trace:
+            self.tell(f"a client is sent {data[:200]!r}")
 
     def settings(self, computer: Computer) -> Settings:
         name = computer.name
@@ -379,6 +402,8 @@ class Cluster:
             self.world.after(600, self._keep_house)
             if self.serial is not None:
                 self.world.after(300, self.serial.go_on)
+            for number in range(scenes.STAGES * self.has_scenes):
+                self.world.after(600, scenes.Stage(self, number).go_on)
             if self.knobs.encodings:
                 self.world.after(1200, self._limit_encodings)
             if self.planting:
@@ -436,8 +461,9 @@ class Cluster:
         def worker(name: str) -> threads.Worker:
             return threads.Worker(turn())
 
+        memory = Memory(self.memory, scenes.TIGHT_MACHINE_BYTES if self.is_tight else 1 << 40)
         with (
-            self.world.applied(Lmdb(self.disk_of), writer, worker, self.statvfs, Memory(self.memory)),
+            self.world.applied(Lmdb(self.disk_of), writer, worker, self.statvfs, memory),
             self.knobs.applied(),
             self.script_time.applied(),
             source.applied(self),
@@ -513,6 +539,10 @@ class Cluster:
         written = last[0].ask_at_last(leader, [[b"SET", b"last", b"word"]])
         self.world.run_until(self.world.now + 500)
         must(written.replies == [b"OK"], f"a write after the storm: {written.replies}")
+        if self.has_scenes:
+            found = last[0].ask_at_last(leader, [[b"EXISTS", b"never"]])
+            self.world.run_until(self.world.now + 200)
+            must(found.replies == [0], f"a request that had to be refused has written: {found.replies}")
         if self.upgrading:
             marked = last[0].ask_at_last(leader, [[b"MARK", b"last", b"s"]])
             self.world.run_until(self.world.now + 500)

@@ -450,7 +450,7 @@ class Process(OpenNode):
         self.send_frame(peer, wire.snapshot_part(part))
 
     def publish(self, messages: list[tuple[bool, bytes, bytes]]) -> None:
-        for peer in self.address_book.peers:
+        for peer in sorted(self.address_book.peers):
             self.send_frame(peer, wire.published(messages))
 
     def send_frame(self, peer: str, frame: bytes) -> bool:

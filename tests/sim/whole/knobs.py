@@ -70,6 +70,7 @@ CONSTANTS: Final[Table] = {
     "server.pipeline.RUN_MIN": (2, 3),
     "server.transactions.DEFER_BEHIND_MAX": (1, 2, 4),
     "server.blocking.ATTEMPTS_MAX": (1, 2),
+    "server.blocking.FOLLOWING_NS": (1, 20_000),
     "server.forwarding.channel.FRAME_BYTES": (16, 100),
     "server.hot_keys.KEPT": (1, 3),
     "server.tracking.STALE_SPARE": (0, 2),
@@ -104,6 +105,9 @@ CONSTANTS: Final[Table] = {
         300,
         2_000,
     ),  # not PART_BYTES: parts need a network that keeps the order
+    "node.replica_comparison.REPORT_EVERY_MS": (50.0, 500.0),
+    "node.replica_comparison.SUSPECT_MS": (700.0,),
+    "node.replica_comparison.RETRY_MS": (100.0, 300.0),
     "node.state_refetch.READ_BYTES": (1, 300),
 }
 """Constants by their module below `ironkv`. They also change in the modules that import them by name."""

@@ -82,6 +82,12 @@ class Streams:
             if computer.name in key and not stream.broken:
                 self._break(stream)
 
+    def break_between(self, one: Computer, other: Computer) -> None:
+        """Break the connection between two nodes, if they have one."""
+        stream = self._streams.get(frozenset((one.name, other.name)))
+        if stream is not None and not stream.broken:
+            self._break(stream)
+
     def _break(self, stream: Stream) -> None:
         stream.broken = True
         for end, life, other in zip(stream.ends, stream.lives, reversed(stream.ends), strict=True):

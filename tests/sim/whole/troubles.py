@@ -190,6 +190,14 @@ def cut(cluster: Cluster, computer: Computer) -> None:
                 cluster.cuts |= {(a, b), (b, a)}
 
 
+def isolate(cluster: Cluster, computer: Computer, ms: float) -> None:
+    """Cut one node off from all others for a time."""
+    others = [name for name in cluster.names if name != computer.name]
+    pairs = {pair for name in others for pair in ((computer.name, name), (name, computer.name))}
+    cluster.cuts |= pairs
+    cluster.world.after(ms, lambda: cluster.cuts.difference_update(pairs))
+
+
 def one_way(cluster: Cluster, computer: Computer) -> None:
     other = cluster.chance.choice(cluster.names)
     pair = cluster.chance.choice(((computer.name, other), (other, computer.name)))

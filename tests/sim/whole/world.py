@@ -15,6 +15,8 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 from unittest import mock
 
+from tests.sim.whole import outside
+
 if TYPE_CHECKING:
     from tests.sim.whole.computer import Computer
 
@@ -35,7 +37,9 @@ class Timer:
 class Memory:
     """Replacement for `commands.admin.process_memory`."""
 
-    def __init__(self, used: Callable[[], int]) -> None:
+    def __init__(self, used: Callable[[], int], of_machine: int) -> None:
+        self.of_machine = of_machine
+        """Bytes that writes may take at once."""
         self._used = used
         self.measurements = 0
 
@@ -91,58 +95,30 @@ class World:
 
         Only one world may do so.
         """
-        chance = self.chance
-        times = SimpleNamespace(
-            time=lambda: self.wall_ms() / 1000.0,
-            monotonic=lambda: self.steady_ms() / 1000.0,
-            perf_counter=lambda: self.now / 1000.0,
-            time_ns=lambda: int(self.wall_ms() * 1e6),
-        )
-        generators = SimpleNamespace(Random=lambda *seed: random.Random(*(seed or (chance.getrandbits(64),))))
-        aside = random.Random(
-            self._seed
-        )  # for numbers that were added later, so that old seeds keep their runs
-        others = SimpleNamespace(Random=lambda: aside, SystemRandom=lambda: aside)
-        numbers = SimpleNamespace(
-            randbits=chance.getrandbits, token_hex=lambda size: f"{chance.getrandbits(8 * size):0{2 * size}x}"
-        )
         replaced = {
             "ironkv.system.clock.boot_s": lambda: self.steady_ms() / 1000.0,
             "ironkv.system.clock.wall_ms": self.wall_ms,
-            "ironkv.node.cron.time": times,
-            "ironkv.node.node.time": times,
-            "ironkv.node.recovery.time": times,
-            "ironkv.node.redis_follower.time": times,
-            "ironkv.node.replica.time": times,
-            "ironkv.node.view.time": times,
-            "ironkv.storage.journal.time": times,
-            "ironkv.server.rate_limits.time": times,
-            "ironkv.server.barriers.random": others,
-            "ironkv.server.forwarding.follower.random": others,
-            "ironkv.server.hot_keys.random": others,
             "ironkv.node.counted_memory.process_memory": memory,
-            "ironkv.node.machine_memory.available_bytes": lambda unused: 1 << 40,
+            "ironkv.commands.admin.process_memory._resident": lambda: (1 << 26, 0),  # for INFO and MEMORY
+            "ironkv.commands.admin.process_memory.process_memory._allocators": None,
+            "ironkv.node.machine_memory.available_bytes": lambda unused: memory.of_machine,
             "ironkv.node.buffers.log_bytes": lambda replica: 0,
             "ironkv.node.buffers.client_bytes": lambda replica: 0,
             "ironkv.node.counted_memory.KEYS_MAX": -1,  # `memory` counts the keys
-            "ironkv.keyspace.accesses.random": chance,
-            "ironkv.keyspace.victims.random": chance,
-            "ironkv.node.raft_core.random": generators,
-            "ironkv.keyspace.keyspace.random": generators,
-            "ironkv.node.view.secrets": numbers,
             "ironkv.node.join.join": lambda settings: self.turn_of.told,  # type: ignore[union-attr]
-            "ironkv.storage.directory.secrets": numbers,
             "ironkv.storage.lmdb_env.lmdb": lmdb,
             "ironkv.storage.journal.lmdb": lmdb,
             "ironkv.storage.journal.WriteAheadLog": lmdb.write_ahead_log,
             "ironkv.storage.journal.HighWaterMark": lmdb.high_water_mark,
-            "ironkv.storage.journal.secrets": numbers,
             "ironkv.snapshots.store.lmdb": lmdb,
             "ironkv.storage.disk_space.os": SimpleNamespace(statvfs=statvfs),
             "ironkv.node.persistence.JournalWriter": writer,
             "ironkv.node.persistence.IoThread": worker,
         }
         with contextlib.ExitStack() as stack:
+            stack.enter_context(
+                outside.replaced(outside.replacements(self._seed, self.steady_ms, self.wall_ms))
+            )
             for name, what in replaced.items():
                 stack.enter_context(mock.patch(name, what))
             yield
