@@ -50,7 +50,7 @@ class Destination:
         elif path.exists() and not path.is_file():  # the new file would replace a device such as /dev/null
             raise WrongUsage(f"{path} is not a regular file: name a file, or - for standard output")
         elif path.exists() and not force:
-            raise Refused(f"{path} exists already (--force replaces it)")
+            raise Refused(f"{path} already exists (--force replaces it)")
         self.written = 0
         """Number of bytes so far."""
 

@@ -32,6 +32,11 @@ def line(text: str) -> None:
     out.print(text, markup=False, soft_wrap=True)
 
 
+def counted(number: int, noun: str) -> str:
+    """Return a number with a regular noun, such as `1 key` or `2,000 keys`."""
+    return f"{number:,} {noun}{'s' * (number != 1)}"
+
+
 def styled(marked: str, plain: str, style: str) -> Text:
     """Return `marked` in `style`, followed by `plain` as literal text: names may contain rich's markup."""
     return Text.assemble((marked, style), plain)

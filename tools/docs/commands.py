@@ -166,8 +166,10 @@ def text() -> str:
         lines.append(
             f"| {name}{' ' if arguments else ''}{_code(arguments)} | {state} | {where[row.route]} | {note} |"
         )
-    counts = {state: sum(f"| {state} |" in line for line in lines) for state in ("done", "differs", "absent")}
-    summary = ", ".join(f"{count} {state}" for state, count in counts.items())
+    done, differs, missing = (
+        sum(f"| {e} |" in line for line in lines) for e in ("done", "differs", "absent")
+    )
+    summary = f"{done} commands are done, {differs} differ as their notes say, and {missing} are absent"
     table = "| command | state | route | notes |\n|---|---|---|---|\n" + "\n".join(lines)
     return f"{HEAD}{summary}.\n\n{table}\n"
 

@@ -11,7 +11,7 @@ image:
 # Number of nodes. 3 nodes survive the loss of one, 5 the loss of two. If you raise it, the new nodes join the cluster.
 # Before you lower it, remove the last nodes with `ironkv members remove` (docs/guides/kubernetes.md).
 replicas: 3
-# The same number as `replicas`, to confirm that the other nodes are no members any more. An upgrade needs this to lower
+# The same number as `replicas`, to confirm that the other nodes are no longer members. An upgrade needs this to lower
 # `replicas`.
 shrinkTo: 0
 

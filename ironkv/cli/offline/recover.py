@@ -57,7 +57,7 @@ def run(options: argparse.Namespace) -> int:
         raise WrongUsage("--json cannot ask for confirmation: add --yes or --dry-run")
     into: Path = options.into
     if into.exists():
-        raise FileExistsError(f"{into} exists already")
+        raise FileExistsError(f"{into} already exists")
     node = OfflineNode(options.directory, accept_loss=options.accept_loss)
     with node:
         name, old = str(node.identity["node"]), node.identity.get("cluster")

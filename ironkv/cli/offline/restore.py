@@ -16,7 +16,7 @@ from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.offline.backup_file import Reader, opened
 from ironkv.cli.offline.create import founders, lay_out, must_be_empty, parent_of, write_snapshot
 from ironkv.cli.offline.data_dir import OfflineNode
-from ironkv.cli.output import Report, as_json, line
+from ironkv.cli.output import Report, as_json, counted, line
 from ironkv.raft.messages import Entry, EntryKind
 from ironkv.replication import entry_codec
 from ironkv.replication.state_machine import StateMachine
@@ -88,7 +88,8 @@ def run(options: argparse.Namespace) -> int:
         as_json({"index": manifest.index, "digest": manifest.digest.hex(), "directories": directories})
     else:
         names = ", ".join(f"{name} in {path}" for name, path in nodes.items())
-        line(f"cluster {options.cluster}: {names}; entry {manifest.index:,}, {manifest.keys:,} keys")
+        keys = counted(manifest.keys, "key")
+        line(f"cluster {options.cluster}: {names}; entry {manifest.index:,}, {keys}")
         line(f"state {manifest.digest.hex()}")
         line(_next_step(options.cluster, nodes))
     return 0

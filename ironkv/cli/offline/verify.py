@@ -15,7 +15,7 @@ from ironkv.cli import arguments, output
 from ironkv.cli.failure import WrongUsage
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.offline.skip import skipped_checksum
-from ironkv.cli.output import Report, as_json, out, styled
+from ironkv.cli.output import Report, as_json, counted, out, styled
 from ironkv.errors import Fault
 from ironkv.keyspace.keyspace import Keyspace
 from ironkv.snapshots import slot_codec
@@ -80,7 +80,8 @@ def _print(found: Sequence[Findings], differences: Sequence[str]) -> None:
     for each in found:
         verdict = ("DAMAGED", "red") if each.problems else ("ok", "green")
         of = f"  node {each.node}, cluster {each.cluster}, {each.checked_entries:,} entries, "
-        upto = f"{each.checked_snapshots} snapshots, committed up to {each.committed:,} of {each.last:,}"
+        snapshots = counted(each.checked_snapshots, "snapshot")
+        upto = f"{snapshots}, committed up to {each.committed:,} of {each.last:,}"
         out.print(Text.assemble(f"{each.directory}: ", verdict, of + upto), soft_wrap=True)
         if each.digest:
             out.print(f"  state at {each.committed:,}: {each.digest}")

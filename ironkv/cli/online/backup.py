@@ -14,7 +14,7 @@ from ironkv.cli.failure import Refused
 from ironkv.cli.files import Destination
 from ironkv.cli.offline.backup_file import Header, Writer, now_ms, opened
 from ironkv.cli.online.connection import access, add_options
-from ironkv.cli.output import Report, size
+from ironkv.cli.output import Report, counted, size
 from ironkv.client.connection import Client, ErrorReply, ProtocolFault
 from ironkv.errors import Fault
 from ironkv.keyspace.keyspace import Keyspace
@@ -138,7 +138,8 @@ def _print(options: argparse.Namespace, name: str, length: int, manifest: Manife
     digest = manifest.digest.hex()
     output.result(
         options,
-        f"{name}: {what}; entry {manifest.index:,}, {manifest.keys:,} keys, {size(length)}, state {digest}",
+        f"{name}: {what}; entry {manifest.index:,}, {counted(manifest.keys, 'key')}, "
+        f"{size(length)}, state {digest}",
         file=str(options.file or arguments.STANDARD_STREAM), index=manifest.index, term=manifest.term,
         keys=manifest.keys, stamp_ms=manifest.stamp_ms, digest=digest, bytes=length,
     )  # fmt: skip
