@@ -7,21 +7,32 @@ import os
 import sys
 from collections.abc import Sequence
 
+from ironkv import exit_status
 from ironkv.cli.parser import parse
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run a command line, by default that of this process, and return its exit status."""
-    if isinstance(sys.stdout, io.TextIOWrapper):  # marks such as ✓, and file names, in any locale
-        sys.stdout.reconfigure(errors="backslashreplace")
+    _prepare_streams()
     try:
         options = parse(sys.argv[1:] if arguments is None else arguments)
+        from ironkv.cli.failure import guarded  # late, because --help need not wait for its imports
+
+        os.umask(0o077)  # backups, data directories and logs hold values and password hashes
+        return guarded(options.program, lambda: options.run(options))
     except SystemExit as ended:  # --help, --version, or wrong usage
         return int(ended.code or 0)
-    from ironkv.cli.failure import guarded  # late, because --help need not wait for its imports
+    except KeyboardInterrupt:
+        return exit_status.INTERRUPTED
 
-    os.umask(0o077)  # backups, data directories and logs hold values and password hashes
-    return guarded(options.program, lambda: options.run(options))
+
+def _prepare_streams() -> None:
+    for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
+        if getattr(sys, name) is None:  # closed by the caller
+            setattr(sys, name, open(os.devnull, mode))  # noqa: SIM115
+    for stream in (sys.stdout, sys.stderr):
+        if isinstance(stream, io.TextIOWrapper):  # marks such as ✓, and file names, in any locale
+            stream.reconfigure(errors="backslashreplace")
 
 
 def dump() -> int:

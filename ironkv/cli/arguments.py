@@ -9,12 +9,15 @@ import os
 import re
 import sys
 import textwrap
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
-from typing import Final, NoReturn, TypeAlias
+from typing import TYPE_CHECKING, Final, NoReturn, TypeAlias
 
 from ironkv import exit_status
 from ironkv.version import full_version
+
+if TYPE_CHECKING:
+    from _typeshed import SupportsWrite
 
 Commands: TypeAlias = "argparse._SubParsersAction[Parser]"
 Run: TypeAlias = Callable[[argparse.Namespace], int]
@@ -50,6 +53,21 @@ class Parser(argparse.ArgumentParser):
             help="show the version and exit",
         )
         self.set_defaults(program=prog)
+
+    def parse_words(self, words: Sequence[str]) -> argparse.Namespace:
+        """Parse a command line. Raises SystemExit after --help, --version or the message about an error."""
+        options, unknown = self.parse_known_args(words)
+        if unknown:
+            # Values are left out: one may be a password, and the output of a scheduled job is stored.
+            flags = exit_status.flags_among(unknown)
+            what = f"unknown option {' '.join(flags)}" if flags else "too many arguments"
+            Parser(prog=options.program).error(what)
+        vars(options).setdefault("json", False)
+        return options
+
+    def _print_message(self, message: str, file: SupportsWrite[str] | None = None) -> None:
+        with contextlib.suppress(OSError):  # | head; later versions of argparse do this themselves
+            super()._print_message(message, file)
 
     def _check_value(self, action: argparse.Action, value: object) -> None:
         if action.choices is not None and value not in action.choices:

@@ -53,12 +53,10 @@ def run(options: argparse.Namespace) -> int:
     try:
         if words[:1] == ["print"] and not {"--help", "-h", "--version"} & {*words}:
             return _print([word for word in words[1:] if word != "--json"], as_json="--json" in words)
-        parsed = parser.parse_args(words or ["--help"])
+        parsed = parser.parse_words(words or ["--help"])
         return int(parsed.run(parsed))
     except ConfigError as error:
         return error.report(options.program)
-    except SystemExit as ended:  # --help, or wrong usage
-        return int(ended.code or 0)
 
 
 def _print(words: Sequence[str], *, as_json: bool) -> int:

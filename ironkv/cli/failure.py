@@ -17,6 +17,7 @@ from ironkv.errors import IronKVError
 _LOGIN: Final = re.compile(r"\b(NOAUTH|WRONGPASS|NOPERM)\b")
 """Codes of the errors by which a node rejects a login."""
 _is_other_server = re.compile(r"unknown command .(RAFT|IRONKV)").search
+_is_closed = re.compile("closed the connection|reset by peer").search
 
 
 class Refused(Exception):
@@ -43,8 +44,6 @@ def guarded(program: str, run: Callable[[], int]) -> int:
         status = run()
         sys.stdout.flush()
         return status
-    except KeyboardInterrupt:
-        return exit_status.INTERRUPTED
     except Exception as error:
         if not _is_expected(error) and sys.flags.dev_mode:
             raise
@@ -79,6 +78,11 @@ def _describe(error: Exception) -> str:
         return f"internal error, please report it: {error!r} (PYTHONDEVMODE=1 shows where it happened)"
     if _is_of_lmdb(error):
         return f"a file cannot be read or written: {error}"
+    if isinstance(error, Unreachable | ConnectionError) and _is_closed(str(error)):
+        text = getattr(error, "strerror", None) or error
+        return f"{text}: check that the node runs, that this is its client port, and whether it needs --tls"
+    if "WRONG_VERSION_NUMBER" in str(error):
+        return "the server does not speak TLS on this port"
     if isinstance(error, OSError) and error.strerror:
         return f"{error.filename}: {error.strerror}" if error.filename else error.strerror
     if _is_other_server(str(error)):

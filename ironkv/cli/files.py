@@ -26,7 +26,7 @@ def reading(path: Path | None) -> Iterator[BinaryIO]:
     if path is not None:
         with path.open("rb") as stream:
             yield stream
-    elif sys.stdin is None or sys.stdin.isatty():
+    elif sys.stdin.isatty():
         raise WrongUsage("- reads a file from standard input: redirect it, or name the file")
     else:
         yield sys.stdin.buffer

@@ -86,19 +86,16 @@ class _Program(Parser):
         return formatter.format_help()
 
 
-def build_parser(only: Collection[str] = SUBCOMMANDS) -> argparse.ArgumentParser:
+def build_parser(only: Collection[str] = SUBCOMMANDS) -> Parser:
     """Return the parser of `ironkv`, by default with the arguments and help texts of all subcommands.
 
-    Subcommands that are not in `only` are listed without their arguments, which saves their imports.
+    A parser for `only` some subcommands saves the imports of the others. Its help still lists all.
     """
     parser = _Program(prog="ironkv", description=DESCRIPTION, epilog=EPILOG)
     commands = parser.add_subparsers(title="commands", metavar="COMMAND", parser_class=Parser)
-    for each in SUBCOMMANDS.values():
-        command = add_command(commands, each.name, each.summary)
-        if each.name in only:
-            module = each.load()
-            command.set_defaults(run=module.run)
-            module.add_arguments(command)
+    for name in only:
+        module = SUBCOMMANDS[name].load()
+        module.add_arguments(add_command(commands, name, SUBCOMMANDS[name].summary, module.run))
     return parser
 
 
@@ -129,14 +126,7 @@ def parse(words: Sequence[str]) -> argparse.Namespace:
         return argparse.Namespace(program=f"ironkv {chosen.name}", run=chosen.load().run, words=words[1:])
     if words[-1] == "-h":  # without a host it asks for help, as in redis-cli
         words[-1] = "--help"
-    options, unknown = build_parser(only=[chosen.name]).parse_known_args(words)
-    if unknown:
-        # Values are left out: one may be a password, and the output of a scheduled job is mailed and stored.
-        flags = exit_status.flags_among(unknown)
-        what = f"unknown option {' '.join(flags)}" if flags else "too many arguments"
-        Parser(prog=options.program).error(what)
-    vars(options).setdefault("json", False)
-    return options
+    return build_parser(only=[chosen.name]).parse_words(words)
 
 
 def _command_first(words: list[str]) -> list[str]:

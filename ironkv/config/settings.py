@@ -39,9 +39,12 @@ class ConfigError(IronKVError):
 
     def report(self, program: str) -> int:
         """Print the message on standard error, and return the exit status."""
-        for line in str(self).splitlines():
+        lines = str(self).splitlines()
+        if len(lines) > 20:  # probably not a settings file at all
+            lines = [f"{lines[0]} (and {len(lines) - 1} more errors)"]
+        for line in lines:
             print(f"{program}: error: {line}", file=sys.stderr)
-        return NO_INPUT if isinstance(self.__cause__, FileNotFoundError) else USAGE
+        return NO_INPUT if isinstance(self.__cause__, FileNotFoundError | IsADirectoryError) else USAGE
 
 
 HTTP_ABOVE: Final = 2000

@@ -46,6 +46,8 @@ from ironkv.system.cgroups import default_maxmemory
 
 REDIS_DEFAULTS: Final = {"server.bind": "* -::*", "node.data_dir": "."}
 """What a redis.conf means if it has no `bind` or no `dir`. The other defaults of Redis are IronKV's, too."""
+FILE_MAX: Final = 1 << 20
+"""Maximum bytes of a settings file. The stock redis.conf has a tenth of that."""
 
 
 def load(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
@@ -82,9 +84,12 @@ def _file(name: str) -> tuple[list[Directive], Layer]:
     if not name:
         return [], Layer({}, {})
     try:
-        data = sys.stdin.buffer.read() if name == "-" else Path(name).read_bytes()
+        with contextlib.nullcontext(sys.stdin.buffer) if name == "-" else Path(name).open("rb") as file:
+            data = file.read(FILE_MAX + 1)
     except OSError as error:
-        raise ConfigError(f"{name}: {error.strerror}") from error
+        raise ConfigError(f"{name if name.isprintable() else ascii(name)}: {error.strerror}") from error
+    if len(data) > FILE_MAX or b"\0" in data:
+        raise ConfigError(f"{name}: not a redis.conf or a TOML file; `ironkv import` loads files with data")
     if redis_conf.is_redis_conf(name, data):
         return redis_conf.read(name, data), Layer(nest(REDIS_DEFAULTS), {}, "default of Redis")
     try:

@@ -36,12 +36,15 @@ def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
         found = [finding for node in reporting for finding in check(node)]
         yield from found
         if reporting and not found:
-            yield fine(subject, _well(subject, reporting))
+            yield fine(subject, _all_clear(subject, reporting))
 
 
-def _well(subject: str, reporting: Sequence[NodeStatus]) -> str:
+def _all_clear(subject: str, reporting: Sequence[NodeStatus]) -> str:
     if subject == "disk speed":
-        worst = max(node.number("host_journal_p99_usec") for node in reporting)
+        measured = [node for node in reporting if node.number("host_journal_writes") >= ENOUGH]
+        if not measured:
+            return f"not measured yet: that needs {ENOUGH} writes"
+        worst = max(node.number("host_journal_p99_usec") for node in measured)
         return f"99 % of the journal's writes took {worst / 1000:.1f} ms or less, flushes included"
     if subject == "disk space":
         fullest = min(reporting, key=lambda node: node.number("host_disk_free"))

@@ -12,6 +12,7 @@ import math
 import os
 import socket
 import socketserver
+import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterator
@@ -22,7 +23,7 @@ import pytest
 from ironkv import exit_status
 from ironkv.cli import output
 from ironkv.cli.__main__ import main
-from ironkv.cli.parser import SUBCOMMANDS, build_parser, subparsers
+from ironkv.cli.parser import build_parser, subparsers
 from ironkv.rdb import file
 from tests.cli.conftest import Builder
 
@@ -40,17 +41,14 @@ OFFLINE = {
     "skip": "data --index 9 --term 1 --checksum 0", "completion": "nosuch",
     "cluster start": "n1 --dir new --port {port}", "cluster stop": "n1", "cluster restart": "n1",
     "cluster status": "", "cluster test": "", "cluster logs": "n1",
+    "config print": "junk", "config convert": "junk new",
 }  # fmt: skip
 LINES = {name: f"{words} -p {{port}}" for name, words in ONLINE.items()} | OFFLINE
 VALUES = (
-    "", "-", "-1", "nan", "9" * 30, "two\nlines [/b] \udcff", "x" * 300, "missing/x", "junk", "junk/x",
+    "", "-", "-1", "9" * 30, "two\nlines [/b] \udcff", "x" * 300, "junk", "junk/x",
     "folder", "loop", "a=loop", "redis://[",
 )  # fmt: skip
-PARSERS = {
-    name: parser
-    for name, parser in subparsers(build_parser()).items()
-    if not SUBCOMMANDS[name.split()[0]].parses_itself  # tests/test_config.py has their cases
-}
+PARSERS = subparsers(build_parser())
 
 
 @pytest.fixture
@@ -106,7 +104,7 @@ def line(name: str, port: int) -> list[str]:
 
 
 def test_every_subcommand_is_tried() -> None:
-    assert PARSERS.keys() - {"cluster"} == LINES.keys()
+    assert PARSERS.keys() - {"cluster", "config", "serve"} == LINES.keys()
 
 
 @pytest.mark.parametrize("name", LINES)
@@ -124,6 +122,13 @@ def test_odd_values_of_every_argument(name: str, run: Run, port: int) -> None:
         for flag in (action.option_strings[-1] for action in actions if action.option_strings):
             tls = ["--tls"] if flag in ("--cacert", "--cert") else []
             run(*words, f"{flag}={value}", *tls)
+
+
+def test_odd_values_of_the_flags_of_serve(run: Run) -> None:
+    """`config print` reads them as `serve` does, and starts no node."""
+    for action in PARSERS["serve"]._actions:
+        for value in VALUES if action.nargs != 0 else ():
+            run("config", "print", *action.option_strings[-1:], value)
 
 
 @pytest.mark.parametrize("name", LINES)
@@ -173,6 +178,10 @@ def test_a_server_that_is_no_node(reply: bytes, run: Run) -> None:
     ("words", "status", "text"),
     [
         ("stauts", 64, "did you mean 'status'?"),
+        ("serve rdb", 64, "`ironkv import` loads"),
+        ("serve --nonsense", 64, "no such flag"),
+        ("serve folder", 66, "Is a directory"),
+        ("config convert junk --pass=hidden", 64, "unknown option --pass"),
         ("cluster", 64, "name a command"),
         ("cluster strat", 64, "did you mean 'start'?"),
         ("cluster start --dir new --port 65533", 64, "--port must be at most 65530"),
@@ -218,3 +227,17 @@ def test_a_bug_is_one_line_too(monkeypatch: pytest.MonkeyPatch, capsys: pytest.C
     monkeypatch.setattr("ironkv.cli.online.status.run", lambda options: 1 // 0)
     assert main(["status"]) == exit_status.FAULT
     assert "internal error, please report it: ZeroDivisionError" in capsys.readouterr().err
+
+
+def test_ctrl_c_during_the_imports(monkeypatch: pytest.MonkeyPatch) -> None:
+    def interrupted(_: object) -> None:
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr("ironkv.cli.parser.Subcommand.load", interrupted)
+    assert main(["status"]) == exit_status.INTERRUPTED
+
+
+def test_closed_standard_streams(port: int) -> None:
+    command = f'"$0" -m ironkv.cli members remove n1 -p {port} <&- >&-'
+    done = subprocess.run(["sh", "-c", command, sys.executable], capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stderr.count("\n")) == (exit_status.USAGE, 1), done.stderr

@@ -9,6 +9,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
+from itertools import islice
 from pathlib import Path
 
 import pytest
@@ -108,6 +109,13 @@ def test_removing_a_member_needs_a_confirmation(ctl: Ctl) -> None:
     assert len(json.loads(ctl("members", "--json")[1])) == 3
 
 
+def test_the_address_of_a_running_member_is_not_given_to_another(ctl: Ctl, cluster: Cluster) -> None:
+    """The leader would accept the change, and then lose its majority."""
+    other = cluster["node2"].settings
+    status, _, err = ctl("members", "add", "node1", other.host, other.port, other.cluster_port)
+    assert (status, "is the address of node2" in err) == (1, True)
+
+
 def test_member_is_removed_and_added_again(ctl: Ctl, cluster: Cluster) -> None:
     ctl("members", "transfer", "node1")
     gone, asked = cluster["node3"], cluster["node2"]
@@ -194,9 +202,10 @@ def test_status_and_doctor_report_a_lost_node(ctl: Ctl, cluster: Cluster) -> Non
     environ = {**os.environ, "REDISCLI_AUTH": PASSWORD, "COLUMNS": "140"}
     with subprocess.Popen(command, env=environ, stdout=subprocess.PIPE, text=True) as watching:
         assert watching.stdout is not None
-        assert any("node2 leads" in line for line in watching.stdout)
+        lines = islice(watching.stdout, 5_000)  # minutes of output: a failure must not hang
+        assert any("node2 leads" in line for line in lines)
         lost.kill()
-        assert any("node1: 127.0.0.1:" in line for line in watching.stdout), "another is asked"
+        assert any("node1 is unreachable: 127.0.0.1:" in line for line in lines), "another is asked"
         watching.send_signal(signal.SIGINT)
     assert watching.returncode == 1
     status, text, _ = ctl("doctor", node=cluster["node2"])

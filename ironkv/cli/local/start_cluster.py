@@ -25,8 +25,8 @@ GRACE_S: Final = 15.0
 
 EPILOG: Final = f"""\
 examples:
-  ironkv cluster start --dir demo --port 7000    three nodes on 7000, 7002 and 7004
-  ironkv cluster stop --dir demo node2           stop one of them
+  ironkv cluster start --dir demo --port 7000    # three nodes on 7000, 7002 and 7004
+  ironkv cluster stop --dir demo node2           # stop one of them
   ironkv cluster status --dir demo
 
 Without --dir, the directory is ${VARIABLE}, or the working directory if it has config/node1.toml, or else \

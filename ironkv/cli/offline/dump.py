@@ -35,12 +35,11 @@ VALUE_SHOWN = 200
 
 EPILOG = """\
 examples:
-  ironkv dump data/node1                        overview: node, journal, snapshots, keys
-  ironkv dump data/node1 --log --from 1000      commands from entry 1000 on, one per line
-  ironkv dump data/node1 --keys 'user:*'        keys with type, size and expiry time
-  ironkv dump data/node1 --key user:7 --at 900  the key as of entry 900
-  ironkv dump data/node1 --format resp | redis-cli -p 6390 --pipe
-                                                copy everything into another Redis or IronKV
+  ironkv dump data/node1                        # overview: node, journal, snapshots, keys
+  ironkv dump data/node1 --log --from 1000      # commands from entry 1000 on, one per line
+  ironkv dump data/node1 --keys 'user:*'        # keys with type, size and expiry time
+  ironkv dump data/node1 --key user:7 --at 900  # the key as of entry 900
+  ironkv dump data/node1 --format resp | redis-cli -p 6390 --pipe    # copy everything into another server
 
 The node must be stopped. The tool changes nothing. `?` marks entries that may not have been committed: only
 the running cluster knows. By default the state is that of the last entry known to be committed (see --at)."""

@@ -14,7 +14,7 @@ from ironkv.raft.configuration import Configuration
 
 EPILOG = """\
 examples:
-  ironkv recover data/node3 --into data/node3-new --cluster shop2 --dry-run     show what it would hold
+  ironkv recover data/node3 --into data/node3-new --cluster shop2 --dry-run     # show what it would hold
   ironkv recover data/node3 --into data/node3-new --cluster shop2
 
 Use this tool only when a majority of the nodes is lost permanently. If a majority can be brought back, bring

@@ -33,8 +33,8 @@ SHOWN_BYTES: Final = 60
 
 EPILOG = """\
 examples:
-  ironkv skip data/node1                                           find the entry, change nothing
-  ironkv skip data/node1 --index 81 --term 1 --checksum 54a1179e   skip it
+  ironkv skip data/node1                                           # find the entry, change nothing
+  ironkv skip data/node1 --index 81 --term 1 --checksum 54a1179e   # skip it
 
 Stop all nodes, and skip the same entry on every node: a replica that applied it would differ from the others.
 If any node can apply the entry, do not skip it. Upgrade the other nodes to the version of that node instead.

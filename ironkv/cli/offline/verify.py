@@ -22,8 +22,8 @@ from ironkv.snapshots import slot_codec
 
 EPILOG = """\
 examples:
-  ironkv verify data/node1                          check checksums, order, snapshots and state
-  ironkv verify data/node1 data/node2 data/node3    also check that the three agree
+  ironkv verify data/node1                          # check checksums, order, snapshots and state
+  ironkv verify data/node1 data/node2 data/node3    # also check that the three agree
 
 The tool reads every record. It compares several directories of one cluster up to the last entry that all of
 them know to be committed. It reports the first entry that differs. The nodes must be stopped. The tool

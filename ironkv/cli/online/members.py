@@ -16,7 +16,7 @@ from ironkv.cli.online import connection
 from ironkv.cli.online.connection import access, add_options
 from ironkv.cli.online.node_status import call_leader, read_status
 from ironkv.client.access import Access, Unreachable
-from ironkv.client.connection import ErrorReply
+from ironkv.client.connection import ErrorReply, maps
 from ironkv.diagnosis.node_status import leader_of
 from ironkv.diagnosis.progress import progress_of
 from ironkv.local.cluster import NeverHappened, wait_for
@@ -85,6 +85,12 @@ def _table(members: Sequence[Mapping[str, Any]]) -> Any:
 
 def add(options: argparse.Namespace) -> int:
     """Add a node as a learner, or change the address of a member."""
+    with access(options).connect() as client:
+        members = maps(client.call("RAFT", "MEMBERS"))
+    for each in members:  # the cluster would send one node's messages to another
+        shared = {each["port"], each["cluster_port"]} & {options.node_port, options.cluster_port}
+        if shared and each["online"] and each["host"] == options.node_host and each["id"] != options.id:
+            raise Refused(f"{each['host']}:{min(shared)} is the address of {each['id']}, which is running")
     call_leader(
         access(options), "RAFT", "ADD", options.id, options.node_host, options.node_port, options.cluster_port
     )

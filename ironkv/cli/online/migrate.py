@@ -40,8 +40,8 @@ SHOW_EVERY_S: Final = 2.0
 
 EPILOG = """\
 examples:
-  ironkv migrate -p 7000 redis://10.0.0.5:6379    copy the data, and keep following the source
-  ironkv migrate -p 7000 --finish                 move the writes to the cluster
+  ironkv migrate -p 7000 redis://10.0.0.5:6379    # copy the data, and keep following the source
+  ironkv migrate -p 7000 --finish                 # move the writes to the cluster
 
 The connection options name a node of the IronKV cluster, which must be empty."""
 

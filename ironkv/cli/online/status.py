@@ -6,6 +6,7 @@ import argparse
 import contextlib
 import time
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Any, Final
 
 from rich.console import Group
@@ -105,7 +106,13 @@ def _towards(way: Access, node: NodeStatus) -> Access:
 def problems(nodes: Sequence[NodeStatus]) -> list[str]:
     """Return the problems of the cluster as a whole, and then those of its nodes."""
     found = [] if leader_of(nodes) else ["there is no leader, so nothing can be written"]
-    return found + [f"{node.id}: {what}" for node in nodes if (what := remark(node))]
+    down = {node.id for node in nodes if node.why}
+    for node in nodes:
+        # A node that is down has its own line, which the others need not repeat.
+        others = [each for each in node.members if each["id"] not in down]
+        if what := remark(replace(node, members=others)):
+            found.append(f"{node.id} is unreachable: {what}" if node.why else f"{node.id}: {what}")
+    return found
 
 
 def document(nodes: Sequence[NodeStatus]) -> dict[str, Any]:
