@@ -17,6 +17,8 @@ if TYPE_CHECKING:
 
 PROBES: Final = frozenset({"/livez", "/readyz", "/leader"})
 """Probes, open to supervisors and load balancers. They reveal almost nothing."""
+TABS: Final = ("/", "/keys", "/commands", "/cluster", "/shell")
+"""Addresses of the console's tabs. All of them serve the same static page."""
 PAGE: Final = ("/console/",)
 """Prefix of the console's static files, which hold no data. The page fetches the data with the token."""
 
@@ -33,7 +35,7 @@ def auth_middleware(settings: HttpSection, source: NodeApi) -> Middleware:
     @web.middleware
     async def check(request: web.Request, handler: Handler) -> web.StreamResponse:
         path = request.path
-        if path in PROBES or path == "/" or path.startswith(PAGE):
+        if path in PROBES or path in TABS or path.startswith(PAGE):
             return await handler(request)
         if token:
             given = request.headers.get("Authorization", "").encode("utf-8", "surrogateescape")

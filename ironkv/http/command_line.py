@@ -8,6 +8,7 @@ from typing import Final
 from ironkv.commands.command_info import documentation
 from ironkv.commands.table import Args, Route, every, find
 from ironkv.errors import CommandError
+from ironkv.http.replies import Decoded, ErrorReply, Value
 from ironkv.resp.inline import split_words
 from ironkv.resp.quoting import quoted
 
@@ -26,17 +27,22 @@ def parse(line: str, *, may_write: bool) -> Args:
         raise Unsuitable("Invalid argument(s)")
     if not words:
         raise Unsuitable("")
+    check(words, may_write=may_write)
+    return words
+
+
+def check(words: Args, *, may_write: bool) -> None:
+    """Raise Unsuitable if the console must not run a command."""
     try:
         row = find(words)
     except CommandError:
-        return words  # the node replies with the error
+        return  # the node replies with the error
     if row.needs_connection:
         raise Unsuitable(f"(error) {row.name.replace('|', ' ')} needs a connection that lasts: use redis-cli")
     reads = row.route is Route.READ and "write" not in row.flags and not row.runs_lua
     if not (may_write or reads or row.harmless):
         name = row.name.replace("|", " ")
         raise Unsuitable(f"(error) {name} needs the setting http.token: without it, the console only reads")
-    return words
 
 
 def is_raw(args: Args) -> bool:
@@ -48,63 +54,44 @@ def is_raw(args: Args) -> bool:
 
 
 @cache
-def usages() -> dict[str, str]:
-    """Return the arguments of each command, by its name as typed: `CONFIG GET` → `parameter …`."""
+def usages() -> dict[str, dict[str, str]]:
+    """Return the syntax, summary and complexity of each command, by its name as typed: `CONFIG GET`."""
     docs = documentation()
     rows = [row for row in every() if not row.subcommands or row.name in docs]
-    return {row.name.replace("|", " "): str(docs.get(row.name, {}).get("syntax", "")) for row in rows}
+    return {
+        row.name.replace("|", " "): {
+            part: str(docs.get(row.name, {}).get(part, "")) for part in ("syntax", "summary", "complexity")
+        }
+        for row in rows
+    }
 
 
 # -- replies
 
 
-def printed(wire: bytes, *, raw: bool = False) -> str:
-    """Return a RESP2 reply as redis-cli prints it, or a notice if the reply was cut."""
-    try:
-        text, _ = _printed(wire, 0, "", raw)
-    except (IndexError, ValueError):
+def printed(reply: Decoded, *, raw: bool = False) -> str:
+    """Return a reply as redis-cli prints it, or a notice if the reply was cut off."""
+    if not reply.complete:
         return "(error) the reply is too long for the console: use redis-cli"
-    return text
+    if raw and isinstance(reply.value, bytes):
+        return reply.value.decode("utf-8", "replace").rstrip("\r\n")
+    return _printed(reply.value, "")
 
 
-def _printed(wire: bytes, at: int, indent: str, raw: bool) -> tuple[str, int]:
-    """Return the text of the reply at an offset, and the offset after it."""
-    end = wire.index(b"\r\n", at)
-    kind, head, after = wire[at : at + 1], wire[at + 1 : end], end + 2
-    match kind:
-        case b"+":
-            return _text(head), after
-        case b"-":
-            return f"(error) {_text(head)}", after
-        case b":":
-            return f"(integer) {_text(head)}", after
-        case b"$":
-            size = int(head)
-            if size < 0:
-                return "(nil)", after
-            data = wire[after : after + size]
-            if len(data) < size:
-                raise IndexError
-            return _text(data).rstrip("\r\n") if raw else quoted(data), after + size + 2
-        case b"*":
-            return _list(wire, after, int(head), indent)
-    raise ValueError(f"unknown reply type {kind!r}")
-
-
-def _list(wire: bytes, at: int, count: int, indent: str) -> tuple[str, int]:
-    if count < 0:
-        return "(nil)", at
-    if not count:
-        return "(empty array)", at
-    width = len(str(count))
-    lines = []
-    for number in range(1, count + 1):
-        # Nested lists begin on the line of their number, as in redis-cli.
-        prefix = f"{number:>{width}}) "
-        text, at = _printed(wire, at, indent + " " * len(prefix), False)
-        lines.append(("" if number == 1 else indent) + prefix + text)
-    return "\n".join(lines), at
-
-
-def _text(data: bytes) -> str:
-    return data.decode("utf-8", "replace")
+def _printed(value: Value, indent: str) -> str:
+    match value:
+        case str():
+            return value
+        case ErrorReply():
+            return f"(error) {value}"
+        case int():
+            return f"(integer) {value}"
+        case bytes():
+            return quoted(value)
+        case list():
+            # Nested lists begin on the line of their number, as in redis-cli.
+            width = len(str(len(value)))
+            inner = indent + " " * (width + 2)
+            lines = [f"{number:>{width}}) {_printed(each, inner)}" for number, each in enumerate(value, 1)]
+            return f"\n{indent}".join(lines) or "(empty array)"
+    return "(nil)"

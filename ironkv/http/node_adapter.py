@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from ironkv.commands.cluster import raft
 from ironkv.commands.reply_future import ReplyFuture
 from ironkv.errors import ReplyError
-from ironkv.http import health, key_browser
+from ironkv.http import health
 from ironkv.http.findings import facts_of
 from ironkv.http.key_survey import KeySurvey
 from ironkv.http.node_stats import collect_stats
@@ -118,6 +118,7 @@ class NodeAdapter:
         return {
             **now,
             "failing": health.failures(health.health(now)),
+            "databases": 1 if node.settings.redirects else 16,
             "slow": slow,
             "biggest": [{"bytes": size, "db": db, "key": key} for size, db, key in survey.biggest()],
             "prefixes": [
@@ -128,19 +129,6 @@ class NodeAdapter:
             "history": list(node.stats.history),
             "events": list(node.stats.events),
         }
-
-    @property
-    def _hides_keys(self) -> bool:
-        # Until loading ends, the node does not know whether clients need a password.
-        return self._node.replica.loading or self._node.replica.is_suspect
-
-    def scan(self, database: int, cursor: int, pattern: bytes) -> tuple[int, list[dict[str, Any]]]:
-        if self._hides_keys:
-            return 0, []
-        return key_browser.scan(self._node.keyspace, database, cursor, pattern)
-
-    def describe(self, database: int, key: bytes) -> dict[str, Any] | None:
-        return None if self._hides_keys else key_browser.describe(self._node.keyspace, database, key)
 
     def change_members(self, words: list[str]) -> Future[str]:
         future: Future[str] = Future()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from pathlib import Path
 from typing import Any, Protocol, TypeVar
@@ -12,6 +12,12 @@ T = TypeVar("T")
 
 class Busy(Exception):
     """Error: the node's loop did not answer in time."""
+
+
+class Ask(Protocol):
+    """Function that runs `work` on the node's loop and returns its result. It raises Busy."""
+
+    def __call__(self, work: Callable[[], T]) -> Awaitable[T]: ...
 
 
 class NodeApi(Protocol):
@@ -44,14 +50,8 @@ class NodeApi(Protocol):
     def console_data(self) -> dict[str, Any]:
         """Return stats, slow commands, biggest and hottest keys, and the history of the last minutes.
 
-        Call this, `scan`, `describe` and `change_members` on the node's loop.
+        Call this and `change_members` on the node's loop.
         """
-
-    def scan(self, database: int, cursor: int, pattern: bytes) -> tuple[int, list[dict[str, Any]]]:
-        """Return the result of `key_browser.scan`."""
-
-    def describe(self, database: int, key: bytes) -> dict[str, Any] | None:
-        """Return the result of `key_browser.describe`."""
 
     def change_members(self, words: list[str]) -> Future[str]:
         """Run RAFT ADD, PROMOTE, REMOVE or TRANSFER. The result is "" on success, otherwise the error.

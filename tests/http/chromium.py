@@ -1,7 +1,7 @@
 """Headless Chromium, controlled over its DevTools protocol.
 
-It does only what the console's tests need: open a page, evaluate JavaScript, take a screenshot. The protocol:
-https://chromedevtools.github.io/devtools-protocol/
+It does only what the console's tests need: open a page, evaluate JavaScript, click, take a screenshot. The
+protocol: https://chromedevtools.github.io/devtools-protocol/
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import base64
 import itertools
+import json
 import re
 import shutil
 import subprocess
@@ -27,9 +28,7 @@ TIMEOUT_S = 60.0
 class Page:
     """One tab in a Chromium process of its own. Use it in a `with` block, whose end stops Chromium."""
 
-    def __init__(
-        self, width: int = 1280, height: int = 900, *, dark: bool = False, phone: bool = False
-    ) -> None:
+    def __init__(self) -> None:
         assert PROGRAM is not None
         self._profile = tempfile.mkdtemp(prefix="ironkv-chromium-")
         self._process = subprocess.Popen(
@@ -47,7 +46,7 @@ class Page:
         """Errors of the page, and what its security policy blocked."""
         try:
             self._loop.run_until_complete(self._attach())
-            self._prepare(width, height, dark, phone)
+            self._prepare()
         except BaseException:
             self.close()
             raise
@@ -68,20 +67,23 @@ class Page:
         attached = await self._send("Target.attachToTarget", targetId=target["targetId"], flatten=True)
         self._target = attached["sessionId"]
 
-    def _prepare(self, width: int, height: int, dark: bool, phone: bool) -> None:
+    def _prepare(self) -> None:
         self.do("Page.enable")
         self.do("Runtime.enable")
         self.do("Log.enable")
-        self.resize(width, height, phone=phone)
+        self.emulate()
+
+    def emulate(
+        self, width: int = 1280, height: int = 720, *, dark: bool = False, phone: bool = False
+    ) -> None:
+        """Set the size of the window and the colour scheme."""
         scheme = {"name": "prefers-color-scheme", "value": "dark" if dark else "light"}
         self.do("Emulation.setEmulatedMedia", features=[scheme])
-
-    def resize(self, width: int, height: int, *, phone: bool = False) -> None:
         self.do(
             "Emulation.setDeviceMetricsOverride",
             width=width,
             height=height,
-            deviceScaleFactor=2 if phone else 1,
+            deviceScaleFactor=1,
             mobile=phone,
         )
 
@@ -111,7 +113,47 @@ class Page:
         return self._loop.run_until_complete(self._send(method, **params))
 
     def open(self, url: str) -> None:
+        """Load a page anew, also if only the fragment differs."""
+        self.leave()
         self.do("Page.navigate", url=url)
+        self.wait("location.href !== 'about:blank' && document.readyState === 'complete'")
+
+    def leave(self) -> None:
+        self.do("Page.navigate", url="about:blank")
+        self.wait("location.href === 'about:blank'")
+
+    def log_in(self, url: str, token: str) -> None:
+        """Open the console, and enter the token if the page asks for it."""
+        self.open(url)
+        if self.wait("document.querySelector('#login:not([hidden]), #content:not([hidden])')?.id") == "login":
+            self.enter("#token", token)
+            self.click("#login button")
+            self.find("#content")
+
+    def find(self, selector: str, text: str = "", then: str = "") -> None:
+        """Wait for a visible element that contains `text`, and run `then` on it (`it`) in the same turn."""
+        self.wait(
+            f"""(() => {{
+              const it = [...document.querySelectorAll({json.dumps(selector)})].find((each) =>
+                each.checkVisibility() && !each.disabled && each.textContent.includes({json.dumps(text)}));
+              if (it) {{ {then} }}
+              return Boolean(it);
+            }})()"""
+        )
+
+    def click(self, selector: str, text: str = "") -> None:
+        self.find(selector, text, "it.click()")
+
+    def enter(self, selector: str, value: object) -> None:
+        """Replace the content of an input, or choose an option."""
+        events = "for (const name of ['input', 'change']) it.dispatchEvent(new Event(name))"
+        self.find(selector, then=f"it.value = {json.dumps(str(value))}; {events}")
+
+    def texts(self, selector: str) -> list[str]:
+        """Return the texts of all elements that match now."""
+        return list(
+            self.look(f"[...document.querySelectorAll({json.dumps(selector)})].map((it) => it.textContent)")
+        )
 
     def look(self, expression: str) -> Any:
         """Return the value of a JavaScript expression in the page."""
@@ -124,7 +166,7 @@ class Page:
         deadline = time.monotonic() + TIMEOUT_S
         while not (value := self.look(expression)):
             assert time.monotonic() < deadline, f"never: {expression}\n{self.look('document.body.innerText')}"
-            time.sleep(0.05)
+            time.sleep(0.03)
         return value
 
     def picture(self, path: Path) -> None:

@@ -2,17 +2,55 @@
 
 from __future__ import annotations
 
+import json
+import math
 import random
 import sys
 import threading
 import time
 from pathlib import Path
 
-from ironkv.client.connection import Client, ErrorReply
+from ironkv.client.connection import Argument, Client, ErrorReply
 from ironkv.testing import Cluster
 from tests.http.chromium import Page
 
 IMAGES = Path(__file__).resolve().parents[2] / "docs" / "images"
+TOKEN = "pictures"
+SETTINGS = {
+    "http": {"enabled": True, "token": TOKEN},
+    "cluster": {"name": "bookshop"},
+    "raft": {"election_timeout_ms": 1_000},
+    "snapshot": {"after_entries": 2_000},
+}
+BOOKS = (
+    ("Middlemarch", "George Eliot", 1871), ("Persuasion", "Jane Austen", 1817),
+    ("Moby-Dick", "Herman Melville", 1851), ("Buddenbrooks", "Thomas Mann", 1901),
+    ("Frankenstein", "Mary Shelley", 1818), ("Les Misérables", "Victor Hugo", 1862),
+)  # fmt: skip
+
+
+def stock(client: Client) -> None:
+    """Write the keys of a web shop that do not change."""
+    commands: list[list[Argument]] = [
+        ["SET", "config:currency", "EUR"],
+        [
+            "SET",
+            "config:shipping",
+            json.dumps({"free_from": 29.0, "carriers": ["DHL", "UPS"], "express": True}),
+        ],
+        ["SET", "config:banner", "Winter sale", "EX", 259_200],
+        ["XGROUP", "CREATE", "visits", "analytics", "0", "MKSTREAM"],
+        ["PFADD", "visitors", *range(3_000)],
+    ]
+    for number, (title, author, year) in enumerate(BOOKS, 1):
+        edition = json.dumps({"format": "paperback", "pages": 312 + 40 * number, "illustrated": False})
+        fields: dict[str, Argument] = {
+            "title": title, "author": author, "year": year, "price": f"{8 + number}.90", "currency": "EUR",
+            "stock": 7 * number, "edition": edition, "rating": "4.6", "shelf": f"fiction/{author[0]}",
+        }  # fmt: skip
+        commands.append(["HSET", f"book:{number}", *(each for pair in fields.items() for each in pair)])
+        commands.append(["SADD", f"genre:{('novel', 'classic')[number % 2]}", f"book:{number}"])
+    client.pipeline(commands)
 
 
 def shop(cluster: Cluster, stop: threading.Event) -> None:
@@ -23,21 +61,21 @@ def shop(cluster: Cluster, stop: threading.Event) -> None:
             with cluster.wait_for_leader().connect() as client:
                 while not stop.is_set():
                     _requests(client, pick)
-                    time.sleep(0.01 + 0.004 * abs(time.time() % 20 - 10))
+                    time.sleep(0.08 + 0.03 * math.sin(time.time() / 7))
         except (OSError, ErrorReply):
             time.sleep(0.1)
 
 
 def _requests(client: Client, pick: random.Random) -> None:
-    customer = int(pick.paretovariate(1.1)) % 500
-    client.pipeline([["GET", f"session:{int(pick.paretovariate(0.9)) % 900}"] for _ in range(60)])
+    customer = int(pick.paretovariate(0.5)) % 500
+    client.pipeline([["GET", f"session:{int(pick.paretovariate(0.9)) % 900}"] for _ in range(120)])
     client.pipeline(
         [
-            ["SET", f"session:{pick.randrange(900)}", "x" * pick.randrange(40, 300), "EX", "1800"],
+            ["SET", f"session:{int(pick.paretovariate(0.2)) % 900}", pick.randbytes(60).hex(), "EX", "1800"],
             ["HSET", f"cart:{customer}", f"item {pick.randrange(80)}", str(pick.randrange(9))],
-            ["ZINCRBY", "bestsellers", "1", f"book {int(pick.paretovariate(1)) % 3000}"],
+            ["ZINCRBY", "bestsellers", "1", f"book:{int(pick.paretovariate(0.4)) % 3000}"],
             ["LPUSH", "orders", f"order {pick.randrange(10**6)} by customer {customer}"],
-            ["XADD", "visits", "MAXLEN", "~", "500", "*", "page", f"/books/{customer}"],
+            ["XADD", "visits", "MAXLEN", "~", "500", "*", "page", f"/books/{customer}", "client", "web"],
         ]
     )
     if pick.random() < 0.01:
@@ -47,57 +85,39 @@ def _requests(client: Client, pick: random.Random) -> None:
 
 def main() -> None:
     seconds = float(sys.argv[1]) if len(sys.argv) > 1 else 60
-    IMAGES.mkdir(exist_ok=True)
-    settings = {
-        "http": {"enabled": True, "token": "x"},
-        "cluster": {"name": "bookshop"},
-        "snapshot": {"after_entries": 2_000},
-        "slowlog": {"log_slower_than": 4_000},
-    }
     stop = threading.Event()
-    with Cluster(settings=settings) as cluster:
+    with Cluster(settings=SETTINGS) as cluster, Page() as page:
+        with cluster.connect_to_leader() as client:
+            stock(client)
         load = threading.Thread(target=shop, args=(cluster, stop))
         load.start()
         try:
             time.sleep(seconds)
             leader = cluster.wait_for_leader()
+            origin = f"http://127.0.0.1:{cluster.followers(leader)[0].settings.http_port}"
+            page.log_in(origin, TOKEN)
+            time.sleep(3)
             leader.kill()
-            watched = cluster.wait_for_leader(other_than=leader)
-            time.sleep(seconds / 4)
+            time.sleep(seconds / 8)
             leader.start()
-            time.sleep(seconds / 4)
-            _take(f"http://127.0.0.1:{watched.settings.http_port}/")
+            time.sleep(seconds / 2)
+            page.picture(IMAGES / "console-light.png")
+            take(page, origin)
         finally:
             stop.set()
             load.join()
 
 
-def _take(url: str) -> None:
-    for name, width, height, dark, phone in (
-        ("console-light", 1240, 900, False, False),
-        ("console-dark", 1240, 900, True, False),
-        ("console-phone", 390, 844, False, True),
+def take(page: Page, origin: str) -> None:
+    for name, address, size in (
+        ("cluster", "/cluster", (1280, 740)),
+        ("keys", "/keys#key=book:1", (1280, 720)),
+        ("phone", "/keys#key=config:shipping", (390, 620)),
     ):
-        with Page(width, height, dark=dark, phone=phone) as page:
-            page.open(url)
-            page.wait("document.readyState === 'complete' && !document.getElementById('login').hidden")
-            page.look("document.getElementById('token').value = 'x'")
-            page.look("document.querySelector('#login button').click()")
-            page.wait("document.querySelectorAll('#keys tbody tr').length > 5")
-            page.wait("document.querySelectorAll('#biggest tbody tr').length > 5")
-            page.look("[...document.querySelectorAll('#biggest button')].at(1).click()")
-            page.wait("document.querySelector('#value table') !== null")
-            page.look("scrollTo(0, 0)")
-            time.sleep(3)
-            page.resize(width, 1500 if phone else 1180, phone=phone)
-            time.sleep(2)
-            page.look("scrollTo(0, 0)")
-            page.picture(IMAGES / f"{name}.png")
-            if name == "console-light":
-                page.resize(width, 780)
-                page.look("document.getElementById('browser').scrollIntoView({block: 'end'})")
-                time.sleep(1)
-                page.picture(IMAGES / "console-keys.png")
+        page.emulate(*size, dark=name == "keys", phone=name == "phone")
+        page.log_in(origin + address, TOKEN)
+        time.sleep(3)
+        page.picture(IMAGES / f"console-{name}.png")
 
 
 if __name__ == "__main__":

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import subprocess
 import urllib.error
 import urllib.request
@@ -11,8 +10,9 @@ from typing import Any
 import pytest
 
 from ironkv.http import command_line
+from ironkv.http.replies import Fragment, decode
 from ironkv.testing import Cluster, Node
-from tests.http.conftest import TOKEN, get
+from tests.http.conftest import TOKEN, get, post
 from tests.redis_programs import ANY_REDIS
 
 SHOWN = [
@@ -28,16 +28,7 @@ SHOWN = [
 
 def type_in(node: Node, line: str, token: str | None = None, **more: Any) -> Any:
     """Type a line into the console of a node, and return the answer."""
-    request = urllib.request.Request(
-        f"http://127.0.0.1:{node.settings.http_port}/api/command",
-        data=json.dumps({"line": line, **more}).encode(),
-        headers={
-            "Content-Type": "application/json",
-            **({"Authorization": f"Bearer {token}"} if token else {}),
-        },
-    )
-    with urllib.request.urlopen(request, timeout=60) as response:
-        return json.loads(response.read())
+    return post(node, "/api/command", token, line=line, **more).json
 
 
 def test_replies_look_as_in_redis_cli(with_token: Cluster) -> None:
@@ -111,11 +102,15 @@ def test_blocking_command_ends_when_its_reply_arrives(with_token: Cluster) -> No
 
 def test_every_command_has_a_usage(watched: Cluster) -> None:
     usages = get(watched.nodes[0], "/api/commands").json
-    assert usages["GET"] == "key"
-    assert usages["CONFIG GET"].startswith("parameter")
+    assert usages["GET"]["syntax"] == "key"
+    assert usages["CONFIG GET"]["syntax"].startswith("parameter")
     assert len(usages) > 300
 
 
 def test_long_replies_are_refused_and_not_cut() -> None:
-    assert "too long" in command_line.printed(b"$100\r\nabc")
-    assert "too long" in command_line.printed(b"*2\r\n$1\r\na\r\n")
+    wire = b"*4\r\n$3\r\nabc\r\n*2\r\n:12\r\n$-1\r\n+OK\r\n$0\r\n\r\n"
+    assert decode(wire) == ([b"abc", [12, None], "OK", b""], True)
+    for size in range(len(wire)):
+        assert "too long" in command_line.printed(decode(wire[:size])), size
+    assert decode(wire[:10]) == ([Fragment(b"ab", 3)], False)
+    assert decode(wire[:19]) == ([b"abc", []], False), "the beginning of 12 is not 1"

@@ -1,5 +1,11 @@
 // Requests to this node. The token is kept for this browser tab only.
 
+import { encode } from "/console/bytes.js";
+
+const TOKEN = "ironkv-token";
+// The node gives up a command after 30 s. Its answer says more than a timeout here could.
+const COMMAND_MS = 40000;
+
 export class Refused extends Error {
   constructor(status, text) {
     super(text.trim() || `the node returned status ${status}`);
@@ -7,15 +13,24 @@ export class Refused extends Error {
   }
 }
 
-export function setToken(token) {
-  sessionStorage.setItem("ironkv-token", token);
-}
+export const hasToken = () => sessionStorage.getItem(TOKEN) !== null;
+export const setToken = (token) => sessionStorage.setItem(TOKEN, token);
 
 export async function ask(path, { method = "GET", wait = 4000, body } = {}) {
-  const token = sessionStorage.getItem("ironkv-token");
-  const headers = token ? { Authorization: `Bearer ${token}` } : {};
+  const headers = hasToken() ? { Authorization: `Bearer ${encode(sessionStorage.getItem(TOKEN))}` } : {};
   if (body !== undefined) headers["Content-Type"] = "application/json";
   const answer = await fetch(path, { method, headers, body: JSON.stringify(body), signal: AbortSignal.timeout(wait) });
   if (!answer.ok) throw new Refused(answer.status, await answer.text());
   return answer.json();
+}
+
+export const post = (path, body) => ask(path, { method: "POST", body, wait: COMMAND_MS });
+
+// Send a request that changes something. It is never repeated: without an answer, its outcome is unknown.
+export async function change(path, body, wait = COMMAND_MS) {
+  try {
+    return await ask(path, { method: "POST", body, wait });
+  } catch (error) {
+    throw error instanceof Refused ? error : new Error(`the node did not answer (${error.message}), so the outcome is unknown`);
+  }
 }

@@ -1,61 +1,80 @@
-// Helpers that create elements and format numbers. Text is always set as text, never as HTML.
+// Helpers that create and update elements. Text is always set as text, never as HTML.
+
+const SVG = "http://www.w3.org/2000/svg";
 
 export const byId = (id) => document.getElementById(id);
 
+const nodesOf = (children) => children.flat(Infinity)
+  .filter((child) => child !== null && child !== undefined && child !== false)
+  .map((child) => (child instanceof Node ? child : document.createTextNode(child)));
+
+// `style` is an object of CSS properties, because the page's policy forbids style attributes in markup.
 export function make(tag, attributes = {}, ...children) {
   const element = document.createElement(tag);
   for (const [name, value] of Object.entries(attributes)) {
-    if (name === "onclick") element.addEventListener("click", value);
-    else if (name === "colour") element.style.setProperty("--colour", value);
-    else if (name === "width") element.style.width = value;
-    else if (name === "left") element.style.left = value;
+    if (name.startsWith("on")) element[name] = value;
+    else if (name === "style") for (const [property, text] of Object.entries(value)) element.style.setProperty(property, text);
     else if (value !== undefined && value !== false) element.setAttribute(name, value);
   }
-  element.append(...children.filter((child) => child !== null && child !== undefined));
+  for (const child of nodesOf(children)) element.append(child);
   return element;
 }
 
-// `columns`: [title, class]; `rows`: lists of cells, each a text or an element.
-export function fill(table, columns, rows, empty) {
-  const head = make("tr", {}, ...columns.map(([title, kind]) => make("th", { class: kind }, title)));
-  const body = rows.map((cells) =>
-    make("tr", {}, ...cells.map((cell, place) => make("td", { class: columns[place][1] }, cell))));
-  if (!rows.length) body.push(make("tr", {}, make("td", { class: "empty", colspan: columns.length }, empty)));
-  table.replaceChildren(make("thead", {}, head), make("tbody", {}, ...body));
+export function icon(name) {
+  const image = document.createElementNS(SVG, "svg");
+  image.appendChild(document.createElementNS(SVG, "use")).setAttribute("href", `/console/icons.svg#${name}`);
+  return image;
 }
 
-const whole = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
-export const count = (value) => (value === null || value === undefined ? "–" : whole.format(value));
+export const iconButton = (name, label, onclick, more = {}) =>
+  make("button", { type: "button", class: "icon", title: label, "aria-label": label, onclick, ...more }, icon(name));
 
-// Format the number of log entries that a node lacks.
-export const behind = (lag) => (lag === null ? "–" : lag === 0 ? "none" : `${count(lag)} ${lag === 1 ? "entry" : "entries"}`);
+// Buttons of which one is pressed. `choices`: [value, label].
+export const segments = (choices, chosen, choose) => choices.map(([value, label]) =>
+  make("button", { type: "button", value, "aria-pressed": `${value === chosen}`, onclick: () => choose(value) }, label));
 
-export function bytes(value) {
-  if (value === null || value === undefined) return "–";
-  for (const [unit, name] of [[2 ** 40, "TB"], [2 ** 30, "GB"], [2 ** 20, "MB"], [2 ** 10, "KB"]]) {
-    if (value >= unit) return `${(value / unit).toFixed(1)} ${name}`;
+export const dot = (colour) => make("span", { class: "dot", style: { "--colour": colour ?? "" } });
+
+export const bar = (part, kind = "") =>
+  make("span", { class: `bar ${kind}`, style: { "--part": `${(100 * part).toFixed(1)}%` } });
+
+// Figures with their names above them. `pairs`: [name, value].
+export const figures = (pairs) => make("dl", { class: "figures" },
+  pairs.map(([name, value]) => make("div", {}, make("dt", {}, name), make("dd", {}, value))));
+
+// Make the children of `parent` equal to the given ones, and keep the elements that are there. So the focus, a
+// selection and a click in progress survive the redraw of each second. Of the handlers, only `onclick` is renewed.
+export function update(parent, ...children) {
+  const fresh = nodesOf(children);
+  const present = [...parent.childNodes];
+  fresh.forEach((node, index) => {
+    const old = present[index];
+    if (!old) parent.append(node);
+    else if (old.nodeName !== node.nodeName) old.replaceWith(node);
+    else if (old instanceof Text) old.data === node.data || (old.data = node.data);
+    else adopt(old, node);
+  });
+  for (const old of present.slice(fresh.length)) old.remove();
+}
+
+function adopt(old, fresh) {
+  for (const name of new Set([...old.getAttributeNames(), ...fresh.getAttributeNames()])) {
+    const value = fresh.getAttribute(name);
+    if (name === "open" || value === old.getAttribute(name)) continue;
+    if (name === "style") old.style.cssText = fresh.style.cssText;
+    else if (value === null) old.removeAttribute(name);
+    else old.setAttribute(name, value);
   }
-  return `${value} B`;
+  old.onclick = fresh.onclick;
+  update(old, [...fresh.childNodes]);
 }
 
-export function micro(us) {
-  if (us >= 1e6) return `${(us / 1e6).toFixed(1)} s`;
-  if (us >= 1e3) return `${(us / 1e3).toFixed(1)} ms`;
-  return `${us < 10 ? us.toFixed(1) : Math.round(us)} µs`;
-}
-
-export function age(seconds) {
-  for (const [unit, name] of [[86400, "d"], [3600, "h"], [60, "min"]]) {
-    if (seconds >= unit) return `${Math.floor(seconds / unit)} ${name}`;
-  }
-  return `${Math.max(0, Math.floor(seconds))} s`;
-}
-
-export const clock = (unix) => new Date(unix * 1000).toLocaleTimeString([], { hour12: false });
-
-// Return the upper bound of a percentile, from cumulative [upper bound, count] pairs.
-export function percentile(buckets, percent) {
-  if (!buckets.length) return 0;
-  const wanted = (buckets[buckets.length - 1][1] * percent) / 100;
-  return buckets.find(([, upTo]) => upTo >= wanted)[0];
+// `columns`: [title, class]; `rows`: lists of cells. A head has the class of its column, and so its alignment.
+export function fill(table, columns, rows, empty = "") {
+  const cell = (tag) => (content, index) => make(tag, { class: columns[index][1] }, content);
+  const head = make("thead", {}, make("tr", {}, columns.map(([title]) => title).map(cell("th"))));
+  const body = rows.map((cells) => make("tr", {}, cells.map(cell("td"))));
+  const notice = make("tr", {}, make("td", { class: "empty", colspan: columns.length }, empty));
+  update(table, rows.length ? head : null, make("tbody", {}, rows.length ? body : notice));
+  return table;
 }

@@ -1,40 +1,35 @@
-// What is wrong with the cluster, in words: the findings of `ironkv doctor`.
+// What is wrong with the cluster, in words: the findings of the doctor.
 
 import { ask } from "/console/api.js";
-import { byId, clock, make } from "/console/dom.js";
+import { byId, icon, make, update } from "/console/dom.js";
+import { counted, moment } from "/console/format.js";
 
 const EVERY_MS = 2000;
 const COMMAND = "Start it with: ";
-let shown = "";
+let found = null;
 
-function line({ level, text, since }) {
-  const [before, command] = text.replace("{since}", since ? clock(since) : "").split(COMMAND);
-  const parts = command === undefined ? [before] : [before, COMMAND, make("code", {}, command)];
-  return make("li", { class: level === "trouble" ? "bad" : "warn" }, ...parts);
+export const troubles = () => found?.filter((each) => each.level === "trouble").length ?? 0;
+
+function words({ text, since }) {
+  const [before, command] = text.replace("{since}", since ? moment(since) : "").split(COMMAND);
+  return make("span", {}, before, command === undefined ? null : [COMMAND, make("code", {}, command)]);
 }
 
-function draw(found) {
-  // Redraw only on a change, so that an open list of warnings stays open and text can be selected.
-  const now = JSON.stringify(found);
-  if (now === shown) return;
-  shown = now;
+export function drawFindings() {
+  if (found === null) return update(byId("findings"), make("p", { class: "note" }, "Checking the cluster …"));
   const severe = found.filter((each) => each.level === "trouble");
   const rest = found.filter((each) => each.level !== "trouble");
-  const parts = severe.length ? [make("ul", {}, ...severe.map(line))] : [];
-  if (rest.length) {
-    const open = byId("findings").querySelector("details")?.open;
-    const title = `${rest.length} ${rest.length === 1 ? "warning" : "warnings"}`;
-    parts.push(make("details", { open }, make("summary", {}, title), make("ul", {}, ...rest.map(line))));
-  }
-  byId("findings").hidden = !found.length;
-  byId("findings").replaceChildren(...parts);
+  const warnings = rest.length > 0 && make("details", { class: "note warn" },
+    make("summary", {}, icon("warning"), make("strong", {}, counted(rest.length, "warning")), words(rest[0]), icon("next")),
+    make("ul", {}, rest.map((each) => make("li", {}, words(each)))));
+  return update(byId("findings"),
+    severe.length > 0 && make("ul", { class: "note bad" }, severe.map((each) => make("li", {}, icon("warning"), words(each)))), warnings,
+    !found.length && make("p", { class: "note good" }, icon("ok"), "No problems found"));
 }
 
-export async function watchFindings() {
-  try {
-    draw(await ask("/api/findings"));
-  } catch {
-    // The main loop shows that this node does not answer.
-  }
-  setTimeout(watchFindings, document.hidden ? 5 * EVERY_MS : EVERY_MS);
+export async function watchFindings(redraw) {
+  // The main loop shows that this node does not answer.
+  found = await ask("/api/findings").catch(() => found);
+  setTimeout(watchFindings, document.hidden ? 5 * EVERY_MS : EVERY_MS, redraw);
+  redraw();
 }

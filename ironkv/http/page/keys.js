@@ -1,64 +1,88 @@
-// Key browser: SCAN with a pattern, and the beginning of one value.
+// Keys tab: the tree of keys, and beside it the value of one key or an analysis of all. The address holds the view.
 
-import { ask } from "/console/api.js";
-import { age, byId, bytes, count, fill, make } from "/console/dom.js";
+import { go, keysAddress, keysView } from "/console/address.js";
+import { prefixFilter, shown } from "/console/bytes.js";
+import { bar, byId, fill, make, update } from "/console/dom.js";
+import { count, percent, short, size } from "/console/format.js";
+import { createKey } from "/console/key_editor.js";
+import { KeyTree } from "/console/key_tree.js";
+import { ValuePane } from "/console/key_value.js";
 
-const COLUMNS = { string: ["value"], list: ["element"], set: ["member"], hash: ["field", "value"], zset: ["member", "score"], stream: ["id", "fields"] };
-let found = [];
-let cursor = "0";
+let view = null;
+let tree = null;
+let pane = null;
 
-const lives = (ms) => (ms === null ? "none" : age(ms / 1000));
+const show = (changes) => go(keysAddress({ ...view, ...changes }));
+const keysIn = (mine, db) => mine.keys.find((each) => each.db === db)?.keys ?? 0;
 
-async function scan(from) {
-  const db = byId("db").value;
-  try {
-    if (from === "0") found = [];
-    // SCAN may return an empty page before the end: continue until there are keys to show.
-    const wanted = found.length + 50;
-    let rounds = 0;
-    do {
-      const query = new URLSearchParams({ db, cursor: from, match: byId("pattern").value || "*" });
-      const page = await ask(`/api/keys?${query}`);
-      found.push(...page.keys);
-      from = page.cursor;
-    } while (from !== "0" && found.length < wanted && ++rounds < 20);
-    cursor = from;
-    fill(byId("keys"), [["key", "text"], ["type", ""], ["TTL", "number"]], found.map((each) => [
-      make("button", { class: "key", onclick: () => show(db, each.key.b64) }, each.key.text.slice(0, 200)), each.type, lives(each.ttl_ms)]),
-      "no key matches");
-    byId("more").hidden = cursor === "0";
-  } catch (error) {
-    fill(byId("keys"), [["key", "text"]], [], error.message);
-  }
+function scanAgain() {
+  const same = tree?.view.db === view.db && tree.view.filter === view.filter;
+  tree?.close();
+  tree = new KeyTree(view, same ? tree.opened : new Map());
+  tree.select(view.key);
 }
 
-export async function show(db, b64) {
-  const box = byId("value");
-  try {
-    const each = await ask(`/api/key?${new URLSearchParams({ db, key: b64 })}`);
-    const table = make("table");
-    const titles = COLUMNS[each.type];
-    const rows = each.value.map((cells) => (each.type === "stream" ? [cells[0].text, cells.slice(1).map((c) => c.text).join(" ")] : cells.map((c) => c.text)));
-    fill(table, titles.map((title) => [title, "text"]), rows, "empty");
-    const shown = each.type === "string" ? Math.min(each.size, 4096) : rows.length;
-    box.replaceChildren(
-      make("p", {}, make("strong", {}, each.key.text.slice(0, 1000))),
-      make("p", {}, `${each.type} (${each.encoding}) · ${count(each.size)} ${each.type === "string" ? "bytes" : "elements"} · ` +
-        `about ${bytes(each.bytes)} · TTL ${lives(each.ttl_ms)}${shown < each.size ? ` · first ${count(shown)} shown` : ""}`),
-      make("div", { class: "scroll" }, table));
-  } catch (error) {
-    box.replaceChildren(make("p", {}, error.message));
-  }
-  if (box.getBoundingClientRect().top > innerHeight - 120 || box.getBoundingClientRect().bottom < 0) {
-    box.scrollIntoView({ behavior: "smooth", block: "center" });
-  }
-}
-
-export function beginKeys() {
-  byId("search").addEventListener("submit", (event) => {
-    event.preventDefault();
-    scan("0");
+function openValue(mayChange) {
+  pane?.close();
+  pane = view.key === null ? null : new ValuePane(view.db, view.key, mayChange, {
+    loaded: (key, facts) => tree.learn(key, facts),
+    show: (key) => show({ key }),
   });
-  byId("more").addEventListener("click", () => scan(cursor));
-  scan("0");
+  byId("value").hidden = !pane;
+  byId("analysis").hidden = Boolean(pane);
+  byId("keys").classList.toggle("selected", Boolean(pane));
 }
+
+export function enter({ mayChange }, returned) {
+  const before = view;
+  view = keysView();
+  const differs = (...parts) => parts.some((part) => before?.[part] !== view[part]);
+  if (differs("db", "filter", "type")) {
+    byId("pattern").value = view.filter;
+    byId("type").value = view.type;
+    scanAgain();
+  } else if (returned && tree.isSmall) scanAgain(); // the shell may have changed keys
+  else tree.select(view.key);
+  if (differs("db", "key")) openValue(mayChange);
+  else if (returned) pane?.load();
+}
+
+function drawDatabases(mine) {
+  const select = byId("db");
+  if (select !== document.activeElement) { // a change would close the open list
+    const databases = [...Array(16).keys()].filter((db) => db < mine.databases || db === view.db || keysIn(mine, db));
+    update(select, databases.map((db) => make("option", { value: db }, `db${db}`, keysIn(mine, db) > 0 && ` (${short(keysIn(mine, db))})`)));
+  }
+  if (select.value !== `${view.db}`) select.value = view.db;
+}
+
+function drawAnalysis({ nodes, mine }) {
+  const { hottest, biggest, prefixes, surveyed } = nodes.find((node) => node.role === "leader")?.told ?? mine;
+  const link = ({ db, key }) => [db > 0 && make("span", { class: "soft" }, `db${db} `),
+    make("a", { href: keysAddress({ ...(db === view.db && view), db, key: atob(key) }) }, shown(atob(key), { limit: 80 }))];
+  const filter = (prefix) => (prefix ? make("a", { href: keysAddress({ db: view.db, filter: prefixFilter(`${prefix}:`) }) }, shown(`${prefix}:`, { limit: 80 }))
+    : make("span", { class: "soft" }, "(no prefix)"));
+  update(byId("surveyed"), surveyed < 1 ? `all databases, projected from ${percent(surveyed)} of the keys` : "all databases");
+  fill(byId("prefixes"), [["Prefix", "code"], ["Keys", "number"], ["Mean size", "number"], ["Memory", "number"], ["", "rest"]],
+    prefixes.map((each) => [filter(atob(each.prefix)), count(each.keys), size(each.bytes / each.keys), size(each.bytes), bar(each.bytes / prefixes[0].bytes, "long")]), "No keys");
+  fill(byId("biggest"), [["Memory", "number"], ["Key", "code rest wrap"]], biggest.map((each) => [size(each.bytes), link(each)]), "No keys");
+  fill(byId("hottest"), [["Accesses", "number"], ["Key", "code rest wrap"]], hottest.map((each) => [percent(each.share), link(each)]), "No recent requests");
+}
+
+export function draw(state) {
+  byId("create").hidden = !state.mayChange;
+  drawDatabases(state.mine);
+  tree.tick(keysIn(state.mine, view.db));
+  if (pane) pane.drawFacts();
+  else drawAnalysis(state);
+}
+
+byId("search").addEventListener("submit", (event) => {
+  event.preventDefault();
+  if (byId("pattern").value === view.filter) scanAgain();
+  else show({ filter: byId("pattern").value });
+});
+byId("pattern").addEventListener("input", ({ target }) => target.value || show({ filter: "" }));
+byId("db").addEventListener("change", ({ target }) => show({ db: Number(target.value), key: null }));
+byId("type").addEventListener("change", ({ target }) => show({ type: target.value }));
+byId("create").addEventListener("click", () => createKey(view.db, (key) => (key === view.key ? pane.load() : show({ key }))));

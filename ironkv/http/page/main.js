@@ -1,152 +1,154 @@
-// Main loop of the console: fetches the cluster's data once a second and draws it.
+// Main loop of the console: fetches the cluster's data once a second, and draws the tab that is open.
 
-import { ask, Refused, setToken } from "/console/api.js";
-import { drawCharts } from "/console/charts.js";
-import { byId, clock, make } from "/console/dom.js";
-import { watchFindings } from "/console/findings.js";
-import { beginKeys } from "/console/keys.js";
-import { beginAdding, drawMembers } from "/console/members.js";
-import { drawMigration } from "/console/migration.js";
-import { drawNodes, drawStorage, drawTimeline } from "/console/nodes.js";
-import { beginShell } from "/console/shell.js";
-import { drawCommands, drawSlow, drawTops } from "/console/tables.js";
+import { consoleOf, go, TABS } from "/console/address.js";
+import { ask, hasToken, Refused, setToken } from "/console/api.js";
+import { record, watchHistory } from "/console/charts.js";
+import * as cluster from "/console/cluster.js";
+import * as commands from "/console/commands.js";
+import { sentence } from "/console/dialog.js";
+import { byId, make, update } from "/console/dom.js";
+import { troubles, watchFindings } from "/console/findings.js";
+import { clock, counted } from "/console/format.js";
+import * as keys from "/console/keys.js";
+import * as overview from "/console/overview.js";
+import * as shell from "/console/shell.js";
 
 const EVERY_MS = 1000;
 const COLOURS = 5;
-let begun = false;
-let lastNodes = [];
+const DEFAULT_NAME = "ironkv";
+// A tab has `draw(state)`, which runs each second while it is open. It may have `enter(state, returned)`
+// for a new address; `returned` is true if another tab was open before.
+const tabs = { overview, keys, commands, cluster, shell };
+let state = null;
 let silentSince = null;
 
-function nodesOf(answer) {
-  const { node: mine, others, me } = answer;
-  const members = mine.nodes.length ? [...mine.nodes] : [{ id: me, host: location.hostname, port: "", http_port: location.port, lag: null }];
-  members.sort((a, b) => (a.id < b.id ? -1 : 1));
+// Return the members. `told` is a member's own data, or null if it does not answer.
+function nodesOf({ node: mine, others, me }) {
+  const members = mine.nodes.length ? [...mine.nodes] : [{ id: me, host: location.hostname, port: "", http_port: location.port }];
+  members.sort((a, b) => a.id.localeCompare(b.id, "en", { numeric: true }));
   // Only the leader knows the lag of the others. It may be another node than the one that serves this page.
   const tellers = [mine, ...Object.values(others)].filter((each) => each.raft?.role === "leader");
   const lags = new Map(tellers.flatMap((each) => each.nodes.map((node) => [node.id, node.id === each.id ? null : node.lag])));
-  return members.map((member, place) => {
+  return members.map((member, index) => {
     const answered = member.id === me ? mine : others[member.id];
     const told = answered && !answered.error ? answered : null;
-    const variable = `--n${place % COLOURS}`;
-    const seen = member.online ? "is up, but its HTTP port does not answer" : "is out of reach";
-    return { ...member, told, lag: lags.get(member.id) ?? null, why: `${seen}: ${answered?.error ?? "no answer"}`, variable, colour: `var(${variable})` };
+    const role = told ? (told.loading ? "loading" : told.raft.role) : "unreachable";
+    const why = `${member.online ? "It is up, but its HTTP port does not answer" : "No answer"}: ${answered?.error ?? "timeout"}`;
+    const variable = `--n${index % COLOURS}`;
+    return { ...member, told, role, why, lag: lags.get(member.id) ?? null, variable, colour: `var(${variable})` };
   });
 }
 
-function drawVerdict(nodes, leader) {
-  const pill = byId("verdict");
+function verdict(kind, text) {
+  byId("verdict").className = `pill ${kind}`;
+  update(byId("verdict"), text);
+}
+
+function drawVerdict({ nodes, leader }) {
   const away = nodes.filter((node) => !node.told).length;
-  const wrong = nodes.filter((node) => node.told && Object.keys(node.told.failing).length).length;
-  if (!leader) [pill.className, pill.textContent] = ["pill bad", "no leader"];
-  else if (away) [pill.className, pill.textContent] = ["pill warn", `${leader} leads, ${away} of ${nodes.length} out of reach`];
-  else if (wrong) [pill.className, pill.textContent] = ["pill warn", `${leader} leads, something is wrong`];
-  else [pill.className, pill.textContent] = ["pill good", `healthy, ${leader} leads`];
+  const failing = nodes.some((node) => node.told && Object.keys(node.told.failing).length);
+  if (!leader) verdict("bad", "No leader");
+  else if (away) verdict("warn", `${away} of ${counted(nodes.length, "node")} unreachable`);
+  else if (failing || troubles()) verdict("warn", "Needs attention");
+  else verdict("good", `Healthy, ${leader} leads`);
 }
 
-// The dialog's close event comes late: by then it may be open again with another question.
-let answered = null;
-byId("sure").addEventListener("close", () => {
-  if (byId("sure").open || answered === null) return;
-  answered(byId("sure").returnValue === "yes");
-  answered = null;
-});
-
-function confirmed(question) {
-  if (answered !== null) answered(false);
-  byId("question").textContent = question;
-  byId("sure").returnValue = "no";
-  byId("sure").showModal();
-  return new Promise((resolve) => { answered = resolve; });
+function banner(...text) {
+  byId("banner").hidden = !text.length;
+  update(byId("banner"), text);
 }
 
-const QUESTIONS = {
-  add: (id, { host, cluster_port: port }) => `Add ${id} at ${host}:${port}? It will receive a copy of all data.`,
-  promote: (id) => `Give ${id} its vote now?`,
-  remove: (id) => `Remove ${id} from the cluster? It loses its vote at once.`,
-  transfer: (id) => `Hand leadership to ${id}? Writes will pause briefly.`,
-};
+const openTab = () => TABS[location.pathname] ?? "overview";
 
-async function change(what, id, given = {}) {
-  if (!(await confirmed(QUESTIONS[what](id, given)))) return false;
-  try {
-    await ask(`/api/members/${what}?${new URLSearchParams({ ...given, id })}`, { method: "POST", wait: 50000 });
-    say();
-    return true;
-  } catch (error) {
-    say(error.message);
-    return false;
+function draw() {
+  const name = state.mine.cluster === DEFAULT_NAME ? null : state.mine.cluster;
+  byId("cluster-name").hidden = !name;
+  update(byId("cluster-name"), name);
+  document.title = [sentence(openTab()), name, "IronKV"].filter(Boolean).join(" · ");
+  if (silentSince === null) drawVerdict(state);
+  tabs[openTab()].draw(state);
+}
+
+function enter() {
+  if (!state) return;
+  const returned = byId(openTab()).hidden;
+  for (const link of byId("tabs").children) {
+    const current = TABS[link.pathname] === openTab();
+    byId(TABS[link.pathname]).hidden = !current;
+    link.ariaCurrent = current ? "page" : null;
+    if (current) link.href = location.pathname + location.hash; // the way back to the same key
   }
+  tabs[openTab()].enter?.(state, returned);
+  draw();
 }
 
-function say(...text) {
-  const banner = byId("banner");
-  banner.hidden = !text.length;
-  banner.replaceChildren(...text);
-}
-
-function draw(answer) {
-  const nodes = nodesOf(answer);
-  const mine = answer.node;
-  const leader = mine.raft.leader;
-  lastNodes = nodes;
-  byId("content").hidden = false;
-  byId("login").hidden = true;
-  byId("cluster").textContent = mine.cluster ?? "";
-  byId("when").textContent = `${clock(mine.time)} · asked ${answer.me}`;
-  byId("about").textContent = `IronKV ${mine.version}`;
-  document.title = `${leader ?? "no leader"} · IronKV`;
-  drawVerdict(nodes, leader);
-  const page = { me: answer.me, leader, mayChange: answer.may_change, change };
-  drawMigration(nodes);
-  drawNodes(nodes, page);
-  drawMembers(nodes, page);
-  drawTimeline(mine, new Map(nodes.map((node) => [node.id, node.colour])));
-  drawCharts(nodes, mine);
-  drawStorage(nodes);
-  drawCommands(nodes);
-  drawSlow(nodes);
-  drawTops(nodes);
-}
-
-function silent(error) {
+function showSilence(error) {
   silentSince ??= Date.now() / 1000;
-  const links = lastNodes.filter((node) => node.told && node.http_port !== Number(location.port))
-    .flatMap((node) => [" ", make("a", { href: `//${node.host}:${node.http_port}/` }, node.id)]);
-  say(`This node has not answered since ${clock(silentSince)} (${error.message}).`, ...(links.length ? [" Open another node:", ...links] : []));
-  byId("verdict").className = "pill bad";
-  byId("verdict").textContent = "no answer";
+  const links = (state?.nodes ?? []).filter((node) => node.told && node.id !== state.mine.id)
+    .map((node) => [" ", make("a", { href: consoleOf(node) }, node.id)]);
+  banner(`This node has not answered since ${clock(silentSince)} (${error.message}).`, links.length ? [" Open another node:", links] : null);
+  verdict("bad", "No answer");
+}
+
+function showPage(loggedIn) {
+  byId("content").hidden = byId("tabs").hidden = !loggedIn;
+  byId("logout").hidden = !(loggedIn && hasToken());
+  byId("login").hidden = loggedIn;
+}
+
+function accept(answer) {
+  const first = !state;
+  state = { nodes: nodesOf(answer), mine: answer.node, leader: answer.node.raft.leader, mayChange: answer.may_change };
+  record(state);
+  silentSince = null;
+  banner();
+  showPage(true);
+  if (!first) return draw();
+  watchFindings(draw);
+  watchHistory(draw);
+  return enter();
 }
 
 async function turn() {
+  let answer = null;
   try {
-    const answer = await ask("/api/cluster");
-    if (silentSince !== null) say();
-    silentSince = null;
-    draw(answer);
-    if (!begun) {
-      begun = true;
-      beginKeys();
-      beginShell(answer.may_change);
-      watchFindings();
-    }
+    answer = await ask("/api/cluster");
   } catch (error) {
     if (error instanceof Refused && error.status === 401) {
-      byId("login").hidden = false;
-      byId("verdict").textContent = "token needed";
+      showPage(false);
+      banner();
+      byId("login-error").hidden = !hasToken();
+      byId("login").querySelector("button").disabled = false;
+      byId("token").select();
+      verdict("", "Token needed");
       return; // the login form starts the next turn
     }
-    if (error instanceof Refused && error.status === 403) {
-      say(error.message);
-      byId("verdict").textContent = "not shown";
-    } else silent(error);
+    if (error instanceof Refused && [403, 421].includes(error.status)) {
+      banner(sentence(error.message));
+      verdict("", "No access");
+    } else showSilence(error);
   }
   setTimeout(turn, document.hidden ? 5 * EVERY_MS : EVERY_MS);
+  if (answer) accept(answer);
 }
 
-beginAdding({ change });
 byId("login").addEventListener("submit", (event) => {
   event.preventDefault();
+  event.target.querySelector("button").disabled = true;
   setToken(byId("token").value);
+  byId("token").value = "";
   turn();
 });
+byId("logout").addEventListener("click", () => {
+  sessionStorage.clear();
+  location.reload();
+});
+document.addEventListener("click", (event) => {
+  const link = event.target.closest?.("a[href]");
+  if (link?.origin !== location.origin || !TABS[link.pathname] || event.ctrlKey || event.metaKey || event.shiftKey) return;
+  event.preventDefault();
+  if (link.pathname !== location.pathname) scrollTo(0, 0);
+  go(link.pathname + link.hash);
+});
+addEventListener("popstate", enter);
 turn();

@@ -1,14 +1,15 @@
 // Progress of a migration from Redis, as the leader knows it.
 
-import { age, byId, bytes, count, make } from "/console/dom.js";
+import { byId, make, update } from "/console/dom.js";
+import { count, counted, duration, size } from "/console/format.js";
 
-function described({ phase, error, link, trouble, keys, total_keys: total, bytes: size, keys_per_second: rate, left_s: left, lag_s: lag }) {
+function described({ phase, error, link, trouble, keys, total_keys: total, bytes, keys_per_second: rate, left_s: left, lag_s: lag }) {
   if (phase === "stopped") return `stopped: ${error}`;
   if (link === undefined) return "the leader does not answer";
   if (trouble) return `no connection to the source: ${trouble}`;
-  if (phase === "following") return `${count(keys)} keys were transferred, ${lag < 1 ? "under 1 s" : age(lag)} behind the source. Writes go to the source until ironkv migrate --finish`;
-  const parts = [`${count(keys)}${total ? ` of ${count(total)}` : ""} keys`, bytes(size), `${count(rate)} keys/s`];
-  return [...parts, ...(left === null ? [] : [`${age(left)} left`])].join(", ");
+  if (phase === "following") return `${counted(keys, "key")} transferred, ${lag < 1 ? "under 1 s" : duration(lag)} behind the source. Writes go to the source until ironkv migrate --finish`;
+  const parts = [`${count(keys)}${total ? ` of ${count(total)}` : ""} keys`, size(bytes), `${count(rate)} keys/s`];
+  return [...parts, ...(left === null ? [] : [`${duration(left)} left`])].join(", ");
 }
 
 export function drawMigration(nodes) {
@@ -19,7 +20,7 @@ export function drawMigration(nodes) {
   if (!migration) return;
   const { phase, source, keys, total_keys: total } = migration;
   const runs = phase === "transfer" && total;
-  box.replaceChildren(
+  update(box,
     make("h2", {}, phase === "following" ? `Following Redis at ${source}` : `Taking over Redis at ${source}`),
     ...(runs ? [make("progress", { max: total, value: Math.min(keys, total), "aria-label": "transferred keys" })] : []),
     make("p", {}, described(migration)));

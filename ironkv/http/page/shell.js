@@ -1,92 +1,116 @@
-// Command line: history, completion, and replies as redis-cli prints them.
+// Shell tab: history, completion, a reference, and replies as redis-cli prints them.
 
-import { ask } from "/console/api.js";
-import { byId, make } from "/console/dom.js";
+import { ask, change } from "/console/api.js";
+import { byId, make, update } from "/console/dom.js";
 
 const KEPT = 200;
+const LISTED = 40;
 const HISTORY = "ironkv-history";
-let usages = {};
-let history = [];
-let place = 0;
+// As in redis-cli, lines that may hold a password stay out of the history.
+const SECRET = /^\s*(auth|hello|acl\s+setuser|ironkv\s+follow|config\s+set\s.*(pass|auth|secret|token))/i;
+const COMMON = ["GET", "SET", "DEL", "EXPIRE", "SCAN", "HGETALL", "LRANGE", "ZRANGE", "XRANGE", "INFO", "RAFT STATUS", "SLOWLOG GET"];
+const KEYS_HINT = "Tab completes a command. ↑ and ↓ recall earlier ones.";
+
+const line = byId("line");
+let usages = null;
+let history = JSON.parse(sessionStorage.getItem(HISTORY) ?? "[]");
+let position = history.length;
 let db = 0;
+let node = "";
+// Lines run in the order in which they were entered.
+let last = Promise.resolve();
 
-const prompt = () => (db ? `[${db}]> ` : "> ");
+const prompt = () => `${node}${db ? `[${db}]` : ""}>`;
+const typed = () => line.value.trimStart().toUpperCase();
+const beginningWith = (text) => Object.keys(usages ?? {}).filter((name) => name.startsWith(text)).sort();
 
-// Return the longest command name with which a line begins: `CONFIG GET` for `config get max`.
-function commandOf(line) {
-  const words = line.trimStart().toUpperCase().split(/\s+/);
-  return [words.slice(0, 2).join(" "), words[0]].find((name) => Object.hasOwn(usages, name));
+// Return the longest command name with which the line begins: `CONFIG GET` for `config get max`.
+function currentCommand() {
+  const words = typed().split(/\s+/);
+  return [words.slice(0, 2).join(" "), words[0]].find((name) => Object.hasOwn(usages ?? {}, name));
 }
 
-function hint(text) {
-  byId("usage").textContent = text;
+function setLine(text) {
+  line.value = text;
+  line.focus();
+  drawHelp();
 }
 
-function showUsage() {
-  const name = commandOf(byId("line").value);
-  hint(name ? `${name} ${usages[name]}` : "");
+function drawHelp() {
+  const name = currentCommand();
+  update(byId("usage"), name ? make("code", {}, `${name} ${usages[name].syntax}`) : KEYS_HINT);
+  if (!usages) return;
+  const names = typed() ? [...new Set([name, ...beginningWith(typed())])] : COMMON;
+  const entries = names.filter((each) => usages[each]).slice(0, LISTED).map((each) => {
+    const { syntax, summary, complexity } = usages[each];
+    return make("button", { onclick: () => setLine(each === name ? line.value : `${each} `) },
+      make("code", {}, make("b", {}, each), each === name && ` ${syntax}`), make("span", {}, summary), each === name && make("span", {}, complexity));
+  });
+  update(byId("reference"), entries.length ? entries : make("p", { class: "empty" }, "No command has this name"));
 }
 
 function complete() {
-  const line = byId("line");
-  const typed = line.value.trimStart().toUpperCase();
-  const found = Object.keys(usages).filter((name) => name.startsWith(typed)).sort();
-  if (!typed || !found.length) return;
+  const found = beginningWith(typed());
+  if (!found.length) return;
   let common = found[0];
   while (!found.every((name) => name.startsWith(common))) common = common.slice(0, -1);
-  line.value = found.length === 1 ? `${common} ` : common;
-  if (found.length === 1) showUsage();
-  else hint(found.slice(0, 40).join("   "));
+  setLine(found.length === 1 ? `${common} ` : common);
+  if (found.length > 1) update(byId("usage"), make("code", {}, found.slice(0, LISTED).join("  ")));
 }
 
 function recall(step) {
-  place = Math.min(Math.max(place + step, 0), history.length);
-  byId("line").value = history[place] ?? "";
-  showUsage();
+  position = Math.min(Math.max(position + step, 0), history.length);
+  setLine(history[position] ?? "");
 }
 
-function print(line, reply) {
+function remember(text) {
+  if (history.at(-1) !== text && !SECRET.test(text)) history = [...history, text].slice(-KEPT);
+  position = history.length;
+  sessionStorage.setItem(HISTORY, JSON.stringify(history));
+}
+
+async function run(text) {
   const output = byId("output");
-  output.hidden = false;
-  output.append(make("div", { class: "typed" }, prompt() + line), make("div", {}, reply));
-  while (output.children.length > 2 * KEPT) output.firstChild.remove();
+  const reply = make("pre", { class: "soft" }, "…");
+  output.append(make("div", {}, make("pre", { class: "typed" }, make("span", {}, prompt()), ` ${text}`), reply));
+  while (output.children.length > KEPT) output.firstChild.remove();
+  output.scrollTop = output.scrollHeight;
+  const answer = await change("/api/command", { line: text, db }).catch((error) => ({ reply: `(error) ${error.message}`, db }));
+  db = answer.db;
+  reply.textContent = answer.reply;
+  reply.className = answer.reply.startsWith("(error)") ? "reason" : "";
+  update(byId("prompt"), prompt());
   output.scrollTop = output.scrollHeight;
 }
 
-async function run(line) {
-  if (history[history.length - 1] !== line) history.push(line);
-  history = history.slice(-KEPT);
-  place = history.length;
-  sessionStorage.setItem(HISTORY, JSON.stringify(history));
-  try {
-    const answer = await ask("/api/command", { method: "POST", body: { line, db }, wait: 40000 });
-    print(line, answer.reply);
-    db = answer.db;
-  } catch (error) {
-    print(line, `(error) ${error.message}`);
-  }
-  byId("prompt").textContent = prompt();
+export async function enter() {
+  if (matchMedia("(hover: hover)").matches) line.focus(); // on a phone, the keyboard would cover the page
+  usages ??= await ask("/api/commands").catch(() => null); // without them, only the help is missing
+  drawHelp();
 }
 
-export async function beginShell(mayWrite) {
-  byId("rights").textContent = mayWrite ? "reads and writes, with all permissions" : "reads only: writes need the setting http.token";
-  history = JSON.parse(sessionStorage.getItem(HISTORY) ?? "[]");
-  place = history.length;
-  const line = byId("line");
-  byId("command").addEventListener("submit", (event) => {
-    event.preventDefault();
-    const typed = line.value.trim();
-    line.value = "";
-    if (typed.toLowerCase() === "clear") byId("output").replaceChildren();
-    else if (typed) run(typed);
-  });
-  line.addEventListener("input", showUsage);
-  line.addEventListener("keydown", (event) => {
-    const act = { ArrowUp: () => recall(-1), ArrowDown: () => recall(1), Tab: complete }[event.key];
-    // Tab leaves an empty line, so that the keyboard still reaches the rest of the page.
-    if (!act || event.shiftKey || (event.key === "Tab" && !line.value)) return;
-    event.preventDefault();
-    act();
-  });
-  usages = await ask("/api/commands").catch(() => ({})); // without them, only completion is missing
+export function draw({ mine, mayChange }) {
+  node = mine.id;
+  update(byId("prompt"), prompt());
+  update(byId("rights"), mayChange ? "reads and writes, with all permissions" : "read-only: writes need the setting http.token");
 }
+
+byId("clear").addEventListener("click", () => byId("output").replaceChildren());
+byId("command").addEventListener("submit", (event) => {
+  event.preventDefault();
+  const text = line.value.trim();
+  setLine("");
+  if (text.toLowerCase() === "clear") byId("output").replaceChildren();
+  else if (text) {
+    remember(text);
+    last = last.then(() => run(text));
+  }
+});
+line.addEventListener("input", drawHelp);
+line.addEventListener("keydown", (event) => {
+  const act = { ArrowUp: () => recall(-1), ArrowDown: () => recall(1), Tab: complete }[event.key];
+  // Tab leaves an empty line, so that the keyboard still reaches the rest of the page.
+  if (!act || event.shiftKey || (event.key === "Tab" && !line.value)) return;
+  event.preventDefault();
+  act();
+});

@@ -1,0 +1,33 @@
+// Addresses of the console. A key and a filter are in the fragment, which the browser never sends to a server.
+
+import { decode, encode, hex } from "/console/bytes.js";
+
+export const TABS = { "/": "overview", "/keys": "keys", "/commands": "commands", "/cluster": "cluster", "/shell": "shell" };
+
+const quote = (bytes) => bytes.replace(/[^\w.:~*-]/g, (byte) => `%${hex(byte).toUpperCase()}`);
+const unquote = (text) => text.replace(/%([0-9a-f]{2})/gi, (_, code) => String.fromCharCode(parseInt(code, 16)));
+
+// Return the address of a view of the keys. `key` is bytes, or null; `filter` is text.
+export function keysAddress({ db = 0, filter = "", type = "", key = null }) {
+  const parts = [db && `db=${db}`, filter && `filter=${quote(encode(filter))}`, type && `type=${type}`, key !== null && `key=${quote(key)}`];
+  return `/keys#${parts.filter(Boolean).join("&")}`.replace(/#$/, "");
+}
+
+export function keysView() {
+  const given = new Map(location.hash.slice(1).split("&").map((part) => part.split(/=(.*)/, 2).map(unquote)));
+  const db = Number(given.get("db"));
+  return {
+    db: Number.isInteger(db) && db >= 0 && db < 16 ? db : 0,
+    filter: decode(given.get("filter") ?? ""),
+    type: given.get("type")?.match(/^[a-z]+$/)?.[0] ?? "",
+    key: given.get("key") ?? null,
+  };
+}
+
+export function go(address) {
+  if (address !== location.pathname + location.hash) history.pushState(null, "", address);
+  dispatchEvent(new PopStateEvent("popstate"));
+}
+
+export const endpoint = (host, port) => `${host.includes(":") ? `[${host}]` : host}:${port}`;
+export const consoleOf = (node) => `//${endpoint(node.host, node.http_port)}/`;

@@ -1,0 +1,64 @@
+// Commands tab: load, run time by command, and slow commands.
+
+import { shown } from "/console/bytes.js";
+import { drawCharts } from "/console/charts.js";
+import { bar, byId, fill, make, update } from "/console/dom.js";
+import { count, micro, moment, percent, percentile } from "/console/format.js";
+
+const FEW = 10;
+const SLOW_SHOWN = 20;
+let showAll = false;
+
+// Return [name, sums] for all nodes, the most time first. Percentiles are those of the slowest node.
+function summed(nodes) {
+  const all = new Map();
+  for (const { told } of nodes) {
+    for (const [name, each] of Object.entries(told?.calls ?? {})) {
+      const sum = all.get(name) ?? { calls: 0, seconds: 0, failed: 0, rejected: 0, shared: 0, p99: 0, p50: 0 };
+      for (const field of ["calls", "seconds", "failed", "rejected", "shared"]) sum[field] += each[field] ?? 0;
+      sum.p99 = Math.max(sum.p99, percentile(each.buckets, 99));
+      sum.p50 = Math.max(sum.p50, percentile(each.buckets, 50));
+      all.set(name, sum);
+    }
+  }
+  return [...all].sort(([, a], [, b]) => b.seconds - a.seconds);
+}
+
+// Light commands of a batch are not timed one by one: each gets an equal share of the time of the batch.
+const timedInBatches = ({ calls, shared }) => percent(Math.min(shared / (calls || 1), 1));
+const problems = (number) => make("span", { class: number ? "reason" : "soft" }, count(number));
+
+function drawCalls(state) {
+  const all = summed(state.nodes);
+  const total = all.reduce((sum, [, each]) => sum + each.seconds, 0) || 1;
+  const hint = (title, text) => make("abbr", { title: text }, title);
+  fill(byId("calls"), [
+    ["Command", "code"], ["Calls", "number"], ["Total time", "number"], ["Mean", "number"], [hint("p50", "Upper bound of the median"), "number"],
+    [hint("p99", "Upper bound of the 99th percentile"), "number"], ["Failed", "number"], ["Rejected", "number"],
+    [hint("Batched", "Calls that were not timed alone, but got an equal share of the time of their batch"), "number"], ["Share of time", "rest"],
+  ], all.slice(0, showAll ? Infinity : FEW).map(([name, each]) => [
+    name.replace("|", " ").toUpperCase(), count(each.calls), micro(1e6 * each.seconds), micro((1e6 * each.seconds) / (each.calls || 1)), micro(each.p50), micro(each.p99),
+    problems(each.failed), problems(each.rejected), timedInBatches(each), [bar(each.seconds / total, "long"), percent(each.seconds / total)],
+  ]), "No commands yet");
+  const more = byId("all-calls");
+  more.hidden = all.length <= FEW;
+  update(more, showAll ? `Show the top ${FEW}` : `Show all ${all.length} commands`);
+  more.onclick = () => {
+    showAll = !showAll;
+    drawCalls(state);
+  };
+}
+
+function drawSlow({ nodes }) {
+  const rows = nodes.flatMap((node) => (node.told?.slow ?? []).map((each) => ({ ...each, node: node.id })))
+    .sort((a, b) => b.at - a.at).slice(0, SLOW_SHOWN)
+    .map((each) => [moment(each.at), micro(each.us), each.node, each.client, shown(each.args.map((word) => atob(word)).join(" "))]);
+  fill(byId("slow"), [["Time"], ["Duration", "number"], ["Node"], ["Client"], ["Command", "code rest wrap"]], rows,
+    "No command took longer than slowlog-log-slower-than");
+}
+
+export function draw(state) {
+  drawCharts(state, "load", "hits");
+  drawCalls(state);
+  drawSlow(state);
+}

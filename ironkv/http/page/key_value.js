@@ -1,0 +1,197 @@
+// Value of one key, a page at a time.
+
+import { post } from "/console/api.js";
+import { patternOf, shown } from "/console/bytes.js";
+import { openDialog, sentence } from "/console/dialog.js";
+import { byId, figures, fill, icon, iconButton, make, segments, update } from "/console/dom.js";
+import { count, counted, duration, moment, size } from "/console/format.js";
+import { KeyEditor, NOUNS } from "/console/key_editor.js";
+import { typeBadge } from "/console/key_tree.js";
+import { viewer } from "/console/viewer.js";
+
+const DATE_MAX_MS = 8.64e15;
+const FIELDS_SHOWN = 20;
+const ORDERS = { zset: [[false, "Lowest first"], [true, "Highest first"]], stream: [[true, "Newest first"], [false, "Oldest first"]] };
+
+// A cell is {bytes, size}. It has fewer bytes than its size if the node has cut it off, and no size if it is missing.
+const MISSING = { bytes: "", size: null };
+const cellOf = (given) => (Array.isArray(given) ? { bytes: atob(given[0]), size: given[1] } : cellOf([given, atob(given).length]));
+const isWhole = (cell) => cell.bytes.length === cell.size;
+
+function inspect({ bytes, size: whole }) {
+  const { buttons, text } = viewer(bytes);
+  openDialog({ title: bytes.length < whole ? `The first ${size(bytes.length)} of ${size(whole)}` : counted(whole, "byte"), wide: true, body: [buttons, text] });
+}
+
+// Return the beginning of a cell. A longer one can be opened.
+function preview(cell = MISSING) {
+  if (cell.size === null) return make("span", { class: "mark" }, "(too large to show)");
+  const long = cell.size > 120 || /^[[{]|[^ -~\x80-\xff]/.test(cell.bytes);
+  return [shown(cell.bytes, { limit: 120 }), long && make("button", { class: "open", title: "View", onclick: () => inspect(cell) }, size(cell.size), icon("expand"))];
+}
+
+function streamEntry([id, ...cells]) {
+  const ms = Number(id.bytes.split("-")[0]);
+  const pairs = Array.from({ length: Math.min(Math.ceil(cells.length / 2), FIELDS_SHOWN) }, (_, index) =>
+    [make("dt", {}, preview(cells[2 * index])), make("dd", {}, preview(cells[2 * index + 1]))]);
+  const more = Math.ceil(cells.length / 2) - pairs.length;
+  return [[id.bytes, ms > 1e11 && ms < DATE_MAX_MS && make("small", {}, moment(ms / 1000))],
+    [make("dl", { class: "fields" }, pairs), more > 0 && make("span", { class: "mark" }, `and ${counted(more, "more field")}`)]];
+}
+
+export class ValuePane {
+  // `tab.loaded(key, facts)` tells the tree about the key, and `tab.show(key)` opens another key or none.
+  constructor(db, key, mayChange, tab) {
+    Object.assign(this, { db, key, mayChange, tab, value: null, filter: "", reverse: null, requests: 0 });
+    this.starts = [""]; // of the pages that led to this one
+    this.facts = make("div", { class: "facts" });
+    this.editor = new KeyEditor(db, key, () => this.load());
+    this.drawNotice("Loading …");
+    this.load();
+  }
+
+  close() {
+    this.closed = true;
+  }
+
+  async load(starts = this.starts) {
+    if (this.closed) return;
+    const request = (this.requests += 1);
+    const isCurrent = () => request === this.requests && !this.closed;
+    try {
+      const value = await post("/api/value", {
+        db: this.db, key: btoa(this.key), at: starts.at(-1), reverse: this.reverse, match: btoa(this.filter && patternOf(this.filter)),
+      });
+      if (!isCurrent()) return;
+      const samePage = starts === this.starts && this.value?.type === value.type;
+      Object.assign(this, { value, starts, deadline: value.ttl_ms < 0 ? null : Date.now() + value.ttl_ms });
+      this.draw(samePage);
+      this.tab.loaded(this.key, { type: value.type, deadline: this.deadline });
+    } catch (error) {
+      if (!isCurrent()) return;
+      Object.assign(this, { value: null, starts: [""] });
+      this.drawNotice(error.status === 404 ? "This key does not exist. It may have expired, or been deleted." : sentence(error.message));
+      if (error.status === 404) this.tab.loaded(this.key, null);
+    }
+  }
+
+  head() {
+    const moveTo = (key) => {
+      this.tab.loaded(this.key, null);
+      if (!this.closed) this.tab.show(key);
+    };
+    const mayChange = this.mayChange && this.value !== null;
+    return make("div", { class: "head" },
+      iconButton("previous", "Back to the keys", () => this.tab.show(null), { class: "icon back" }), this.value && typeBadge(this.value.type),
+      make("h2", {}, shown(this.key, { limit: 500 })),
+      iconButton("refresh", "Reload", () => this.load()),
+      mayChange && iconButton("edit", "Rename key", () => this.editor.rename(moveTo)),
+      mayChange && iconButton("trash", "Delete key", () => this.editor.delete(() => moveTo(null)), { class: "icon risky" }),
+      iconButton("close", "Close", () => this.tab.show(null), { class: "icon close" }));
+  }
+
+  drawNotice(text) {
+    byId("value").replaceChildren(this.head(), make("p", { class: "empty" }, text));
+  }
+
+  // This runs each second, for the time to live.
+  drawFacts() {
+    if (!this.value) return;
+    const { type, length, memory, encoding } = this.value;
+    const left = this.deadline === null ? null : (this.deadline - Date.now()) / 1000;
+    const ttl = left === null ? "No expiry" : left > 0 ? duration(Math.ceil(left), 2) : "Expired";
+    update(this.facts, figures([
+      ["Length", counted(length, ...NOUNS[type])], ["Memory", size(memory)], ["Encoding", encoding],
+      ["TTL", this.mayChange ? make("button", { id: "ttl", title: "Change the time to live", onclick: () => this.editor.expire(left) }, ttl, icon("edit")) : ttl],
+    ]), !this.mayChange && make("span", { class: "pill", title: "Changes need the setting http.token" }, icon("lock"), "Read-only"));
+  }
+
+  draw(keepScroll) {
+    const scrolled = keepScroll ? byId("value").querySelector(".body")?.scrollTop : 0;
+    const focused = byId("value").contains(document.activeElement) && document.activeElement.ariaLabel;
+    const rows = this.value.page.rows.map((cells) => cells.map(cellOf));
+    const [tools, content] = this.value.type === "string" ? this.string(rows[0][0].bytes) : [this.tools(), [this.groups(), this.table(rows)]];
+    const body = make("div", { class: "body" }, content);
+    this.drawFacts();
+    byId("value").replaceChildren(this.head(), this.facts, make("div", { class: "tools" }, tools), body, this.pager(rows));
+    body.scrollTop = scrolled;
+    if (focused) byId("value").querySelector(`[aria-label="${CSS.escape(focused)}"]`)?.focus();
+  }
+
+  string(bytes) {
+    const { offset, next } = this.value.page;
+    const { buttons, text } = viewer(bytes, offset);
+    const edit = offset || next ? make("small", {}, `Only strings up to ${size(this.value.page_size)} can be edited here`)
+      : make("button", { id: "edit", onclick: () => this.editor.replace("string", { value: bytes }) }, icon("edit"), "Edit");
+    return [[buttons, this.mayChange && edit], text];
+  }
+
+  tools() {
+    const { type, reverse } = this.value;
+    const restart = (changes) => Object.assign(this, changes).load([""]);
+    const filter = make("input", { type: "search", value: this.filter, "aria-label": "Filter", placeholder: `Filter ${NOUNS[type][1]}`, spellcheck: "false", autocapitalize: "off",
+      oninput: () => filter.value || restart({ filter: "" }) });
+    const onsubmit = (event) => {
+      event.preventDefault();
+      restart({ filter: filter.value });
+    };
+    return [
+      ["hash", "set", "zset"].includes(type) && make("form", { onsubmit }, make("label", { class: "search" }, icon("search"), filter)),
+      ORDERS[type] && !this.filter ? make("div", { class: "segments", role: "group" }, segments(ORDERS[type], reverse, (value) => restart({ reverse: value }))) : null,
+      this.mayChange && make("button", { id: "edit", onclick: () => this.editor.add(type) }, icon("plus"), `Add ${NOUNS[type][0]}`),
+    ];
+  }
+
+  table(rows) {
+    const { type, page, field_ttls_ms: ttls } = this.value;
+    const withTtls = ttls.some((ttl) => ttl >= 0);
+    const text = "code wrap";
+    // For each type: its columns, the cells of a row, and the element that an edit names.
+    const [columns, cellsOf, elementOf] = {
+      list: [[["Index", "number soft"], ["Element", `${text} rest`]], ([value], index) => [count(page.offset + index), preview(value)],
+        ([value], index) => ({ name: `${page.offset + index}`, value: value.bytes })],
+      hash: [[["Field", `${text} field`], ["Value", `${text} rest`], ...(withTtls ? [["TTL", "number"]] : [])],
+        ([name, value], index) => [preview(name), preview(value), ...(withTtls ? [ttls[index] >= 0 ? duration(ttls[index] / 1000) : "–"] : [])],
+        ([name, value]) => ({ name: name.bytes, value: value?.bytes })],
+      set: [[["Member", `${text} rest`]], ([name]) => [preview(name)], ([name]) => ({ name: name.bytes })],
+      zset: [[["Score", "code number"], ["Member", `${text} rest`]], ([name, score]) => [score && isWhole(score) ? score.bytes : "–", preview(name)],
+        ([name, score]) => ({ name: name.bytes, value: score?.bytes })],
+      stream: [[["Entry", "code"], ["Fields", `${text} rest`]], streamEntry, ([id]) => ({ name: id.bytes })],
+    }[type];
+    const actions = (cells, index) => {
+      const element = elementOf(cells, index);
+      const editable = cells.every(isWhole) && !Object.values(element).includes(undefined);
+      return make("span", { class: "actions" },
+        editable && type !== "stream" && iconButton("edit", `Edit ${NOUNS[type][0]}`, () => this.editor.replace(type, element)),
+        isWhole(cells[0]) && iconButton("trash", `Remove ${NOUNS[type][0]}`, () => this.editor.remove(type, element), { class: "icon risky" }));
+    };
+    const empty = this.filter ? (page.next ? "No match on this page: the next one continues the search" : "No match") : `No ${NOUNS[type][1]}`;
+    return fill(make("table", { id: "elements" }), this.mayChange ? [...columns, ["", "buttons"]] : columns,
+      rows.map((cells, index) => [...cellsOf(cells, index), ...(this.mayChange ? [actions(cells, index)] : [])]), empty);
+  }
+
+  groups() {
+    const rows = this.value.groups.map((group) =>
+      [shown(atob(group.name), { limit: 80 }), count(group.consumers), count(group.pending), count(group.lag), atob(group["last-delivered-id"])]);
+    return rows.length > 0 && make("div", { id: "groups" }, fill(make("table"),
+      [["Consumer group", "code"], ["Consumers", "number"], ["Pending", "number"], ["Lag", "number"], ["Last delivered", "code rest"]], rows));
+  }
+
+  pager(rows) {
+    const { type, length, page, page_size: step } = this.value;
+    const { starts } = this;
+    const indexed = page.offset !== null;
+    const [one, many] = NOUNS[type];
+    const number = type === "string" ? rows[0][0].size : rows.length;
+    const isFirst = indexed ? page.offset === 0 : starts.length === 1;
+    const single = isFirst && !page.next;
+    const where = indexed ? `${sentence(many)} ${count(page.offset + 1)}–${count(page.offset + number)} of ${count(length)}`
+      : `Page ${starts.length} · ${count(number)} of ${counted(length, one, many)}`;
+    const previous = starts.length > 1 ? starts.slice(0, -1) : [`${Math.max(page.offset - step, 0)}`];
+    const turn = (name, disabled, to) => iconButton(name, `${sentence(name)} page`, () => this.load(to), { disabled });
+    return make("div", { class: "foot" },
+      make("span", {}, single && number === length ? counted(length, one, many) : where, !page.complete && make("span", { class: "reason" }, " · the rest is too large to show")),
+      !single && make("span", { class: "actions" }, turn("first", isFirst, [""]), turn("previous", isFirst, previous), turn("next", !page.next, [...starts, page.next]),
+        indexed && turn("last", !page.next, [`${Math.floor((length - 1) / step) * step}`])));
+  }
+}

@@ -1,0 +1,55 @@
+// Overview tab: what is wrong, the nodes, the leaders over time, and four charts.
+
+import { consoleOf, endpoint } from "/console/address.js";
+import { drawCharts, periodOf, reigns } from "/console/charts.js";
+import { sentence } from "/console/dialog.js";
+import { byId, dot, figures, make, update } from "/console/dom.js";
+import { drawFindings } from "/console/findings.js";
+import { count, duration, moment, short, size } from "/console/format.js";
+import { drawMigration } from "/console/migration.js";
+
+const ROLE_KINDS = { leader: "good", follower: "", unreachable: "bad" };
+
+export const rolePill = ({ role }) => make("span", { class: `pill ${ROLE_KINDS[role] ?? "warn"}` }, sentence(role));
+
+const brief = (number) => (number < 100_000 ? count(number) : short(number));
+
+function card(node, me) {
+  const { told } = node;
+  // Unreachable peers have cards of their own.
+  const reasons = told ? Object.entries(told.failing).filter(([check]) => check !== "peers").map(([, reason]) => reason) : [node.why];
+  return make("article", { class: "card node", "data-node": node.id, "data-role": node.role },
+    make("h2", {}, dot(node.colour),
+      node.id === me ? make("span", { title: "This node serves the page" }, node.id) : make("a", { href: consoleOf(node), title: `Open the console of ${node.id}` }, node.id),
+      make("small", {}, endpoint(node.host, node.port)), rolePill(node)),
+    told && figures([
+      ["Ops/s", brief(told.commands.per_second)],
+      ["Keys", brief(told.keys.reduce((sum, each) => sum + each.keys, 0))],
+      ["Memory", size(told.memory.used)],
+      ["Clients", brief(told.clients.connected)],
+      node.lag === null ? ["Term", count(told.raft.term)] : ["Lag", make("span", { title: "Log entries that the node lacks" }, brief(node.lag))],
+      ["Uptime", duration(told.uptime)],
+    ]),
+    reasons.map((reason) => make("p", { class: "reason" }, sentence(reason))));
+}
+
+function drawTimeline(state) {
+  const { from, to } = periodOf(state);
+  const share = (seconds) => `${((100 * seconds) / (to - from)).toFixed(2)}%`;
+  const blocks = reigns(state).filter((each) => each.to >= from && each.leader).map((each) => {
+    const left = Math.max(each.from, from);
+    const name = each.term === null ? each.leader : `${each.leader} · term ${each.term}`;
+    const colour = state.nodes.find((node) => node.id === each.leader)?.colour ?? "var(--soft)";
+    return make("span", { class: "reign", title: `${name}, from ${moment(each.from)}`, style: { "--colour": colour, left: share(left - from), width: share(each.to - left) } },
+      make("span", {}, name, make("small", {}, ` from ${moment(each.from)}`)));
+  });
+  update(byId("timeline"), blocks);
+}
+
+export function draw(state) {
+  drawFindings();
+  drawMigration(state.nodes);
+  update(byId("nodes"), state.nodes.map((node) => card(node, state.mine.id)));
+  drawTimeline(state);
+  drawCharts(state, "rates", "commits", "memory", "failures");
+}
