@@ -46,6 +46,7 @@ NIGHT = {
     "real nodes under kills, beside one Redis": (sys.executable, "-m", "tests.serial", "--minutes", "30"),
     "real nodes under faults": ("tools/chaos", "--minutes", "30"),
     "a large migration from Redis": (sys.executable, "-m", "tests.migration"),
+    "benchmarks, time limits and builds": ("tools/test", "-m", "nightly"),
     "planted bugs": ("tools/mutate",),
     "the whole suite with more and fresh examples": ("tools/test",),
     "every state of the disk in a power cut": ("tools/test", "tests/storage/test_power_cuts.py"),
@@ -131,8 +132,11 @@ def alone() -> list[str]:
 
 
 def whole_suite(pytest: Sequence[str]) -> list[list[str]]:
-    """Return the commands that run all tests."""
-    return [[*pytest, "-n", str(WORKERS), "-m", "not alone"], [*pytest, "-m", "alone", *alone()]]
+    """Return the commands that run all tests but the nightly ones."""
+    return [
+        [*pytest, "-n", str(WORKERS), "-m", "not alone and not nightly"],
+        [*pytest, "-m", "alone and not nightly", *alone()],
+    ]
 
 
 def measure_coverage(runner: Runner, words: list[str]) -> int:

@@ -29,7 +29,11 @@ def test_heavy_commands_cause_no_election(default_cluster: Cluster, name: str) -
 
 
 @pytest.mark.alone
-@pytest.mark.parametrize("stopped", [False, True], ids=["DEBUG SLEEP", "SIGSTOP"])
+@pytest.mark.parametrize(
+    "stopped",
+    # Behind a read it takes up to 3.7 s, so one split vote exceeds the limit.
+    [pytest.param(False, id="DEBUG SLEEP", marks=pytest.mark.nightly), pytest.param(True, id="SIGSTOP")],
+)
 def test_leader_with_a_blocked_event_loop_is_replaced(tmp_path: Path, stopped: bool) -> None:
     with Cluster(parent=tmp_path, settings=busy.SETTINGS) as cluster:
         leader = cluster.wait_for_leader()

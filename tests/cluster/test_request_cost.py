@@ -12,6 +12,7 @@ ROOT = Path(__file__).resolve().parents[2]
 
 
 @pytest.mark.alone
+@pytest.mark.nightly
 def test_no_request_has_become_more_expensive() -> None:
     # This runs in a process of its own: the nodes of a test check themselves, which costs time, too.
     command = [sys.executable, "-m", "bench.cost_check"]

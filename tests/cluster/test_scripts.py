@@ -185,6 +185,7 @@ def test_the_comprehensive_check_passes() -> None:
     assert ", 0 failed, 0 skipped" in done.stdout
 
 
+@pytest.mark.nightly
 def test_the_bench_measures_cost_failover_and_connections(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -83,6 +83,7 @@ def commit_of(release: Path) -> str:
     return run("git", "rev-parse", "HEAD", cwd=release)[:7]
 
 
+@pytest.mark.nightly
 def test_wheel_that_pip_builds_in_a_checkout_has_the_commit(release: Path, tmp_path: Path) -> None:
     run(sys.executable, "-m", "pip", "wheel", "--no-deps", "--wheel-dir", tmp_path, ".", cwd=release.parent)
     (wheel,) = tmp_path.glob("*.whl")

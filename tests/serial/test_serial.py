@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import random
 from collections.abc import Iterator
 from itertools import count
 from pathlib import Path
@@ -74,6 +73,5 @@ def test_what_one_redis_could_not_do_is_rejected(
 
 
 def test_real_nodes_under_kills_answer_as_one_redis(redis: Path) -> None:
-    seed = random.SystemRandom().randrange(1 << 40)
-    print(f"seed {seed}")
-    assert real_nodes.run(seed, 3, redis).compared > 0
+    """The nightly run has new seeds."""
+    assert real_nodes.run(380144062870, 3, redis).compared > 0

@@ -1,8 +1,7 @@
-"""Simulated runs with new seeds; see the docstring of the package."""
+"""Simulated runs with fixed seeds; the nightly run has new ones. See the docstring of the package."""
 
 from __future__ import annotations
 
-import random
 from dataclasses import replace
 
 import pytest
@@ -27,9 +26,8 @@ def test_lease_outlives_the_nodes_that_confirmed_it(seed: int) -> None:
     cluster.run()
 
 
-@pytest.mark.parametrize("number", range(100))
-def test_run(number: int) -> None:
-    seed = random.SystemRandom().randrange(1 << 40)
+@pytest.mark.parametrize("seed", range(100))
+def test_run(seed: int) -> None:
     try:
         Cluster(seed).run()
     except Exception as error:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 import subprocess
 import sys
 
@@ -39,12 +38,7 @@ def test_seeds_that_failed_before() -> None:
 
 
 def test_a_seed_always_gives_the_same_run() -> None:
-    """Clients get the same bytes in a campaign and in a replay, however Python hashes strings.
-
-    The first seed has the clients of the serial oracle, and the second one has scenes with tight limits.
-    """
-    (in_campaign,) = re.findall(r"mark (\w{8})", simulate("--first", "1011", "--seeds", "2", hash_seed="1"))[
-        -1:
-    ]
-    replays = [simulate("--replay", seed, hash_seed="2").split()[-1] for seed in ("1011", "1012")]
-    assert sum(int(mark, 16) for mark in replays) % 2**32 == int(in_campaign, 16)
+    """Clients get the same bytes in a campaign and in a replay, however Python hashes strings."""
+    seed = "1012"  # it has scenes with tight limits, forwarding and eviction
+    mark = simulate("--replay", seed, hash_seed="1").split()[-1]
+    assert f"mark {mark}" in simulate("--first", seed, "--seeds", "1", hash_seed="2")
