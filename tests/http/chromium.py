@@ -36,6 +36,9 @@ class Page:
                 PROGRAM, "--headless=new", "--no-sandbox", "--disable-gpu", "--remote-debugging-port=0",
                 "--disable-dev-shm-usage", "--no-first-run", "--disable-background-networking",
                 "--disable-extensions", "--hide-scrollbars", f"--user-data-dir={self._profile}",
+                # Otherwise each navigation starts a process, which costs more than the page.
+                "--disable-site-isolation-trials", "--renderer-process-limit=1",
+                "--disable-features=BackForwardCache,SpareRendererForSitePerProcess",
                 "about:blank",
             ],
             stderr=subprocess.PIPE, stdout=subprocess.DEVNULL, stdin=subprocess.DEVNULL, text=True,

@@ -162,16 +162,20 @@ def test_data_of_clients_is_never_markup(page: Page, node: Node, client: Client)
     assert client.call("EXISTS", key) == 1
 
 
-@pytest.mark.parametrize("value", [bytes(range(256)), "\ufeffa\r\nb".encode(), "C:\\new é 😀\n".encode()])
-def test_editor_keeps_all_other_bytes(page: Page, node: Node, client: Client, value: bytes) -> None:
+def test_editor_keeps_all_other_bytes(page: Page, node: Node, client: Client) -> None:
     key = b"\xff\x00&#%\\"
-    client.call("SET", key, value, "EX", 3_600)
+    client.call("SET", key, "", "EX", 3_600)
     deadline = client.call("PEXPIRETIME", key)
     page.log_in(url(node, "/keys#key=%FF%00%26%23%25%5C"), TOKEN)
-    page.click("#edit")
-    page.find("dialog textarea", then="it.value += '!'")
-    confirm(page)
-    assert (client.call("GET", key), client.call("PEXPIRETIME", key)) == (value + b"!", deadline)
+    page.find("#edit")
+    for value in (bytes(range(256)), "\ufeffa\r\nb".encode(), "C:\\new é 😀\n".encode()):
+        client.call("SET", key, value, "KEEPTTL")
+        page.click("[aria-label=Reload]")
+        page.find(".facts", f"Length{len(value)} bytes")
+        page.click("#edit")
+        page.find("dialog textarea", then="it.value += '!'")
+        confirm(page)
+        assert (client.call("GET", key), client.call("PEXPIRETIME", key)) == (value + b"!", deadline)
 
 
 def test_key_is_created_edited_expired_and_deleted(page: Page, node: Node, client: Client) -> None:
