@@ -286,3 +286,11 @@ def test_index_of_a_long_list_counts_when_it_may_be_built_again(leader: VirtualN
 )
 def test_costly_pattern_is_refused(leader: VirtualNode, command: str) -> None:
     assert "limits.max_read_work_ms" in leader.client().ask(f"{command} {'[^a]' * 50_000}")[0]
+
+
+def test_write_in_flight_does_not_pay_for_the_next_one(leader: VirtualNode, gauge: Gauge) -> None:
+    """The earlier write may be refused, or go to another database."""
+    client = leader.client()
+    assert [str(reply)[:4] for reply in ask(client, *[f"SETRANGE k {20 * MB} x"] * 2)] == ["-OOM"] * 2
+    ask(client, *(line for index in range(16) for line in (f"SELECT {index}", f"SETRANGE k {4 * MB} x")))
+    assert gauge.bytes() <= LIMIT + MARGIN

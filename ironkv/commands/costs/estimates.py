@@ -78,7 +78,8 @@ def _copying(length: int) -> int:
 def _padded(sizes: Sizes, key: bytes, end: int) -> Cost:
     """Return the cost of changing a string up to byte `end`. Strings are immutable, so it is copied."""
     value, growth = sizes.value(key), sizes.growth(key)
-    known = 0 if growth.bytes >= UNKNOWN else max(len(value) if type(value) is bytes else 0, growth.reach)
+    # What earlier writes pad does not count as present: they may be refused, or name another database.
+    known = len(value) if type(value) is bytes and growth.bytes < UNKNOWN else 0
     length = max(sizes.length(key), end)
     return Cost(_copying(length), max(0, end - known), 2 * length)
 
