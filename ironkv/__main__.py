@@ -146,7 +146,7 @@ def _fit_maxclients(settings: Settings) -> None:
 
 
 def _serve(settings: Settings) -> int:
-    from ironkv.node.crash_reporter import start_reporter
+    from ironkv.features.scripts.crash_reporter import start_reporter
 
     # A full collection visits every container of the state and would stop the event loop for hundreds of
     # milliseconds. Young garbage is still collected, and long-lived objects of this code form no cycles.
@@ -158,13 +158,13 @@ def _serve(settings: Settings) -> int:
     try:
         data_dir = Path(settings.node.data_dir)
         check_unlocked(data_dir)
-        script_watch = start_reporter(data_dir, settings.node.id)
+        script_activity = start_reporter(data_dir, settings.node.id)
         # Imported late, to keep the crash reporter's process small: it is a fork of this one.
         from ironkv.http.node_adapter import open_http
         from ironkv.node.node import Node
 
         with _free_ports(settings):
-            node = Node(settings, script_watch, open_http)  # locks the data directory
+            node = Node(settings, script_activity, open_http)  # locks the data directory
             with _pidfile(settings.node.pidfile):
                 uvloop.run(node.run())
     except (Fault, lmdb.Error) as fault:

@@ -10,6 +10,7 @@ The first three are Redis error replies: `str(error)` is the line without the le
 
 from __future__ import annotations
 
+import logging
 from typing import Final
 
 UNKNOWN: Final = "UNKNOWN leadership moved while this write was in flight: it may or may not have happened"
@@ -76,3 +77,9 @@ OUT_OF_MEMORY: Final = NoRoom("OOM command not allowed when used memory > 'maxme
 """Reply to commands that add data while the leader's memory is full."""
 MACHINE_IS_FULL: Final = NoRoom("OOM command not allowed: the leader's machine has too little free memory")
 """Reply to a write that the leader could not hold, whatever `maxmemory` is."""
+
+
+def internal_error(command: str, error: BaseException) -> CommandError:
+    """Log an unexpected exception in a command, and return the reply for the client."""
+    logging.getLogger("ironkv.commands").error("command %s failed", command, exc_info=error)
+    return CommandError("ERR internal error, see the node's log")

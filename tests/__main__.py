@@ -31,6 +31,7 @@ WORKERS = 5 * (os.cpu_count() or 1) // 2
 """More workers than cores, because most tests wait for timers, disks and elections."""
 QUICK = (
     "tests/commands", "tests/keyspace", "tests/raft", "tests/resp", "tests/scripting",
+    "tests/features/admin", "tests/features/cluster", "tests/snapshots",
     *(str(path.relative_to(ROOT)) for path in sorted(Path(__file__).parent.glob("test_*.py"))),
 )  # fmt: skip
 LONG = (

@@ -6,11 +6,12 @@ import gc
 import logging
 import os
 from collections.abc import Callable, Generator
+from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
 
-from tests import fork_server, hot_path_check
+from tests import fork_server
 
 # No deadlines: slowness of a busy machine is not a failure.
 settings.register_profile("local", deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -27,10 +28,10 @@ settings.load_profile(PROFILE)
 gc.set_threshold(50_000, 20, 20)
 
 fork_server.install()
-hot_path_check.install()
 
 SLOW = (
     "rdb", "sim", "members", "clients", "cluster", "cli", "chaos", "node", "http", "server",
+    "replication", "features",
     "storage", "deploy", "scripting",
 )  # fmt: skip
 """Folders with the longest tests. With several workers these tests run first: a long test at the end would
@@ -55,7 +56,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         shared = shared_by(item)
         if shared is not None:
             item.add_marker(pytest.mark.xdist_group(shared))
-    items.sort(key=lambda item: rank(item.path.parent.name))
+    items.sort(key=lambda item: rank(folder_of(item)))
 
 
 def pytest_collection_finish() -> None:
@@ -75,9 +76,14 @@ def shared_by(item: pytest.Item) -> str | None:
     """Return a name for what this test shares with others: its file, or a fixture of several files."""
     fixtures = item._fixtureinfo.name2fixturedefs  # type: ignore[attr-defined]
     ours = [f[-1] for name, f in fixtures.items() if f[-1].baseid.startswith("tests") and name not in CHEAP]
-    if item.path.parent.name not in SLOW or any(fixture.scope == "module" for fixture in ours):
+    if folder_of(item) not in SLOW or any(fixture.scope == "module" for fixture in ours):
         return f"{item.path.parent.name}/{item.path.stem}"
     return next((fixture.argname for fixture in ours if fixture.scope in ("package", "session")), None)
+
+
+def folder_of(item: pytest.Item) -> str:
+    """Return the folder directly below tests/ that has this test."""
+    return item.path.relative_to(Path(__file__).parent).parts[0]
 
 
 def rank(folder: str) -> int:

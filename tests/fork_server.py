@@ -170,12 +170,10 @@ def _enter(log: int, report: int, words: list[str], environment: dict[str, str],
 
 
 def main() -> None:
+    import ironkv.features.scripts.crash_reporter
     import ironkv.http.node_adapter
-    import ironkv.node.crash_reporter
     import ironkv.node.node  # noqa: F401
-    from tests import hot_path_check
 
-    hot_path_check.install()
     gc.collect()
     gc.freeze()
     module, *sys.argv[1:] = serve(socket.socket(fileno=0))

@@ -36,23 +36,25 @@ MAY_IMPORT: dict[str, set[str]] = {
     },
     "peers": {"errors", "message_pack", "raft.messages", "system.clock", "system.open_files", "system.tls"},
     "storage": {"errors", "histogram", "message_pack", "raft.configuration", "raft.messages"},
+    "snapshots": {"errors", "keyspace", "message_pack", "raft.configuration", "raft.messages", "storage"},
     "replication": {
-        "commands", "errors", "histogram", "keyspace", "message_pack", "peers", "raft", "resp",
-        "system.clock",
-    },
-    "snapshots": {
-        "errors", "keyspace", "message_pack", "raft.configuration", "raft.messages",
-        "replication.state_machine", "storage",
+        "__version__", "commands", "diagnosis.progress", "errors", "histogram", "keyspace", "message_pack",
+        "peers", "raft", "resp", "snapshots", "storage", "system.clock", "system.flush", "version",
     },
     "server": {
-        "commands", "errors", "histogram", "keyspace", "message_pack", "peers", "replication.deferred_reply",
-        "resp", "system.open_files", "system.tls",
+        "commands", "config.settings", "errors", "histogram", "keyspace", "replication", "resp",
+        "system.open_files", "system.tls",
+    },
+    "features": {
+        "commands", "config", "errors", "histogram", "keyspace", "migration", "peers", "raft", "rdb",
+        "replication", "resp", "server", "snapshots", "storage", "system", "version",
     },
     "migration": {"commands", "errors", "keyspace", "rdb", "resp"},
     "exit_status": set(),
     "diagnosis": {"storage.disk_space", "system.open_files", "system.tls"},
     "http": {
-        "commands", "config", "diagnosis", "errors", "keyspace", "resp", "system.open_files", "system.tls",
+        "commands", "config", "diagnosis", "errors", "features", "keyspace", "resp", "system.open_files",
+        "system.tls",
     },
     # These reach a node through its socket, as any client does, or its directory once it is stopped.
     "client": {"system.tls"},
@@ -70,9 +72,6 @@ CYCLE_MAX = 3
 """Maximum files that import each other, imports for types included."""
 PROTOCOL_MAX = 15
 """Maximum members of a protocol."""
-EXEMPT: set[str] = set()
-"""Packages and modules that may exceed these two limits."""
-EXEMPT |= {"server", "node", "replication", "features", "commands.session"}
 
 # Pure: no I/O, no clock, no awaiting. C code that only computes is allowed.
 PURE = (
@@ -218,10 +217,6 @@ def cycles(graph: Mapping[str, set[str]]) -> set[frozenset[str]]:
     }
 
 
-def is_exempt(name: str) -> bool:
-    return f"{name}.".startswith(tuple(f"ironkv.{each}." for each in EXEMPT))
-
-
 def test_imports_have_no_cycles() -> None:
     TopologicalSorter(import_graph(typing=False)).prepare()  # raises CycleError, which names the cycle
 
@@ -233,7 +228,7 @@ def test_cycles_are_found() -> None:
 
 def test_imports_for_types_form_only_small_cycles() -> None:
     """Files that import each other can only be understood together."""
-    graph = {name: found for name, found in import_graph(typing=True).items() if not is_exempt(name)}
+    graph = import_graph(typing=True)
     assert not [sorted(cycle) for cycle in cycles(graph) if len(cycle) > CYCLE_MAX]
 
 
@@ -263,7 +258,7 @@ def test_protocols_are_small() -> None:
         bases = [other for _, other in protocols if other.name in names and other is not protocol]
         return members_of(protocol).union(*map(all_members, bases))
 
-    sizes = {f"{name}.{node.name}": len(all_members(node)) for name, node in protocols if not is_exempt(name)}
+    sizes = {f"{name}.{node.name}": len(all_members(node)) for name, node in protocols}
     assert sizes
     assert not {name: size for name, size in sizes.items() if size > PROTOCOL_MAX}
 

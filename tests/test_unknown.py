@@ -40,7 +40,7 @@ def test_unknown_item_in_the_log_stops_the_node(item: Any) -> None:
 
 @pytest.mark.parametrize("effect", [[*SET, b"NEWER"], [b"LIBRARIES", 0, [], b"NEWER"]], ids=repr)
 def test_unknown_form_of_an_effect_makes_the_state_suspect(effect: list[Any]) -> None:
-    """The node then stops if a member runs another version (`tests/node/test_failed_effects.py`)."""
+    """The node then stops if a member runs another version (`tests/replication/test_failed_effects.py`)."""
     machine = StateMachine()
     machine.apply(Entry(1, 1, EntryKind.BATCH, entry_codec.encode(1, [[b"EFFECTS", [0, effect]]])))
     assert machine.suspect_index == 1

@@ -10,6 +10,7 @@ Reading order
     table, traits     the row, and how a request finds it
     strings/strings   typical handlers; every other type has a module or a folder like this
     arguments         parsers that the handlers share, with Redis's error texts
+    local             the rows of commands that need their client or the node; `ironkv.features` serves them
     registry          imports all handlers, which fills the table
     key_specs, fills  which keys a request uses, and which it fills for blocked clients
     bulk              runs of one command, applied at once

@@ -1,7 +1,7 @@
 """Blocking commands: BLPOP, BLMOVE, BZPOPMIN and others.
 
 A handler does what the command does where it must not wait: in the log, in a transaction, in a script.
-`server.blocking` does the waiting, and runs the same command again.
+`features.blocking` does the waiting, and runs the same command again.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from ironkv.resp.replies import NULL_ARRAY, Reply
 
 BUT_LAST: Final = (1, -2, 1)
 """Keys of BLPOP key [key ...] timeout."""
+UNBLOCKED: Final = "UNBLOCKED client unblocked via CLIENT UNBLOCK"
 
 
 def timeout_ms(text: bytes) -> int:

@@ -13,10 +13,9 @@ from importlib.resources import files
 from typing import Any, Final
 
 from ironkv.commands.containers import help_of
-from ironkv.commands.costs.meter import check_local
 from ironkv.commands.key_specs import key_specs, keys_and_uses, statuses
-from ironkv.commands.patterns import compile_ns, matcher
-from ironkv.commands.session import Session
+from ironkv.commands.local import declare
+from ironkv.commands.patterns import matcher
 from ironkv.commands.table import CATEGORIES, TABLE, Args, Command, Route, command, commands
 from ironkv.errors import CommandError, SyntaxFault
 from ironkv.resp.replies import Members, Reply
@@ -78,12 +77,12 @@ def named(name: bytes) -> Command | None:
 
 
 @command("COMMAND", -1, Route.LOCAL, "loading stale @connection +describes_node +harmless")
-def command_(session: Session, args: Args) -> Reply:
+def command_(client: object, args: Args) -> Reply:
     return [described(row) for row in commands()]
 
 
 @command("COMMAND|INFO", -2, Route.LOCAL, "loading stale @connection +harmless")
-def command_info(session: Session, args: Args) -> Reply:
+def command_info(client: object, args: Args) -> Reply:
     """COMMAND INFO [command-name [command-name ...]]."""
     rows: Iterable[Command | None] = commands() if len(args) == 2 else map(named, args[2:])
     return [None if row is None else described(row) for row in rows]
@@ -114,7 +113,7 @@ def _subcommands(row: Command) -> list[Command]:
 
 
 @command("COMMAND|DOCS", -2, Route.LOCAL, "loading stale @connection +harmless")
-def command_docs(session: Session, args: Args) -> Reply:
+def command_docs(client: object, args: Args) -> Reply:
     """COMMAND DOCS [command-name [command-name ...]]: the reply omits unknown names."""
     rows = commands() if len(args) == 2 else [row for row in map(named, args[2:]) if row is not None]
     return {row.lower_name.encode(): documented(row) for row in rows}
@@ -146,15 +145,16 @@ def _encoded(value: Any) -> Any:
 
 
 @command("COMMAND|COUNT", 2, Route.LOCAL, "loading stale @connection +harmless")
-def command_count(session: Session, args: Args) -> Reply:
+def command_count(client: object, args: Args) -> Reply:
     """COMMAND COUNT: a container and its subcommands count as one."""
     return len(commands())
 
 
-@command("COMMAND|LIST", -2, Route.LOCAL, "loading stale @connection +harmless")
-def command_list(session: Session, args: Args) -> Reply:
-    """COMMAND LIST [FILTERBY MODULE module-name | ACLCAT category | PATTERN pattern]."""
-    check_local(compile_ns(args[-1]), session.node.settings.limits.max_read_work_ms)
+declare("COMMAND|LIST", -2, "loading stale @connection +harmless")
+
+
+def listed(args: Args) -> list[bytes]:
+    """Return the reply to COMMAND LIST. Raises CommandError."""
     wanted = _filter(args[2:])
     rows = [row for top in commands() for row in (top, *_subcommands(top))]
     return [row.lower_name.encode() for row in rows if wanted(row)]
@@ -180,13 +180,13 @@ def _filter(words: Args) -> Callable[[Command], object]:
 
 
 @command("COMMAND|GETKEYS", -3, Route.LOCAL, "loading stale @connection")
-def command_getkeys(session: Session, args: Args) -> Reply:
+def command_getkeys(client: object, args: Args) -> Reply:
     """COMMAND GETKEYS command [arg ...]."""
     return [key for key, _ in _keys_of(args[2:])]
 
 
 @command("COMMAND|GETKEYSANDFLAGS", -3, Route.LOCAL, "loading stale @connection")
-def command_getkeysandflags(session: Session, args: Args) -> Reply:
+def command_getkeysandflags(client: object, args: Args) -> Reply:
     """COMMAND GETKEYSANDFLAGS command [arg ...]."""
     return [[key, statuses(uses)] for key, uses in _keys_of(args[2:])]
 
@@ -209,5 +209,5 @@ def _keys_of(request: Args) -> list[tuple[bytes, tuple[str, ...]]]:
 
 
 @command("COMMAND|HELP", 2, Route.LOCAL, "loading stale @connection +harmless")
-def command_help(session: Session, args: Args) -> Reply:
+def command_help(client: object, args: Args) -> Reply:
     return HELP

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from ironkv.commands.table import Args, Route, command
 from ironkv.errors import CommandError
 from ironkv.resp.quoting import c_text
@@ -21,11 +19,11 @@ def container(
 ) -> None:
     """Add a container with these `traits`, and its HELP with these `flags`. Other subcommands must follow."""
     lines = help_of(name, text)
-    command(name, -2, route, traits, secrets_from=secrets_from)(_not_called)
+    command(name, -2, route, traits, secrets_from=secrets_from)(not_called)
     command(f"{name}|HELP", 2, route, f"{flags} +harmless")(lambda *_: lines)
 
 
-def _not_called(*_: Any) -> Reply:
+def not_called(*_: object) -> Reply:
     raise AssertionError("the table calls the handler of a subcommand")
 
 

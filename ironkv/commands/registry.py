@@ -7,28 +7,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from ironkv.commands import blocking, command_info, hash_fields, hashes, pubsub, transactions  # noqa: F401
+from ironkv.commands import blocking, command_info, hash_fields, hashes, local, transactions  # noqa: F401
 from ironkv.commands.acl import acl  # noqa: F401
-from ironkv.commands.admin import (  # noqa: F401
-    backup,
-    config,
-    debug,
-    encoding_limits,
-    follow,
-    info,
-    latency,
-    lolwut,
-    memory,
-    modules,
-    persistence,
-    shutdown,
-    slowlog,
-    sync,
-)
-from ironkv.commands.client import client, client_list, connection, monitor, pause_unblock, tracking  # noqa: F401
-from ironkv.commands.cluster import cluster, raft, sentinel  # noqa: F401
+from ironkv.commands.admin import encoding_limits, follow, memory, modules  # noqa: F401
+from ironkv.commands.client import connection  # noqa: F401
 from ironkv.commands.geo import geo, geo_search  # noqa: F401
-from ironkv.commands.keys import dump_restore, expire, keys, object_info, scan, sort, wait  # noqa: F401
+from ironkv.commands.keys import dump_restore, expire, keys, object_info, scan, sort  # noqa: F401
 from ironkv.commands.lists import list_elements, lists  # noqa: F401
 from ironkv.commands.scripting import eval, fcall, function_libraries, refused_scripts  # noqa: F401
 from ironkv.commands.scripting.effects import EFFECTS, apply_effects

@@ -20,7 +20,8 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 from ironkv.commands.command_usage import Usage
 from ironkv.commands.traits import Traits
-from ironkv.errors import CommandError, Fault
+from ironkv.errors import OUT_OF_MEMORY, CommandError, Fault, NotAvailable
+from ironkv.keyspace import slots
 from ironkv.resp.quoting import c_text
 from ironkv.resp.replies import Reply
 
@@ -34,13 +35,10 @@ Args: TypeAlias = list[bytes]
 """A request as the client sent it, with the name first. Handlers must not change it, because it is logged."""
 
 Handler: TypeAlias = Callable[..., Reply]
-"""(Database, Args, now_ms) -> Reply for READ and WRITE, (Session, Args) -> Reply for LOCAL.
+"""(Database, Args, now_ms) -> Reply for READ and WRITE, (client, Args) -> Reply for LOCAL.
 
 A command that `runs_on_leader` or `runs_lua` also takes the keyword `context` (`scripting.redis_call`).
 """
-
-RunHandler: TypeAlias = Callable[[Any, Sequence[bytes], list[bytes], int], bool]
-"""(Database, keys, output, protocol) -> True if it answered for all keys, False if for none."""
 
 NoopCheck: TypeAlias = tuple[Callable[[Any, Sequence[Args]], int], Reply]
 """Finds no-op writes: (Database, requests) -> how many requests at the front are one; the reply to each."""
@@ -73,12 +71,14 @@ class Refused(bytes):
     """
 
     error: CommandError
+    request: Args
+    """The rejected request."""
 
     @classmethod
-    def because(cls, error: CommandError) -> Args:
+    def because(cls, error: CommandError, request: Args) -> Args:
         """Return a request to put in place of a rejected one."""
         name = cls()
-        name.error = error
+        name.error, name.request = error, request
         return [name]
 
 
@@ -153,7 +153,6 @@ class Command(Traits):
         "noop_args_min",
         "noop_check",
         "route",
-        "run",
         "secrets_from",
         "subcommands",
         "timed",
@@ -241,10 +240,8 @@ class Command(Traits):
         """WRITE: those of its keys that may grow."""
         self.key_bytes = 200 if "string" in self.acl_categories else 2_500 if "@stream" in words else 900
         """WRITE: memory in bytes of a key that it creates, without the arguments."""
-        self.run: RunHandler | None = None
-        """READ: answers a run of such requests at once (`run_of`)."""
         self.noop_check: NoopCheck | None = None
-        """WRITE: finds no-op writes (`server.noop_writes`)."""
+        """WRITE: finds no-op writes (`server.writes`)."""
         self.noop_args_min = 1 << 62
         """Minimum number of arguments of a no-op write, with the name."""
 
@@ -253,6 +250,10 @@ class Command(Traits):
         if self.name == "EXEC":
             return WrongArity(f"EXECABORT Transaction discarded because of: {complaint}", self.usage)
         return WrongArity(f"ERR {complaint}", self.usage)
+
+    def is_refused_for(self, no_room: NotAvailable | None) -> bool:
+        """Return whether a full disk or memory refuses it. A script is judged by its commands instead."""
+        return no_room is not None and self.adds_data and not (self.runs_lua and no_room is OUT_OF_MEMORY)
 
     def verify(self, args: Args, keyspace: Keyspace) -> None:
         """Check a write before it is logged. Raises CommandError."""
@@ -272,6 +273,14 @@ class Command(Traits):
             return self.find_keys(args)
         first, last, step = self.keys
         return args[first : (last if last > 0 else len(args) + last) + 1 : step] if first else ()
+
+    def slot_of(self, args: Args) -> int:
+        """Return the slot of the first key of a request, or 0 if it has none."""
+        try:
+            keys = self.key_args(args)
+        except CommandError:  # every node rejects the request with the same error
+            return 0
+        return slots.slot_of(keys[0]) if keys else 0
 
 
 def _categories(flags: frozenset[str], named: set[str]) -> frozenset[str]:
@@ -353,19 +362,6 @@ def command(
             TABLE[container].is_simple = False
         else:
             TABLE[container] = TABLE[container.lower()] = command
-        return handler
-
-    return enter
-
-
-def run_of(name: str) -> Callable[[RunHandler], RunHandler]:
-    """Add a function that answers a run of requests for one READ command at once.
-
-    A busy store mostly sees pipelines of GETs. One by one, half of their time goes into function calls.
-    """
-
-    def enter(handler: RunHandler) -> RunHandler:
-        TABLE[name.encode()].run = handler
         return handler
 
     return enter

@@ -26,8 +26,6 @@ class Traits:
     # -- order and state of a connection
     after_pending: bool = False
     """Whether it waits for all earlier replies: it changes the format of replies or needs earlier results."""
-    changes_guard: bool = False
-    """Whether it may change what the client is allowed to run, so later requests are checked anew."""
     changes_users: bool = False
     """WRITE: whether the reply waits until all reachable nodes have applied it."""
     needs_current_state: bool = False

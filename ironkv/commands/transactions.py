@@ -1,88 +1,74 @@
-"""Transaction commands: MULTI, EXEC, DISCARD, WATCH, UNWATCH.
+"""EXEC: runs the commands of a transaction, on every replica and on a draft.
 
-Between MULTI and EXEC, the server only queues requests (`server.transactions`). EXEC is one item of the log.
-So no crash and no change of leader can divide it, and no other command runs in between.
+Between MULTI and EXEC, the server only queues requests (`features.transactions`). EXEC is one item of the
+log. So no crash and no change of leader can divide it, and no other command runs in between.
 """
 
 from __future__ import annotations
 
-import logging
-from typing import Any, Final
+from abc import abstractmethod
+from collections.abc import Callable, Sequence
+from typing import Any, Final, TypeAlias
 
-from ironkv.commands.reply_future import WouldBlock
-from ironkv.commands.session import Session
-from ironkv.commands.table import (
-    ALL_KEYS,
-    TABLE,
-    Args,
-    Handler,
-    Route,
-    check_failed,
-    command,
-    logged_handler,
-)
-from ironkv.errors import CommandError, Fault
+from ironkv.commands.scripting.redis_call import Context
+from ironkv.commands.table import Args, Route, check_failed, command, command_named, logged_handler
+from ironkv.errors import CommandError, Fault, NoRoom, NotAvailable, ReplyError, internal_error
 from ironkv.keyspace.keyspace import Database, ExpiryNotLogged
-from ironkv.resp.replies import NULL_ARRAY, OK, Reply
+from ironkv.resp.replies import NULL_ARRAY, Reply
 
-log = logging.getLogger(__name__)
-
+EXEC: Final = b"EXEC"
 ABORTED: Final = "EXECABORT Transaction discarded because of"
 
 
-@command(
-    "MULTI",
-    1,
-    Route.LOCAL,
-    "noscript loading stale fast allow_busy @transaction +not_queued +needs_connection",
-)
-def multi(session: Session, args: Args) -> Reply:
-    session.begin()
-    return OK
+class Unlogged:
+    """Command of a transaction that changes nothing. Only the node that has the client knows of it."""
+
+    __slots__ = ()
+
+    needs_state = False
+    """Whether its reply depends on its place in the transaction."""
+
+    @abstractmethod
+    def answer(self, db: Database, now_ms: int, context: Context | None = None) -> Reply:
+        """Return its reply at this place of the transaction. A read may raise ExpiryNotLogged.
+
+        A transaction with a script runs with a `context`.
+        """
 
 
-@command(
-    "DISCARD",
-    1,
-    Route.LOCAL,
-    "noscript loading stale fast allow_busy @transaction +not_queued +aborts_multi +needs_connection",
-)
-def discard(session: Session, args: Args) -> Reply:
-    if session.queued < 0:
-        raise CommandError("ERR DISCARD without MULTI")
-    session.discard()
-    return OK
+Part: TypeAlias = Args | int | Unlogged
+"""A write, the index of the database for the following parts, or a command that is not logged."""
 
 
-@command(
-    "WATCH",
-    -2,
-    Route.LOCAL,
-    "noscript loading stale fast allow_busy @transaction "
-    "+after_pending +needs_leader +not_queued +needs_current_state +needs_connection",
-    keys=ALL_KEYS,
-    key_flags="RO",
-)
-def watch(session: Session, args: Args) -> Reply:
-    """WATCH key [key ...]."""
-    if session.queued >= 0:
-        raise CommandError("ERR WATCH inside MULTI is not allowed")
-    session.watch(args[1:])
-    return OK
+def aborted(reason: ReplyError) -> ReplyError:
+    """Return the reply to an EXEC that is refused as a whole. It says the same about a retry as `reason`."""
+    if str(reason).startswith(ABORTED):
+        return reason
+    kind = next((each for each in (NoRoom, NotAvailable) if isinstance(reason, each)), CommandError)
+    return kind(f"{ABORTED}: {reason}")
 
 
-@command("UNWATCH", 1, Route.LOCAL, "noscript loading stale fast allow_busy @transaction +needs_connection")
-def unwatch(session: Session, args: Args) -> Reply:
-    session.unwatch()
-    return OK
+def execute(
+    db: Database,
+    now_ms: int,
+    expires_at_ms: int,
+    parts: Sequence[Part],
+    run: Callable[[Database, Args | Unlogged, int], Reply],
+) -> Reply:
+    """Run a transaction, and return the reply of EXEC. `run` returns the reply to one of its commands.
 
-
-# -- execution
-
-
-def _without_multi(args: Args) -> None:
-    """Reject EXEC. The server runs this check only outside a transaction. Raises CommandError."""
-    raise CommandError("ERR EXEC without MULTI")
+    `expires_at_ms` is the earliest deadline of the watched keys, 0 if there is none. From that time on, the
+    transaction does nothing.
+    """
+    if expires_at_ms and expires_at_ms <= now_ms:
+        return NULL_ARRAY
+    replies: list[Reply] = []
+    for part in parts:
+        if isinstance(part, int):
+            db = db.keyspace.database(part)
+        else:
+            replies.append(run(db, part, now_ms))
+    return replies
 
 
 @command(
@@ -91,53 +77,34 @@ def _without_multi(args: Args) -> None:
     Route.WRITE,
     "noscript loading stale skip_slowlog @transaction "
     "+heavy +not_queued +needs_current_state +needs_connection",
-    check=_without_multi,
 )
 def exec_(db: Database, item: list[Any], now_ms: int) -> Reply:
-    """Apply a transaction, whose logged form is [EXEC, expires_at_ms, [item, ...]].
-
-    `expires_at_ms` is the earliest deadline of the watched keys, 0 if there is none. From that time on, the
-    transaction does nothing.
-
-    An item is a write, or the index of the database for the following items. On the node that replies to the
-    client, it may also be an object with a method `answer(db, now_ms)`: a read or a LOCAL command.
-    """
-    _, expires_at_ms, items = item
-    if expires_at_ms and expires_at_ms <= now_ms:
-        return NULL_ARRAY
-    replies: list[Reply] = []
-    for each in items:
-        if type(each) is list:
-            row = TABLE.get(each[0])
-            if row is None or row.subcommands or row.runs_on_leader:
-                handler = logged_handler(each)
-            else:
-                handler = row.timed
-            replies.append(attempt(handler, db, each, now_ms))
-            if isinstance(replies[-1], CommandError):
-                check_failed(each)
-        elif type(each) is int:
-            db = db.keyspace.database(each)
-        elif hasattr(each, "answer"):
-            replies.append(each.answer(db, now_ms))
-        else:
-            raise Fault(f"a transaction in the log holds a {type(each).__name__}: upgrade this node")
-    return replies
+    """Apply a transaction, whose logged form is [EXEC, expires_at_ms, [part, ...]]."""
+    _, expires_at_ms, parts = item
+    return execute(db, now_ms, expires_at_ms, parts, apply_part)
 
 
-def attempt(handler: Handler, db: Database, args: Args, now_ms: int) -> Reply:
-    """Return the reply to one command of a transaction, which may be an error.
+def apply_part(db: Database, part: Args | Unlogged, now_ms: int) -> Reply:
+    """Return the reply to one command of a committed transaction, which may be an error.
 
     Raises ExpiryNotLogged, and the errors that must stop the node.
     """
+    if type(part) is not list:
+        if isinstance(part, Unlogged):
+            return part.answer(db, now_ms)
+        raise Fault(f"a transaction in the log holds a {type(part).__name__}: upgrade this node")
+    known = command_named(part[0])
+    if known is None or known.subcommands or known.runs_on_leader:
+        handler = logged_handler(part)
+    else:
+        handler = known.timed
     try:
-        return handler(db, args, now_ms)
+        return handler(db, part, now_ms)
     except CommandError as error:
-        return error.with_traceback(None)
-    except WouldBlock:
-        return NULL_ARRAY
+        reply = error.with_traceback(None)
     except (ExpiryNotLogged, Fault, MemoryError, RecursionError):
         raise
-    except Exception:
-        log.exception("%r failed in a transaction", args[0])
-        return CommandError("ERR internal error, see the node's log")
+    except Exception as error:
+        reply = internal_error(repr(part[0]), error)
+    check_failed(part)
+    return reply

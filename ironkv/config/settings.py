@@ -31,7 +31,7 @@ from ironkv.config.validation import (
 )
 from ironkv.errors import IronKVError
 from ironkv.exit_status import NO_INPUT, USAGE
-from ironkv.system.tls import bind_addresses, is_loopback
+from ironkv.system.tls import Files, bind_addresses, is_loopback
 
 
 class ConfigError(IronKVError):
@@ -157,6 +157,11 @@ class TlsSection(Struct):
     auth_clients: Literal["no", "yes", "optional"] = "yes"
     min_version: Literal["TLSv1.2", "TLSv1.3"] = "TLSv1.2"
     cluster: bool = False
+
+    @property
+    def files(self) -> Files:
+        """Files and options of the TLS contexts. All ports use the same files."""
+        return Files(self.cert_file, self.key_file, self.ca_cert_file, self.auth_clients, self.min_version)
 
 
 class RaftSection(Struct):

@@ -7,15 +7,15 @@ import time
 from collections.abc import Awaitable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
-from ironkv.commands.admin import info_sections
 from ironkv.commands.admin.config_parameters import PARAMETERS, Password
-from ironkv.commands.admin.info import DEFAULT
 from ironkv.diagnosis import cluster_checks, host_checks
 from ironkv.diagnosis.findings import Finding, Level
 from ironkv.diagnosis.node_status import NodeStatus
+from ironkv.features.admin.info import DEFAULT, SECTIONS
+from ironkv.features.cluster.status import raft_status
 
 if TYPE_CHECKING:
-    from ironkv.commands.session import NodeView
+    from ironkv.node.node import Node
 
 PATH: Final = "/api/facts"
 COMPARED: Final = (*cluster_checks.PARAMETERS, *host_checks.PARAMETERS)
@@ -23,26 +23,26 @@ COMPARED: Final = (*cluster_checks.PARAMETERS, *host_checks.PARAMETERS)
 Facts = Mapping[str, Any]
 
 
-def facts_of(node: NodeView) -> dict[str, Any]:
+def facts_of(node: Node) -> dict[str, Any]:
     """Return the facts about this node that the checks need. Passwords are masked."""
     info = {
         name: str(value)
-        for section in info_sections.SECTIONS
+        for section in SECTIONS
         if section in DEFAULT or section == "host"
-        for name, value in info_sections.SECTIONS[section][1](node)
+        for name, value in node.features.info.fields(section)
     }
     return {
         "id": node.settings.node.id,
         "info": info,
         "config": {name: _value(name, node) for name in COMPARED},
-        "members": [dict(member) for member in node.raft_view()["nodes"]],
+        "members": [member._asdict() for member in raft_status(node.group).nodes],
     }
 
 
-def _value(name: str, node: NodeView) -> str:
+def _value(name: str, node: Node) -> str:
     parameter = PARAMETERS[name]
     if isinstance(parameter, Password):
-        return "***" if parameter.shown_to(node.accounts) else ""
+        return "***" if parameter.shown_to(node.features.authorizer.accounts) else ""
     return parameter.read(node.settings)
 
 

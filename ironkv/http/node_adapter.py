@@ -13,9 +13,9 @@ from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from ironkv.commands.cluster import raft
 from ironkv.commands.reply_future import ReplyFuture
 from ironkv.errors import ReplyError
+from ironkv.features.cluster import raft
 from ironkv.http import health
 from ironkv.http.findings import facts_of
 from ironkv.http.key_survey import KeySurvey
@@ -45,6 +45,7 @@ def open_http(node: Node, context: ssl.SSLContext | None) -> HttpServer | None:
     authority = node.settings.tls.ca_cert_file
     server = HttpServer(settings, NodeAdapter(node), context, authority)
     server.start()
+    node.features.hot_keys.start()
     log.info("console and metrics on port %d of %s", settings.port, settings.bind)
     return server
 
@@ -80,7 +81,7 @@ class NodeAdapter:
         return Path(self._node.settings.node.data_dir)
 
     def facts(self) -> dict[str, Any]:
-        return facts_of(self._node.view)
+        return facts_of(self._node)
 
     def run_command(self, words: list[bytes], database: int, client: str) -> Future[tuple[bytes, int]]:
         future: Future[tuple[bytes, int]] = Future()
@@ -100,9 +101,9 @@ class NodeAdapter:
 
     def console_data(self) -> dict[str, Any]:
         node = self._node
-        hottest, survey = node.dispatch.hot_keys.hottest(), self._survey
+        hottest, survey = node.features.hot_keys.hottest(), self._survey
         # The page shows the survey of the leader.
-        if node.replica.leading:
+        if node.group.leading:
             survey.scan_some(node.keyspace, [(db, key) for db, key, _ in hottest])
         slow = [
             {
@@ -112,7 +113,7 @@ class NodeAdapter:
                 "args": each.args,
                 "client": each.address,
             }
-            for each in islice(node.view.slow_log.entries, SLOW_MAX)
+            for each in islice(node.server.command_stats.slow_log.entries, SLOW_MAX)
         ]
         now = collect_stats(node)
         return {
@@ -126,8 +127,8 @@ class NodeAdapter:
             ],
             "surveyed": survey.progress,
             "hottest": [{"db": db, "key": key, "share": share} for db, key, share in hottest],
-            "history": list(node.stats.history),
-            "events": list(node.stats.events),
+            "history": list(node.group.stats.history),
+            "events": list(node.group.stats.events),
         }
 
     def change_members(self, words: list[str]) -> Future[str]:
@@ -138,7 +139,7 @@ class NodeAdapter:
 
         try:
             reply = raft.change_members(
-                self._node.view, [word.encode("utf-8", "surrogateescape") for word in words]
+                self._node.group, [word.encode("utf-8", "surrogateescape") for word in words]
             )
         except ReplyError as error:
             reply = error
@@ -149,8 +150,8 @@ class NodeAdapter:
         return future
 
     def is_open(self) -> bool:
-        return self._node.view.accounts.wide_open
+        return self._node.features.authorizer.accounts.wide_open
 
     def silent_s(self) -> float:
         """Return the seconds since the last timer. While the node loads, no timer runs: return 0 then."""
-        return 0.0 if self._node.replica.loading else time.monotonic() - self._node.view.now_s
+        return 0.0 if self._node.group.loading else time.monotonic() - self._node.group.cron.now_s

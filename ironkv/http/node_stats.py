@@ -9,9 +9,10 @@ import os
 import time
 from typing import TYPE_CHECKING, Any
 
-from ironkv.commands.admin.info_sections import loading_left_s, memory
 from ironkv.commands.table import every
 from ironkv.config.settings import http_port_of
+from ironkv.features.cluster.status import raft_status
+from ironkv.features.pubsub import Subscriptions
 
 if TYPE_CHECKING:
     from ironkv.node.node import Node
@@ -19,32 +20,33 @@ if TYPE_CHECKING:
 
 def collect_stats(node: Node) -> dict[str, Any]:
     """Return the node's stats. Units are seconds and bytes, unless a name says otherwise."""
-    view = node.view
-    commands_s, in_s, out_s = view.rates()
+    group, statistics, loaded = node.group, node.server.statistics, node.group.persistence.progress
+    commands_s, in_s, out_s = statistics.rates()
     return {
         "id": node.settings.node.id,
-        "version": view.version,
-        "run_id": view.run_id,
+        "version": node.features.info.version,
+        "run_id": node.server.run_id,
         "pid": os.getpid(),
         "time": time.time(),
-        "uptime": view.monotonic() - view.started,
+        "uptime": node.features.info.uptime_s,
         "cluster": node.settings.cluster.name if node.settings.cluster.enabled else None,
-        "loading": node.replica.loading,
-        "recovered": view.recovered,
-        "loading_left_s": loading_left_s(view),
-        "recovery_seconds": view.recovery_s,
+        "loading": node.group.loading,
+        "recovered": loaded.share,
+        "loading_left_s": loaded.left_s,
+        "recovery_seconds": loaded.took_s,
         "stopping": node.stopping,
         "raft": _raft(node),
         "nodes": _nodes(node),
         "clients": _clients(node),
         "limited": _limited(node),
         "relayed": forwarded(node),
-        "commands": {"processed": view.commands_processed, "per_second": commands_s},
+        "commands": {"processed": statistics.commands_processed, "per_second": commands_s},
         "recent": _recent(node),
         "calls": _calls(),
-        "errors": dict(view.errors),
+        "errors": dict(statistics.errors),
         "network": {
-            "in": view.bytes_in, "out": view.bytes_out, "in_per_second": in_s, "out_per_second": out_s
+            "in": statistics.bytes_in, "out": statistics.bytes_out,
+            "in_per_second": in_s, "out_per_second": out_s,
         },
         "memory": _memory(node),
         "keys": [
@@ -55,8 +57,8 @@ def collect_stats(node: Node) -> dict[str, Any]:
         "misses": node.keyspace.misses,
         "expired": node.keyspace.expired,
         "evicted": node.keyspace.evicted,
-        "journal": dict(view.journal_view()),
-        "snapshot": dict(view.snapshot_view()),
+        "journal": {**group.persistence.journal.view(), "loading": group.loading},
+        "snapshot": _snapshot(node),
         "migration": _migration(node),
         "histograms": _histograms(node),
     }  # fmt: skip
@@ -64,7 +66,7 @@ def collect_stats(node: Node) -> dict[str, Any]:
 
 def _recent(node: Node) -> dict[str, int]:
     """Return the load of the last 30 s: mean commands/s, and the commit latency in microseconds."""
-    history = list(node.stats.history)[-30:]
+    history = list(node.group.stats.history)[-30:]
     rates, medians, worsts = (
         zip(*(row[1:] for row in history), strict=True) if history else ((0,), (0,), (0,))
     )
@@ -76,74 +78,74 @@ def _recent(node: Node) -> dict[str, int]:
 
 
 def _raft(node: Node) -> dict[str, Any]:
-    meter = node.stats
+    meter = node.group.stats
     seen = {
         name: value
-        for name, value in node.view.raft_view().items()
+        for name, value in raft_status(node.group)._asdict().items()
         if name not in ("nodes", "leader_address")
     }
     return {
         **seen,
-        "durable": node.driver.core.durable_index if not node.replica.loading else seen["last_index"],
+        "durable": node.group.driver.core.durable_index if not node.group.loading else seen["last_index"],
         "elections": meter.elections,
         "elections_won": meter.elections_won,
         "leader_changes": meter.leader_changes,
         "proposals": meter.proposals,
         "proposals_refused": meter.proposals_refused,
-        "in_flight_bytes": node.proposals.bytes,
-        "lease": not node.replica.loading and node.replica.is_current(),
+        "in_flight_bytes": node.group.proposals.in_flight.bytes,
+        "lease": not node.group.loading and node.group.has_lease(),
     }
 
 
 def _nodes(node: Node) -> list[dict[str, Any]]:
     """Return the members. On the leader, `lag` is the number of entries that a member lacks on disk."""
-    raft = node.view.raft_view()
+    raft = raft_status(node.group)
     ports = {member.id: member.http_port for member in node.settings.cluster.nodes}
     ports[node.settings.node.id] = node.settings.http.port
-    peers = node.address_book.peers
+    peers = node.group.address_book.peers
     return [
         {
-            **member,
+            **member._asdict(),
             # `host` may be an announced address, which only clients can reach.
-            "peer_host": peers.get(member["id"], (member["host"],))[0],
-            "http_port": ports.get(member["id"]) or http_port_of(member["port"]),
-            "lag": None if member["match"] is None else raft["last_index"] - member["match"],
+            "peer_host": peers.get(member.id, (member.host,))[0],
+            "http_port": ports.get(member.id) or http_port_of(member.port),
+            "lag": None if member.match is None else raft.last_index - member.match,
         }
-        for member in raft["nodes"]
+        for member in raft.nodes
     ]
 
 
 def _calls() -> dict[str, dict[str, Any]]:
     """Return the calls of each command: counts by outcome, and cumulative buckets in microseconds."""
     return {
-        row.lower_name: {
-            "calls": row.usage.count,
-            "seconds": row.usage.ns / 1e9,
-            "rejected": row.usage.rejected,
-            "failed": row.usage.failed,
-            "shared": row.usage.shared,
-            "buckets": list(row.usage.doublings()),
+        command.lower_name: {
+            "calls": command.usage.count,
+            "seconds": command.usage.ns / 1e9,
+            "rejected": command.usage.rejected,
+            "failed": command.usage.failed,
+            "shared": command.usage.shared,
+            "buckets": list(command.usage.doublings()),
         }
-        for row in every()
-        if row.usage.counts or row.usage.rejected or row.usage.failed
+        for command in every()
+        if command.usage.counts or command.usage.rejected or command.usage.failed
     }
 
 
 def _clients(node: Node) -> dict[str, int]:
-    view, sessions = node.view, node.dispatch.connections.values()
+    statistics, clients = node.server.statistics, node.server.clients.by_id.values()
     return {
-        "connected": len(sessions),
+        "connected": len(clients),
         "most": node.settings.limits.maxclients,
-        "blocked": sum(each.blocked for each in sessions),
-        "subscribed": sum(each.subscriptions is not None for each in sessions),
-        "received": view.connections_received,
-        "rejected": view.connections_rejected,
+        "blocked": sum(each.blocked for each in clients),
+        "subscribed": sum(each.state(Subscriptions) is not None for each in clients),
+        "received": statistics.connections_received,
+        "rejected": statistics.connections_rejected,
     }
 
 
 def _limited(node: Node) -> dict[str, Any]:
     """Return rate limits (0: none), refused requests, and the number of tracked addresses and users."""
-    rates = node.dispatch.rates
+    rates = node.features.rate_limits
     return {
         "rates": rates.rates._asdict(),
         "commands": dict(rates.limited),
@@ -154,7 +156,7 @@ def _limited(node: Node) -> dict[str, Any]:
 
 def forwarded(node: Node) -> dict[str, int]:
     """Return counts of forwarded requests, and of sessions here for other nodes' clients."""
-    forwarding, here = node.dispatch.forwarding, len(node.dispatch.forwarded)
+    forwarding, here = node.features.forwarding, len(node.features.forwarded)
     if forwarding is None:
         return {"sessions": 0, "waiting": 0, "requests": 0, "unknown": 0, "sessions_here": here}
     return {
@@ -167,13 +169,30 @@ def forwarded(node: Node) -> dict[str, int]:
 
 
 def _memory(node: Node) -> dict[str, Any]:
-    seen = dict(memory(node.view))
+    usage = node.features.memory.usage()
     return {
-        "used": seen["used_memory"],
-        "resident": seen["used_memory_rss"],
-        "peak": seen["used_memory_peak"],
-        "limit": seen["maxmemory"],
-        "full": node.view.memory_full,
+        "used": usage.used,
+        "resident": usage.resident,
+        "peak": usage.peak,
+        "limit": node.settings.limits.maxmemory,
+        "full": node.features.memory.is_full,
+    }
+
+
+def _snapshot(node: Node) -> dict[str, Any]:
+    """Return the state of the snapshots, and of the comparisons between replicas."""
+    group, comparison = node.group, node.features.comparison
+    status = group.persistence.status()._asdict()
+    return {
+        "index": status.pop("newest_index"),
+        **status,
+        "suspect": group.is_suspect,
+        "refetching": group.persistence.refetching.active,
+        "failed_effects": group.machine.failed_effects,
+        "difference": comparison.remark,
+        "differing": len(comparison.differing),
+        "differences": comparison.differences,
+        "equal_index": comparison.equal_index,
     }
 
 
@@ -182,21 +201,21 @@ def _migration(node: Node) -> dict[str, Any] | None:
     state = node.keyspace.migration
     if state is None:
         return None
-    phase = state.phase.name.lower()
+    phase, progress = state.phase.name.lower(), node.features.migration.progress()
     return {
         "source": state.address, "phase": phase, "keys": state.keys, "error": state.error,
-        **node.view.migration_view(),
+        **(progress._asdict() if progress else {}),
     }  # fmt: skip
 
 
 def _histograms(node: Node) -> dict[str, dict[str, Any]]:
-    meter = node.stats
+    meter = node.group.stats
     return {
         name: {"sum": histogram.total, "buckets": list(histogram.doublings())}
         for name, histogram in (
             ("commit_us", meter.commits),
             ("apply_us", meter.applies),
-            ("journal_us", node.persistence.writer.took),
+            ("journal_us", node.group.persistence.writer.took),
             ("loop_late_us", meter.loop_lag),
             ("batch_commands", meter.batches),
         )

@@ -4,7 +4,7 @@
     memory     the memory that a part of the stream may need
     source     the connection to the source, in a thread: handshake, transfer of all keys, stream
 
-`node.redis_follower` starts the connection on the leader, logs its parts, and reports the progress. The state
+`features.migration` starts the connection on the leader, logs its parts, and reports the progress. The state
 is `keyspace.migration`. `commands.admin.follow` holds the commands and applies the parts.
 See docs/decisions/0027-migration.md.
 """

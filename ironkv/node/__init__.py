@@ -1,0 +1,7 @@
+"""Node: builds the parts of one server process, starts them, and stops them in reverse. It does nothing else.
+
+A node takes part in elections only after it has recovered its state. When it stops, it first hands over
+leadership and answers what is in flight.
+
+Read `node`, `features` (the list of all features and gates), `ports`, then `hand_over` and `join`.
+"""

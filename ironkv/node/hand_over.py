@@ -12,7 +12,8 @@ from ironkv.errors import NotAvailable
 from ironkv.raft.messages import Role
 
 if TYPE_CHECKING:
-    from ironkv.node.replica import LocalReplica
+    from ironkv.node.features import Features
+    from ironkv.replication.group import Group
 
 log = logging.getLogger(__name__)
 
@@ -22,34 +23,36 @@ REDIRECT_S: Final = 0.1
 """Seconds in which a node redirects its clients before it closes their connections."""
 
 
-async def hand_over(replica: LocalReplica) -> None:
+async def hand_over(group: Group, features: Features) -> None:
     """Hand over. The node accepts no new clients any more."""
-    replica.end_script(force=True)
-    driver, forwarded, pause = replica.driver, replica.dispatch.forwarded, replica.dispatch.client_pause
-    forwarded.leave(replica.reachable())
-    await wait_until(replica, lambda: forwarded.settled)
-    await wait_until(replica, lambda: not driver.transferring)  # an operator's transfer, which may fail
-    if driver.core.role is Role.LEADER and replica.links.peers:
+    group.end_hold(group.redirects.not_leader())
+    driver, forwarded, pause = group.driver, features.forwarded, features.pause
+    forwarded.leave()
+    await wait_until(group, lambda: forwarded.settled)
+    await wait_until(group, lambda: not driver.transferring)  # an operator's transfer, which may fail
+    if driver.core.role is Role.LEADER and group.links.peers:
         try:
             driver.transfer()
         except NotAvailable as error:
             log.info("%s", str(error).removeprefix("ERR "))
         else:
-            await wait_until(replica, lambda: not driver.leading)
-            await wait_until(replica, lambda: driver.core.leader is not None)
+            await wait_until(group, lambda: not driver.leading)
+            await wait_until(group, lambda: driver.core.leader is not None)
             # A client that was just answered may send again. It needs the new leader's address.
             await asyncio.sleep(REDIRECT_S)
-    if replica.redirects.send_away():
+    if features.announcements.send_away():
         await asyncio.sleep(REDIRECT_S)
     # Clients with paused writes get the new leader's address. Without a reply, the outcome would be unknown.
-    await wait_until(replica, lambda: not pause.holding and replica.proposals.idle and forwarded.idle)
+    await wait_until(group, lambda: not pause.is_transferring and group.proposals.idle and forwarded.idle)
 
 
-async def wait_until(replica: LocalReplica, reached: Callable[[], bool]) -> None:
+async def wait_until(group: Group, reached: Callable[[], bool]) -> None:
     """Wait until `reached` returns True, at most `DRAIN_S`."""
-    worked = replica.worked = asyncio.Event()
+    worked = asyncio.Event()
+    group.events.flush.subscribe(worked.set)
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(DRAIN_S):
             while not reached():
                 worked.clear()
                 await worked.wait()
+    group.events.flush.unsubscribe(worked.set)

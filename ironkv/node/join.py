@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Any, Final
 from ironkv.client.access import Access
 from ironkv.client.connection import ErrorReply, ProtocolFault, mapped, maps
 from ironkv.errors import Fault
-from ironkv.node.ports import files
 from ironkv.raft.configuration import Address, Configuration
 from ironkv.system import tls
 
@@ -109,6 +108,6 @@ def _access(settings: Settings) -> Access:
     """
     host, _, port = settings.cluster.join.rpartition(":")
     encrypted = settings.tls.port == settings.server.port
-    context = tls.client_context(files(settings.tls)) if encrypted else None
+    context = tls.client_context(settings.tls.files) if encrypted else None
     password = settings.server.requirepass or None
     return Access(host.strip("[]"), int(port), password=password, context=context)

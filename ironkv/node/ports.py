@@ -22,10 +22,9 @@ from ironkv.system import tls
 from ironkv.system.process_info import port_holder
 
 if TYPE_CHECKING:
-    from ironkv.config.settings import ClusterSection, Settings, TlsSection
-    from ironkv.node.view import View
+    from ironkv.config.settings import ClusterSection
     from ironkv.peers.links import Links
-    from ironkv.server.dispatch import Dispatch
+    from ironkv.server.server import Server
 
 log = logging.getLogger(__name__)
 
@@ -93,13 +92,6 @@ def listen_unix(path: str, mode: int) -> socket.socket:
     return sock
 
 
-def files(section: TlsSection) -> tls.Files:
-    """Return the TLS files and options of the client port. The HTTP port uses the same files."""
-    return tls.Files(
-        section.cert_file, section.key_file, section.ca_cert_file, section.auth_clients, section.min_version
-    )
-
-
 class HttpPort(Protocol):
     """HTTP server of this node."""
 
@@ -112,9 +104,9 @@ class HttpPort(Protocol):
 class Ports:
     """Ports of a node. SIGHUP and CONFIG SET reload their certificates."""
 
-    def __init__(self, settings: Settings, view: View, dispatch: Dispatch) -> None:
-        self._settings = settings
-        self._dispatch = dispatch
+    def __init__(self, server: Server) -> None:
+        self._settings = server.settings
+        self._server = server
         self._plain: Listener | None = None
         self._encrypted: Listener | None = None
         self._unix: Listener | None = None
@@ -123,8 +115,7 @@ class Ports:
         self._links: Links | None = None
         self.http: HttpPort | None = None
         self._renewing: set[asyncio.Task[None]] = set()
-        for name in CERTIFICATES:
-            view.on_setting(name, self.reload_certificates)
+        server.live_settings.on_change(self.reload_certificates, *CERTIFICATES)
 
     async def open_cluster_port(self, links: Links) -> None:
         """Open the port for other nodes. Raises OSError or Fault."""
@@ -152,12 +143,12 @@ class Ports:
         if only_tls:
             self._encrypted = plain
         elif context is not None:
-            self._encrypted = Listener(self._dispatch)
+            self._encrypted = Listener(self._server)
             encrypted = await self._open("tls.port", self._encrypted.open, context)
             log.info("accepting TLS on %s", " ".join(encrypted))
         if server.unixsocket:
             sock = listen_unix(server.unixsocket, int(server.unixsocketperm, 8))
-            self._unix = Listener(self._dispatch)
+            self._unix = Listener(self._server)
             await self._unix.adopt(sock)
             opened.append(server.unixsocket)
         self.addresses = " ".join(opened)
@@ -220,7 +211,7 @@ class Ports:
 
     def _checked(self, make: tls.Maker) -> ssl.SSLContext:
         try:
-            return make(files(self._settings.tls))
+            return make(self._settings.tls.files)
         except tls.TlsError as error:
             raise Fault(str(error)) from error.__cause__
 

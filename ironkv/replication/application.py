@@ -1,7 +1,7 @@
 """Application: the one set of rules by which the items of an entry change a keyspace.
 
 The leader, the followers, the replay after a restart and the offline tools use it through `StateMachine`. The
-leader also uses it on a draft, for the writes in front of a script (`replication.preparation`).
+leader also uses it on a draft, for the writes in front of a run (`replication.preparation`).
 
 A result depends only on the keyspace and on the entry, never on the settings of a node.
 """
@@ -9,24 +9,22 @@ A result depends only on the keyspace and on the entry, never on the settings of
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping
-from typing import Any
+from collections.abc import Mapping, Sequence
+from typing import Any, Final, cast
 
 from ironkv.commands.admin.follow import read_only
 from ironkv.commands.bulk import RUN_MIN, runs
 from ironkv.commands.scripting.effects import EffectsFailed
-from ironkv.commands.table import Handler, check_failed, logged_handler
+from ironkv.commands.table import Args, Handler, check_failed, logged_handler
 from ironkv.errors import CommandError, Fault
 from ironkv.keyspace import encoding_limits
 from ironkv.keyspace.keyspace import Keyspace
+from ironkv.replication.items import Item
 from ironkv.resp.replies import Reply
 
 log = logging.getLogger(__name__)
 
-
-def no_deferred_replies(item: Any) -> Reply:
-    """Raise Fault: a decoded entry holds only commands and indexes of databases."""
-    raise Fault(f"an entry holds a {type(item).__name__} where a command belongs: upgrade this node")
+_NO_COMMAND: Final = "an entry holds a {} where a command belongs: upgrade this node"
 
 
 class Application:
@@ -47,18 +45,18 @@ class Application:
         self.failed_effects = 0
         """Number of effects that have failed, although they had succeeded on the leader's draft."""
 
-    def apply(self, items: list[Any], answer: Callable[[Any], Reply] = no_deferred_replies) -> None:
-        """Apply items in order, beginning in database 0. Raises Fault.
+    def apply(self, items: Sequence[object]) -> None:
+        """Apply the items of a batch or of a decoded entry in order, beginning in database 0. Raises Fault.
 
-        The leader may have put other items between the writes, such as reads that must see them
-        (`replication.proposals`). `answer` computes the replies to those.
+        The leader applies the same write for an `Item` that its followers find in the entry.
         """
         keyspace, find_handler, now_ms = self._keyspace, self._find_handler, self._now_ms
         database, replies = keyspace.database(0), self.replies
+        untyped = cast("list[Any]", items)  # a decoded entry may hold anything
         append = replies.append
         keyspace.applying, encoding_limits.active = True, keyspace.encoding_limits
         try:
-            for calls, together in runs(items) if len(items) >= RUN_MIN else [(items, None)]:
+            for calls, together in runs(untyped) if len(items) >= RUN_MIN else [(untyped, None)]:
                 if together is not None and keyspace.listener is None and not self._follows:
                     try:
                         replies += together(database, calls)
@@ -68,19 +66,27 @@ class Application:
                     except Exception as error:  # partly applied, and replicas may differ
                         raise self._fault(error) from error
                 for item in calls:
+                    write = item
                     try:
                         if type(item) is list:
                             append((find_handler(item[0]) or logged_handler(item))(database, item, now_ms))
                         elif type(item) is int:
                             database = keyspace.database(item)
+                        elif not isinstance(item, Item):
+                            raise Fault(_NO_COMMAND.format(type(item).__name__))
+                        elif (write := item.write) is None:
+                            append(item.reply(None))
                         else:
-                            append(answer(item))
+                            args = cast("Args", write)
+                            handler = find_handler(args[0]) or logged_handler(args)
+                            result, write = handler(database, write, now_ms), None
+                            append(item.reply(result))
                     except Exception as error:
-                        append(self._failed(item, error))
+                        append(self._failed(write, error))
         finally:
             keyspace.applying, encoding_limits.active = False, encoding_limits.DEFAULT
 
-    def _failed(self, item: Any, error: Exception) -> Reply:
+    def _failed(self, item: object, error: Exception) -> Reply:
         """Return the reply to an item that has raised an exception. Raises Fault if the node must stop."""
         if isinstance(error, Fault):
             raise error

@@ -2,24 +2,37 @@
 
 A batch only moves forward through the states of `BatchState`. It takes writes only while it is open, and only
 at its end. Nothing is computed from it before it is sealed. So no write can join, overtake or leave a batch
-after a script, a WATCH check or a timestamp has relied on its contents.
+after a run, a decision or a timestamp has relied on its contents.
 
 Deferred replies are not logged and change nothing. They may join the end of a batch until it is resolved.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from enum import IntEnum
 from math import inf
-from typing import Any, Protocol
+from typing import TypeAlias
 
 from ironkv.commands.costs.model import Growths, cost_of_request
-from ironkv.commands.scripting.effects import EFFECTS, EVICTIONS
-from ironkv.commands.table import TABLE, find
-from ironkv.replication import entry_codec as codec
-from ironkv.replication.deferred_reply import DeferredReply, Outcome, ReplyReceiver, ScriptRequest
+from ironkv.commands.table import Args, find
+from ironkv.replication.items import (
+    BatchItem,
+    Deferred,
+    Item,
+    KnownReply,
+    NeedsState,
+    Prepared,
+    Transaction,
+    commands_of,
+)
 from ironkv.resp.replies import Reply
+
+Decision: TypeAlias = Callable[[], Reply]
+"""Returns the reply to an item that must not be logged, else None. This is how WATCH ends a transaction.
+
+It is called once, after all earlier entries are applied.
+"""
 
 
 class BatchState(IntEnum):
@@ -30,13 +43,13 @@ class BatchState(IntEnum):
     SEALED = 1
     """It takes no further writes, and nothing was computed from it yet."""
     RUNNING = 2
-    """Its scripts run, perhaps in a thread."""
+    """Its items run on a draft, perhaps in a thread."""
     PREPARED = 3
-    """Its WATCH check is made and its scripts have run."""
+    """Its decision is made and its items have run."""
     CONFIRMING = 4
     """It has nothing to log, and waits for a ReadIndex round."""
     CONFIRMED = 5
-    """It has nothing to log, and the state that its scripts have read is known to be current."""
+    """It has nothing to log, and the state that its runs have read is known to be current."""
     PROPOSED = 6
     """It is an entry of the log."""
 
@@ -44,18 +57,29 @@ class BatchState(IntEnum):
 OPEN, SEALED, RUNNING, PREPARED, CONFIRMING, CONFIRMED, PROPOSED = BatchState
 
 
-class Decision(Protocol):
-    """WATCH check: decides whether a transaction is executed."""
+class ReplyReceiver:
+    """Receiver of the replies to items. This class itself only counts them."""
 
-    def refusal(self) -> Reply | None:
-        """Return the reply to a transaction that must not be executed, else None.
+    __slots__ = ("batch", "pending")
 
-        It is called once, after all earlier entries are applied.
-        """
+    def __init__(self) -> None:
+        self.batch: Batch | None = None
+        """Newest batch with an item of this receiver. It is unresolved while `pending` is not 0."""
+        self.pending = 0
+        """Number of replies that batches still owe to this receiver."""
+
+    @property
+    def origin(self) -> ReplyReceiver:
+        """Receiver on whose behalf this one waits."""
+        return self
+
+    def deliver(self, replies: list[Reply]) -> None:
+        """Take the next owed replies, in order."""
+        self.pending -= len(replies)
 
 
 class Batch:
-    """Batch of commands for one entry. `items` has writes, database numbers, deferred replies and scripts."""
+    """Items for one entry (`replication.items`), and the receivers of their replies."""
 
     __slots__ = (
         "began_ms",
@@ -64,7 +88,6 @@ class Batch:
         "database",
         "deadline",
         "decision",
-        "deferred_replies",
         "examined",
         "growths",
         "index",
@@ -74,16 +97,17 @@ class Batch:
         "name",
         "owners",
         "replies",
-        "scripts",
         "stamp_ms",
         "state",
         "term",
         "ticks",
+        "typed",
+        "unprepared",
         "work",
     )
 
     def __init__(self) -> None:
-        self.items: list[Any] = []
+        self.items: list[BatchItem] = []
         self.name: bytes | None = None
         """Name of the command if all calls are of the same one, else None."""
         self.owners: list[ReplyReceiver] = []
@@ -93,7 +117,8 @@ class Batch:
         A pipeline's writes come in runs.
         """
         self.database = 0
-        self.deferred_replies = 0
+        self.typed = 0
+        """Number of instances of `Item`. Without any, the items are logged as they are."""
         self.bytes = 0
         self.work = self.memory = 0
         """Estimated nanoseconds and bytes that applying it takes (`server.admission`)."""
@@ -104,7 +129,7 @@ class Batch:
         """Whether to log the batch even if it has no write."""
         self.index = self.term = self.stamp_ms = 0
         self.is_late = False
-        """Whether a script has run in a thread since `stamp_ms`. That time is too old for another read."""
+        """Whether an item has run in a thread since `stamp_ms`. That time is too old for another read."""
         self.began_ms = 0.0
         """Steady time in ms of the proposal."""
         self.deadline = inf
@@ -112,9 +137,9 @@ class Batch:
         self.replies: list[Reply] | None = None
         """Replies, or None while the outcome is not known."""
         self.decision: Decision | None = None
-        """WATCH check of the first item. It needs the state after all earlier entries."""
-        self.scripts = 0
-        """Number of scripts that have not run yet."""
+        """Decision about the first item."""
+        self.unprepared = 0
+        """Number of `NeedsState` items."""
         self.state = OPEN
 
     def expect_replies(self, owner: ReplyReceiver, count: int) -> None:
@@ -127,33 +152,54 @@ class Batch:
         owner.batch = self
         owner.pending += count
 
-    def logged(self) -> list[codec.Item | codec.Encoded]:
+    def append(self, owner: ReplyReceiver, item: Item) -> None:
+        """Add an item at the end."""
+        assert self.state is OPEN or isinstance(item, Deferred), "a sealed batch takes no writes"
+        self.items.append(item)
+        self.typed += 1
+        self.unprepared += isinstance(item, NeedsState)
+        self.expect_replies(owner, 1)
+
+    def answered(self) -> Iterator[Args | Item]:
+        """Return the items that get a reply."""
+        return (item for item in self.items if not isinstance(item, int))
+
+    def logged(self) -> list[object]:
         """Return the items for the log entry."""
-        return [logged for item in self.items if (logged := logged_form(item)) is not None]
+        forms = [item.logged() if isinstance(item, Item) else item for item in self.items]
+        return [form for form in forms if form is not None]
 
     @property
     def changes_something(self) -> bool:
-        """Whether the batch has anything to log."""
-        if self.ticks or not self.deferred_replies:
+        """Whether the batch has anything to log. Its `NeedsState` items must have run."""
+        if self.ticks or not self.typed:
             return True
-        return any(type(item) is list or (type(item) is Outcome and item.logged) for item in self.items)
+        for item in self.items:
+            if item.encoded if isinstance(item, Prepared) else not isinstance(item, Deferred | int):
+                return True
+        return False
 
     # -- preparing
 
-    def decide(self) -> None:
-        """Make the WATCH check, if there is one. Replace a transaction that must not run by its reply."""
-        decision, self.decision = self.decision, None
-        refusal = None if decision is None else decision.refusal()
-        if refusal is not None:
-            place = next(place for place, item in enumerate(self.items) if type(item) is not int)
-            self.scripts -= type(self.items[place]) is ScriptRequest
-            self.items[place] = DeferredReply(self.owners[0], None, refusal)
+    def replace(self, position: int, item: Args | Item) -> None:
+        """Replace an item by its outcome."""
+        before, self.items[position] = self.items[position], item
+        self.typed += isinstance(item, Item) - isinstance(before, Item)
+        self.unprepared -= isinstance(before, NeedsState)
 
-    def insert(self, place: int, database: int, other: Batch) -> None:
-        """Insert the items of another batch after the item at `place`. `database` is selected there."""
-        replies = sum(type(item) is not int for item in self.items[: place + 1])
-        self.items[place + 1 : place + 1] = [0, *other.items, database]
-        self.deferred_replies += other.deferred_replies
+    def decide(self) -> None:
+        """Make the decision, if there is one. Replace an item that must not be logged by its reply."""
+        decision, self.decision = self.decision, None
+        refusal = None if decision is None else decision()
+        if refusal is not None:
+            self.replace(1 if type(self.items[0]) is int else 0, KnownReply(refusal))
+
+    def insert(self, position: int, database: int, other: Batch) -> None:
+        """Insert the items of another batch after that at `position`. `database` is selected there."""
+        replies = sum(type(item) is not int for item in self.items[: position + 1])
+        self.items[position + 1 : position + 1] = [0, *other.items, database]
+        self.typed += other.typed
+        self.unprepared += other.unprepared
         at = 0
         for number, count in enumerate(self.counts):
             if at + count >= replies:
@@ -167,16 +213,17 @@ class Batch:
         for owner in other.owners:
             owner.batch = self
 
-    def split(self, place: int, database: int) -> Batch:
-        """Move the items from `place` on to a sealed batch, and return it. `database` is selected there."""
+    def split(self, position: int, database: int) -> Batch:
+        """Move the items from `position` on to a new, sealed batch. `database` is selected there."""
         rest = Batch()
         rest.state = SEALED
-        replies = sum(type(item) is not int for item in self.items[:place])
-        rest.items = [database, *self.items[place:]]
-        rest.database, rest.scripts, self.scripts = self.database, self.scripts, 0
-        del self.items[place:]
-        rest.memory = _memory_of(rest.items)  # the other writes behind a script run on the draft
-        self.deferred_replies, rest.deferred_replies = _unlogged(self.items), _unlogged(rest.items)
+        replies = sum(type(item) is not int for item in self.items[:position])
+        rest.items = [database, *self.items[position:]]
+        rest.database, rest.unprepared, self.unprepared = self.database, self.unprepared, 0
+        del self.items[position:]
+        rest.memory = _memory_of(rest.items)  # the other writes behind it run on the draft
+        rest.typed = sum(isinstance(item, Item) for item in rest.items)
+        self.typed -= rest.typed
         for owner, count in zip(self.owners, self.counts, strict=True):
             if count > replies:
                 rest.owners.append(owner)
@@ -194,64 +241,9 @@ class Batch:
         return rest
 
 
-def _unlogged(program: list[Any]) -> int:
-    """Return the number of items that are not logged unchanged."""
-    return sum(type(item) is not int and (type(item) is not list or item[0] == b"EXEC") for item in program)
-
-
-def _memory_of(items: list[Any]) -> int:
+def _memory_of(items: list[BatchItem]) -> int:
     """Return the bytes that the writes among some items may add, by the sizes of their requests."""
+    writes = (commands_of(item) for item in items if isinstance(item, list | Transaction))
     return sum(
-        _memory_of(item[2]) if item[0] == b"EXEC" else cost_of_request(find(item), item).memory
-        for item in items
-        if type(item) is list and item[0] in TABLE
+        cost_of_request(find(args), args).memory for each in writes for args in each if isinstance(args, list)
     )
-
-
-def logged_form(item: Any) -> codec.Item | codec.Encoded | None:
-    """Return an item as it is logged, or None. Deferred replies are left out."""
-    if type(item) is list and item[0] == b"EXEC":
-        return [item[0], item[1], [each for each in item[2] if type(each) in (list, int)]]
-    if type(item) is DeferredReply:
-        return None
-    if type(item) is Outcome:
-        return codec.Encoded(item.logged) if item.logged else None
-    return item  # type: ignore[no-any-return]
-
-
-def named_keys(item: Any) -> Iterator[bytes]:
-    """Yield the keys that an item names. Scripts name theirs as arguments."""
-    if type(item) is ScriptRequest:
-        item = item.args
-    if type(item) is Outcome:
-        item = [EFFECTS, item.effects]
-    if type(item) is not list:
-        return
-    if item[0] in (b"EXEC", EFFECTS):
-        for each in item[-1]:
-            yield from named_keys(each)
-    elif item[0] in EVICTIONS:
-        yield from item[1:]
-    elif item[0].upper() in TABLE:
-        yield from find(item).key_args(item)
-
-
-def may_touch(item: Any, keys: set[bytes]) -> bool:
-    """Return whether an item may change one of these keys. A deferred reply changes nothing."""
-    if type(item) is Outcome:
-        return any(may_touch(each, keys) for each in item.effects)
-    if type(item) is list and item[0] == EFFECTS:
-        return any(may_touch(each, keys) for each in item[1])
-    if type(item) is list and item[0] in EVICTIONS:
-        return not keys.isdisjoint(item[1:])
-    if type(item) is list and item[0] not in TABLE:  # the text of a script or a library
-        return False
-    if type(item) is not list:
-        return type(item) is ScriptRequest
-    if item[0] == b"EXEC":
-        return any(may_touch(each, keys) for each in item[2])
-    row = find(item)
-    if "scripting" in row.acl_categories or ("movablekeys" in row.flags and row.find_keys is None):
-        return True
-    named = row.key_args(item)
-    return not named or not keys.isdisjoint(named)

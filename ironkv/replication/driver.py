@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterable, Sequence
 from math import inf
-from typing import Final, Protocol
+from typing import Final
 
 from ironkv.errors import Fault, NotAvailable
 from ironkv.peers.probes import LEADER_LIMIT_S
@@ -18,9 +18,11 @@ from ironkv.raft.config import NotLeader
 from ironkv.raft.configuration import Configuration
 from ironkv.raft.core import RaftCore
 from ironkv.raft.messages import BATCH, FOLLOWER, LEADER, Entry, Message, Persist, Role, WriteId
+from ironkv.replication.driver_env import DriverEnv, Transport
 from ironkv.replication.proposals import Proposals
 from ironkv.replication.read_index import ReadIndexQueue
 from ironkv.replication.state_machine import StateMachine
+from ironkv.replication.transfer import Transfer
 from ironkv.system.clock import ClusterClock
 
 log = logging.getLogger(__name__)
@@ -43,59 +45,6 @@ TICK_LEEWAY_MS: Final = 5.0
 """Time in ms by which a tick may be early or late, so that it shares a wake-up with a heartbeat."""
 TICK_AGAIN_MS: Final = 25.0
 """Interval in ms after a tick. A purge frees 1,000 keys, and a million may have expired at once."""
-
-
-class DriverEnv(Protocol):
-    """What the driver needs from outside."""
-
-    def steady_ms(self) -> float:
-        """Return the time of the steady clock (`clock.boot_ms`)."""
-
-    def wall_ms(self) -> float:
-        """Return the time of this machine's wall clock."""
-
-    def check_room(self, size: int) -> None:
-        """Raise NoRoom if this node's disk has no space for an entry of `size` bytes."""
-
-    def persist(self, persist: Persist) -> None:
-        """Start a journal write, and call `Driver.persisted` when it is durable."""
-
-    def has_persisted(self) -> bool:
-        """Return whether that write is durable already. `Driver.persisted` is not called then."""
-
-    def role_changed(self) -> None:
-        """Handle a change of role, term or leader."""
-
-    def members_changed(self) -> None:
-        """Handle another configuration in force (`RaftCore.configuration`), or one that was applied."""
-
-    def applied(self, index: int, size: int, took_ms: float) -> None:
-        """Handle applied entries up to `index`, which together have `size` bytes and took `took_ms`."""
-
-    def cannot_apply(self, entry: Entry, fault: Fault) -> Fault:
-        """Return the fault with advice for the operator about the entry."""
-
-    def hold_writes(self, held: bool) -> None:
-        """Suspend clients' writes during a leadership transfer, or resume them."""
-
-    def may_apply(self) -> bool:
-        """Return whether the state may change. It must not while a script runs in a thread."""
-
-    def flush(self) -> None:
-        """Send the replies that are ready."""
-
-    def wake(self) -> None:
-        """Schedule a call of `Driver.on_client_requests`."""
-
-
-class Transport(Protocol):
-    """What the driver needs of the connections between nodes."""
-
-    def send(self, messages: Iterable[Message], cluster_ms: float) -> None:
-        """Send each message to its receiver, with the cluster's time (ms) if this node leads, else 0."""
-
-    def is_busy(self, peer: str) -> bool:
-        """Return True if a silent peer is known to run."""
 
 
 class Driver:
@@ -138,10 +87,7 @@ class Driver:
         self._tick_at = 0.0
         self._progress_at = -inf
         """Steady time in ms up to which this follower knows, or assumes, that its leader makes progress."""
-        self._handing_to: str | None = None
-        self._to_hand_to: str | None = None
-        """Target of a requested transfer. It starts once the log has all earlier writes of clients."""
-        self._holding = False
+        self._transfer = Transfer(core, env.hold_writes)
         self.expires_actively = True
         """Whether the leader logs a tick for expired keys that no command has touched."""
         self.readable_until = -inf
@@ -254,8 +200,7 @@ class Driver:
         follower can take over.
         """
         now = self._env.steady_ms()
-        self._to_hand_to = self.core.successor(target, now)
-        self._hold(True)
+        self._transfer.request(target, now)
         if self.machine.is_within_entry:  # no script, read or further entry may see this state
             self._env.wake()
             return
@@ -265,7 +210,7 @@ class Driver:
     @property
     def transferring(self) -> bool:
         """Whether a leadership transfer is requested or in progress."""
-        return self._to_hand_to is not None or self.core.transferring_to is not None
+        return self._transfer.is_active
 
     @property
     def settled(self) -> bool:
@@ -274,21 +219,6 @@ class Driver:
         `readable_until` does not tell that: it stays -inf if reads do not use leases.
         """
         return self.leading and self.machine.applied == self.core.last_index
-
-    def _hold(self, held: bool) -> None:
-        self._holding = held
-        self._env.hold_writes(held)
-
-    def _begin_transfer(self) -> None:
-        """Begin the requested transfer, unless earlier writes still wait to be proposed."""
-        target = self._to_hand_to
-        if target is None or self.proposals.waiting:
-            return
-        self._to_hand_to = None
-        try:
-            self.core.transfer(target, self._env.steady_ms())
-        except NotAvailable as error:  # it was possible when it was requested
-            log.warning("leadership is not handed over: %s", error)
 
     def timer(self, paused_ms: float = 0.0) -> float:
         """Do what is due, and return the maximum time in ms until the next call.
@@ -304,8 +234,8 @@ class Driver:
             ):
                 self.core.alive(peer, now)
         self.core.tick(now)
-        self.proposals.expire(now)
-        self._log_transfer()
+        self.proposals.in_flight.expire(now)
+        self._transfer.log_progress(is_writing=self._writing)
         if now >= self._tick_at - TICK_LEEWAY_MS:
             self._tick_at = now + TICK_EVERY_MS
             self._tick(now)
@@ -315,14 +245,6 @@ class Driver:
             return max(1.0, min(self.core.next_wakeup() - now, TICK_EVERY_MS))
         tick_at = self._tick_at + TICK_LEEWAY_MS
         return max(1.0, min(self.core.next_wakeup() - now, TICK_EVERY_MS / 2, tick_at - now))
-
-    def _log_transfer(self) -> None:
-        """Log a leadership transfer. The core also starts one itself when the disk stalls."""
-        target = self.core.transferring_to
-        if target is not None and target != self._handing_to:
-            why = "; a journal write on this node is not finished" if self._writing else ""
-            log.warning("handing leadership to %s%s", target, why)
-        self._handing_to = target
 
     def _tick(self, now: float) -> None:
         """Propose a tick if keys may have expired and no write is about to advance the state's time."""
@@ -340,7 +262,8 @@ class Driver:
         """Propose what clients have sent. While the journal is busy, batches keep growing instead."""
         proposals = self.proposals
         if not proposals.waiting or (self._writing and self._needs_disk()):
-            self._begin_transfer()
+            if self._transfer.target is not None:
+                self._begin_transfer()
             return
         if not self.leading:
             proposals.refuse(self._not_leader())
@@ -349,12 +272,17 @@ class Driver:
             return
         proposals.stats.now_ms = now
         stamp_ms = max(self.clock.now_ms(now), self.machine.keyspace.stamp_ms)
-        if proposals.brings_many and self._frees_dead_keys(now):
+        if proposals.outpaces_expiry and self._frees_dead_keys(now):
             proposals.append_expiry_entries()
         self._expected = self._proposed = len(proposals.open_batch.items)
         proposals.propose(stamp_ms, self)
-        if self._to_hand_to is not None:
+        if self._transfer.target is not None:
             self._begin_transfer()
+
+    def _begin_transfer(self) -> None:
+        """Begin the requested transfer, unless earlier writes still wait to be proposed."""
+        if not self.proposals.waiting:
+            self._transfer.begin(self._env.steady_ms())
 
     def _needs_disk(self) -> bool:
         """Return whether the open batch waits for this node's own journal write.
@@ -380,7 +308,7 @@ class Driver:
             core.commit < core.last_index
             and len(proposals.open_batch.items) < self._expected
             and not proposals.closed
-            and self._to_hand_to is None
+            and self._transfer.target is None
             and proposals.stats.last_commit_ms < SLOW_COMMIT_MS
         )
 
@@ -405,7 +333,12 @@ class Driver:
         if self._env.steady_ms() < self.readable_until:
             confirmed(None)
         else:
-            self.reads.wait(_Confirmation(confirmed, self._env.wake, self._not_leader))
+
+            def ended(is_current: bool) -> None:
+                confirmed(None if is_current else self._not_leader())
+                self._env.wake()
+
+            self.reads.waiting.append(ended)
 
     # -- requests of the core
 
@@ -446,8 +379,8 @@ class Driver:
         if core.members.current is not current or self.machine.membership is not applied:
             self._members_seen = core.configuration, self.machine.membership
             env.members_changed()
-        if self._holding and not self.transferring and core.leader is not None:
-            self._hold(False)
+        if self._transfer.holds_writes:
+            self._transfer.end_if_over()
         self.readable_until = (
             core.lease_until() if self.leading and self.machine.applied == core.log.commit else -inf
         )
@@ -491,7 +424,7 @@ class Driver:
         self._is_applying = True
         for entry in entries:
             try:
-                self.proposals.apply(entry, self._not_leader)
+                self.proposals.in_flight.apply(entry, self._not_leader)
             except Fault as fault:
                 raise self._env.cannot_apply(entry, fault) from fault
             size += len(entry.data)
@@ -524,7 +457,7 @@ class Driver:
         led, leads = before[0] is LEADER, core.role is LEADER
         if led and (not leads or before[1] != core.term):
             self.clock.note_shown(before[1], self.clock.now_ms(now))  # for reads that it has granted itself
-            self.proposals.orphan(now + self._unknown_after_ms)
+            self.proposals.in_flight.orphan(now + self._unknown_after_ms)
         if leads and (not led or before[1] != core.term):
             self._advance_clock(now)
             off = self.clock.anchor(now, self._env.wall_ms())
@@ -536,28 +469,3 @@ class Driver:
         if not leads:
             self.proposals.refuse(self._not_leader())
         self._env.role_changed()
-
-
-class _Confirmation:
-    """ReadIndex round for scripts that changed nothing. Implements `replication.read_index.Reader`."""
-
-    def __init__(
-        self,
-        confirmed: Callable[[NotAvailable | None], None],
-        wake: Callable[[], None],
-        refusal: Callable[[], NotAvailable],
-    ) -> None:
-        self._confirmed = confirmed
-        self._wake = wake
-        self._refusal = refusal
-
-    def backlog_size(self) -> int:
-        return 0
-
-    def may_read(self, requests: int) -> None:
-        self._confirmed(None)
-        self._wake()
-
-    def may_not_read(self, requests: int) -> None:
-        self._confirmed(self._refusal())
-        self._wake()

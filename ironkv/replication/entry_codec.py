@@ -17,6 +17,7 @@ The leading number is the version of the format.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, Final, TypeAlias
 
 from ironkv.errors import Fault
@@ -32,8 +33,8 @@ _CACHED_MAX: Final = 16 << 20
 """Bytes of an entry above which the log does not keep it in memory (`raft.config`)."""
 
 
-def encode(stamp_ms: int, items: list[Item | Encoded]) -> bytes:
-    """Return the data of an entry."""
+def encode(stamp_ms: int, items: Sequence[object]) -> bytes:
+    """Return the data of an entry. Each item is an `Item` or `Encoded`."""
     data = pack_fast((VERSION, stamp_ms, items))
     # The encoder leaves up to half of the size unused behind the data, which the log's cache would keep.
     return bytes(memoryview(data)) if len(data) <= _CACHED_MAX else data

@@ -51,8 +51,11 @@ class MembershipEnv(Protocol):
 
     def not_leader(self) -> NotAvailable: ...
 
-    def end_script(self, *, force: bool) -> bool:
-        """End the script that runs in a thread, if `force` is set. Return False if a script still runs."""
+    def may_apply(self) -> bool:
+        """Return False while a script holds the state in its thread."""
+
+    def end_hold(self) -> None:
+        """Ask that script to end."""
 
 
 class Transport(Protocol):
@@ -82,19 +85,13 @@ class _Request:
 
 @dataclass(slots=True)
 class _StateCheck:
-    """Wait for a current state, like that of a client's read. Implements `replication.read_index.Reader`."""
+    """Wait for a current state, like that of a client's read."""
 
     seen: bool | None = None
     """Whether the state is current; None until that is known."""
 
-    def backlog_size(self) -> int:
-        return 0
-
-    def may_read(self, requests: int) -> None:
-        self.seen = True
-
-    def may_not_read(self, requests: int) -> None:
-        self.seen = False
+    def ended(self, is_current: bool) -> None:
+        self.seen = is_current
 
 
 class Membership:
@@ -191,7 +188,9 @@ class Membership:
         if words and self._is_me(words[0]):
             respond("")
             return
-        if not self._env.end_script(force=force):
+        if force:
+            self._env.end_hold()
+        elif not self._env.may_apply():
             respond("BUSY a script is running. RAFT TRANSFER [id] FORCE ends it and discards its effects")
             return
         try:
@@ -228,7 +227,7 @@ class Membership:
         if current and self._is_done(request):
             return True
         request.poll = _StateCheck()
-        self._driver.reads.wait(request.poll)
+        self._driver.reads.waiting.append(request.poll.ended)
         return False
 
     def _over(self, request: _Request, now: float) -> bool:

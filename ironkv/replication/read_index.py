@@ -1,20 +1,23 @@
 """ReadIndex queue: reads that wait until this node's state is current (thesis §6.4).
 
-All connections that wait when a round starts share it. The core grants the round an index. Once this node
-has applied that index, each connection may run the reads that it had sent before the round began.
+All readers that wait when a round starts share it. The core grants the round an index. Once this node has
+applied that index, the state has every write that was acknowledged before the round began.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable
-from typing import Protocol
+from collections.abc import Callable, Iterable
+from typing import TypeAlias
 
 from ironkv.raft.core import RaftCore
 from ironkv.raft.messages import ReadGrant
 from ironkv.system import clock
 
 log = logging.getLogger(__name__)
+
+Reader: TypeAlias = Callable[[bool], None]
+"""Called at the end of a round: with True if the state is current, with False if no leader confirmed it."""
 
 
 def mode_of(setting: str) -> str:
@@ -27,19 +30,6 @@ def mode_of(setting: str) -> str:
     return "read_index"
 
 
-class Reader(Protocol):
-    """Connection that waits for a ReadIndex round because its next request is a read."""
-
-    def backlog_size(self) -> int:
-        """Return the number of waiting requests."""
-
-    def may_read(self, requests: int) -> None:
-        """Run the first `requests` waiting requests. The state is current for them."""
-
-    def may_not_read(self, requests: int) -> None:
-        """Reject the first `requests` waiting requests: no leader has confirmed their round."""
-
-
 class ReadIndexQueue:
     """Queue of readers, grouped by ReadIndex round."""
 
@@ -47,18 +37,13 @@ class ReadIndexQueue:
         self._next_id = 1
         self.waiting: list[Reader] = []
         """Readers that the next round is for."""
-        self._asked: dict[int, list[tuple[Reader, int]]] = {}
-        self.granted: list[tuple[int, list[tuple[Reader, int]]]] = []
+        self._asked: dict[int, list[Reader]] = {}
+        self.granted: list[tuple[int, list[Reader]]] = []
         """Readers of confirmed rounds, each with the index that must be applied before they read."""
-
-    def wait(self, reader: Reader) -> None:
-        """Add `reader` to the next round, which ends with `may_read` or `may_not_read`."""
-        self.waiting.append(reader)
 
     def start(self, core: RaftCore, now: float) -> None:
         """Start a round for all waiting readers."""
-        readers, self.waiting = self.waiting, []
-        self._asked[self._next_id] = [(reader, reader.backlog_size()) for reader in readers]
+        self._asked[self._next_id], self.waiting = self.waiting, []
         core.read(self._next_id, now)
         self._next_id += 1
 
@@ -69,13 +54,13 @@ class ReadIndexQueue:
             if grant.index is not None:
                 self.granted.append((grant.index, readers))
             else:
-                for reader, requests in readers:
-                    reader.may_not_read(requests)
+                for reader in readers:
+                    reader(False)
 
     def release(self, applied: int) -> None:
         """Call the readers of each round whose index is not above `applied`."""
         ready = [readers for index, readers in self.granted if index <= applied]
         self.granted = [granted for granted in self.granted if granted[0] > applied]
         for readers in ready:
-            for reader, requests in readers:
-                reader.may_read(requests)
+            for reader in readers:
+                reader(True)

@@ -5,8 +5,8 @@ Its input is the log alone, without a clock. So its state is the same on every r
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from typing import Any, Final
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final
 
 from ironkv.commands.registry import WRITE_HANDLERS
 from ironkv.commands.scripting.effects import CHECK
@@ -17,7 +17,8 @@ from ironkv.keyspace.keyspace import Keyspace
 from ironkv.raft.configuration import ALONE, Configuration
 from ironkv.raft.messages import BATCH, CONFIG, Entry
 from ironkv.replication import entry_codec
-from ironkv.replication.application import Application, no_deferred_replies
+from ironkv.replication.application import Application
+from ironkv.replication.items import Effects
 from ironkv.resp.replies import Reply
 
 PURGE_MAX: Final = 1_000
@@ -44,8 +45,10 @@ class StateMachine:
         self.suspect_index = 0
         """Index of an entry since which the state may differ from that of the other replicas, else 0.
 
-        Such a state must not be served until `node.replica_comparison` has confirmed or replaced it.
+        Such a state must not be served until `replication.comparison` has confirmed or replaced it. Only
+        `set_suspect` changes it.
         """
+        self.on_suspicion: Callable[[], None] = lambda: None
         self.handlers: Mapping[bytes, Handler] = WRITE_HANDLERS
         self.check_every_ms = 0
         """Interval in ms at which replicas compare their states; 0: never. All nodes have the same value."""
@@ -76,16 +79,15 @@ class StateMachine:
             raise Fault(f"entry {index} does not follow the applied index {self.applied}")
         self.applied = index
 
-    def run(
-        self,
-        index: int,
-        stamp_ms: int,
-        items: list[Any],
-        answer: Callable[[Any], Reply] = no_deferred_replies,
-    ) -> list[Reply]:
+    def set_suspect(self, index: int) -> None:
+        """Set `suspect_index`, and call `on_suspicion`."""
+        self.suspect_index = index
+        self.on_suspicion()
+
+    def run(self, index: int, stamp_ms: int, items: Sequence[object]) -> list[Reply]:
         """Apply the items of entry `index` and return their replies in order (see `Application.apply`)."""
         keyspace, every = self.keyspace, self.check_every_ms
-        is_requested = bool(items) and items[0] == CHECK
+        is_requested = bool(items) and (items[0].write if type(items[0]) is Effects else items[0]) == CHECK
         is_due = every and keyspace.migration is None and stamp_ms // every > keyspace.stamp_ms // every
         if (is_requested or is_due) and self.on_check is not None:
             self.on_check(is_requested)
@@ -96,10 +98,10 @@ class StateMachine:
         keyspace.purge(PURGE_MAX)
         application = Application(keyspace, self.handlers, stamp_ms)
         self.replies = application.replies
-        application.apply(items, answer)
+        application.apply(items)
         self.replies = None
         self.failures += application.failures
         if application.failed_effects:
             self.failed_effects += application.failed_effects
-            self.suspect_index = index
+            self.set_suspect(index)
         return application.replies

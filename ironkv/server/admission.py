@@ -5,26 +5,35 @@ estimate is within the limits, the write joins the open batch, and the batch is 
 goes the way of scripts: it runs on a draft once all earlier entries are applied, where a `WriteMeter` sees
 the exact sizes. There it is refused, or waits for an eviction, or is logged as it is.
 
+The request loop, its shortcut and EXEC all ask `Admission`. A script's `redis.call` has a draft already, and
+uses the same rules there: `Command.is_refused_for`, `Command.verify` and `fits`.
+
 So every refusal happens before the log, and applying an entry depends on no limit.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from enum import Enum
+from itertools import chain
+from typing import Final, NamedTuple, Protocol
 
 from ironkv.commands.costs.meter import DELETING_NS, Limits, TooCostly
-from ironkv.commands.costs.model import FREE, Cost, Growths, Sizes, cost_of_request, cost_of_state
-from ironkv.commands.scripting.effects import EFFECTS, EVICTIONS
+from ironkv.commands.costs.model import FREE, WORD_BYTES, Cost, Growths, Sizes, cost_of_request, cost_of_state
+from ironkv.commands.scripting.effects import EVICTIONS
 from ironkv.commands.table import WRITE, Args, Command, find
-from ironkv.errors import MACHINE_IS_FULL, OUT_OF_MEMORY, NoRoom
-from ironkv.keyspace.keyspace import Keyspace
-from ironkv.replication.deferred_reply import Outcome, ReplyReceiver, ScriptRequest
-from ironkv.server.replica import Replica, Room
-
-if TYPE_CHECKING:
-    from ironkv.replication.batch import Batch
-    from ironkv.replication.proposals import Proposals
+from ironkv.errors import (
+    MACHINE_IS_FULL,
+    OUT_OF_MEMORY,
+    CommandError,
+    NoRoom,
+    NotAvailable,
+    ReplyError,
+    internal_error,
+)
+from ironkv.replication.batch import Batch, ReplyReceiver
+from ironkv.replication.group import Group
+from ironkv.replication.items import BatchItem, Effects, commands_of
 
 ENTRY_WORK_NS: Final = 100_000_000
 """Estimated work at which a batch is closed, and at which a client's next costly request waits for it."""
@@ -39,15 +48,68 @@ Commands = Sequence[tuple[Command, Args, int]]
 """Commands of one request, each with the index of its database."""
 
 
+class Room(NamedTuple):
+    """Bytes that writes may add to the memory of the leader."""
+
+    data: int
+    """Up to `maxmemory` and the margin above it."""
+    machine: int
+    """Up to what the machine or the container can hold."""
+    unnoticed: int
+    """Up to the point at which `Admission.no_room` must be checked again."""
+    evictable: int
+    """Further bytes of `data` if all keys were evicted; 0 without an eviction policy."""
+
+
+class Memory(Protocol):
+    """What admission needs to know of the memory (`features.memory`). It also sets `Admission.no_room`."""
+
+    def recheck(self) -> None:
+        """Renew `no_room` because a write is about to be refused. Some memory may have been freed."""
+
+    def room(self, admitted: int) -> Room:
+        """Measure the memory, and renew `no_room`. Writes of `admitted` bytes came since the last call."""
+
+    def make_room(self, size: int, spared: set[bytes]) -> int:
+        """Evict about `size` bytes, but none of these keys, ahead of a run. Return the bytes, 0 if none."""
+
+
+class Undecided(Enum):
+    """Verdict on a write that can be neither logged nor refused yet."""
+
+    WAIT = "wait"
+    """It must be admitted again, alone, after the earlier writes of its client."""
+    ON_DRAFT = "on a draft"
+    """It must run on a draft of the state."""
+
+
+class Invalid(NamedTuple):
+    """Verdict on a write with wrong arguments."""
+
+    error: CommandError
+
+
+class Shortage:
+    """Memory for which a run on a draft has lacked room."""
+
+    __slots__ = ("cost", "promised")
+
+    def __init__(self, cost: Cost, promised: int) -> None:
+        self.cost = cost
+        self.promised = promised
+        """Bytes for which the leader has made room since."""
+
+
 class Admission:
     """Limits of work and memory for the requests of this node's clients."""
 
-    __slots__ = ("_granted", "_is_fresh", "_keyspace", "_proposals", "_room", "_server", "credit", "limits")
+    memory: Memory
 
-    def __init__(self, server: Replica, proposals: Proposals, keyspace: Keyspace) -> None:
-        self._server = server
-        self._proposals = proposals
-        self._keyspace = keyspace
+    def __init__(self, group: Group) -> None:
+        self._proposals = group.proposals
+        self._keyspace = group.keyspace
+        self.no_room: NotAvailable | None = None
+        """Error for commands that add data while the disk or the leader's memory is full, otherwise None."""
         self.limits = Limits()
         self.credit = 0
         """Bytes that writes may add before the next measurement. Those without an estimate need no more."""
@@ -63,19 +125,13 @@ class Admission:
         self.credit, self._granted, self._is_fresh = 0, self._granted - self.credit, False
 
     def _measure(self) -> None:
-        room = self._server.memory_room(self._granted - self.credit)
+        room = self.memory.room(self._granted - self.credit)
         self._is_fresh = True
         charged = sum(batch.memory for batch in self._proposals.unresolved())
         self._room = room._replace(data=room.data - charged, machine=room.machine - charged)
         # A write without an estimate needs three further copies of its request, and takes about 10 ns a byte.
         free = min(self._room.data, self._room.machine // 4, self.limits.write_ns // 10)
         self.credit = self._granted = max(0, min(free, room.unnoticed, CREDIT_MAX))
-
-    def has_credit(self, memory: int) -> bool:
-        """Return whether writes without an estimate may add `memory` bytes. If not, ask `estimate`."""
-        if memory > self.credit and (self.credit < self._granted or not self._is_fresh):
-            self._measure()
-        return memory <= self.credit
 
     def fits(self, cost: Cost, promised: int = 0) -> bool:
         """Return whether the last measurement leaves room for a cost. `promised` bytes of data always fit."""
@@ -95,6 +151,54 @@ class Admission:
 
     # -- when a request arrives
 
+    def admit(
+        self, owner: ReplyReceiver, command: Command, requests: list[Args], index: int
+    ) -> Cost | Undecided | Invalid | ReplyError:
+        """Decide about requests of one write for database `index`. With a cost, they may be logged now."""
+        if self.no_room is not None and command.adds_data:
+            if owner.pending:  # its earlier writes may free memory
+                return Undecided.WAIT
+            if (error := self.refusal_for_room(command)) is not None:
+                return error
+        if command.is_checked:
+            for args in requests:
+                if len(args) != command.unchecked_size and (complaint := self.complaint(command, args)):
+                    return Invalid(complaint)
+        if command.runs_on_leader:
+            return Undecided.ON_DRAFT
+        if command.cost is None or not (command.costs_when is None or any(map(command.costs_when, requests))):
+            if not command.adds_data:
+                return FREE
+            words = requests[0] if len(requests) == 1 else [*chain.from_iterable(requests)]
+            memory = sum(map(len, words)) + WORD_BYTES * len(words) + command.key_bytes * len(requests)
+            if memory > self.credit and (self.credit < self._granted or not self._is_fresh):
+                self._measure()
+            if memory <= self.credit:
+                return Cost(0, memory)
+        elif self.must_wait(owner):
+            return Undecided.WAIT
+        if len(requests) > 1:
+            return Undecided.WAIT
+        cost = self.estimate([(command, requests[0], index)])
+        return Undecided.ON_DRAFT if cost is None else cost
+
+    def refusal_for_room(self, command: Command) -> NotAvailable | None:
+        """Return the error for a command while the disk or the memory is full, or None."""
+        if self.no_room is None or not command.adds_data:
+            return None
+        self.memory.recheck()
+        return self.no_room if command.is_refused_for(self.no_room) else None
+
+    def complaint(self, command: Command, args: Args) -> CommandError | None:
+        """Return the error in the arguments of a write, or None."""
+        try:
+            command.verify(args, self._keyspace)
+        except CommandError as error:
+            return error.with_traceback(None)
+        except Exception as error:
+            return internal_error(command.lower_name, error)
+        return None
+
     def estimate(self, commands: Commands) -> Cost | TooCostly | None:
         """Return the cost of writes, or of a transaction, that may join the open batch.
 
@@ -103,26 +207,26 @@ class Admission:
         total, unlimited_ns, is_exact = FREE, 0, True
         copies = 0  # a reply may hold each copy of a string until the whole entry is applied
         own, earlier = Growths(), None
-        for row, args, index in commands:
-            if row.route is WRITE:
-                total += cost_of_request(row, args)
-            if row.cost is not None and (row.costs_when is None or row.costs_when(args)):
+        for command, args, index in commands:
+            if command.route is WRITE:
+                total += cost_of_request(command, args)
+            if command.cost is not None and (command.costs_when is None or command.costs_when(args)):
                 earlier = earlier or [*self._in_flight(), own]
                 sizes = Sizes(self._keyspace.database(index), self.limits.write_ns, earlier)
-                cost = cost_of_state(row, sizes, args)
+                cost = cost_of_state(command, sizes, args)
                 copies += cost.scratch
-                if row.route is not WRITE:  # it is checked when it runs
+                if command.route is not WRITE:  # it is checked when it runs
                     unlimited_ns += min(cost.work, ENTRY_WORK_NS)
-                elif row.deletes:
+                elif command.deletes:
                     unlimited_ns += cost.work
-                elif cost.memory and self._proposals.open_batch.scripts:
+                elif cost.memory and self._proposals.open_batch.unprepared:
                     return None  # the batch may be split, and only a run is charged in the right part then
                 else:
                     total, is_exact = total + cost, is_exact and sizes.is_exact
             if total.work > self.limits.write_ns:
                 return TooCostly("write", total.work, self.limits.write_ns) if is_exact else None
-            if len(commands) > 1 and row.route is WRITE:
-                own.add(row, args)
+            if len(commands) > 1 and command.route is WRITE:
+                own.add(command, args)
         if len(commands) > 1 and unlimited_ns > max(self.limits.write_ns, DELETING_NS):
             return None
         if len(commands) > 1:
@@ -135,12 +239,12 @@ class Admission:
         # A byte of the copies counts as a nanosecond, so that they also close the batch.
         return total + Cost(min(max(unlimited_ns, copies - total.work), ENTRY_WORK_NS))
 
-    def work_of_deferred(self, row: Command, args: Args, index: int) -> int:
+    def work_of_deferred(self, command: Command, args: Args, index: int) -> int:
         """Return the nanoseconds that a read may take behind the writes in flight."""
-        if row.cost is None or (row.costs_when is not None and not row.costs_when(args)):
+        if command.cost is None or (command.costs_when is not None and not command.costs_when(args)):
             return 0
         sizes = Sizes(self._keyspace.database(index), ENTRY_WORK_NS, self._in_flight())
-        cost = cost_of_state(row, sizes, args)
+        cost = cost_of_state(command, sizes, args)
         return max(cost.work, cost.scratch)
 
     def charge(self, owner: ReplyReceiver, cost: Cost, *, may_close: bool = True) -> None:
@@ -150,7 +254,12 @@ class Admission:
         batch.work += cost.work
         batch.memory += cost.memory
         self.credit -= cost.memory
-        if may_close and batch.work >= ENTRY_WORK_NS and batch is self._proposals.open_batch:
+        if may_close:
+            self.close_if_full()
+
+    def close_if_full(self) -> None:
+        """Close the open batch if it has been charged with enough work."""
+        if self._proposals.open_batch.work >= ENTRY_WORK_NS:
             self._proposals.close_batch()
 
     def charge_trial(self, owner: ReplyReceiver) -> None:
@@ -172,22 +281,25 @@ class Admission:
 
     # -- when it runs on a draft
 
-    def before_run(self, request: ScriptRequest) -> bool | NoRoom:
-        """Return whether a request may run now, or its error. If not, an eviction has gone ahead of it."""
-        needs = request.needs
-        if needs is None:
-            if self.credit < self._granted // 2 or not self._is_fresh:
-                self._measure()
-            return True
+    def before_run(self) -> None:
+        """Renew the measurement for `fits`, if it is old."""
+        if self.credit < self._granted // 2 or not self._is_fresh:
+            self._measure()
+
+    def before_rerun(self, shortage: Shortage, spared: set[bytes], *, may_need_more: bool) -> bool | NoRoom:
+        """Return whether a run that has lacked memory may begin again now, or its error.
+
+        If not, an eviction of other keys than `spared` has gone ahead of it.
+        """
         self._measure()
+        needs = shortage.cost
         if needs.memory + needs.scratch > self._room.machine:
             return MACHINE_IS_FULL
-        room = request.room = max(self._room.data, request.room)
+        room = shortage.promised = max(self._room.data, shortage.promised)
         possible = self._room.data + self._room.evictable
-        may_need_more = request.row.runs_lua or request.row.name == "EXEC"
         wanted = min(needs.memory + may_need_more * max(needs.memory // 4, RESERVED_MIN), possible)
-        if needs.memory <= wanted > room and (freed := self._server.make_room(wanted - room, request)):
-            request.room += freed
+        if needs.memory <= wanted > room and (freed := self.memory.make_room(wanted - room, spared)):
+            shortage.promised += freed
             return False
         return needs.memory <= room or OUT_OF_MEMORY
 
@@ -208,17 +320,11 @@ def _growths_of(batch: Batch) -> Growths:
     return batch.growths
 
 
-def _add(growths: Growths, item: object) -> None:
-    if type(item) is Outcome:
-        item = item.request
-    if type(item) is ScriptRequest:
-        item = item.args
-    if type(item) is not list or growths.is_unknown:
-        return
-    if item[0] == b"EXEC":
-        for each in item[2]:
-            _add(growths, each)
-    elif item[0] == EFFECTS:
-        growths.is_unknown = any(type(each) is list and each[0] not in EVICTIONS for each in item[1])
-    else:
-        growths.add(find(item), item)
+def _add(growths: Growths, item: BatchItem) -> None:
+    for args in commands_of(item):
+        if isinstance(args, int) or growths.is_unknown:
+            continue
+        if isinstance(item, Effects):
+            growths.is_unknown = args[0] not in EVICTIONS
+        else:
+            growths.add(find(args), args)

@@ -6,13 +6,10 @@ the only one that writes, and low while others write, too.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from ironkv.server.client_state import PENDING_MAX
-
-if TYPE_CHECKING:
-    from ironkv.replication.proposals import Proposals
-    from ironkv.server.client_state import ClientState
+from ironkv.replication.group import Group
+from ironkv.server.client import PENDING_MAX, Client
 
 SOLE_WRITER_BYTES: Final = 1 << 20
 """Unacknowledged bytes at which the server stops reading a client that is the only writer.
@@ -30,54 +27,67 @@ TURN_S: Final = 1.0
 """Seconds after a change of the writing client during which there are several writers."""
 
 
-class WriteBackpressure:
+class Backpressure:
     """Back-pressure on the writes of all clients of this node."""
 
-    def __init__(self, proposals: Proposals, maximum: int) -> None:
-        self._proposals = proposals
-        self.maximum = maximum
-        """Bytes of all clients' writes in progress at which the server stops reading clients that write."""
-        self.held_back: set[ClientState] = set()
-        """Clients that `maximum` has stopped."""
-        self._writer: ClientState | None = None
+    def __init__(self, group: Group) -> None:
+        self._group = group
+        self._limits = group.settings.limits
+        self._in_flight = group.proposals.in_flight
+        self.held_back: dict[Client, None] = {}
+        """Clients that `limits.max_proposal_bytes` has stopped."""
+        self._writer = 0
+        """Id of the client that has written last."""
         self._turn_s = -TURN_S
         """Time of the last change of `_writer`, in seconds."""
 
-    def add(self, connection: ClientState, size: int, now_s: float) -> None:
-        """Count `size` bytes of a client's writes that have just joined a batch."""
-        self._proposals.count_bytes(connection, size)
-        if connection.pending > PENDING_MAX:
-            connection.pause("pending")
-        if self._proposals.bytes > self.maximum:
-            connection.pause("proposals")
-            self.held_back.add(connection)
-        connection.pending_bytes += size
-        if connection is not self._writer:
-            if self._writer is not None:
-                self._turn_s = now_s
-            self._writer = connection
-        if connection.pending_bytes > SHARED_WRITER_BYTES and connection.pending_bytes > self._bound(now_s):
-            connection.pause("weight")
+    def add(self, client: Client, size: int) -> None:
+        """Count `size` bytes of a client's requests that have just joined a batch."""
+        assert client.batch is not None
+        client.batch.bytes += size  # as `Proposals.count_bytes`, without a call
+        self._in_flight.bytes += size
+        if client.pending > PENDING_MAX:
+            client.pause_reading("pending")
+        if self._in_flight.bytes > self._limits.max_proposal_bytes:
+            client.pause_reading("proposals")
+            self.held_back[client] = None
+        client.pending_bytes += size
+        if client.id != self._writer:
+            if self._writer:
+                self._turn_s = self._group.cron.now_s
+            self._writer = client.id
+        if client.pending_bytes > SHARED_WRITER_BYTES and client.pending_bytes > self._bound():
+            client.pause_reading("weight")
 
-    def has_other_writers(self, now_s: float) -> bool:
-        """Return whether several clients write."""
-        return now_s - self._turn_s <= TURN_S
+    def share_of(self, client: Client) -> int:
+        """Return how many requests of a large queue may run now; 0 for all. The others follow a flush."""
+        count = max(1, client.queued * SHARED_WRITER_BYTES // client.queue_bytes)
+        if count >= client.queued or not self._has_other_writers():
+            return 0
+        client.pause_reading("pending")
+        client.schedule_flush()
+        self._group.wake()
+        return count
 
-    def _bound(self, now_s: float) -> int:
-        return SHARED_WRITER_BYTES if self.has_other_writers(now_s) else SOLE_WRITER_BYTES
+    def _has_other_writers(self) -> bool:
+        return self._group.cron.now_s - self._turn_s <= TURN_S
 
-    def may_resume(self, connection: ClientState, now_s: float) -> bool:
+    def _bound(self) -> int:
+        return SHARED_WRITER_BYTES if self._has_other_writers() else SOLE_WRITER_BYTES
+
+    def may_resume(self, client: Client) -> bool:
         """Return whether enough of the client's writes are acknowledged to read its socket again."""
-        return connection.pending_bytes <= self._bound(now_s) // 2
+        return client.pending_bytes <= self._bound() // 2
 
     def release(self) -> None:
-        """Resume the clients that `maximum` has stopped, once half of it is free."""
-        if self.held_back and self._proposals.bytes <= self.maximum // 2:
-            held_back, self.held_back = self.held_back, set()
-            for connection in held_back:
-                connection.resume("proposals")
+        """Resume the clients that `limits.max_proposal_bytes` has stopped, once half of it is free."""
+        if self._in_flight.bytes <= self._limits.max_proposal_bytes // 2:
+            held_back, self.held_back = self.held_back, {}
+            for client in held_back:
+                client.resume_reading("proposals")
 
-    def leave(self, connection: ClientState) -> None:
-        self.held_back.discard(connection)
-        if connection is self._writer:
-            self._writer = None
+    def leave(self, client: Client) -> None:
+        """Forget a client that is gone: the next writer does not compete with it."""
+        self.held_back.pop(client, None)
+        if client.id == self._writer:
+            self._writer = 0

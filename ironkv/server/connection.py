@@ -1,30 +1,24 @@
-"""Connection: parses a client's requests and returns the replies in request order.
+"""Connection: a client with a socket. It parses requests, and writes replies as fast as the client reads.
 
-Three things can stand between a request and its reply:
-    pending   Replies owed by batches that are not applied yet. Later requests continue; those that do not
-              write become deferred replies (`replication.proposals`).
-    backlog   Requests that wait for a ReadIndex round, a `ReplyFuture` or earlier replies. Requests that
-              arrive meanwhile are appended.
-    pauses    Reasons to parse no more requests: back-pressure limits memory. The socket is not read either,
-              unless the client would then wait for ever (`server.read_ahead`).
+Back-pressure limits its memory: while there is a reason to pause, no more requests are parsed. The socket is
+not read either, unless the client would then wait for ever (`server.read_ahead`).
 """
 
 from __future__ import annotations
 
 import asyncio
 import socket
-from typing import TYPE_CHECKING, Final, cast
+from typing import Final, cast
 
 from ironkv.errors import ReplyError
 from ironkv.resp.parser import GETS, SINGLE
 from ironkv.server.backpressure import CHUNK_MAX
-from ironkv.server.client_state import OUT_SLICE, PENDING_MAX, ClientState
-from ironkv.server.hot_path import run_common
+from ironkv.server.client import OUT_SLICE, PENDING_MAX, Client
+from ironkv.server.keepalive import keep_alive
 from ironkv.server.read_ahead import ReadAhead
+from ironkv.server.server import Server
 
-if TYPE_CHECKING:
-    from ironkv.server.dispatch import Dispatch
-
+TOO_MANY_CLIENTS: Final = b"-ERR max number of clients reached\r\n"
 FULL: Final = 250_000
 """Minimum bytes of a chunk that filled the read buffer, so that more data waits in the socket.
 
@@ -36,18 +30,20 @@ READ_AHEAD: Final = "read ahead"
 """Reason of a pause while bytes that were read ahead wait, because new ones must not overtake them."""
 
 
-class Connection(ClientState, asyncio.Protocol):
-    """Client connection: reads requests from the socket, and writes replies when the client reads them.
+class Connection(Client, asyncio.Protocol):
+    """Client connection."""
 
-    Implements `commands.session.Session`.
-    """
-
-    __slots__ = ("_counted_output", "_protocol_error", "_unfinished", "_unsent", "read_ahead", "transport")
+    __slots__ = (
+        "_counted_output", "_loop", "_protocol_error", "_unfinished", "_unsent", "read_ahead", "server",
+        "transport",
+    )  # fmt: skip
 
     transport: asyncio.Transport
 
-    def __init__(self, dispatch: Dispatch) -> None:
-        super().__init__(dispatch)
+    def __init__(self, server: Server) -> None:
+        super().__init__(server.clients)
+        self.server = server
+        self._loop = server.loop
         self._protocol_error: ReplyError | None = None
         """Error to send before closing, if the client did not send valid RESP."""
         self._unfinished = 0
@@ -55,14 +51,20 @@ class Connection(ClientState, asyncio.Protocol):
         self._unsent = 0
         """Bytes in the socket's write buffer at the last call of `takes_replies`."""
         self._counted_output = 0
-        """Bytes of unsent replies that `ClientMemory` knows of."""
+        """Bytes of unsent replies that `Clients.grew` knows of."""
         self.read_ahead: ReadAhead | None = None
         """Bytes that were received during a pause; None until the first pause."""
+
+    def attach(self, transport: asyncio.Transport) -> None:
+        """Join `Clients.all`. Until now nothing may refer to it: a TLS handshake can fail without notice."""
+        self.transport = transport
+        self.clients.all[self] = None
+        self.renew_gates()
 
     # -- asyncio.Protocol
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self.transport = cast(asyncio.Transport, transport)
+        self.attach(cast(asyncio.Transport, transport))
         sock = transport.get_extra_info("socket")
         if sock.family != socket.AF_UNIX:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -71,7 +73,20 @@ class Connection(ClientState, asyncio.Protocol):
         is_tcp = sock.family != socket.AF_UNIX
         self.address = _host_port(transport.get_extra_info("peername")) if is_tcp else self.local_address
         self.transport.set_write_buffer_limits(high=OUT_SLICE)
-        self.dispatch.on_connect(self, sock)
+        clients, settings = self.clients, self.server.settings
+        clients.statistics.connections_received += 1
+        if len(clients.by_id) >= settings.limits.maxclients:
+            self.close(TOO_MANY_CLIENTS)
+        else:
+            clients.connected(self)
+        if self.closing:
+            clients.statistics.connections_rejected += 1
+            if transport.get_extra_info("sslcontext") is not None:
+                self.server.group.scheduler.call_later(LINGER_S, self.transport.abort)
+            return
+        clients.by_id[self.id] = self
+        if settings.server.tcp_keepalive:
+            keep_alive(sock, settings.server.tcp_keepalive)
 
     def data_received(self, data: bytes) -> None:
         if self.closing or self.ending:
@@ -79,23 +94,28 @@ class Connection(ClientState, asyncio.Protocol):
         if self._pauses:
             self._keep(data)
             return
-        parser = self.parser
-        if len(data) < SINGLE and (request := parser.single(data)) is not None:
-            if not run_common(self.dispatch, self, [request], len(data)):
-                self.dispatch.on_requests(self, [request], len(data))
-            if self.out and not self.dirty:
-                self.flush()
+        parser, size, name = self.parser, len(data), data[8:11]
+        request = parser.single(data) if size < SINGLE else None
+        if name in GETS and size <= CHUNK_MAX:
+            keys = (
+                parser.keys_of_gets(data)
+                if request is None
+                else request[1:]
+                if len(request) == 2 and request[0] == name
+                else None
+            )
+            if keys and (wire := self._loop.shortcut.run_gets(self, name, keys, size)) is not None:
+                self.clients.statistics.bytes_out += len(wire)
+                if len(wire) > self.largest_write:
+                    self.largest_write = len(wire)
+                self.transport.write(wire)
+                return
+        if request is None:
+            self._parse(data)
             return
-        if (
-            data[8:11] in GETS
-            and len(data) <= CHUNK_MAX
-            and (keys := parser.keys_of_gets(data)) is not None
-            and run_common(self.dispatch, self, [[data[8:11], keys[0]]], len(data), keys)
-        ):
-            if self.out and not self.dirty:
-                self.flush()
-            return
-        self._parse(data)
+        self._loop.receive(self, [request], size)
+        if self.out and not self.dirty:
+            self.flush()
 
     def _parse(self, data: bytes) -> None:
         """Run the requests that a chunk completes."""
@@ -104,8 +124,7 @@ class Connection(ClientState, asyncio.Protocol):
         requests = parser.feed(data)
         if requests:
             size, self._unfinished = len(data) + self._unfinished, 0
-            if not run_common(self.dispatch, self, requests, size):
-                self.dispatch.on_requests(self, requests, size)
+            self._loop.receive(self, requests, size)
             if one_by_one:
                 self._take_further()
         else:
@@ -118,50 +137,48 @@ class Connection(ClientState, asyncio.Protocol):
         elif self.out and not self.dirty:
             self.flush()
         if len(data) >= FULL and len(requests) > 1 and not self.closing:
-            self.pause("turn")
-            self.dispatch.schedule_flush(self)
-            self.dispatch.server.wake()
-        self.dispatch.client_memory.grew(len(data) + parser.overhead)
+            self.pause_reading("turn")
+            self.schedule_flush()
+            self.server.group.wake()
+        self.clients.grew(len(data) + parser.overhead)
 
     def _take_further(self) -> None:
         """Run what an unauthenticated client sent behind its first request, which may have been AUTH."""
         while not self.closing and (requests := self.parser.more()):
-            self.dispatch.on_requests(self, requests, 0)
+            self._loop.receive(self, requests, 0)
 
     def eof_received(self) -> bool:
         # A client may half-close the connection after its last request. It still gets the replies that it is
         # owed.
         self.ending = True
-        if self.forwarded is not None:
-            self.forwarded.client_ends()
+        for state in self.states:
+            state.on_end_of_input(self)
         if self.future is not None and self.future.idle:
             return False  # a blocking command must not take an element for a client that has left
         if self.transport.get_extra_info("sslcontext") is not None:
             return False  # a TLS connection cannot be half-closed
-        return bool(self.pending or self.suspended or self.backlog or self.out or READ_AHEAD in self._pauses)
+        return not self.is_finished or READ_AHEAD in self._pauses
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.lost = self.closing = True
         self._drop_output()
         self._drop_read_ahead()
         self.parser.clear()
-        self.backlog.clear()
-        if self.future is not None:
-            self.future.cancel()
-        self.dispatch.on_disconnect(self)
+        self.server.backpressure.leave(self)
+        self.forget()
 
     def pause_writing(self) -> None:
-        self.pause("slow reader")
+        self.pause_reading("slow reader")
 
     def resume_writing(self) -> None:
-        self.last_active = self.node.now_s
-        self._counted_output = self.heavy
+        self.last_active = self.server.group.cron.now_s
+        self._counted_output = self.output_bytes
         if self.read_ahead is not None:
             self.read_ahead.has_read = True
-        self.resume("slow reader")
+        self.resume_reading("slow reader")
         self.flush()
-        if self.forwarded is not None:
-            self.forwarded.client_took()
+        for state in self.states:
+            state.on_drain(self)
 
     def takes_replies(self) -> bool:
         unsent = self.transport.get_write_buffer_size()
@@ -170,18 +187,18 @@ class Connection(ClientState, asyncio.Protocol):
 
     # -- back-pressure
 
-    def pause(self, reason: str) -> None:
+    def pause_reading(self, reason: str) -> None:
         if not self._pauses and not self.lost:
             self._ahead().stop_reading()
         self._pauses.add(reason)
 
-    def resume(self, reason: str) -> None:
+    def resume_reading(self, reason: str) -> None:
         if reason in self._pauses:
             self._pauses.remove(reason)
             if not self._pauses and not self.lost:
                 self.transport.resume_reading()
             elif self._pauses == {READ_AHEAD}:
-                self.dispatch.server.call_later(0, self._catch_up)
+                self.server.group.scheduler.call_later(0, self._catch_up)
 
     @property
     def is_paused(self) -> bool:
@@ -194,10 +211,10 @@ class Connection(ClientState, asyncio.Protocol):
 
     def _keep(self, data: bytes) -> None:
         """Keep bytes that arrive during a pause."""
-        self.last_active = self.node.now_s
+        self.last_active = self.server.group.cron.now_s
         self._pauses.add(READ_AHEAD)
         self._ahead().add(data)
-        self.dispatch.client_memory.grew(len(data))
+        self.clients.grew(len(data))
 
     def _catch_up(self) -> None:
         """Run one chunk that was read ahead. The next one follows after the requests of other clients."""
@@ -205,8 +222,8 @@ class Connection(ClientState, asyncio.Protocol):
             return
         ahead = self._ahead()
         self._pauses.add("turn")  # its end in `flush` leads to the next call
-        self.dispatch.schedule_flush(self)
-        self.dispatch.server.wake()
+        self.schedule_flush()
+        self.server.group.wake()
         try:
             self._parse(ahead.take())
         except Exception:  # the event loop does the same after an exception in `data_received`
@@ -220,7 +237,7 @@ class Connection(ClientState, asyncio.Protocol):
         if self.read_ahead is not None:
             self.read_ahead.clear()
             self.read_ahead = None
-            self.resume(READ_AHEAD)
+            self.resume_reading(READ_AHEAD)
             if self._pauses and not self.lost:
                 self._ahead().stop_reading()
 
@@ -233,38 +250,48 @@ class Connection(ClientState, asyncio.Protocol):
         if self.out:
             if self.lost:
                 self._drop_output()
-            elif self.heavy > OUT_SLICE:
+            elif self.output_bytes > OUT_SLICE:
                 self._send_slices()
             else:
                 data = b"".join(self.out)
                 size = len(data)
-                self.node.bytes_out += size
+                self.clients.statistics.bytes_out += size
                 if size > self.largest_write:
                     self.largest_write = size
                 self.transport.write(data)
                 self.out.clear()
-                self.heavy = 0
-            if self.subscriptions is not None:
-                self.dispatch.output_limit.enforce(self, self.node.now_s)
+                self.output_bytes = 0
+            if self.listens:
+                self.enforce_output_limit()
         if self._pauses:
-            self.resume("turn")
-            if self.pending < PENDING_MAX and not self.backlog:
-                self.resume("pending")
-            if self.dispatch.backpressure.may_resume(self, self.node.now_s):
-                self.resume("weight")
+            self.resume_reading("turn")
+            if self.pending < PENDING_MAX and not self._queue:
+                self.resume_reading("pending")
+            if self.server.backpressure.may_resume(self):
+                self.resume_reading("weight")
             if self.is_slow:
                 self._count_output()
-        if self.pending or self.suspended or self.lost or self.out:
+        if self.pending or self.waits_for is not None or self.lost or self.out or self.is_running:
             return
-        if self.closing or (self.ending and not self.backlog and READ_AHEAD not in self._pauses):
+        if self.closing or (self.ending and not self._queue and READ_AHEAD not in self._pauses):
             self._close()
-        elif self.backlog:
-            self.dispatch.suspensions.resume(self)
+        elif self._queue:
+            self._loop.run(self)
+            self.schedule_flush()
+            self.server.group.wake()
+
+    @property
+    def is_finished(self) -> bool:
+        """Whether all requests so far have their replies, and the socket has taken these."""
+        return not (self.pending or self._queue or self.out) and self.waits_for is None
+
+    def run_confirmed(self, count: int) -> None:
+        self._loop.run(self, count)
 
     def _count_output(self) -> None:
-        unsent = self.heavy + self.transport.get_write_buffer_size()
+        unsent = self.output_bytes + self.transport.get_write_buffer_size()
         before, self._counted_output = self._counted_output, unsent
-        self.dispatch.client_memory.grew(max(0, unsent - before))
+        self.clients.grew(max(0, unsent - before))
 
     def _send_slices(self) -> None:
         """Write large output in slices, until the client is slow.
@@ -281,7 +308,7 @@ class Connection(ClientState, asyncio.Protocol):
             while at < len(out) and size < OUT_SLICE and len(out[at]) <= OUT_SLICE:
                 size += len(out[at])
                 at += 1
-            self.node.bytes_out += size
+            self.clients.statistics.bytes_out += size
             self.largest_write = max(self.largest_write, size)
             self.transport.write(b"".join(out[begin:at]))
         if at < len(out):
@@ -291,7 +318,7 @@ class Connection(ClientState, asyncio.Protocol):
 
     def _drop_output(self) -> None:
         self.out.clear()
-        self.heavy = self._counted_output = 0
+        self.output_bytes = self._counted_output = 0
 
     def _close(self) -> None:
         """Close the connection after the last reply."""
@@ -308,16 +335,11 @@ class Connection(ClientState, asyncio.Protocol):
             self.transport.write(last)
         self.transport.close()
 
-    def reject(self, error: bytes) -> None:
-        """Send an error to a new client, and close its connection."""
-        self.close(error)
-        if self.transport.get_extra_info("sslcontext") is not None:
-            self.dispatch.server.call_later(LINGER_S, self.transport.abort)
-
     def kill(self) -> None:
         self.lost = self.closing = True  # later replies are discarded
         self._drop_output()
-        self.dispatch.on_disconnect(self)
+        self.server.backpressure.leave(self)
+        self.forget()
         self.transport.abort()
 
     def buffer_sizes(self) -> tuple[int, int]:

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     import asyncio
 
     from ironkv.commands.table import Args
-    from ironkv.server.dispatch import Dispatch
+    from ironkv.server.server import Server
 
 REPLY_MAX: Final = 1 << 20
 """Bytes of a reply after which the rest is dropped."""
@@ -22,29 +22,29 @@ class ConsoleClient(Connection):
     """Connection that ends after the reply to its only command. Its user is not restricted."""
 
     def __init__(
-        self, dispatch: Dispatch, address: str, database: int, done: Callable[[bytes, int], None]
+        self, server: Server, address: str, database: int, done: Callable[[bytes, int], None]
     ) -> None:
         """Prepare the client. `done` gets the encoded reply, and the database that is selected then."""
-        super().__init__(dispatch)
+        super().__init__(server)
         self.address = address
         self.db_index = database
-        self.transport = cast("asyncio.Transport", _NoSocket(self, done))
-        dispatch.connections[self.id] = self
+        self.attach(cast("asyncio.Transport", _NoSocket(self, done)))
+        server.clients.by_id[self.id] = self
 
     def run(self, args: Args) -> None:
         """Run the command. Only the leader runs writes, so that none is forwarded as another user."""
-        dispatch = self.dispatch
-        row = TABLE.get(args[0].upper())
-        if row is not None and row.route is Route.WRITE and not dispatch.server.leading:
-            self.answer(dispatch.server.not_leader())
+        group = self.server.group
+        command = TABLE.get(args[0].upper())
+        if command is not None and command.route is Route.WRITE and not group.leading:
+            self.answer(group.redirects.not_leader())
         else:
-            dispatch.on_requests(self, [args], sum(map(len, args)))
-        dispatch.schedule_flush(self)
-        dispatch.server.wake()
+            self.server.loop.receive(self, [args], sum(map(len, args)))
+        self.schedule_flush()
+        group.wake()
 
     def flush(self) -> None:
         super().flush()
-        if not (self.pending or self.suspended or self.backlog or self.out or self.lost):
+        if self.is_finished and not (self.lost or self.is_running):
             self.close()
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import socket
 import ssl
 
-from ironkv.server.connection import Connection
-from ironkv.server.dispatch import TOO_MANY_CLIENTS, Dispatch
+from ironkv.server.connection import TOO_MANY_CLIENTS, Connection
+from ironkv.server.server import Server
 from ironkv.system.open_files import CLIENT_PORT_LEAVES
 from ironkv.system.tls import Port, PortLimits
 
@@ -14,16 +14,18 @@ from ironkv.system.tls import Port, PortLimits
 class Listener:
     """Client port of the node."""
 
-    def __init__(self, dispatch: Dispatch) -> None:
-        self._dispatch = dispatch
+    def __init__(self, server: Server) -> None:
+        self._server = server
         limits = PortLimits(
-            CLIENT_PORT_LEAVES, lambda: dispatch.clients_max - len(dispatch.connections), self._on_rejection
+            CLIENT_PORT_LEAVES,
+            lambda: server.settings.limits.maxclients - len(server.clients.by_id),
+            self._on_rejection,
         )
-        self._port = Port(lambda: Connection(dispatch), limits)
+        self._port = Port(lambda: Connection(server), limits)
 
     def _on_rejection(self) -> bytes:
-        self._dispatch.node.connections_received += 1
-        self._dispatch.node.connections_rejected += 1
+        self._server.statistics.connections_received += 1
+        self._server.statistics.connections_rejected += 1
         return TOO_MANY_CLIENTS
 
     async def open(self, host: str, port: int, tls: ssl.SSLContext | None = None) -> None:
@@ -43,5 +45,5 @@ class Listener:
 
     def close_clients(self) -> None:
         """Close all connections after the replies that they already have."""
-        for connection in [*self._dispatch.connections.values()]:
+        for connection in [*self._server.clients.by_id.values()]:
             connection.close()

@@ -90,15 +90,15 @@ class ReadAhead:
     def _watch(self, delay_s: float) -> None:
         connection = self._connection
         self._is_watching = True
-        is_full = self.size > connection.dispatch.request_max
-        connection.dispatch.server.call_later(PATIENCE_S if is_full else delay_s, self._check)
+        is_full = self.size > connection.server.settings.limits.client_query_buffer_limit
+        connection.server.group.scheduler.call_later(PATIENCE_S if is_full else delay_s, self._check)
 
     def _check(self) -> None:
         connection = self._connection
         self._is_watching = False
         if connection.read_ahead is not self or connection.lost or not connection.is_paused:
             return
-        room = connection.dispatch.request_max - self.size
+        room = connection.server.settings.limits.client_query_buffer_limit - self.size
         if self._has_progressed():
             # Before the first step, it may only be the kernel that has taken the replies.
             self._watch(PATIENCE_S if self.size else STALL_S)
@@ -114,5 +114,5 @@ class ReadAhead:
                 connection.address,
                 self.size,
             )
-            connection.node.query_buffer_disconnections += 1
+            connection.clients.statistics.query_buffer_disconnections += 1
             connection.kill()

@@ -8,7 +8,7 @@ connection:
     leader → follower   records  index, after, [[key, record], …], more     several of these answer one fetch;
                                                          more: 2 in this answer, 1 in another, 0 none
     follower → leader   want     index                   a snapshot from this index on, though the
-                                                         follower lacks no entries (`node.state_refetch`)
+                                                         follower lacks no entries (`state_refetch`)
 
 The follower stores what it fetches in its own images table, as an incomplete snapshot (S3), so a crash leaves
 nothing to repair. When all records are there, it loads them into a separate keyspace and verifies all
@@ -50,7 +50,7 @@ LOAD_SLICE_MS: Final = 5.0
 LATEST: Final = 1 << 63
 
 OFFER, FETCH, RECORDS, DIGEST, DIFFERS, WANT, SUSPECT, CONFIRMED = range(8)
-"""Kinds of snapshot parts. DIGEST, DIFFERS, SUSPECT and CONFIRMED belong to `node.replica_comparison`."""
+"""Kinds of snapshot parts. DIGEST, DIFFERS, SUSPECT and CONFIRMED belong to `replication.comparison`."""
 
 
 class TransferEnv(Protocol):

@@ -3,7 +3,7 @@
     begin → imaging (slices) → written → durable (the journal has all of it too) → current → old ones pruned
 
 The thread also computes the digests and compresses the images. A check walks the state in the same way but
-only hashes it: replicas compare the digests (`node.replica_comparison`). A group that a check has hashed is
+only hashes it: replicas compare the digests (`replication.comparison`). A group that a check has hashed is
 not hashed again until it changes, but still counts as changed for the next snapshot.
 
 No method waits: `step` does one slice and returns when to call it again.
@@ -16,7 +16,8 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import Any, Final, Protocol
 
-from ironkv.replication.state_machine import StateMachine
+from ironkv.keyspace.keyspace import Keyspace
+from ironkv.raft.configuration import Configuration
 from ironkv.snapshots import slot_codec
 from ironkv.snapshots.capture import Capture, mark_changed
 from ironkv.snapshots.chunks import Chunker, Digests, extras
@@ -44,6 +45,14 @@ REHASHED_SHARE: Final = 16
 """One in this many groups is hashed again by each check even if unchanged, which reveals damaged memory."""
 
 
+class AppliedState(Protocol):
+    """The state to capture: what `replication.state_machine` has made of the log."""
+
+    keyspace: Keyspace
+    applied: int
+    membership: tuple[int, Configuration]
+
+
 class WriterEnv(Protocol):
     """Everything that the writer needs from outside."""
 
@@ -64,7 +73,7 @@ class _Job:
     def __init__(
         self,
         imaging: Capture,
-        machine: StateMachine,
+        machine: AppliedState,
         term: int,
         started: float,
         *,
@@ -98,7 +107,7 @@ class SnapshotWriter:
     def __init__(
         self,
         env: WriterEnv,
-        machine: StateMachine,
+        machine: AppliedState,
         snapshots: SnapshotStore,
         finished: Callable[[Manifest | None], None],
         hashed: Callable[[int, bytes], None],

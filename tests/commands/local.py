@@ -4,21 +4,12 @@ from __future__ import annotations
 
 import time
 from functools import partial
-from types import SimpleNamespace
 
-from ironkv.commands import hashes  # noqa: F401  (importing fills the table)
+from ironkv.commands import registry  # noqa: F401  (importing fills the table)
 from ironkv.commands.arguments import database_index
-from ironkv.commands.geo import geo, geo_search  # noqa: F401  (importing fills the table)
-from ironkv.commands.keys import dump_restore, expire, keys, object_info, scan, sort  # noqa: F401  (importing fills the table)
-from ironkv.commands.lists import list_elements, lists  # noqa: F401  (importing fills the table)
 from ironkv.commands.reply_future import WouldBlock
-from ironkv.commands.scripting import eval  # noqa: F401  (importing fills the table)
 from ironkv.commands.scripting.redis_call import Context
-from ironkv.commands.sets import set_operations, sets  # noqa: F401  (importing fills the table)
-from ironkv.commands.sorted_sets import set_operations as sorted_set_operations  # noqa: F401  (importing fills the table)
-from ironkv.commands.streams import stream_claims, stream_groups, stream_info, stream_reads, streams  # noqa: F401  (importing fills the table)
-from ironkv.commands.strings import bitfields, bitmaps, hyperloglog, increments, lcs, strings  # noqa: F401  (importing fills the table)
-from ironkv.commands.table import TABLE, Command, Handler, Route, find
+from ironkv.commands.table import Command, Handler, Route, find
 from ironkv.errors import CommandError
 from ironkv.keyspace import feature_level
 from ironkv.keyspace.keyspace import Database, ExpiryNotLogged, Keyspace
@@ -73,16 +64,11 @@ class Local:
     def _run(self, args: list[bytes]) -> Reply:
         now_ms = time.time_ns() // 1_000_000 if self.now_ms is None else self.now_ms
         self.context = Context()
-        stand_in = STAND_INS.get(args[0].upper())
-        known = TABLE.get(args[0].upper())
-        if stand_in is not None and (known is None or known.route is Route.LOCAL):
-            return stand_in(self, args)
         row = find(args)
         if row.check is not None:
             row.check(args)
-        if row.route is Route.LOCAL:  # FUNCTION STATS also needs the node
-            node = SimpleNamespace(running_script=None, keyspace=self.keyspace)
-            return row.handler(SimpleNamespace(node=node), args)
+        if row.route is Route.LOCAL:
+            return STAND_INS.get(row.name, row.handler)(self, args)
         if row.route is Route.WRITE:
             self.keyspace.advance(now_ms)
             return self._apply(row, args)
@@ -112,11 +98,15 @@ class Local:
 
 
 def _select(local: Local, args: list[bytes]) -> Reply:
-    if len(args) != 2:
-        raise CommandError("ERR wrong number of arguments for 'select' command")
     local.index = database_index(args[1])
     return OK
 
 
-STAND_INS = {b"SELECT": _select}
-"""Commands that need more than a keyspace."""
+def _function_stats(local: Local, args: list[bytes]) -> Reply:
+    libraries = local.keyspace.libraries
+    counts = {b"libraries_count": len(libraries), b"functions_count": libraries.functions}
+    return {b"running_script": None, b"engines": {b"LUA": counts}}
+
+
+STAND_INS: dict[str, Handler] = {"SELECT": _select, "FUNCTION|STATS": _function_stats}
+"""Handlers for commands that a feature serves on a node."""

@@ -15,7 +15,6 @@ from ironkv.commands.scripting import fcall  # noqa: F401  (fills the table)
 from ironkv.errors import CommandError
 from ironkv.rdb.payload import dump_libraries
 from ironkv.snapshots import slot_codec
-from tests.commands.fakes import FakeSession
 from tests.commands.local import Local
 from tests.commands.oracle import Oracle
 from tests.commands.wire import meaning
@@ -199,12 +198,6 @@ def test_random_function_commands_reply_as_in_redis(oracle: Oracle, sequence: li
             if ours.startswith(kind) and theirs.startswith(kind):
                 ours = theirs
         assert ours == theirs, f"{args}\n  Redis  {theirs!r}\n  IronKV {ours!r}"
-
-
-def test_function_kill_and_help_reply_as_in_redis(oracle: Oracle) -> None:
-    session = FakeSession()
-    for args in ([b"FUNCTION", b"KILL"], [b"FUNCTION", b"KILL", b"x"], [b"FUNCTION", b"HELP"]):
-        assert session.ask(args) == oracle.ask(args)
 
 
 # -- specific to IronKV

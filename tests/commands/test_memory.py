@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from tests.commands.fakes import FakeSession
 from tests.commands.local import Local
 from tests.commands.oracle import Oracle
 
@@ -47,13 +46,3 @@ def test_memory_and_pfdebug_reply_as_in_redis(oracle: Oracle) -> None:
     ):  # fmt: skip
         args = line.encode().split()
         assert local.ask(list(args)) == oracle.ask(args), line
-
-
-def test_memory_reports_the_state_of_the_server() -> None:
-    session = FakeSession()
-    assert session.do("PFSELFTEST") == b"OK"
-    assert session.do("MODULE LIST") == []
-    assert "Nothing stands out" in str(session.do("MEMORY DOCTOR"))
-    assert session.do("MEMORY PURGE") == b"OK"
-    stats = session.do("MEMORY STATS")
-    assert stats[stats.index(b"total.allocated") + 1] > 1_000_000

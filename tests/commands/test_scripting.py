@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 
 from ironkv.commands import registry  # noqa: F401  (fills the table)
+from ironkv.commands.client.connection import REDIS_VERSION
 from ironkv.commands.scripting import eval, redis_call  # noqa: F401  (fills the table)
 from ironkv.commands.scripting.redis_call import Context
 from ironkv.commands.table import every, find
 from ironkv.keyspace.keyspace import ExpiryNotLogged
 from ironkv.resp.replies import Status, encode
-from tests.commands.fakes import FakeSession
 from tests.commands.local import Local
 from tests.commands.oracle import Oracle
 
@@ -83,9 +83,7 @@ def test_set_repl_requires_one_argument(local: Local) -> None:
 
 
 def test_scripts_see_the_same_version_as_hello(local: Local) -> None:
-    greeting = FakeSession().reply([b"HELLO"])
-    assert isinstance(greeting, dict)
-    version = greeting[b"version"]
+    version = REDIS_VERSION.encode()
     major, minor, patch = map(int, version.split(b"."))
     number = major << 16 | minor << 8 | patch
     assert run(local, "return {redis.REDIS_VERSION, redis.REDIS_VERSION_NUM}") == [version, number]
@@ -137,16 +135,6 @@ def test_malformed_calls_get_the_same_errors_as_in_redis(
 ) -> None:
     args = line.encode().split()
     assert local.ask(args) == oracle.ask(args) == f"-{error}\r\n".encode()
-
-
-def test_script_kill_debug_and_help_reply_as_in_redis(oracle: Oracle) -> None:
-    session = FakeSession()
-    for line in ("SCRIPT KILL", "SCRIPT DEBUG NO", "SCRIPT DEBUG perhaps"):
-        args = line.encode().split()
-        assert session.ask(args) == oracle.ask(args)
-    assert b"not supported" in session.ask([b"SCRIPT", b"DEBUG", b"YES"])
-    ours, theirs = session.ask([b"SCRIPT", b"HELP"]), oracle.ask([b"SCRIPT", b"HELP"])
-    assert ours == theirs.replace(b"Prints this help", b"Print this help")
 
 
 # -- read-only scripts

@@ -9,6 +9,7 @@ import pytest
 
 import ironkv.commands
 from ironkv.commands.command_info import DOCS_FIELDS, documentation
+from ironkv.commands.local import unserved
 from ironkv.commands.table import Command, Route, commands, find
 from ironkv.errors import CommandError
 from tests.commands.compare import NOT_IN_REDIS
@@ -28,7 +29,7 @@ NOT_IN_A_REDIS_SERVER = frozenset(
 
 
 def test_redis_has_all_other_commands(oracle: Oracle) -> None:
-    """So `test_local_command` compares their rows with COMMAND INFO."""
+    """So `test_command_info` compares their rows with COMMAND INFO."""
     theirs = {name.decode().upper() for name in meaning(oracle.ask([b"COMMAND", b"LIST"]))}
     ours = {row.name for row in rows() if row.name.partition("|")[0] not in NOT_IN_A_REDIS_SERVER}
     assert ours - theirs - NOT_IN_A_REDIS_SERVER == NOT_IN_REDIS
@@ -48,7 +49,10 @@ def test_the_documentation_is_complete() -> None:
         assert docs.get("complexity") or without_complexity, "Redis gives none of those"
         assert docs["since"][0].isdigit()
         assert docs["group"] == docs["group"].lower()
-        assert docs.get("syntax", "") in " ".join((row.handler.__doc__ or "").split()), "docstring differs"
+        if row.handler is not unserved:  # `tests.features.test_local_commands` checks these
+            assert docs.get("syntax", "") in " ".join((row.handler.__doc__ or "").split()), (
+                "docstring differs"
+            )
 
     check_each(check)
 

@@ -29,7 +29,7 @@ from ironkv.raft.messages import (
     Vote,
     VoteReply,
 )
-from ironkv.server.forwarding import messages
+from ironkv.replication import messages
 from ironkv.snapshots import transfer
 from ironkv.snapshots.store import Manifest
 from tests.fuzz.damage import damaged
@@ -138,10 +138,10 @@ def test_only_the_leader_sets_the_cluster_time(cluster: Cluster) -> None:
     leader = cluster.leader()
     assert leader.client().ask("SET a 1 EX 1000") == [b"OK"]
     for node in cluster.nodes.values():
-        now_ms = node.replica.time.now_ms(cluster.now)
+        now_ms = node.group.time.now_ms(cluster.now)
         for peer in ("stranger", "node3" if node.id != "node3" else "node2"):
             node.peer_events.on_raft_messages(peer, wire.RaftMessages(4e12, 4e12, []))
-        assert node.replica.time.now_ms(cluster.now) == now_ms
+        assert node.group.time.now_ms(cluster.now) == now_ms
     cluster.advance(100)
     assert leader.client().ask("SET b 1") == [b"OK"]
     assert leader.client().ask("GET a") == [b"1"]
@@ -169,7 +169,7 @@ def test_unknown_nodes_can_neither_read_nor_write(cluster: Cluster) -> None:
     run = [messages.RUN, 5, 1, messages.NEW, 0, 2, user, [[b"GET", b"a"], [b"SET", b"a", b"2"]]]
     leader.peer_events.on_forwarded("stranger", wire.Forwarded([run]))
     leader.peer_events.on_forwarded("stranger", wire.Fragment(last=False, data=b"endless"))
-    assert not any(leader.replica.channel._pieces.values())
+    assert not any(leader.group.channel._pieces.values())
     leader.peer_events.on_snapshot_part("stranger", [transfer.WANT, 1])
     asked = ReadIndex("stranger", leader.id, leader.core.term, 8)
     leader.peer_events.on_raft_messages("stranger", wire.RaftMessages(0.0, 0.0, [asked]))
@@ -238,8 +238,8 @@ def test_invalid_membership_requests_get_an_error(cluster: Cluster, words: list[
 
 def test_rest_of_a_dropped_message_is_not_decoded(cluster: Cluster) -> None:
     node = cluster.elect("node1")
-    node.replica.loading = True
+    node.group.loading = True
     node.peer_events.on_forwarded("node2", wire.Fragment(last=False, data=b"\x92"))
-    node.replica.loading = False
+    node.group.loading = False
     node.peer_events.on_forwarded("node2", wire.Fragment(last=True, data=b"not a message"))
-    assert not node.replica.channel._pieces
+    assert not node.group.channel._pieces

@@ -33,7 +33,7 @@ class Replica:
         """Apply one entry through its encoded form, and return the replies."""
         data = entry_codec.encode(now_ms, [_logged(item) for item in items])
         index = self.machine.applied + 1
-        return self.machine.run(index, *entry_codec.decode(data), lambda item: None)
+        return self.machine.run(index, *entry_codec.decode(data))
 
     def source(self, kind: Kind, fence: Any, *values: Any, now_ms: int = NOW) -> None:
         self.run([EFFECTS, [[SOURCE, int(kind), fence, *values]]], now_ms=now_ms)

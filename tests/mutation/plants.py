@@ -6,20 +6,28 @@ from typing import Final, NamedTuple
 
 STORIES, CORE, WHOLE = "stories", "core", "whole"
 RAFT: Final = (STORIES, CORE, WHOLE)
-READS: Final = ("tests/node/test_linearizable_reads.py", WHOLE, "tests/server/test_pipelines.py")
-WRITES: Final = (WHOLE, "tests/node/test_overlooked.py", "tests/node/test_proposals.py")
+READS: Final = ("tests/replication/test_linearizable_reads.py", WHOLE, "tests/server/test_pipelines.py")
+WRITES: Final = (
+    WHOLE,
+    "tests/replication/test_step_down_and_trimming.py",
+    "tests/replication/test_proposals.py",
+)
 CLOCK: Final = ("tests/system/test_clock.py", WHOLE)
-STATE: Final = ("tests/test_state_machine.py", WHOLE, "tests/test_snapshot_capture.py")
+STATE: Final = ("tests/replication/test_state_machine.py", WHOLE, "tests/snapshots/test_capture.py")
 JOURNAL: Final = ("tests/storage/test_journal.py", WHOLE)
-DAMAGE: Final = ("tests/node/test_damaged_files.py",)
-SNAPSHOTS: Final = ("tests/storage/test_snapshots.py", WHOLE, "tests/node/test_recovery.py")
-TRANSFER: Final = ("tests/node/test_overlooked.py", WHOLE, "tests/node/test_transfer.py")
+DAMAGE: Final = ("tests/replication/test_damaged_files.py",)
+SNAPSHOTS: Final = ("tests/storage/test_snapshots.py", WHOLE, "tests/replication/test_recovery.py")
+TRANSFER: Final = (
+    "tests/replication/test_step_down_and_trimming.py",
+    WHOLE,
+    "tests/replication/test_transfer.py",
+)
 MEMBERS: Final = (WHOLE,)
-COMPARISON: Final = ("tests/node/test_comparison.py",)
-ORDERS: Final = ("tests/node/test_membership.py",)
+COMPARISON: Final = ("tests/replication/test_comparison.py",)
+ORDERS: Final = ("tests/replication/test_membership.py",)
 WIRE: Final = ("tests/peers/test_wire.py",)
-COSTS: Final = ("tests/commands/test_costs.py", "tests/node/test_admission.py")
-HOT_PATH: Final = ("tests/node/test_hot_path.py",)
+COSTS: Final = ("tests/commands/test_costs.py", "tests/server/test_admission.py")
+HOT_PATH: Final = ("tests/server/test_shortcut.py",)
 
 
 class Plant(NamedTuple):
@@ -160,14 +168,14 @@ PLANTS: Final = (
     ),
     Plant(
         "a start forgets a configuration that is not committed",
-        "node/persistence.py",
+        "replication/recovery.py",
         "            if entry.kind is EntryKind.CONFIG:  # it is in force",
         "            if entry.kind is EntryKind.CONFIG and entry.index <= known:  # it is in force",
         MEMBERS,
     ),
     Plant(
         "a start does not ask the snapshot for the members",
-        "node/persistence.py",
+        "replication/recovery.py",
         "        if manifest.membership[0]:\n",
         "        if False:\n",
         MEMBERS,
@@ -301,24 +309,24 @@ PLANTS: Final = (
     ),
     Plant(
         "a node that lost its disk votes as if nothing had happened",
-        "node/persistence.py",
-        "        return bool(self._others) or (self._settings.cluster.enabled and is_empty)\n",
+        "replication/persistence.py",
+        "        return bool(self.other_voters) or (self._settings.cluster.enabled and is_empty)\n",
         "        return False\n",
         (WHOLE,),
     ),
     Plant(
         "a node that lost its journal alone takes itself for one that has all",
-        "node/persistence.py",
-        "journal.reset(index, term, recovering=self.recovering or forgot)",
+        "replication/recovery.py",
+        "journal.reset(index, term, recovering=recovering or forgot)",
         "journal.reset(index, term, recovering=False)",
-        ("tests/node/test_recovery.py", WHOLE),
+        ("tests/replication/test_recovery.py", WHOLE),
     ),
     Plant(
         "a founder with an older copy of its journal votes as if it had forgotten nothing",
-        "node/persistence.py",
+        "replication/persistence.py",
         "            self.directory.renew(settings.node.id, cluster.name)\n",
         "            pass\n",
-        ("tests/node/test_recovery.py",),
+        ("tests/replication/test_recovery.py",),
     ),
     # -- replication
     Plant(
@@ -444,28 +452,28 @@ PLANTS: Final = (
         "node/peer_events.py",
         "                replica.links.refuse(peer, OTHER_CLUSTER)\n                return\n",
         "                pass\n",
-        ("tests/node/test_lost_disks.py",),
+        ("tests/replication/test_lost_disks.py",),
     ),
     Plant(
         "an empty node founds a cluster although a member of an existing one has called it",
         "node/peer_events.py",
         "            core.cluster_exists()\n",
         "",
-        ("tests/node/test_lost_disks.py",),
+        ("tests/replication/test_lost_disks.py",),
     ),
     Plant(
         "an empty node founds a cluster although the record beside its directory names other members",
         "node/raft_core.py",
         "if peer_events.cluster_exists or replica.membership_record.others:",
         "if peer_events.cluster_exists:",
-        ("tests/node/test_lost_disks.py",),
+        ("tests/replication/test_lost_disks.py",),
     ),
     Plant(
         "an empty node founds a cluster with a removed node that has old settings",
         "raft/core.py",
         " or message.sender not in members.current.voters",
         "",
-        ("tests/node/test_lost_disks.py",),
+        ("tests/replication/test_lost_disks.py",),
     ),
     Plant(
         "the leader serves forwarded requests of any node",
@@ -619,21 +627,21 @@ PLANTS: Final = (
         "server/forwarding/follower.py",
         "        if not any(writes) and",
         "        if writes and",
-        ("tests/node/test_forwarding.py", WHOLE),
+        ("tests/features/forwarding/test_forwarding.py", WHOLE),
     ),
     Plant(
         "the reply to a forwarded write comes before this node has applied the write",
         "server/forwarding/follower.py",
         "if not forwarded.held and not any(map(_writes, forwarded.requests)):",
         "if not forwarded.held:",
-        ("tests/node/test_forwarding.py",),
+        ("tests/features/forwarding/test_forwarding.py",),
     ),
     Plant(
         "the leader does not check again what a forwarding node let through",
         "server/forwarding/leader.py",
         "session.guard = self._dispatch.authorizer.guard_of(session.user)",
         "session.guard = None",
-        ("tests/node/test_forwarding.py",),
+        ("tests/features/forwarding/test_forwarding.py",),
     ),
     # -- writes and their replies
     Plant(
@@ -641,7 +649,7 @@ PLANTS: Final = (
         "replication/proposals.py",
         "mine = [batch for batch in here if batch.term == entry.term]",
         "mine = here",
-        ("tests/node/test_proposals.py", WHOLE),
+        ("tests/replication/test_proposals.py", WHOLE),
     ),
     Plant(
         "a write whose fate is open is said not to have happened",
@@ -700,14 +708,14 @@ PLANTS: Final = (
         "replication/driver.py",
         "        if self.leading:\n            self._advance_clock(began)\n",
         "",
-        ("tests/node/test_time.py",),
+        ("tests/replication/test_time.py",),
     ),
     Plant(
         "nobody ticks when keys fall due",
         "replication/driver.py",
         "return due_ms is not None and due_ms <= self.clock.now_ms(now)",
         "return False",
-        ("tests/node/test_time.py", WHOLE),
+        ("tests/replication/test_time.py", WHOLE),
     ),
     Plant(
         "a transfer that was ordered begins while writes are gathered",
@@ -770,28 +778,28 @@ PLANTS: Final = (
         "server/noop_writes.py",
         "if not dispatch.server.is_current():",
         "if False:",
-        ("tests/node/test_noop_writes.py",),
+        ("tests/server/test_noop_writes.py",),
     ),
     Plant(
         "a write in vain overtakes the client's own writes",
         "server/noop_writes.py",
         "row.noop_check is None or connection.pending or",
         "row.noop_check is None or",
-        ("tests/node/test_noop_writes.py",),
+        ("tests/server/test_noop_writes.py",),
     ),
     Plant(
         "a stop notes as committed what is not on the disk",
-        "node/persistence.py",
+        "replication/persistence.py",
         "min(self._machine.applied, self._env.driver.core.durable_index)",
         "self._machine.applied",
-        ("tests/node/test_recovery.py",),
+        ("tests/replication/test_recovery.py",),
     ),
     Plant(
         "the answer to an order of an earlier life fits one of this life",
         "replication/membership.py",
         "random.SystemRandom().getrandbits(62)",
         "0",
-        ("tests/node/test_membership.py",),
+        ("tests/replication/test_membership.py",),
     ),
     Plant(
         "chance differs between replicas",
@@ -887,10 +895,10 @@ PLANTS: Final = (
     ),
     Plant(
         "recovery applies what is not known to be committed",
-        "node/persistence.py",
+        "replication/recovery.py",
         "            if entry.index <= known:\n",
         "            if True:\n",
-        (WHOLE, "tests/node/test_recovery.py"),
+        (WHOLE, "tests/replication/test_recovery.py"),
     ),
     # -- snapshots
     Plant(
@@ -933,7 +941,7 @@ PLANTS: Final = (
         "snapshots/policy.py",
         "        return min(self.snapshot_index, pinned, tail, spared)",
         "        return min(self.snapshot_index, pinned, tail)",
-        ("tests/node/test_slow_followers.py",),
+        ("tests/replication/test_slow_followers.py",),
     ),
     Plant(
         "an old snapshot is installed over a newer state",
@@ -963,10 +971,10 @@ PLANTS: Final = (
     ),
     Plant(
         "a journal that does not fit the snapshot is kept",
-        "node/persistence.py",
+        "replication/recovery.py",
         "if newest is not None and (forgot or journal.last_index < index or journal.term(index) != term):",
         "if newest is not None and (forgot or journal.last_index < index):",
-        ("tests/node/test_recovery.py",),
+        ("tests/replication/test_recovery.py",),
     ),
     Plant(
         "leftovers of an unfinished snapshot stay",
@@ -984,14 +992,14 @@ PLANTS: Final = (
     ),
     Plant(
         "a node fetches a snapshot that is older than the difference",
-        "node/state_refetch.py",
+        "replication/state_refetch.py",
         "max(self._difference, newest.index + 1 if newest else 0)",
         "min(self._difference, 1)",
         COMPARISON,
     ),
     Plant(
         "a restart forgets that the state is wrong",
-        "node/state_refetch.py",
+        "replication/state_refetch.py",
         "_difference_in(self._file)",
         "0",
         COMPARISON,

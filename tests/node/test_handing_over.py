@@ -86,7 +86,7 @@ def test_cluster_clients_get_cluster_errors_at_a_step_down(
     clients = [leader.client() for _ in range(100)]
     cluster.isolate(leader.id)
     with monkeypatch.context() as patch:  # the node finds their requests only at the next tick
-        patch.setattr(leader.replica, "wake", lambda: None)
+        patch.setattr(leader.group, "wake", lambda: None)
         for client in clients:
             client.send("SET a 1")
             cluster.advance(10)

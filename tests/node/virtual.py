@@ -1,6 +1,6 @@
 """Real nodes in virtual time.
 
-Driver, dispatch, state machine and journal files are real. The test controls the network, the clocks, the
+Driver, request loop, state machine and journal files are real. The test controls the network, the clocks, the
 disk's delay and the event loop. Client transports only record what a connection does.
 
 Nothing happens until the test allows it: `deliver` hands over frames, `finish` ends journal writes, and
@@ -28,16 +28,16 @@ import hiredis
 import pytest
 
 from ironkv.client.connection import encode
-from ironkv.commands.client import client, connection  # noqa: F401  (rows the tests send)
 from ironkv.config.settings import Settings, validate
 from ironkv.errors import Fault
 from ironkv.node.node import Node
-from ironkv.node.recovery import recover
-from ironkv.node.scheduler import Scheduler
 from ironkv.peers import wire
 from ironkv.raft.messages import Message, Persist, Role
+from ironkv.replication.driver import Driver
+from ironkv.replication.recovery import recover
+from ironkv.replication.scheduler import Scheduler
+from ironkv.server.budget import Budget
 from ironkv.server.connection import Connection
-from ironkv.server.script_runner import Budget
 from ironkv.storage.io_thread import Done
 from ironkv.system import clock
 from ironkv.system.clock import ClusterClock
@@ -82,8 +82,8 @@ def fix_script_time(node: OpenNode, ms: float) -> None:
         def spend(self, ns: int) -> None:
             super().spend(int(1_000_000 * ms))
 
-    runner, server = node.dispatch.scripts, node.dispatch.server
-    runner.batch_budget, runner.read_budget = FixedBudget(server), FixedBudget(server)
+    node.features.scripts.runner.budget = FixedBudget(node.group)
+    node.server.reads.budget = FixedBudget(node.group)
 
 
 class OpenNode(Node):
@@ -94,25 +94,34 @@ class OpenNode(Node):
 
     def __init__(self, settings: Settings) -> None:
         super().__init__(settings)
+        group = self.group
+        self.links, self.scheduler, self.cron = group.links, group.scheduler, group.cron
+        self.persistence, self.journal = group.persistence, group.persistence.journal
+        self.state_machine, self.proposals, self.stats = group.machine, group.proposals, group.stats
+        self.peer_events, self.address_book = group.peer_events, group.address_book
         for part, names in (
             (
                 self.links,
                 ("send", "send_snapshot_part", "send_frame", "forward", "publish", "online", "is_busy"),
             ),
             (self.scheduler, ("run_in_thread", "guard", "fail", "wall_ms")),
-            (self.replica, ("persist", "applied", "members_changed", "role_changed", "wall_ms")),
+            (group.environment, ("persist", "applied", "members_changed", "role_changed")),
         ):
             for name in names:
                 if hasattr(self, name):
                     setattr(part, name, getattr(self, name))
 
     @property
+    def driver(self) -> Driver:
+        return self.group.driver
+
+    @property
     def leading(self) -> bool:
-        return self.replica.leading
+        return self.group.leading
 
     @property
     def loading(self) -> bool:
-        return self.replica.loading
+        return self.group.loading
 
 
 class VirtualNode(OpenNode):
@@ -127,21 +136,21 @@ class VirtualNode(OpenNode):
         self.faults: list[Fault] = []
         self._held: list[Callable[[], None]] | None = None
         super().__init__(settings)
-        self.dispatch.scripts.clock_ns = count(0, 2_000_000).__next__
+        self.features.scripts.runner.clock_ns = count(0, 2_000_000).__next__
         fix_script_time(self, 0.01)
         self.script_ms = 50.0
         self.loop: Any = Loop(self)
         self.scheduler._loop = self.loop
         self.persistence.in_thread = self.in_thread  # type: ignore[method-assign]
-        self.replica.time = ClusterClock(cluster.now, self.wall_ms())
+        self.group.time = ClusterClock(cluster.now, self.wall_ms())
         try:
-            asyncio.run(recover(self.replica, lambda: False))
+            asyncio.run(recover(self.group, lambda: False))
         except Fault:
             self.persistence.close()  # a real process would exit
             raise
         random.seed(7)
-        self._build_driver()
-        self.replica.loading = False
+        self.group.start()
+        self.group.serve()
         self.cron.start()
 
     @property
@@ -246,8 +255,13 @@ class VirtualNode(OpenNode):
         ended: SimpleQueue[BaseException | None] = SimpleQueue()
         self.persistence.writer.write(persist, ended.put)  # in the journal's thread, which also trims
         error = ended.get()
-        self.guard(lambda: self.replica.on_persisted(persist, error))
+        self.guard(lambda: self.group.environment.on_persisted(persist, error))
         return True
+
+    def load_again(self) -> None:
+        """Behave as while the state is being recovered, until `Group.serve`."""
+        self.group.loading = True
+        self.group.events.serving_changed()
 
     def client(self) -> Client:
         return Client(self)
@@ -359,7 +373,7 @@ class Cluster:
             if node is not None:
                 mail = wire.parse(body, sender, to)
                 if isinstance(mail, wire.Published):
-                    node.dispatch.pubsub.arrived(mail.messages)
+                    node.peer_events.on_published(mail.messages)
                 elif isinstance(mail, wire.SnapshotPart):
                     node.peer_events.on_snapshot_part(sender, mail.content)
                 elif isinstance(mail, wire.MembershipRequest):
@@ -369,7 +383,7 @@ class Cluster:
                 elif isinstance(mail, wire.Forwarded | wire.Fragment):
                     node.do(lambda mail=mail: node.peer_events.on_forwarded(sender, mail))  # type: ignore[misc]
                 elif isinstance(mail, wire.ScriptCrash):
-                    node.crash_reports.receive(sender, mail)
+                    node.peer_events.on_script_crash(sender, mail)
                 else:
                     assert isinstance(mail, wire.RaftMessages)
                     node.peer_events.on_raft_messages(sender, mail)
@@ -520,7 +534,7 @@ class Client:
     def __init__(self, node: VirtualNode) -> None:
         self.node = node
         self.transport = Transport()
-        self.connection = Connection(node.dispatch)
+        self.connection = Connection(node.server)
         self.transport.protocol = self.connection
         self.connection.connection_made(self.transport)  # type: ignore[arg-type]
         self._reader = hiredis.Reader(replyError=Error)
@@ -566,8 +580,8 @@ class Error(Exception):
 def make_time_virtual(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(clock, "boot_s", lambda: cluster.now / 1000.0)
     times = SimpleNamespace(monotonic=lambda: cluster.now / 1000.0, time=time.time, time_ns=time.time_ns)
-    for module in ("cron", "node", "replica", "view"):
-        monkeypatch.setattr(f"ironkv.node.{module}.time", times)
+    for module in ("replication.cron", "node.node"):
+        monkeypatch.setattr(f"ironkv.{module}.time", times)
     monkeypatch.setattr(clock, "wall_ms", lambda: WALL_MS + cluster.now - STARTED_MS)
 
 

@@ -2,90 +2,127 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
-from typing import Any, cast
+from collections.abc import Callable
 
 import pytest
 
-from ironkv.commands import registry  # noqa: F401  (fills the table)
-from ironkv.commands.table import find
-from ironkv.server.client_state import ClientState
+from ironkv.commands.command_usage import Usage
+from ironkv.commands.table import TABLE
+from ironkv.replication.batch import Batch
 from ironkv.server.command_stats import CommandStats
+from tests.node.virtual import Client, Maker
 
 MS = 1_000_000
-CLIENT = cast("ClientState", SimpleNamespace(address="127.0.0.1:5", name=b""))
+CLOCK_READERS = ("command_stats", "loop", "reads", "shortcut")
+
+
+class Clock:
+    """Clock of the statistics. It advances only when a test says so."""
+
+    def __init__(self) -> None:
+        self.now_ns = 0
+
+    def slowed(self, handler: Callable[..., object], ns: int) -> Callable[..., object]:
+        def slow_handler(*args: object) -> object:
+            self.now_ns += ns
+            return handler(*args)
+
+        return slow_handler
 
 
 @pytest.fixture
-def stats() -> CommandStats:
-    stats = CommandStats()
-    stats.time_heavy()
-    stats.watch(10_000, 128, 0)
-    return stats
+def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
+    clock = Clock()
+    for module in CLOCK_READERS:
+        monkeypatch.setattr(f"ironkv.server.{module}.perf_counter_ns", lambda: clock.now_ns)
+    return clock
 
 
-def words(*lines: str) -> list[Any]:
-    return [line.encode().split() for line in lines]
+@pytest.fixture
+def client(make_cluster: Maker, clock: Clock) -> Client:
+    client = make_cluster(1).boot().elect().client()
+    client.ask("CONFIG RESETSTAT", "SLOWLOG RESET")
+    return client
+
+
+@pytest.fixture
+def stats(client: Client) -> CommandStats:
+    return client.node.server.command_stats
+
+
+def counted(usage: Usage) -> tuple[int, int, int]:
+    return usage.count, usage.shared, usage.ns
 
 
 def slow(stats: CommandStats) -> list[bytes]:
     return [entry.args[0] for entry in stats.slow_log.entries]
 
 
-def test_calls_of_a_chunk_get_shares_and_a_single_call_is_measured(stats: CommandStats) -> None:
-    usage = find([b"GET", b"a"]).usage
-    usage.clear()
-    stats.chunk(CLIENT, words("GET a"), 3_000, None)
-    assert (usage.count, usage.shared, usage.ns) == (1, 0, 3_000)
-    stats.chunk(CLIENT, words("GET a", "GET b", "STRLEN c"), 9_000, None)
-    assert (usage.count, usage.shared, usage.ns) == (3, 2, 9_000)
-    stats.chunk(CLIENT, words("GET a", "GET b"), 8_000, find([b"GET", b"a"]))
-    assert (usage.count, usage.shared, usage.ns) == (5, 4, 17_000)
+def apply(client: Client, ns: int, *lines: str) -> None:
+    """Report that a batch of these writes was applied in `ns` nanoseconds."""
+    batch = Batch()
+    batch.items += [line.encode().split() for line in lines]
+    batch.expect_replies(client.connection, len(lines))
+    batch.replies = [1] * len(lines)
+    client.node.group.events.batch_applied(batch, ns, False)
+
+
+def test_reads_and_local_commands_are_timed_one_by_one(
+    client: Client, stats: CommandStats, clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    strlen, handlers = TABLE[b"STRLEN"], client.node.server.loop.handlers
+    monkeypatch.setattr(strlen, "handler", clock.slowed(strlen.handler, 40 * MS))
+    monkeypatch.setitem(handlers, "ECHO", clock.slowed(handlers["ECHO"], 20 * MS))
+    client.ask("GET a", "STRLEN a", "PING", "ECHO x", "GET b")
+    assert counted(TABLE[b"GET"].usage) == (2, 0, 0)
+    assert counted(strlen.usage) == (1, 0, 40 * MS)
+    assert counted(TABLE[b"ECHO"].usage) == (1, 0, 20 * MS)
+    assert [(entry.args[0], entry.amount) for entry in stats.slow_log.entries] == [
+        (b"ECHO", 20_000),
+        (b"STRLEN", 40_000),
+    ]
+    assert stats.slow_log.entries[0].address == client.connection.address
+
+
+def test_light_writes_of_a_batch_get_shares_and_a_single_one_is_measured(client: Client) -> None:
+    usage = TABLE[b"INCR"].usage
+    apply(client, 3_000, "INCR a")
+    assert counted(usage) == (1, 0, 3_000)
+    apply(client, 9_000, "INCR a", "INCR b", "DECR c")
+    assert counted(usage) == (3, 2, 9_000)
     usage.clear()
     assert usage.shared == 0
 
 
-def test_slow_log_lists_the_light_commands_of_a_slow_chunk(stats: CommandStats) -> None:
-    """Each of them may have been the slow one. Writes are only added to a batch here."""
-    stats.chunk(CLIENT, words("GET a", "SET b 1", "CONFIG GET requirepass", "STRLEN c"), 50 * MS, None)
+def test_slow_log_lists_the_light_writes_of_a_slow_batch(client: Client, stats: CommandStats) -> None:
+    """Each of them may have been the slow one."""
+    apply(client, 50 * MS, "INCR a", "SET b 1", "DECR c")
     (entry,) = stats.slow_log.entries
-    assert entry.args == [b"(one of 3)", b"GET a", b"CONFIG GET", b"STRLEN c"]
-    assert (entry.amount, entry.address) == (50_000, CLIENT.address)
-    stats.chunk(CLIENT, words("GET a", "SET b 1"), 50 * MS, None)
-    assert slow(stats)[0] == b"GET", "the only one that can have been slow"
+    assert (entry.args, entry.amount) == ([b"(one of 3)", b"INCR a", b"SET b", b"DECR c"], 50_000)
+    apply(client, 50 * MS, "INCR a")
+    assert slow(stats)[0] == b"INCR", "the only one that can have been slow"
 
 
-def test_slow_log_takes_no_long_chunk_of_fast_commands(stats: CommandStats) -> None:
-    stats.chunk(CLIENT, words(*["GET a", "STRLEN b"] * 1000), 20 * MS, None)
+def test_slow_log_takes_no_long_batch_of_fast_writes(client: Client, stats: CommandStats) -> None:
+    apply(client, 20 * MS, *["INCR a", "DECR b"] * 1000)
     assert slow(stats) == []
 
 
-def test_lists_in_the_slow_log_hide_secrets(stats: CommandStats) -> None:
-    stats.chunk(CLIENT, words("GET a", "CONFIG SET requirepass hidden", "AUTH hidden"), 50 * MS, None)
-    assert b"hidden" not in b" ".join(stats.slow_log.entries[0].args)
-
-
-def test_slow_log_hides_names_of_users_as_redis_does(stats: CommandStats) -> None:
-    (request,) = words("acl setuser bob >secret")
-    stats.slow_log.note(request, 1, 0.0)
-    assert stats.slow_log.entries[0].args == [b"acl", b"setuser", b"(redacted)", b"(redacted)"]
-
-
-def test_slow_log_names_the_command_with_nearly_all_arguments(stats: CommandStats) -> None:
-    stats.chunk(CLIENT, words("GET a", "PING", "COMMAND INFO " + "x " * 500), 50 * MS, None)
-    assert slow(stats) == [b"COMMAND"]
+def test_slow_log_names_the_write_with_nearly_all_arguments(client: Client, stats: CommandStats) -> None:
+    apply(client, 50 * MS, "INCR a", "RPUSH l " + "x " * 500, "DECR b")
+    assert slow(stats) == [b"RPUSH"]
     assert stats.slow_log.entries[0].amount == 50_000
 
 
-def test_heavy_command_is_named_and_not_its_neighbours(stats: CommandStats) -> None:
-    row = find([b"SMEMBERS", b"a"])
-    stats._timed_ns = 40 * MS
-    stats._slow.append((row, [b"SMEMBERS", b"a"], 40 * MS))
-    stats.chunk(CLIENT, words("GET a", "SMEMBERS a", "GET b"), 41 * MS, None)
-    assert slow(stats) == [b"SMEMBERS"]
+def test_slow_log_hides_secrets_and_names_of_users(client: Client, stats: CommandStats) -> None:
+    client.ask("CONFIG SET slowlog-log-slower-than 0", "AUTH hidden", "CONFIG SET masterauth hidden")
+    client.ask("acl setuser bob >hidden")
+    assert len(stats.slow_log.entries) == 4
+    assert not [entry for entry in stats.slow_log.entries if b"hidden" in b" ".join(entry.args)]
+    assert stats.slow_log.entries[0].args == [b"acl", b"setuser", b"(redacted)", b"(redacted)"]
 
 
-def test_threshold_zero_takes_every_command(stats: CommandStats) -> None:
-    stats.watch(0, 128, 0)
-    stats.chunk(CLIENT, words("GET a", "STRLEN b"), 4_000, None)
-    assert slow(stats) == [b"STRLEN", b"GET"]
+def test_threshold_zero_takes_every_command(client: Client, stats: CommandStats) -> None:
+    client.ask("CONFIG SET slowlog-log-slower-than 0", "GET a", "STRLEN b")
+    apply(client, 4_000, "INCR a", "DECR b")
+    assert slow(stats) == [b"DECR", b"INCR", b"STRLEN", b"GET", b"CONFIG"]

@@ -379,7 +379,7 @@ def test_a_client_disconnects_with_pending_replies(client: Client) -> None:
 
 
 def test_a_loading_node_rejects_reads_and_writes(client: Client) -> None:
-    client.node.replica.loading, client.node.dispatch.is_plain = True, False  # as while it starts
+    client.node.load_again()  # as while it starts
     loading = "-LOADING Redis is loading the dataset in memory"
     replies = client.ask("GET a", "SET a 1", "ECHO e", "NOSUCH", "SELECT 1", *["GET a"] * 5)
     assert replies[:3] == [loading, loading, b"e"]
@@ -395,7 +395,7 @@ def test_clients_beyond_maxclients_are_rejected(make_cluster: Maker) -> None:
     assert clients[1].ask("PING") == [b"PONG"]
     clients[0].vanish()
     assert node.client().ask("PING") == [b"PONG"]
-    assert node.view.connections_rejected == 1
+    assert node.server.statistics.connections_rejected == 1
 
 
 def test_a_failing_handler_replies_with_an_internal_error(
@@ -404,9 +404,9 @@ def test_a_failing_handler_replies_with_an_internal_error(
     def fails(*_: object) -> None:
         raise ZeroDivisionError
 
-    for name in (b"GET", b"ECHO", b"STRLEN"):
+    client.node.server.loop.handlers["ECHO"] = fails
+    for name in (b"GET", b"STRLEN"):
         monkeypatch.setattr(TABLE[name], "handler", fails)
-        monkeypatch.setattr(TABLE[name], "timed", fails)
     monkeypatch.setattr(TABLE[b"SET"], "check", fails)
     internal = "-ERR internal error, see the node's log"
     assert client.ask("GET a", "ECHO e", "SET a 1", "GET a", "STRLEN a", "SET a b EX 5", "EXISTS a") == [

@@ -10,8 +10,9 @@ import tracemalloc
 import pytest
 
 from ironkv.client.connection import encode
-from ironkv.server.client_cron import close_idle
-from ironkv.server.client_state import BACKLOG_BYTES, OUT_SLICE, PENDING_MAX
+from ironkv.features.limits.timeouts import close_idle
+from ironkv.server.client import OUT_SLICE, PENDING_MAX, QUEUE_BYTES
+from ironkv.server.connection import Connection
 from tests.node.virtual import Client, Cluster, Maker
 
 
@@ -135,7 +136,7 @@ def test_too_many_proposed_bytes_pause_reading_from_writers(client: Client) -> N
     cluster.automatic_disk = True
     cluster.settle()
     assert not other.transport.reading_paused
-    assert client.node.proposals.bytes == 0
+    assert client.node.proposals.in_flight.bytes == 0
     assert [each.take() for each in (client, other)] == [[b"OK"]] * 2
 
 
@@ -179,12 +180,12 @@ def test_a_long_pipeline_is_processed_in_parts_while_others_write(make_cluster: 
     def most_under_way() -> int:
         cluster.automatic_disk = False
         client.raw(POURED)
-        under_way = client.node.proposals.bytes
+        under_way = client.node.proposals.in_flight.bytes
         cluster.automatic_disk = True
         cluster.settle()
         assert client.take() == POURED_REPLIES
         assert not client.transport.reading_paused
-        assert client.connection.backlog_bytes == 0
+        assert client.connection.queue_bytes == 0
         client.ask("DEL n")
         return under_way
 
@@ -225,7 +226,7 @@ def test_a_value_received_in_pieces_counts_with_its_full_size(client: Client) ->
     wire = encode(["SET", "a", bytes(2 << 20)])
     for at in range(0, len(wire), 100_000):
         client.raw(wire[at : at + 100_000])
-    assert client.node.proposals.bytes >= 2 << 20
+    assert client.node.proposals.in_flight.bytes >= 2 << 20
     assert client.transport.reading_paused
 
 
@@ -253,7 +254,7 @@ def test_large_values_after_a_wait_go_into_several_entries(make_cluster: Maker) 
         if not client.transport.reading_paused:
             client.raw(wire)
     assert client.transport.reading_paused
-    assert client.connection.backlog_bytes <= BACKLOG_BYTES + len(wire)
+    assert client.connection.queue_bytes <= QUEUE_BYTES + len(wire)
     cluster.advance(200)
     assert client.take()[:2] == [b"OK", 2]
     assert set(client.replies[2:]) == {b"OK"}
@@ -287,7 +288,7 @@ def test_memory_is_bounded_without_a_majority(client: Client) -> None:
     assert len(replies) == sent
     assert all(reply.startswith("-UNKNOWN ") for reply in replies)
     assert not client.transport.reading_paused
-    assert client.node.proposals.bytes == 0
+    assert client.node.proposals.in_flight.bytes == 0
 
 
 @pytest.mark.parametrize(
@@ -336,7 +337,7 @@ def test_monitors_and_slow_readers_are_not_idle(client: Client) -> None:
         each.transport.stuck = True
         each.send("GET a")
     node.cluster.settle()
-    connections, now_s = node.dispatch.connections.values(), node.view.now_s
+    connections, now_s = node.server.clients.by_id.values(), node.cron.now_s
     for _ in range(5):
         now_s += 100
         reader.transport.buffered -= 1000
@@ -345,3 +346,12 @@ def test_monitors_and_slow_readers_are_not_idle(client: Client) -> None:
     assert stuck.transport.aborted
     assert not monitor.transport.aborted
     assert not reader.transport.aborted
+
+
+def test_connection_in_its_handshake_is_no_client_yet(client: Client) -> None:
+    """The event loop creates a connection before it has a transport, and may never give it one."""
+    waiting = Connection(client.node.server)
+    client.ask("CONFIG SET maxmemory-clients 64mb")
+    client.node.cluster.advance(500)
+    assert waiting not in client.node.server.clients.all
+    assert not client.node.faults

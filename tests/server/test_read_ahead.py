@@ -62,7 +62,7 @@ def test_a_pipeline_is_received_whole_before_any_reply_is_read(
     client = cluster.nodes[node].client()
     data = b"".join(map(encode, commands)) * 60
     assert send_all(client, data) == len(data)
-    assert len(client.connection.backlog) < 60, "most requests are not parsed yet"
+    assert client.connection.queued < 60, "most requests are not parsed yet"
     assert read_all(client) == replies * 60
     assert not client.transport.reading_paused
     assert client.connection.memory == 0
@@ -132,7 +132,7 @@ def test_the_buffers_of_all_clients_are_limited_at_once(cluster: Cluster) -> Non
     clients = [leader.client() for _ in range(20)]
     for client in clients:  # no time passes
         send_all(client, encode(["SET", "a", bytes(2_000_000)])[:-10])
-        assert sum(each.memory for each in leader.dispatch.connections.values()) <= 9 << 20
+        assert sum(each.memory for each in leader.server.clients.by_id.values()) <= 9 << 20
     assert sum(not client.transport.aborted for client in clients) == 4
 
 

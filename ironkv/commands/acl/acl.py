@@ -1,4 +1,4 @@
-"""ACL commands: change and inspect users. A change of users is a write.
+"""ACL commands: a change of users is a write. `features.acl.commands` shows them.
 
 `rules` parses ACL rules, `permissions` checks requests, and `users` checks passwords.
 """
@@ -6,22 +6,19 @@
 from __future__ import annotations
 
 import secrets
-from typing import Any, Final
+from typing import Final
 
-from ironkv.commands.acl.permissions import permissions_of
 from ironkv.commands.acl.rules import changed, merged, without_passwords
 from ironkv.commands.arguments import integer
 from ironkv.commands.containers import container, wrong_subcommand
-from ironkv.commands.session import Session
-from ironkv.commands.table import CATEGORIES, Args, Command, Route, command, commands, find
+from ironkv.commands.table import CATEGORIES, Args, Route, command, every
 from ironkv.errors import CommandError
 from ironkv.keyspace.keyspace import Database
-from ironkv.keyspace.users import DEFAULT_NAME, DEFAULT_USER, Selector, User
+from ironkv.keyspace.users import DEFAULT_NAME, DEFAULT_USER, User
 from ironkv.resp.quoting import decode_text
-from ironkv.resp.replies import OK, Members, Reply, Status
+from ironkv.resp.replies import OK, Reply
 
 GENPASS_MAX: Final = 4096
-LOG_SHOWN: Final = 10
 NO_FILE: Final = (
     "ERR This Redis instance is not configured to use an ACL file. You may want to specify users via the ACL "
     "SETUSER command and then issue a CONFIG REWRITE (assuming you have a Redis configuration file set) in "
@@ -110,53 +107,11 @@ def acl_deluser(db: Database, args: Args, now_ms: int) -> Reply:
     return removed
 
 
-# -- inspecting users
-
-
-@command("ACL|GETUSER", 3, Route.LOCAL, "admin noscript loading stale +after_pending")
-def acl_getuser(session: Session, args: Args) -> Reply:
-    """ACL GETUSER username."""
-    user = session.node.accounts.user(args[2])
-    if user is None:
-        return None
-    return {
-        b"flags": Members(Status(flag) for flag in user.flags()),
-        b"passwords": list(user.passwords),
-        **_described(user.root),
-        b"selectors": [_described(selector) for selector in user.selectors],
-    }
-
-
-def _described(selector: Selector) -> dict[bytes, Any]:
-    keys = b" ".join(word for word in selector.words() if word[:1] in (b"~", b"%"))
-    channels = b"&*" if selector.all_channels else b" ".join(b"&" + name for name in selector.channels)
-    return {b"commands": b" ".join(selector.command_words()), b"keys": keys, b"channels": channels}
-
-
-@command("ACL|LIST", 2, Route.LOCAL, "admin noscript loading stale +after_pending")
-def acl_list(session: Session, args: Args) -> Reply:
-    return [b"user %b %b" % (user.name, rule_of(user)) for user in session.node.accounts.everyone()]
-
-
-def rule_of(user: User) -> bytes:
-    """Return the rule that defines a user, as in ACL LIST and in an ACL file."""
-    passwords = [b"#" + password for password in user.passwords]
-    selectors = [b"(%b)" % b" ".join(selector.words()) for selector in user.selectors]
-    return b" ".join([*user.flags(), *passwords, *user.root.words(), *selectors])
-
-
-@command("ACL|USERS", 2, Route.LOCAL, "admin noscript loading stale +after_pending")
-def acl_users(session: Session, args: Args) -> Reply:
-    return [user.name for user in session.node.accounts.everyone()]
-
-
-@command("ACL|WHOAMI", 2, Route.LOCAL, "noscript loading stale +after_pending")
-def acl_whoami(session: Session, args: Args) -> Reply:
-    return session.user
+# -- commands that need no users
 
 
 @command("ACL|CAT", -2, Route.LOCAL, "noscript loading stale")
-def acl_cat(session: Session, args: Args) -> Reply:
+def acl_cat(client: object, args: Args) -> Reply:
     """ACL CAT [category]."""
     if len(args) > 3:
         raise wrong_subcommand(args)
@@ -165,34 +120,11 @@ def acl_cat(session: Session, args: Args) -> Reply:
     category = decode_text(args[2]).lower()
     if category not in CATEGORIES:
         raise CommandError(f"ERR Unknown category '{decode_text(args[2])}'")
-    return [row.lower_name.encode() for row in _all_rows() if category in row.acl_categories]
-
-
-def _all_rows() -> list[Command]:
-    return [row for top in commands() for row in (top, *top.subcommands.values())]
-
-
-@command("ACL|DRYRUN", -4, Route.LOCAL, "admin noscript loading stale +after_pending")
-def acl_dryrun(session: Session, args: Args) -> Reply:
-    """ACL DRYRUN username command [arg [arg ...]]."""
-    user = session.node.accounts.user(args[2])
-    if user is None:
-        raise CommandError(f"ERR User '{decode_text(args[2])}' not found")
-    try:
-        row = find(args[3:])
-    except CommandError as error:
-        if not str(error).startswith("ERR wrong number"):
-            raise CommandError(f"ERR Command '{decode_text(args[3])}' not found") from None
-        raise
-    denial = permissions_of(user).denial(row, args[3:])
-    return OK if denial is None else denial.describe().encode("utf-8", "surrogateescape")
-
-
-# -- the rest
+    return [each.lower_name.encode() for each in every() if category in each.acl_categories]
 
 
 @command("ACL|GENPASS", -2, Route.LOCAL, "noscript loading stale")
-def acl_genpass(session: Session, args: Args) -> Reply:
+def acl_genpass(client: object, args: Args) -> Reply:
     """ACL GENPASS [bits]."""
     if len(args) > 3:
         raise wrong_subcommand(args)
@@ -206,41 +138,13 @@ def acl_genpass(session: Session, args: Args) -> Reply:
     return secrets.token_hex((digits + 1) // 2)[:digits].encode()
 
 
-@command("ACL|LOG", -2, Route.LOCAL, "admin noscript loading stale +after_pending")
-def acl_log(session: Session, args: Args) -> Reply:
-    """ACL LOG [count | RESET]: show or clear the log of this node."""
-    log = session.node.accounts.log
-    if len(args) > 3:
-        raise wrong_subcommand(args)
-    if len(args) == 3 and args[2].upper() == b"RESET":
-        log.clear()
-        return OK
-    count = max(0, integer(args[2])) if len(args) == 3 else LOG_SHOWN
-    now_ms = session.node.clock_us() // 1000
-    return [
-        {
-            b"count": entry.count,
-            b"reason": entry.reason.value.encode(),
-            b"context": entry.context,
-            b"object": entry.object,
-            b"username": entry.user,
-            b"age-seconds": (now_ms - entry.created_ms) / 1000,
-            b"client-info": entry.client,
-            b"entry-id": entry.id,
-            b"timestamp-created": entry.created_ms,
-            b"timestamp-last-updated": entry.updated_ms,
-        }
-        for entry in log.entries[:count]
-    ]
-
-
 @command("ACL|SAVE", 2, Route.LOCAL, "admin noscript loading stale")
-def acl_save(session: Session, args: Args) -> Reply:
+def acl_save(client: object, args: Args) -> Reply:
     """Reject the command: there is no ACL file, because users are replicated."""
     raise CommandError(NO_FILE)
 
 
 @command("ACL|LOAD", 2, Route.LOCAL, "admin noscript loading stale")
-def acl_load(session: Session, args: Args) -> Reply:
+def acl_load(client: object, args: Args) -> Reply:
     """Reject the command, as `acl_save` does."""
     raise CommandError(NO_FILE)

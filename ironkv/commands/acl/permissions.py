@@ -138,8 +138,8 @@ class Permissions:
     def __init__(self, user: User) -> None:
         self.user = user
         self._selectors = [Rules(selector) for selector in (user.root, *user.selectors)]
-        self.allows_all = PlainPermissions(self._selectors, _uses).allow
-        """(requests) -> True if a quick check allows all of them. False requires the full check."""
+        self.allows_plainly = PlainPermissions(self._selectors, _uses).allow
+        """(request) -> True if a quick check allows it. False requires the full check."""
         self._keys_of: dict[Command, Callable[[Args], Sequence[tuple[bytes, int]]]] = {}
 
     def denial(self, command: Command, args: Args) -> Denial | None:
@@ -264,16 +264,21 @@ class PlainPermissions:
         self._selectors = selectors
         self._uses_of = uses_of
         self._begins: dict[bytes, tuple[bytes, ...]] = {}
+        self._always: set[bytes] = set()
         self._fits: dict[bytes, list[Fits]] = {}
 
-    def allow(self, requests: Sequence[Args]) -> bool:
-        """Return whether the quick check allows all of these requests."""
-        begins = self._begins
-        for args in requests:
-            if len(args) < 2:
-                return False
-            if not args[1].startswith(begins.get(args[0], ())) and not self._allows(args):
-                return False
+    def allow(self, args: Args) -> bool:
+        """Return whether the quick check allows a request."""
+        if len(args) < 2:
+            return args[0] in self._always or self._is_always_allowed(args[0])
+        return args[1].startswith(self._begins.get(args[0], ())) or self._allows(args)
+
+    def _is_always_allowed(self, name: bytes) -> bool:
+        """Check a request without arguments, such as MULTI. It names no key and no channel."""
+        command = TABLE.get(name)
+        if command is None or not any(rules.allows(command, [name]) for rules in self._selectors):
+            return False
+        self._always.add(name)
         return True
 
     def _allows(self, args: Args) -> bool:
@@ -292,7 +297,7 @@ class PlainPermissions:
             beginnings = {pattern: beginning(pattern) for pattern in patterns}
             self._begins[name] = tuple(each for each in beginnings.values() if each is not None)
             self._fits[name] = [matcher(pattern) for pattern, each in beginnings.items() if each is None]
-        return self.allow([args])
+        return self.allow(args)
 
     def _patterns(self, command: Command) -> list[bytes] | None:
         """Return the key patterns that always allow a command, or None if every key does."""

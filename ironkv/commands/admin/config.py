@@ -1,57 +1,25 @@
-"""CONFIG: read settings, and change those that can change at run time."""
+"""The arguments of CONFIG GET and CONFIG SET. `features.admin.config` runs these commands."""
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING, TypeAlias
 
 from ironkv.commands.admin.config_parameters import PARAMETERS, Password, Threshold
-from ironkv.commands.containers import container
-from ironkv.commands.costs.meter import check_local
-from ironkv.commands.patterns import match_ns, matcher
-from ironkv.commands.session import Session
-from ironkv.commands.table import Args, Route, command
+from ironkv.commands.patterns import matcher
+from ironkv.commands.table import Args
 from ironkv.config.parameters import ALIASES, Changeable, Parameter, Refused
-from ironkv.errors import CommandError, IronKVError, SyntaxFault
+from ironkv.errors import CommandError, SyntaxFault
 from ironkv.keyspace.users import DEFAULT_NAME
 from ironkv.resp.quoting import decode_text
-from ironkv.resp.replies import OK, Reply
 
-container(
-    "CONFIG",
-    """
-GET <pattern>
-    Return parameters matching the glob-like <pattern> and their values.
-SET <directive> <value>
-    Set the configuration <directive> to <value>.
-RESETSTAT
-    Reset statistics reported by the INFO command.
-REWRITE
-    Rewrite the configuration file.
-""",
-)
+if TYPE_CHECKING:
+    from ironkv.config.settings import Settings
+
+Wanted: TypeAlias = list[tuple[str, Parameter, str]]
+"""(name, parameter, value) for each pair of a CONFIG SET."""
 
 
-@command("CONFIG|GET", -3, Route.LOCAL, "admin noscript loading stale")
-def config_get(session: Session, args: Args) -> Reply:
-    """Return settings by name or pattern: CONFIG GET parameter [parameter ...]."""
-    settings = session.node.settings
-    names = [name.encode() for name in PARAMETERS]
-    work_ns = sum(match_ns(pattern, len(names), lambda: names) for pattern in args[2:])
-    check_local(work_ns, settings.limits.max_read_work_ms)
-    found: dict[bytes, bytes] = {}
-    for pattern in args[2:]:
-        for name, parameter in _named(pattern):
-            if isinstance(parameter, Threshold):
-                value = parameter.shown_in(session.node.keyspace)
-            elif isinstance(parameter, Password):
-                value = parameter.shown_to(session.node.accounts)
-            else:
-                value = parameter.read(settings)
-            found[name.encode()] = value.encode("utf-8", "surrogateescape")
-    return found
-
-
-def _named(pattern: bytes) -> list[tuple[str, Parameter]]:
+def parameters_named(pattern: bytes) -> list[tuple[str, Parameter]]:
     """Return the parameters that match a pattern, each with the name to show."""
     if not any(mark in pattern for mark in b"[*?"):
         name = decode_text(pattern)
@@ -66,47 +34,19 @@ def _find(name: str) -> Parameter | None:
     return PARAMETERS.get(ALIASES.get(name.lower(), name.lower()))
 
 
-@command("CONFIG|SET", -4, Route.LOCAL, "admin noscript loading stale +after_pending")
-def config_set(session: Session, args: Args) -> Reply:
-    """Change all the given settings or none: CONFIG SET parameter value [parameter value ...]."""
-    wanted = _looked_up(_pairs(args))
-    changes, logged = _changes(session, wanted), _logged(wanted)
-    if logged and session.in_exec:
-        what = "requirepass" if logged[0] == b"ACL" else "encoding limits"
-        raise CommandError(f"ERR CONFIG SET failed - {what} cannot be set in a transaction")
-    if logged and not changes:
-        return _propose(session, wanted, logged)
-    try:
-        session.node.change_settings(changes)
-    except CommandError:
-        raise
-    except IronKVError as error:  # a check across several settings
-        raise CommandError(f"ERR CONFIG SET failed - {error}") from None
-    return _propose(session, wanted, logged) if logged else OK
-
-
 def _pairs(args: Args) -> list[tuple[str, str]]:
     if len(args) % 2:
         raise SyntaxFault
-    return [(decode_text(args[place]), decode_text(args[place + 1])) for place in range(2, len(args), 2)]
+    return [
+        (decode_text(name), decode_text(value)) for name, value in zip(args[2::2], args[3::2], strict=True)
+    ]
 
 
-def _propose(session: Session, wanted: list[tuple[str, Parameter, str]], item: Args) -> Reply:
-    """Log an item that changes settings of the whole cluster. Raises NotAvailable."""
-    reply = session.propose(item)
-    for _, parameter, text in wanted:
-        if isinstance(parameter, Password):
-            session.node.accounts.remember_password(text)
-            if not text and session.node.settings.server.requirepass:
-                session.node.change_settings({"server.requirepass": ""})
-    return reply
-
-
-def _looked_up(pairs: list[tuple[str, str]]) -> list[tuple[str, Parameter, str]]:
+def parse_set(args: Args) -> Wanted:
     """Return the parameters to set. If several are wrong, raise the error that Redis reports first."""
-    found: list[tuple[str, Parameter, str]] = []
+    found: Wanted = []
     complaint: CommandError | None = None
-    for name, value in pairs:
+    for name, value in _pairs(args):
         parameter = _find(name)
         if parameter is None:
             raise complaint or CommandError(
@@ -122,9 +62,9 @@ def _looked_up(pairs: list[tuple[str, str]]) -> list[tuple[str, Parameter, str]]
     return found
 
 
-def _changes(session: Session, wanted: list[tuple[str, Parameter, str]]) -> dict[str, Any]:
-    settings = session.node.settings
-    changes: dict[str, Any] = {}
+def changes_of(settings: Settings, wanted: Wanted) -> dict[str, object]:
+    """Return the new values of this node's own settings, by `section.key`. Raises CommandError."""
+    changes: dict[str, object] = {}
     for name, parameter, text in wanted:
         try:
             if isinstance(parameter, Changeable):
@@ -136,7 +76,7 @@ def _changes(session: Session, wanted: list[tuple[str, Parameter, str]]) -> dict
     return changes
 
 
-def _logged(wanted: list[tuple[str, Parameter, str]]) -> Args:
+def logged_item(wanted: Wanted) -> Args:
     """Return the log item that sets those parameters that all nodes share; empty if there are none."""
     sizes = _sizes(wanted)
     for name, parameter, text in wanted:
@@ -159,12 +99,12 @@ def password_and_rule(args: Args) -> tuple[str, Args] | None:
     The ACL SETUSER contains only the password's hash. Returns None if no password is set. Raises
     CommandError.
     """
-    wanted = _looked_up(_pairs(args))
-    item, password = _logged(wanted), wanted[0][2]
+    wanted = parse_set(args)
+    item, password = logged_item(wanted), wanted[0][2]
     return (password, item) if item[0] == b"ACL" and password else None
 
 
-def _sizes(wanted: list[tuple[str, Parameter, str]]) -> Args:
+def _sizes(wanted: Wanted) -> Args:
     """Return the log item that sets the encoding limits among the parameters; empty if there are none."""
     words: Args = []
     for name, parameter, text in wanted:
@@ -178,22 +118,3 @@ def _sizes(wanted: list[tuple[str, Parameter, str]]) -> Args:
 
 def _failed(name: str, why: str) -> CommandError:
     return CommandError(f"ERR CONFIG SET failed (possibly related to argument '{name}') - {why}")
-
-
-@command("CONFIG|RESETSTAT", 2, Route.LOCAL, "admin noscript loading stale")
-def config_resetstat(session: Session, args: Args) -> Reply:
-    """Reset the statistics of this node."""
-    session.node.reset_statistics()
-    return OK
-
-
-@command("CONFIG|REWRITE", 2, Route.LOCAL, "admin noscript loading stale")
-def config_rewrite(session: Session, args: Args) -> Reply:
-    """Write the settings that CONFIG SET changed to the configuration file.
-
-    The rest of the file stays as it is.
-    """
-    if not session.node.config_file:
-        raise CommandError("ERR The server is running without a config file")
-    session.node.rewrite_settings()
-    return OK

@@ -10,7 +10,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
-from ironkv.commands.admin import backup  # noqa: F401  (the row of IRONKV itself must come first)
+from ironkv.commands.admin import ironkv_container  # noqa: F401  (IRONKV's own row comes first)
 from ironkv.commands.arguments import INT64_MAX, integer
 from ironkv.commands.table import Args, Route, command
 from ironkv.errors import CommandError, NotInteger

@@ -20,7 +20,7 @@ from enum import IntEnum
 from typing import Any, Final, NamedTuple
 
 from ironkv.commands.admin import (
-    backup,  # noqa: F401  (IRONKV's own row comes first)
+    ironkv_container,  # noqa: F401  (IRONKV's own row comes first)
     sealed_password,
     source_commands,
 )

@@ -3,20 +3,17 @@
 from __future__ import annotations
 
 from sys import getsizeof
-from typing import Any, Final
+from typing import Final
 
-from ironkv.commands.admin import info_sections
-from ironkv.commands.admin.process_memory import process_memory
 from ironkv.commands.arguments import integer
 from ironkv.commands.containers import container
-from ironkv.commands.session import Session
 from ironkv.commands.table import SECOND, Args, Route, command
 from ironkv.errors import SyntaxFault
 from ironkv.keyspace.field_expiry import LiveFields
 from ironkv.keyspace.keyspace import Database
 from ironkv.keyspace.value_types import type_of
 from ironkv.keyspace.values import Value
-from ironkv.resp.replies import OK, Reply, Verbatim
+from ironkv.resp.replies import Reply
 
 KEY_BYTES: Final = 100
 """Bytes of a key's entry in its slot's dict, without the key's own bytes and the value."""
@@ -24,8 +21,6 @@ DEADLINE_BYTES: Final = 150
 ITEM_BYTES: Final = 40
 """Bytes that a dict or list needs for an item, without the item's own bytes."""
 SAMPLES: Final = 5
-SHARE: Final = 0.8
-"""Share of the machine's memory above which MEMORY DOCTOR warns."""
 
 
 container(
@@ -87,45 +82,7 @@ def footprint(value: Value, samples: int) -> int:
     return getsizeof(value) + (total * items // seen if seen else 0)
 
 
-@command("MEMORY|STATS", 2, Route.LOCAL, "+harmless")
-def memory_stats(session: Session, args: Args) -> Reply:
-    """Return the fields of Redis that have a meaning in IronKV."""
-    node = session.node
-    found: dict[str, Any] = dict(info_sections.memory(node))
-    used, peak = found["used_memory"], found["used_memory_peak"]
-    keys = sum(map(len, node.keyspace.used()))
-    buffers = sum(sum(other.buffer_sizes()) for other in node.sessions.values())
-    return {
-        b"peak.allocated": peak,
-        b"total.allocated": used,
-        b"clients.normal": buffers,
-        b"keys.count": keys,
-        b"keys.bytes-per-key": used // keys if keys else 0,
-        b"peak.percentage": 100 * used / peak,
-    }
-
-
-@command("MEMORY|DOCTOR", 2, Route.LOCAL, "+harmless +text_reply")
-def memory_doctor(session: Session, args: Args) -> Reply:
-    """Report the memory in use, and warn if it is too much."""
-    found: dict[str, Any] = dict(info_sections.memory(session.node))
-    used, total = found["used_memory"], found["total_system_memory"]
-    report = f"This node holds {info_sections.human(used)} of {info_sections.human(total)}."
-    if used > SHARE * total:
-        report += " Snapshots and bursts of writes need more free memory than that: give the machine more."
-    else:
-        report += " Nothing stands out."
-    return Verbatim(report.encode() + b"\n")
-
-
 @command("MEMORY|MALLOC-STATS", 2, Route.LOCAL, "+text_reply")
-def memory_malloc_stats(session: Session, args: Args) -> Reply:
+def memory_malloc_stats(client: object, args: Args) -> Reply:
     """Return what Redis replies without jemalloc."""
     return b"Stats not supported for the current allocator"
-
-
-@command("MEMORY|PURGE", 2, Route.LOCAL)
-def memory_purge(session: Session, args: Args) -> Reply:
-    """Return free pages to the system."""
-    process_memory.return_pages()
-    return OK

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from ironkv.commands.containers import container
-from ironkv.commands.session import Session
 from ironkv.commands.table import Args, Route, command
 from ironkv.resp.replies import Reply
 
@@ -17,6 +16,6 @@ LIST
 
 
 @command("MODULE|LIST", 2, Route.LOCAL, "admin noscript")
-def module_list(session: Session, args: Args) -> Reply:
+def module_list(client: object, args: Args) -> Reply:
     """Return an empty list."""
     return []

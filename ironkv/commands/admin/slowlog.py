@@ -1,4 +1,4 @@
-"""SLOWLOG and COMMANDLOG: the commands with a long execution time, and those with a large request or reply.
+"""Command logs: the commands with a long execution time, and those with a large request or reply.
 
 Waiting for the log or the disk does not count as execution time.
 """
@@ -9,18 +9,16 @@ from collections import deque
 from itertools import islice
 from typing import Final, NamedTuple
 
-from ironkv.commands.arguments import INT64_MAX
-from ironkv.commands.containers import container
-from ironkv.commands.numkeys import number_between
-from ironkv.commands.session import Session
-from ironkv.commands.table import TABLE, Args, Route, command
-from ironkv.errors import CommandError
-from ironkv.resp.replies import OK, Reply
+from ironkv.commands.table import TABLE, Args
 
 ARGUMENTS_MAX: Final = 32
 BYTES_MAX: Final = 128
 """Maximum bytes kept of each argument (slowlog.h)."""
 NEVER: Final = 1 << 62
+SLOW: Final = b"SLOW"
+LARGE_REQUEST: Final = b"LARGE-REQUEST"
+LARGE_REPLY: Final = b"LARGE-REPLY"
+"""Names of the logs for COMMANDLOG."""
 REDACTED: Final = b"(redacted)"
 _SECRET_SETTINGS: Final = frozenset({b"REQUIREPASS", b"MASTERAUTH", b"MASTERUSER"})
 
@@ -84,99 +82,3 @@ def without_secrets(args: Args) -> Args:
     if row.name == "CONFIG" and any(arg.upper() in _SECRET_SETTINGS for arg in args[2::2]):
         return [*args[:2], *(REDACTED if place % 2 else arg for place, arg in enumerate(args[2:]))]
     return args
-
-
-container(
-    "SLOWLOG",
-    """
-GET [<count>]
-    Return top <count> entries from the slowlog (default: 10, -1 mean all).
-    Entries are made of:
-    id, timestamp, time in microseconds, arguments array, client IP and port,
-    client name
-LEN
-    Return the length of the slowlog.
-RESET
-    Reset the slowlog.
-""",
-)
-
-
-@command("SLOWLOG|GET", -2, Route.LOCAL, "admin loading stale +harmless")
-def slowlog_get(session: Session, args: Args) -> Reply:
-    """Return the newest entries first: SLOWLOG GET [count]."""
-    if len(args) > 3:
-        raise CommandError("ERR wrong number of arguments for 'slowlog|get' command")
-    return _newest(session.node.slow_log, args[2] if len(args) == 3 else b"10")
-
-
-def _newest(log: CommandLog, text: bytes) -> Reply:
-    """Return the newest entries. `text` is their number, -1 for all. Raises CommandError."""
-    count = number_between(text, -1, INT64_MAX, "ERR count should be greater than or equal to -1")
-    return [
-        [each.number, each.at_s, each.amount, list(each.args), each.address.encode(), each.name]
-        for each in islice(log.entries, len(log.entries) if count == -1 else count)
-    ]
-
-
-@command("SLOWLOG|LEN", 2, Route.LOCAL, "admin loading stale +harmless")
-def slowlog_len(session: Session, args: Args) -> Reply:
-    """Return the number of entries."""
-    return len(session.node.slow_log.entries)
-
-
-@command("SLOWLOG|RESET", 2, Route.LOCAL, "admin loading stale")
-def slowlog_reset(session: Session, args: Args) -> Reply:
-    """Remove all entries."""
-    session.node.slow_log.entries.clear()
-    return OK
-
-
-# -- COMMANDLOG
-
-SLOW: Final = b"SLOW"
-LARGE_REQUEST: Final = b"LARGE-REQUEST"
-LARGE_REPLY: Final = b"LARGE-REPLY"
-
-
-def _log_of(session: Session, kind: bytes) -> CommandLog:
-    log = session.node.command_logs.get(kind.upper())
-    if log is None:
-        raise CommandError("ERR type should be one of the following: slow, large-request, large-reply")
-    return log
-
-
-container(
-    "COMMANDLOG",
-    """
-GET <count> <type>
-    Return the newest <count> entries of a type (-1 for all).
-    The types are slow, large-request and large-reply.
-    Entries are made of:
-    id, timestamp, time in microseconds or size in bytes, arguments array,
-    client IP and port, client name
-LEN <type>
-    Return the number of entries of a type.
-RESET <type>
-    Remove the entries of a type.
-""",
-)
-
-
-@command("COMMANDLOG|GET", 4, Route.LOCAL, "admin loading stale")
-def commandlog_get(session: Session, args: Args) -> Reply:
-    """Return the newest entries first: COMMANDLOG GET count (SLOW | LARGE-REQUEST | LARGE-REPLY)."""
-    return _newest(_log_of(session, args[3]), args[2])
-
-
-@command("COMMANDLOG|LEN", 3, Route.LOCAL, "admin loading stale")
-def commandlog_len(session: Session, args: Args) -> Reply:
-    """Return the number of entries: COMMANDLOG LEN (SLOW | LARGE-REQUEST | LARGE-REPLY)."""
-    return len(_log_of(session, args[2]).entries)
-
-
-@command("COMMANDLOG|RESET", 3, Route.LOCAL, "admin loading stale")
-def commandlog_reset(session: Session, args: Args) -> Reply:
-    """Remove all entries: COMMANDLOG RESET (SLOW | LARGE-REQUEST | LARGE-REPLY)."""
-    _log_of(session, args[2]).entries.clear()
-    return OK

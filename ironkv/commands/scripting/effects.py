@@ -5,7 +5,7 @@
 
 The leader has run the same commands on a draft of the same state, with the same time. So if a command fails
 here, the state of this replica or of the leader is wrong, or IronKV has a bug. Every replica that meets such
-a failure skips that command and applies the others. `node.replica_comparison` then finds out whose state is
+a failure skips that command and applies the others. `replication.comparison` then finds out whose state is
 right.
 """
 
@@ -131,7 +131,7 @@ def _raise_feature_level(db: Database, item: list[Any], now_ms: int) -> Reply:
 
 
 def _evict(db: Database, item: list[Any], now_ms: int) -> Reply:
-    """Apply [EVICT, key, …]. The leader has chosen the keys (`node.eviction`)."""
+    """Apply [EVICT, key, …]. The leader has chosen the keys (`features.memory.eviction`)."""
     keyspace = db.keyspace
     evicted = db.remove_all(item[1:])
     keyspace.evicted += len(evicted)

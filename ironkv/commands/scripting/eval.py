@@ -2,7 +2,7 @@
 
 `redis_call` runs the commands that a script calls, and the package `ironkv.scripting` runs Lua.
 
-A script runs once, on the leader, before its entry is proposed (`server.script_runner`). A read-only script
+A script runs once, on the leader, before its entry is proposed (`features.scripts`). A read-only script
 runs on the node that replies. The script cache is replicated, so EVALSHA finds a script on every node or on
 none.
 """
@@ -20,7 +20,6 @@ from ironkv.commands.containers import container
 from ironkv.commands.scripting import effects
 from ironkv.commands.scripting.redis_call import Context, NoCommands, NoContext, ScriptCalls
 from ironkv.commands.scripting.refused_scripts import check_refused
-from ironkv.commands.session import Session
 from ironkv.commands.table import Args, Route, command
 from ironkv.errors import CommandError
 from ironkv.keyspace.keyspace import Database
@@ -308,12 +307,6 @@ def script_flush(db: Database, args: Args, now_ms: int) -> Reply:
     return OK
 
 
-@command("SCRIPT|KILL", 2, Route.LOCAL, "noscript allow_busy @scripting")
-def script_kill(session: Session, args: Args) -> Reply:
-    session.node.kill_script(is_function=False)
-    return OK
-
-
 def asks_to_debug(args: Args) -> bool:
     """Return whether a request is SCRIPT DEBUG YES or SCRIPT DEBUG SYNC."""
     return (
@@ -322,20 +315,3 @@ def asks_to_debug(args: Args) -> bool:
         and args[1].upper() == b"DEBUG"
         and args[2].upper() in (b"YES", b"SYNC")
     )
-
-
-@command("SCRIPT|DEBUG", 3, Route.LOCAL, "noscript @scripting +changes_guard")
-def script_debug(session: Session, args: Args) -> Reply:
-    """SCRIPT DEBUG (YES | SYNC | NO): only NO is supported, because a debugger would stop the whole node.
-
-    redis-cli ignores the refusal and sends the script, for what its user takes for a dry run. So the
-    connection runs no scripts from then on, until SCRIPT DEBUG NO or RESET.
-    """
-    mode = args[2].upper()
-    if mode == b"NO":
-        session.refuse_scripts(False)
-        return OK
-    if asks_to_debug(args):
-        session.refuse_scripts(True)
-        raise CommandError("ERR SCRIPT DEBUG is not supported")
-    raise CommandError("ERR Use SCRIPT DEBUG YES/SYNC/NO")

@@ -18,7 +18,6 @@ from ironkv.commands.patterns import matcher
 from ironkv.commands.scripting import effects, eval
 from ironkv.commands.scripting.eval import KNOWN_SCRIPTS, run_watched
 from ironkv.commands.scripting.redis_call import Context, NoCommands
-from ironkv.commands.session import Session
 from ironkv.commands.table import Args, Route, command
 from ironkv.errors import CommandError
 from ironkv.keyspace.keyspace import Database
@@ -249,23 +248,6 @@ def function_list(db: Database, args: Args, now_ms: int) -> Reply:
 def _described(function: Function) -> Reply:
     flags = Members(Status(flag.encode()) for flag in function.flags)
     return {b"name": function.name, b"description": function.description, b"flags": flags}
-
-
-@command("FUNCTION|STATS", 2, Route.LOCAL, "noscript allow_busy @scripting")
-def function_stats(session: Session, args: Args) -> Reply:
-    """Describe the functions and the running script of this node. A running script does not delay this."""
-    run, libraries = session.node.running_script, session.node.keyspace.libraries
-    shown: Reply = None
-    if run is not None:
-        shown = {b"name": run.name, b"command": list(run.args), b"duration_ms": run.took_ms}
-    counts = {b"libraries_count": len(libraries), b"functions_count": libraries.functions}
-    return {b"running_script": shown, b"engines": {ENGINE: counts}}
-
-
-@command("FUNCTION|KILL", 2, Route.LOCAL, "noscript allow_busy @scripting")
-def function_kill(session: Session, args: Args) -> Reply:
-    session.node.kill_script(is_function=True)
-    return OK
 
 
 @command("FUNCTION|DUMP", 2, Route.READ, "noscript @scripting +heavy")

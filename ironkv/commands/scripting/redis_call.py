@@ -75,7 +75,7 @@ IDLE, IN_LUA, IN_COMMAND = range(3)
 
 
 class ScriptActivity(Protocol):
-    """Observer of the running script, for the crash reporter (`node.script_activity`)."""
+    """Observer of the running script, for the crash reporter (`features.scripts.script_activity`)."""
 
     memory: Any
     """Bytes that the crash reporter reads. `ScriptCalls.call` sets `STATE` itself, because that is faster."""
@@ -357,7 +357,7 @@ class ScriptCalls:
                 raise CommandError(f"NOPERM ACL failure in script: {str(error).partition(' ')[2]}")
         if self._read_only and ("write" in command.flags or command.may_replicate):
             raise CommandError("ERR Write commands are not allowed from read-only scripts.")
-        if not self._may_add and "denyoom" in command.flags:
+        if not self._may_add and command.is_refused_for(self._context.no_room):
             raise CommandError(str(self._context.no_room))
 
     def _answer_local(self, command: Command, args: Args) -> Reply:

@@ -1,6 +1,6 @@
-"""Refused scripts: scripts that crashed a node, and the commands that list, refuse and allow them.
+"""Refused scripts: scripts that crashed a node, and the commands that refuse and allow them.
 
-When a script ends the process of a node, the crash reporter (`node.crash_reporter`) reports it. The leader
+When a script ends the process of a node, the crash reporter (`features.scripts`) reports it. The leader
 logs the report with IRONKV REFUSE-SCRIPT, so that every node refuses the script until an administrator
 allows it. An allowed script keeps its report, because a node that was down may send the same one again.
 """
@@ -10,8 +10,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from ironkv.commands.admin import backup  # noqa: F401  (IRONKV's own row comes first)
-from ironkv.commands.session import Session
+from ironkv.commands.admin import ironkv_container  # noqa: F401  (IRONKV's own row comes first)
 from ironkv.commands.table import Args, Route, command
 from ironkv.errors import CommandError
 from ironkv.keyspace.keyspace import Database, Keyspace
@@ -46,12 +45,6 @@ def check_sha(args: Args) -> None:
     """Check the SHA-1 in a request. Raises CommandError."""
     if not _SHA.fullmatch(args[2]):
         raise CommandError("ERR the SHA-1 of a script must have 40 hexadecimal digits")
-
-
-@command("IRONKV|REFUSED-SCRIPTS", 2, Route.LOCAL, "admin noscript @scripting")
-def refused_scripts(session: Session, args: Args) -> Reply:
-    """Return a map from the SHA-1 of each refused script to its report."""
-    return {sha: report for sha, report in refused(session.node.keyspace).items()}  # noqa: C416  (its type)
 
 
 @command("IRONKV|REFUSE-SCRIPT", 4, Route.WRITE, "write admin noscript @scripting", check=check_sha)

@@ -24,7 +24,7 @@ from ironkv.commands.arguments import (
 from ironkv.commands.deletion import delete
 from ironkv.commands.numkeys import number_between
 from ironkv.commands.strings.conditions import COMPARING, EQUAL, holds
-from ironkv.commands.table import ALL_KEYS, ONE_KEY, Args, Route, command, noop_when, run_of
+from ironkv.commands.table import ALL_KEYS, ONE_KEY, Args, Route, command, noop_when
 from ironkv.errors import CommandError, SyntaxFault
 from ironkv.keyspace.feature_level import AS_REDIS_8
 from ironkv.keyspace.keyspace import Database
@@ -539,13 +539,25 @@ def setrange(db: Database, args: Args, now_ms: int) -> Reply:
     return len(value)
 
 
-@run_of("GET")
-def get_run(db: Database, keys: Sequence[bytes], out: list[bytes], proto: int) -> bool:
-    """Answer a pipeline of GETs. The lookups are those of `get`, but without a call for each."""
+def get_all(db: Database, keys: Sequence[bytes], proto: int) -> bytes | None:
+    """Return the encoded replies to GETs of these keys (`server.shortcut`), with the lookups of `get`.
+
+    Return None, and count nothing, if a key has expired, has another type, or its value is large.
+    """
+    if len(keys) == 1:
+        key = keys[0]
+        slot = slot_of(key) if BRACE in key else crc_hqx(key, 0) & 0x3FFF
+        value, deadlines = db.values[slot].get(key), db.deadlines[slot]
+        if type(value) is bytes and len(value) < SHORT and db.accesses is None:
+            if deadlines and key in deadlines and deadlines[key] <= db.keyspace.now_ms:
+                return None
+            db.keyspace.hits += 1
+            return BULK_HEADS[len(value)] + value + CRLF
+    out: list[bytes] = []
     values = db.values
     found = [values[slot_of(key) if BRACE in key else crc_hqx(key, 0) & 0x3FFF].get(key) for key in keys]
     if db.expiry_index.parts and _some_expired(db, keys):
-        return False
+        return None
     missed = 0
     if not append_repeated(out, found):
         null = b"$-1\r\n" if proto == 2 else b"_\r\n"
@@ -555,7 +567,7 @@ def get_run(db: Database, keys: Sequence[bytes], out: list[bytes], proto: int) -
                 missed += 1
                 pieces.append(null)
             elif type(value) is not bytes or (size := len(value)) > LARGE:
-                return False
+                return None
             else:
                 pieces += BULK_HEADS[size] if size < SHORT else b"$%d\r\n" % size, value, CRLF
         out += pieces
@@ -563,7 +575,7 @@ def get_run(db: Database, keys: Sequence[bytes], out: list[bytes], proto: int) -
     db.keyspace.misses += missed
     if db.accesses is not None and not db.accesses.skips_run(len(keys)):
         _note_uses(db, [key for key, value in zip(keys, found, strict=True) if value is not None])
-    return True
+    return b"".join(out)
 
 
 def _some_expired(db: Database, keys: Sequence[bytes]) -> bool:

@@ -18,12 +18,9 @@ from multiprocessing import get_context
 from multiprocessing.queues import Queue
 from pathlib import Path
 
-from tests import hot_path_check
 from tests.redis_programs import REDIS
 from tests.serial import server
 from tests.sim.whole import branches, cluster, seeds
-
-hot_path_check.install()
 
 SECONDS_A_RUN = (cluster.STORM_MS + cluster.CALM_MS + 1500) / 1000
 """Simulated seconds in one run."""

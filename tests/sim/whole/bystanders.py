@@ -156,7 +156,7 @@ class Actor(Caller):
             case ["!end"]:
                 self.half_close()
             case ["!sample"]:  # as the node does for the console's list of hot keys
-                computer.do(process.dispatch.sample)
+                computer.do(process.features.hot_keys.sample_next)
             case ["!console", *command]:
                 args = [word.encode() for word in command]
                 computer.do(lambda: process.run_for_console(args, 0, self.host, lambda reply, database: None))
@@ -168,14 +168,14 @@ class Actor(Caller):
         assert self.computer is not None
         assert self.computer.process is not None
         if word == "<id>":
-            return [b"%d" % self._chance.choice([*self.computer.process.dispatch.connections, 1])]
+            return [b"%d" % self._chance.choice([*self.computer.process.server.clients.by_id, 1])]
         if word == "<setting>":
             # The clients beside scenes cannot handle BUSY or LIMITED as the reply to a SELECT or a MULTI.
             harmless = [each for each in SETTINGS if not re.search("busy|limit_user", each)]
             usable = harmless if self.cluster.has_scenes else SETTINGS
             return [each.encode() for each in shlex.split(self._chance.choice(usable))]
         if word == "<large>":
-            is_cheap = not {"server.client_state.OUT_SLICE", "server.forwarding.channel.FRAME_BYTES"} & {
+            is_cheap = not {"server.client.OUT_SLICE", "replication.channel.FRAME_BYTES"} & {
                 *self.cluster.knobs.constants
             }
             sizes = (

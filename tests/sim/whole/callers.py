@@ -124,7 +124,7 @@ class Caller:
         self.computer, self._life = computer, computer.life
         self._transport = Wire(self, computer)
         self._reader = hiredis.Reader(replyError=Error)
-        connection = Connection(computer.process.dispatch)
+        connection = Connection(computer.process.server)
         transport = self._transport
         transport.protocol, transport.peer = connection, (self.host, 5555)
         computer.do(lambda: connection.connection_made(transport))  # type: ignore[arg-type]

@@ -74,13 +74,13 @@ class Checks:
         """Wrap methods of a process, to check what it applies and the results."""
         run, apply, finish = (
             process.state_machine.run,
-            process.proposals.apply,
+            process.proposals.in_flight.apply,
             process.persistence.snapshots.finish,
         )
 
-        def watched_run(index: int, stamp_ms: int, items: Iterable[Any], *ride: Any) -> list[Any]:
+        def watched_run(index: int, stamp_ms: int, items: Iterable[Any]) -> list[Any]:
             program = list(items)
-            replies = run(index, stamp_ms, program, *ride)
+            replies = run(index, stamp_ms, program)
             is_sound = self.cluster.planted or not process.state_machine.failed_effects
             must(is_sound, f"an effect of entry {index} fails on {computer.name}, whose state is right")
             said = [
@@ -102,7 +102,7 @@ class Checks:
             self.cluster.snapshots += 1
             finish(manifest, received=received)
 
-        hashed, refetch = process.replica_comparison.hashed, process.persistence.refetch
+        hashed, refetch = process.features.comparison.hashed, process.persistence.refetch
 
         def watched_hashed(index: int, digest: bytes) -> None:
             self._stands(index, digest, computer.name)
@@ -114,10 +114,10 @@ class Checks:
             self.cluster.refetched += 1
             refetch(index)
 
-        process.replica_comparison.hashed = watched_hashed  # type: ignore[method-assign]
+        process.persistence.on_hashed = watched_hashed
         process.persistence.refetch = watched_refetch  # type: ignore[method-assign]
         process.state_machine.run = watched_run  # type: ignore[method-assign]
-        process.proposals.apply = watched_apply  # type: ignore[method-assign]
+        process.proposals.in_flight.apply = watched_apply  # type: ignore[method-assign]
         process.persistence.snapshots.finish = watched_finish  # type: ignore[method-assign]
 
     def started(self, computer: Computer) -> None:

@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from ironkv.config.settings import Settings
 from ironkv.errors import Fault
-from ironkv.node.recovery import recover
-from ironkv.node.replica import LocalReplica
 from ironkv.peers import wire
 from ironkv.raft.configuration import Configuration
 from ironkv.raft.core import RaftCore
 from ironkv.raft.messages import Message, Role
+from ironkv.replication.environment import Environment
+from ironkv.replication.recovery import recover
 from ironkv.storage import codec
 from tests import versions
 from tests.node.virtual import OpenNode
@@ -311,7 +311,7 @@ class Computer:
         if isinstance(mail, wire.SnapshotPart):
             process.peer_events.on_snapshot_part(sender.name, mail.content)
         elif isinstance(mail, wire.Published):
-            process.dispatch.pubsub.arrived(mail.messages)
+            process.peer_events.on_published(mail.messages)
         elif isinstance(mail, wire.MembershipRequest):
             process.peer_events.on_membership_request(sender.name, mail)
         elif isinstance(mail, wire.MembershipReply):
@@ -364,7 +364,7 @@ class Process(OpenNode):
         The node sends its replies over these connections.
         """
         super().__init__(settings)
-        self.dispatch.scripts.clock_ns = computer.cluster.script_time.now_ns
+        self.features.scripts.runner.clock_ns = computer.cluster.script_time.now_ns
         self.persistence.directory.incarnation = computer.incarnation
         self.loop: Any = Loop(computer)
         self.scheduler._loop = self.loop
@@ -377,22 +377,22 @@ class Process(OpenNode):
         Otherwise a snapshot would be taken in one time slice.
         """
         self._creep += CREEP_MS
-        return self.replica.steady_ms() + self._creep
+        return self.group.environment.steady_ms() + self._creep
 
     def begin(self) -> None:
         """Do what `Node._start` does, without the sockets."""
-        recovering = recover(self.replica, lambda: False)
+        recovering = recover(self.group, lambda: False)
         try:
             while True:
                 recovering.send(None)
         except StopIteration:
             pass
-        self._build_driver()
+        self.group.start()
         self.computer.cluster.checks.watch(self.computer, self)
 
     def join(self) -> None:
         self.cron.start()
-        self.replica.loading = False
+        self.group.serve()
 
     def release(self) -> None:
         """Release the directory's lock, as the system does when a process ends."""
@@ -493,7 +493,7 @@ class Process(OpenNode):
 
     def members_changed(self) -> None:
         computer, before = self.computer, set(self.address_book.peers)
-        LocalReplica.members_changed(self.replica)
+        Environment.members_changed(self.group.environment)
         if self.loading:
             return
         cluster = computer.cluster
@@ -503,7 +503,7 @@ class Process(OpenNode):
             cluster.part(computer, cluster.computers[peer])
 
     def role_changed(self) -> None:
-        LocalReplica.role_changed(self.replica)
+        Environment.role_changed(self.group.environment)
         core = self.driver.core
         self.computer.cluster.tell(
             f"{self.computer.name} is {core.role.name} in term {core.term}, leader {core.leader}"
@@ -512,7 +512,7 @@ class Process(OpenNode):
             self.computer.cluster.checks.elected(self.computer)
 
     def applied(self, index: int, size: int, took_ms: float) -> None:
-        LocalReplica.applied(self.replica, index, size, took_ms)
+        Environment.applied(self.group.environment, index, size, took_ms)
         self._creep = 0.0
         must(index == self.state_machine.applied, "the machine and the driver disagree")
         self.computer.cluster.checks.members(self.computer)

@@ -27,14 +27,14 @@ MS: Final = 1_000_000
 
 CONSTANTS: Final[Table] = {
     # scripts
-    "server.script_runner.SLICE_NS": (1, 2 * MS, 40 * MS),
-    "server.script_runner.TURN_NS": (40 * MS, 60 * MS),  # not below SLICE_NS
+    "server.budget.SLICE_NS": (1, 2 * MS, 40 * MS),
+    "server.budget.TURN_NS": (40 * MS, 60 * MS),  # not below SLICE_NS
     "commands.scripting.call_stats.RECENT_MAX": (0, 2),
     # batches and entries
     "replication.proposals.ENTRY_COMMANDS": (1, 2, 3, 8),
     "replication.proposals.ENTRY_BYTES": (1, 60, 400),
     "replication.preparation.EFFECTS_PER_ENTRY": (1, 60, 400),
-    "replication.proposals.CHECKED_COMMANDS_MAX": (0, 3),
+    "replication.item_keys.CHECKED_COMMANDS_MAX": (0, 3),
     "replication.state_machine.PURGE_MAX": (1, 2, 5),
     "replication.driver.APPLY_AT_ONCE": (1, 3),
     "replication.driver.SLICE_MS": (0.0,),
@@ -42,7 +42,7 @@ CONSTANTS: Final[Table] = {
     "replication.driver.WRITTEN_LATER_MAX": (1, 3),
     "replication.driver.WRITTEN_LATER_BYTES": (1, 300),
     "peers.probes.LEADER_LIMIT_S": (0.2, 0.7),
-    "node.raft_core.APPLY_BYTES": (1, 200),
+    "replication.raft_core.APPLY_BYTES": (1, 200),
     "commands.bulk.RUN_MIN": (2, 3),
     "commands.bulk.WORDS_MAX": (3, 5),
     # costs
@@ -51,7 +51,7 @@ CONSTANTS: Final[Table] = {
     "server.admission.CREDIT_MAX": (0, 2_000),
     "commands.costs.meter.HELD_FREE": (0,),
     "server.admission.RESERVED_MIN": (0,),
-    "node.eviction.AHEAD_KEYS_MAX": (1, 2),
+    "features.memory.eviction.AHEAD_KEYS_MAX": (1, 2),
     "commands.costs.estimates.FEW": (0, 2),
     "commands.costs.stream_estimates.FEW": (0, 2),
     "commands.scripting.redis_call.LONG_WRITE_NS": (0,),
@@ -60,21 +60,21 @@ CONSTANTS: Final[Table] = {
     "server.backpressure.SOLE_WRITER_BYTES": (1, 200),
     "server.backpressure.SHARED_WRITER_BYTES": (1, 100),
     "server.backpressure.CHUNK_MAX": (1, 150),
-    "server.client_state.PENDING_MAX": (1, 4),
-    "server.client_state.BACKLOG_BYTES": (1, 200),
-    "server.client_state.OUT_SLICE": (8, 64),
+    "server.client.PENDING_MAX": (1, 4),
+    "server.client.QUEUE_BYTES": (1, 200),
+    "server.client.OUT_SLICE": (8, 64),
     "server.connection.FULL": (1, 150),
     "server.read_ahead.STALL_S": (0.001,),
     "server.read_ahead.STEP_BYTES": (1, 100),
     "server.read_ahead.JOINED_BYTES": (0, 40),
-    "server.pipeline.RUN_MIN": (2, 3),
-    "server.transactions.DEFER_BEHIND_MAX": (1, 2, 4),
-    "server.blocking.ATTEMPTS_MAX": (1, 2),
-    "server.blocking.FOLLOWING_NS": (1, 20_000),
-    "server.forwarding.channel.FRAME_BYTES": (16, 100),
-    "server.hot_keys.KEPT": (1, 3),
-    "server.tracking.STALE_SPARE": (0, 2),
-    "server.rate_limits.KNOWN_MAX": (2, 4),
+    "server.shortcut.RUN_MIN": (2, 3),
+    "server.reads.DEFER_BEHIND_MAX": (1, 2, 4),
+    "features.blocking.blocking.ATTEMPTS_MAX": (1, 2),
+    "features.blocking.blocking.FOLLOWING_NS": (1, 20_000),
+    "replication.channel.FRAME_BYTES": (16, 100),
+    "features.hot_keys.KEPT": (1, 3),
+    "features.tracking.tracking.STALE_SPARE": (0, 2),
+    "features.limits.rate_limits.KNOWN_MAX": (2, 4),
     "resp.parser.SINGLE": (0, 30),
     "resp.replies.SHORT": (1, 8),
     "resp.replies.LARGE": (1, 8),
@@ -92,7 +92,7 @@ CONSTANTS: Final[Table] = {
     "keyspace.lists.BLOCK": (4, 8),
     "keyspace.zsets.BLOCK": (4, 8),
     "keyspace.stream_blocks.FRESH_MAX": (0, 2),
-    "node.eviction.KEYS_MAX": (1, 2),
+    "features.memory.eviction.KEYS_MAX": (1, 2),
     # snapshots
     "snapshots.chunks.CHUNK_BYTES": (1, 200),
     "snapshots.writer.ORDER_BYTES": (1, 300),
@@ -105,10 +105,10 @@ CONSTANTS: Final[Table] = {
         300,
         2_000,
     ),  # not PART_BYTES: parts need a network that keeps the order
-    "node.replica_comparison.REPORT_EVERY_MS": (50.0, 500.0),
-    "node.replica_comparison.SUSPECT_MS": (700.0,),
-    "node.replica_comparison.RETRY_MS": (100.0, 300.0),
-    "node.state_refetch.READ_BYTES": (1, 300),
+    "replication.comparison.REPORT_EVERY_MS": (50.0, 500.0),
+    "replication.comparison.SUSPECT_MS": (700.0,),
+    "replication.comparison.RETRY_MS": (100.0, 300.0),
+    "replication.state_refetch.READ_BYTES": (1, 300),
 }
 """Constants by their module below `ironkv`. They also change in the modules that import them by name."""
 

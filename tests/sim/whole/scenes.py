@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 STAGES: Final = 4
 """Number of scenes that run at the same time."""
 TIGHT_SETTINGS: Final = {"limits.max_write_work_ms": 1, "limits.max_read_work_ms": 1}
-TIGHT_CONSTANTS: Final = {"node.write_admission.MARGIN_MIN": 3_000}
+TIGHT_CONSTANTS: Final = {"features.memory.room.MARGIN_MIN": 3_000}
 TIGHT_MACHINE_BYTES: Final = 4 << 20
 """Free memory of the machines in runs with tight limits."""
 REFUSALS: Final = ("OOM", "Script killed")

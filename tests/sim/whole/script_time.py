@@ -14,8 +14,8 @@ from unittest import mock
 from ironkv.commands.scripting import redis_call
 from ironkv.commands.scripting.redis_call import IN_COMMAND, POLL_S, STATE, ScriptCalls
 from ironkv.commands.table import Args
+from ironkv.features.scripts import runner
 from ironkv.resp.replies import Reply
-from ironkv.server import script_runner
 
 SLOW_CALLS_MS = (2, 4, 8, 30, 70)
 """Durations of a slow call. Each is above `POLL_S`, so the call itself polls."""
@@ -65,6 +65,6 @@ class ScriptTime:
             mock.patch.object(ScriptCalls, "call", timed_call),
             mock.patch.object(ScriptCalls, "poll", poll_in_calls),
             mock.patch.object(redis_call, "perf_counter", self.now_s),
-            mock.patch.object(script_runner, "perf_counter", self.now_s),
+            mock.patch.object(runner, "perf_counter", self.now_s),
         ):
             yield

@@ -35,7 +35,9 @@ def applied(cluster: Cluster) -> Iterator[None]:
 
     with (
         mock.patch.object(Session, "run", transfer),
-        mock.patch("ironkv.node.redis_follower.threading", SimpleNamespace(Thread=thread)),
-        mock.patch("ironkv.node.redis_follower.secrets", SimpleNamespace(token_bytes=chance.randbytes)),
+        mock.patch("ironkv.features.migration.importer.threading", SimpleNamespace(Thread=thread)),
+        mock.patch(
+            "ironkv.features.migration.importer.secrets", SimpleNamespace(token_bytes=chance.randbytes)
+        ),
     ):
         yield

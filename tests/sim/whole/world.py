@@ -98,13 +98,13 @@ class World:
         replaced = {
             "ironkv.system.clock.boot_s": lambda: self.steady_ms() / 1000.0,
             "ironkv.system.clock.wall_ms": self.wall_ms,
-            "ironkv.node.counted_memory.process_memory": memory,
+            "ironkv.features.memory.counted_memory.process_memory": memory,
             "ironkv.commands.admin.process_memory._resident": lambda: (1 << 26, 0),  # for INFO and MEMORY
             "ironkv.commands.admin.process_memory.process_memory._allocators": None,
-            "ironkv.node.machine_memory.available_bytes": lambda unused: memory.of_machine,
-            "ironkv.node.buffers.log_bytes": lambda replica: 0,
-            "ironkv.node.buffers.client_bytes": lambda replica: 0,
-            "ironkv.node.counted_memory.KEYS_MAX": -1,  # `memory` counts the keys
+            "ironkv.features.memory.machine_memory.available_bytes": lambda unused: memory.of_machine,
+            "ironkv.features.memory.buffers.log_bytes": lambda _: 0,
+            "ironkv.features.memory.buffers.client_bytes": lambda _: 0,
+            "ironkv.features.memory.counted_memory.KEYS_MAX": -1,  # `memory` counts the keys
             "ironkv.node.join.join": lambda settings: self.turn_of.told,  # type: ignore[union-attr]
             "ironkv.storage.lmdb_env.lmdb": lmdb,
             "ironkv.storage.journal.lmdb": lmdb,
@@ -112,8 +112,8 @@ class World:
             "ironkv.storage.journal.HighWaterMark": lmdb.high_water_mark,
             "ironkv.snapshots.store.lmdb": lmdb,
             "ironkv.storage.disk_space.os": SimpleNamespace(statvfs=statvfs),
-            "ironkv.node.persistence.JournalWriter": writer,
-            "ironkv.node.persistence.IoThread": worker,
+            "ironkv.replication.persistence.JournalWriter": writer,
+            "ironkv.replication.persistence.IoThread": worker,
         }
         with contextlib.ExitStack() as stack:
             stack.enter_context(

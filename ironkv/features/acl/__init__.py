@@ -1,0 +1,7 @@
+"""Access control: users, their permissions, and protected mode.
+
+Every request of a restricted client passes its `Guard`, whether it runs alone, in a transaction or in a
+script. Users are part of the replicated state.
+
+Read `authorization`, then `commands`.
+"""

@@ -1,0 +1,210 @@
+"""Authorization: checks the requests of clients that are unauthenticated or have a restricted user.
+
+Only these clients have a `Guard`. A request is checked when its turn comes, against the users that this node
+has applied by then. A transaction is checked again at EXEC, a blocked command when it wakes, and a script's
+commands when it calls them (`rights_of`).
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from typing import Final
+
+from ironkv.commands.acl.permissions import Denial, Permissions, Reason, permissions_of
+from ironkv.commands.acl.users import Accounts
+from ironkv.commands.table import Args, Command
+from ironkv.errors import CommandError, ReplyError
+from ironkv.features.pubsub import Kind, Subscriptions
+from ironkv.keyspace.users import DEFAULT_NAME, User
+from ironkv.resp.quoting import decode_text
+from ironkv.server.client import Client
+from ironkv.server.client_line import line_of
+from ironkv.server.feature import Feature, reports
+from ironkv.server.server import Fields, Server
+from ironkv.server.states import Gate, State
+
+log = logging.getLogger(__name__)
+
+NOAUTH: Final = "NOAUTH Authentication required."
+_CHANGED_MEANWHILE: Final = (
+    "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. This "
+    "command is no longer allowed for the following reason: "
+)
+_WHY: Final = {
+    Reason.COMMAND: "no permission to execute the command or subcommand",
+    Reason.KEY: "no permission to touch the specified keys",
+    Reason.CHANNEL: "no permission to access one of the channels used as arguments to the command",
+}
+
+
+class Denied(CommandError):
+    """Refusal of a request, with the details for ACL LOG."""
+
+    def __init__(self, error: CommandError, denial: Denial) -> None:
+        super().__init__(str(error))
+        self.denial = denial
+
+
+class Guard(Gate):
+    """Gate of a restricted user. Without permissions, the client has not authenticated."""
+
+    __slots__ = ("permissions",)
+
+    survives_reset = True
+
+    def __init__(self, permissions: Permissions | None) -> None:
+        self.permissions = permissions
+
+    def admit(self, client: Client, command: Command, args: Args) -> Command | CommandError:
+        permissions = self.permissions
+        if permissions is None:
+            return command if "no_auth" in command.flags else CommandError(NOAUTH)
+        if permissions.allows_plainly(args) or (refusal := permissions.refusal(command, args)) is None:
+            return command
+        error, denial = refusal
+        return error if denial is None else Denied(error, denial)
+
+
+class _GavePassword(State):
+    """State of a client that has authenticated while the node was loading."""
+
+
+class Authorizer(Feature):
+    """Sets the user of each client, and its guard."""
+
+    def __init__(self, server: Server) -> None:
+        super().__init__(server)
+        self.accounts = Accounts(self.keyspace, lambda: self.settings.server.requirepass)
+        self.keyspace.on_users = self._users_changed
+        self._is_loading = self.group.loading
+        server.clients.connected.subscribe(self._reset_user)
+        server.clients.was_reset.subscribe(self._reset_user)
+        server.clients.refused.subscribe(self._on_refusal)
+        self.group.events.serving_changed.subscribe(self._on_serving_changed)
+        server.live_settings.follow(self._configure, "limits.acllog_max_len", "server.requirepass")
+
+    def _configure(self) -> None:
+        self.accounts.log.maximum = self.settings.limits.acllog_max_len
+        self._users_changed()
+
+    @reports("stats")
+    def _denials(self) -> Fields:
+        denied = self.accounts.log.denied
+        yield "acl_access_denied_auth", denied[Reason.AUTH]
+        yield "acl_access_denied_cmd", denied[Reason.COMMAND]
+        yield "acl_access_denied_key", denied[Reason.KEY]
+        yield "acl_access_denied_channel", denied[Reason.CHANNEL]
+
+    # -- users
+
+    def _reset_user(self, client: Client) -> None:
+        """Make a new or reset client the default user's, if that needs no password."""
+        self._become(client, DEFAULT_NAME, self.accounts.open)
+
+    def authenticate(self, client: Client, name: bytes, password: bytes) -> bool:
+        """Switch to this user if the password is correct, and return whether it is. A failure is logged."""
+        accepted = self.accounts.accepts(name, password)
+        if self.group.loading:  # the users replayed so far may be out of date
+            accepted = accepted and name == DEFAULT_NAME and self.accounts.is_setting(password)
+            if accepted:
+                client.enter(_GavePassword())
+        if accepted:
+            self._become(client, name, True)
+        else:
+            self._log_denial(client, Denial(name, Reason.AUTH, b"AUTH"))
+        return accepted
+
+    def _become(self, client: Client, name: bytes, authenticated: bool) -> None:
+        client.user = name
+        client.authenticated = client.parser.trusted = authenticated
+        self.renew_guard(client)
+
+    def renew_guard(self, client: Client) -> None:
+        """Give a client the guard that follows from its user's current permissions."""
+        user = self.accounts.user(client.user) if client.authenticated else None
+        if user is not None and user.unrestricted:
+            client.leave(Guard)
+            return
+        guard, permissions = client.state(Guard), None if user is None else permissions_of(user)
+        if guard is None or guard.permissions is not permissions:
+            client.enter(Guard(permissions))
+
+    def _users_changed(self) -> None:
+        """Apply changed users to all clients, after a log entry or a snapshot."""
+        clients = self.server.clients
+        for client in [*clients.all]:
+            user = self.accounts.user(client.user)
+            if client.id in clients.by_id and (user is None or not _may_listen(client, user)):
+                self._disconnect(client)
+            else:  # the node that has a forwarded client disconnects it
+                self.renew_guard(client)
+
+    def _on_serving_changed(self) -> None:
+        """Check all clients once the state is recovered.
+
+        Only now is it known whether the default user needs a password, and whether that is the configured
+        one.
+        """
+        was_loading, self._is_loading = self._is_loading, self.group.loading
+        if was_loading and not self.group.loading:
+            for client in [*self.server.clients.by_id.values()]:
+                if client.leave(_GavePassword) is None or not self.accounts.setting_counts:
+                    self._reset_user(client)
+            self._users_changed()
+
+    def _disconnect(self, client: Client) -> None:
+        """Close a connection, after the reply that it is owed. This may be that to its user's deletion."""
+        log.info(
+            "closing %s: user %s was deleted or may no longer use its subscriptions",
+            client.address,
+            decode_text(client.user),
+        )
+        self._become(client, DEFAULT_NAME, False)
+        future = client.future
+        if client.pending or (future is not None and not future.waits):
+            client.closing = True
+        else:
+            client.kill()
+
+    # -- requests that have passed the guard before
+
+    def refusal(self, client: Client, command: Command, args: Args) -> CommandError | None:
+        """Return why a command that has waited is no longer allowed, or None. A denial is logged."""
+        guard = client.state(Guard)
+        verdict = command if guard is None else guard.admit(client, command, args)
+        if isinstance(verdict, Command):
+            return None
+        self._on_refusal(client, command, args, verdict)
+        return verdict
+
+    def refusal_at_exec(self, client: Client, command: Command, args: Args) -> CommandError | None:
+        """Return the same for a command of a transaction."""
+        error = self.refusal(client, command, args)
+        return (
+            CommandError(_CHANGED_MEANWHILE + _WHY[error.denial.reason]) if type(error) is Denied else error
+        )
+
+    def rights_of(self, client: Client) -> Permissions | None:
+        """Return the current permissions for a client's scripts; None if everything is allowed."""
+        user = self.accounts.user(client.user) if client.authenticated else None
+        return None if user is not None and user.unrestricted else permissions_of(user or User(client.user))
+
+    def _on_refusal(self, client: Client, command: Command | None, args: Args, error: ReplyError) -> None:
+        if type(error) is Denied:
+            self._log_denial(client, error.denial)
+
+    def _log_denial(self, client: Client, denial: Denial) -> None:
+        in_multi = client.in_exec or any("x" in state.flags for state in client.states)
+        line, now_ms = line_of(client, self.group.cron.now_s), time.time_ns() // 1_000_000
+        context = b"multi" if in_multi else b"toplevel"
+        self.accounts.log.add(denial.reason, context, denial.object, denial.user, line, now_ms)
+
+
+def _may_listen(client: Client, user: User) -> bool:
+    subscriptions = client.state(Subscriptions)
+    return subscriptions is None or all(
+        permissions_of(user).may_subscribe([channel], patterns=kind is Kind.PATTERN)
+        for kind, channels in subscriptions.names.items()
+        for channel in channels
+    )

@@ -1,0 +1,114 @@
+"""CONFIG: read settings, and change those that can change at run time."""
+
+from __future__ import annotations
+
+import logging
+
+from ironkv.commands.acl.users import Accounts
+from ironkv.commands.admin.config import Wanted, changes_of, logged_item, parameters_named, parse_set
+from ironkv.commands.admin.config_parameters import Password, Threshold
+from ironkv.commands.costs.meter import check_local
+from ironkv.commands.patterns import match_ns
+from ironkv.commands.table import Args, every
+from ironkv.config.parameters import PARAMETERS
+from ironkv.errors import CommandError, IronKVError
+from ironkv.resp.replies import OK, Reply
+from ironkv.server.client import Client
+from ironkv.server.feature import Feature, serves
+from ironkv.server.server import Server
+from ironkv.system.open_files import raise_open_files_limit
+
+
+class ConfigCommands(Feature):
+    """CONFIG and its subcommands."""
+
+    def __init__(self, server: Server, accounts: Accounts) -> None:
+        super().__init__(server)
+        self._accounts = accounts
+        server.live_settings.on_change(self._set_log_level, "log.level")
+
+    def _set_log_level(self) -> None:
+        logging.getLogger().setLevel(self.settings.log.level.upper())
+
+    @serves("CONFIG|GET")
+    def config_get(self, client: Client, args: Args) -> Reply:
+        """Return settings by name or pattern: CONFIG GET parameter [parameter ...]."""
+        settings = self.settings
+        names = [name.encode() for name in PARAMETERS]
+        work_ns = sum(match_ns(pattern, len(names), lambda: names) for pattern in args[2:])
+        check_local(work_ns, settings.limits.max_read_work_ms)
+        found: dict[bytes, bytes] = {}
+        for pattern in args[2:]:
+            for name, parameter in parameters_named(pattern):
+                if isinstance(parameter, Threshold):
+                    value = parameter.shown_in(self.keyspace)
+                elif isinstance(parameter, Password):
+                    value = parameter.shown_to(self._accounts)
+                else:
+                    value = parameter.read(settings)
+                found[name.encode()] = value.encode("utf-8", "surrogateescape")
+        return found
+
+    @serves("CONFIG|SET")
+    def config_set(self, client: Client, args: Args) -> Reply:
+        """Change all the given settings or none: CONFIG SET parameter value [parameter value ...]."""
+        wanted = parse_set(args)
+        changes, logged = changes_of(self.settings, wanted), logged_item(wanted)
+        if logged and client.in_exec:
+            what = "requirepass" if logged[0] == b"ACL" else "encoding limits"
+            raise CommandError(f"ERR CONFIG SET failed - {what} cannot be set in a transaction")
+        if logged and not changes:
+            return self._propose(client, wanted, logged)
+        _check_open_files(changes.get("limits.maxclients", 0))
+        try:
+            self.server.live_settings.change(changes)
+        except CommandError:
+            raise
+        except IronKVError as error:  # a check across several settings
+            raise CommandError(f"ERR CONFIG SET failed - {error}") from None
+        return self._propose(client, wanted, logged) if logged else OK
+
+    def _propose(self, client: Client, wanted: Wanted, item: Args) -> Reply:
+        """Log an item that changes settings of the whole cluster. Raises NotAvailable."""
+        reply = self.server.writes.submit_everywhere(client, item)
+        for _, parameter, text in wanted:
+            if isinstance(parameter, Password):
+                self._accounts.remember_password(text)
+                if not text and self.settings.server.requirepass:
+                    self.server.live_settings.change({"server.requirepass": ""})
+        return reply
+
+    @serves("CONFIG|RESETSTAT")
+    def config_resetstat(self, client: Client, args: Args) -> Reply:
+        """Reset the statistics of this node."""
+        keyspace = self.keyspace
+        keyspace.expired = keyspace.expired_fields = keyspace.evicted = keyspace.swept = 0
+        keyspace.hits = keyspace.misses = 0
+        self.group.stats.reset()
+        self.server.statistics.reset()
+        for command in every():
+            command.usage.clear()
+        self.server.statistics_reset()
+        return OK
+
+    @serves("CONFIG|REWRITE")
+    def config_rewrite(self, client: Client, args: Args) -> Reply:
+        """Write the settings that CONFIG SET changed to the configuration file.
+
+        The rest of the file stays as it is.
+        """
+        if not self.settings.config_file:
+            raise CommandError("ERR The server is running without a config file")
+        from ironkv.features.admin.config_rewrite import rewrite  # tomlkit would add 5 % to the start
+
+        rewrite(self.settings.config_file, self.settings, sorted(self.server.live_settings.changed))
+        return OK
+
+
+def _check_open_files(maxclients: object) -> None:
+    """Raise the limit of open files for so many clients. Raises CommandError if the system refuses."""
+    if isinstance(maxclients, int) and (allowed := raise_open_files_limit(maxclients)) < maxclients:
+        raise CommandError(
+            "ERR CONFIG SET failed (possibly related to argument 'maxclients') - The operating system is "
+            f"not able to handle the specified number of clients, try with {allowed}"
+        )

@@ -1,0 +1,238 @@
+"""Connection commands: HELLO, AUTH, PING, SELECT, RESET, and CLIENT for the client's own connection."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ironkv.commands.arguments import database_index, integer
+from ironkv.commands.client.connection import REDIS_VERSION
+from ironkv.commands.table import Args
+from ironkv.errors import CommandError, NotInteger, SyntaxFault
+from ironkv.features.acl.authorization import Authorizer
+from ironkv.features.admin.no_touch import NoTouch
+from ironkv.features.cluster.status import is_master, raft_status
+from ironkv.features.pubsub import Subscriptions
+from ironkv.keyspace.users import DEFAULT_NAME
+from ironkv.resp.quoting import decode_text
+from ironkv.resp.replies import OK, PONG, Reply, Status
+from ironkv.server.client import Client
+from ironkv.server.feature import Feature, serves
+from ironkv.server.server import Server
+
+_WRONG_PASSWORD: Final = "WRONGPASS invalid username-password pair or user is disabled."
+_RESET: Final = Status(b"RESET")
+_HELLO_FIRST: Final = (
+    "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH "
+    "<user> <pass> option can be used to authenticate the client and select the RESP protocol version at the "
+    "same time"
+)
+_NAME_REFUSED: Final = "cannot contain spaces, newlines or special characters."
+
+
+class ConnectionCommands(Feature):
+    """Commands by which a client reads and changes its own client."""
+
+    def __init__(self, server: Server, authorizer: Authorizer) -> None:
+        super().__init__(server)
+        self._authorizer = authorizer
+
+    @serves("PING")
+    def ping(self, client: Client, args: Args) -> Reply:
+        """PING [message]."""
+        if len(args) > 2:
+            raise CommandError("ERR wrong number of arguments for 'ping' command")
+        if client.proto == 2 and client.state(Subscriptions) is not None:  # it expects a message's form
+            return [b"pong", args[1] if len(args) == 2 else b""]
+        return args[1] if len(args) == 2 else PONG
+
+    @serves("HELLO")
+    def hello(self, client: Client, args: Args) -> Reply:
+        """HELLO [protover [AUTH username password] [SETNAME clientname]]."""
+        proto = _protocol(args[1]) if len(args) > 1 else client.proto
+        user: tuple[bytes, bytes] | None = None
+        name: bytes | None = None
+        position = 2
+        while position < len(args):
+            option, more = args[position].upper(), len(args) - 1 - position
+            if option == b"AUTH" and more >= 2:
+                user = args[position + 1], args[position + 2]
+                position += 3
+            elif option == b"SETNAME" and more >= 1:
+                name = _checked_name(args[position + 1])
+                position += 2
+            else:
+                text = decode_text(args[position])
+                raise CommandError(f"ERR Syntax error in HELLO option '{text}'")
+        if user is not None:
+            self._authenticate(client, *user)
+        if not client.authenticated:
+            raise CommandError(_HELLO_FIRST)
+        if name is not None:
+            client.name = name
+        client.proto = proto
+        return self._greeting(client)
+
+    def _greeting(self, client: Client) -> dict[bytes, Reply]:
+        return {
+            b"server": b"redis",
+            b"version": REDIS_VERSION.encode(),
+            b"proto": client.proto,
+            b"id": client.id,
+            b"mode": b"cluster" if self.settings.redirects else b"standalone",
+            b"role": b"master" if is_master(self.group) else b"replica",
+            b"modules": [],
+        }
+
+    @serves("AUTH")
+    def auth(self, client: Client, args: Args) -> Reply:
+        """AUTH [username] password."""
+        if len(args) > 3:
+            raise CommandError("ERR syntax error")
+        default = self._authorizer.accounts.user(DEFAULT_NAME)
+        if len(args) == 2 and default is not None and default.nopass:
+            raise CommandError(
+                "ERR AUTH <password> called without any password configured for the default user. "
+                "Are you sure your configuration is correct?"
+            )
+        self._authenticate(client, args[1] if len(args) == 3 else DEFAULT_NAME, args[-1])
+        return OK
+
+    def _authenticate(self, client: Client, user: bytes, password: bytes) -> None:
+        if not self._authorizer.authenticate(client, user, password):
+            if self._users_may_be_old():
+                raise CommandError("LOADING Redis is loading the dataset in memory")
+            raise CommandError(_WRONG_PASSWORD)
+
+    def _users_may_be_old(self) -> bool:
+        """Return whether this node has not yet caught up with the committed log since its start.
+
+        It may then not know a new password. A client that gets WRONGPASS would give up for good.
+        """
+        raft = raft_status(self.group)
+        return self.group.loading or raft.last_leader is None or raft.applied < raft.commit
+
+    @serves("SELECT")
+    def select(self, client: Client, args: Args) -> Reply:
+        """SELECT index."""
+        index = database_index(args[1])
+        if index and self.settings.redirects:
+            raise CommandError("ERR SELECT is not allowed in cluster mode")
+        client.db_index = index
+        return OK
+
+    @serves("READONLY")
+    def readonly(self, client: Client, args: Args) -> Reply:
+        """Allow stale reads: this node replies from the state that it has applied."""
+        client.readonly = True
+        return OK
+
+    @serves("READWRITE")
+    def readwrite(self, client: Client, args: Args) -> Reply:
+        """Make reads linearizable again."""
+        client.readonly = False
+        return OK
+
+    @serves("RESET")
+    def reset(self, client: Client, args: Args) -> Reply:
+        """Restore the state of a new connection, with RESP2."""
+        client.reset()
+        return _RESET
+
+    @serves("QUIT")
+    def quit_(self, client: Client, args: Args) -> Reply:
+        client.closing = True
+        return OK
+
+    @serves("CLIENT|ID")
+    def client_id(self, client: Client, args: Args) -> Reply:
+        return client.id
+
+    @serves("CLIENT|GETNAME")
+    def client_getname(self, client: Client, args: Args) -> Reply:
+        return client.name or None
+
+    @serves("CLIENT|SETNAME")
+    def client_setname(self, client: Client, args: Args) -> Reply:
+        """CLIENT SETNAME name: an empty name removes the current one."""
+        client.name = _checked_name(args[2])
+        return OK
+
+    @serves("CLIENT|SETINFO")
+    def client_setinfo(self, client: Client, args: Args) -> Reply:
+        """CLIENT SETINFO LIB-NAME libname | LIB-VER libver."""
+        attribute = args[2].upper()
+        if attribute not in (b"LIB-NAME", b"LIB-VER"):
+            raise CommandError(f"ERR Unrecognized option '{decode_text(args[2])}'")
+        if not _is_printable(args[3]):
+            raise CommandError(f"ERR {decode_text(args[2])} {_NAME_REFUSED}")
+        if attribute == b"LIB-NAME":
+            client.lib_name = args[3]
+        else:
+            client.lib_version = args[3]
+        return OK
+
+    @serves("CLIENT|REPLY")
+    def client_reply(self, client: Client, args: Args) -> Reply:
+        """CLIENT REPLY ON | OFF | SKIP: only ON has a reply."""
+        mode = args[2].upper()
+        if mode == b"ON":
+            client.replies = "on"
+        elif mode == b"OFF":
+            client.replies = "off"
+        elif mode != b"SKIP":
+            raise SyntaxFault
+        elif client.replies != "off":
+            client.replies = "skip-next"
+        return OK
+
+    @serves("CLIENT|CAPA")
+    def client_capa(self, client: Client, args: Args) -> Reply:
+        """CLIENT CAPA capability [capability ...]: unknown capabilities are ignored, as in Valkey."""
+        if any(word.upper() == b"REDIRECT" for word in args[2:]):
+            client.follows_redirects = True
+        return OK
+
+    @serves("CLIENT|NO-EVICT")
+    def client_no_evict(self, client: Client, args: Args) -> Reply:
+        """CLIENT NO-EVICT ON | OFF: after ON, `limits.maxmemory_clients` does not close this client."""
+        client.no_evict = _switch(args[2])
+        return OK
+
+    @serves("CLIENT|NO-TOUCH")
+    def client_no_touch(self, client: Client, args: Args) -> Reply:
+        """CLIENT NO-TOUCH ON | OFF: after ON, this client's reads do not count as uses of the keys."""
+        if _switch(args[2]):
+            client.enter(NoTouch(self.server))
+        else:
+            client.leave(NoTouch)
+        return OK
+
+
+def _is_printable(text: bytes) -> bool:
+    """Return whether a name is printable ASCII without blanks, so that CLIENT LIST stays readable."""
+    return all(33 <= byte <= 126 for byte in text)
+
+
+def _checked_name(name: bytes) -> bytes:
+    """Check and return a name for CLIENT SETNAME or HELLO SETNAME. Raises CommandError."""
+    if not _is_printable(name):
+        raise CommandError(f"ERR Client names {_NAME_REFUSED}")
+    return name
+
+
+def _protocol(text: bytes) -> int:
+    try:
+        proto = integer(text)
+    except NotInteger:
+        raise CommandError("ERR Protocol version is not an integer or out of range") from None
+    if proto not in (2, 3):
+        raise CommandError("NOPROTO unsupported protocol version")
+    return proto
+
+
+def _switch(text: bytes) -> bool:
+    """Parse ON or OFF. Raises SyntaxFault."""
+    word = text.upper()
+    if word not in (b"ON", b"OFF"):
+        raise SyntaxFault
+    return word == b"ON"

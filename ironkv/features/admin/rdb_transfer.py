@@ -1,0 +1,272 @@
+"""RDB transfer: sends the state to a client as an RDB file, for `redis-cli --rdb`.
+
+    ReadIndex round → snapshot on disk, as for a backup → its records, 1 MB at a time → RDB → client
+
+So the file has every write that was acknowledged before the request, on any node. The event loop works in
+short slices, and a thread encodes large values. Memory holds 1 MB of records, the largest value and what the
+client has not read yet.
+"""
+
+from __future__ import annotations
+
+import logging
+import secrets
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from typing import ClassVar, Final, TypeAlias
+
+from ironkv.commands.reply_future import ReplyFuture
+from ironkv.errors import CommandError, IronKVError
+from ironkv.keyspace.keyspace import Keyspace
+from ironkv.rdb import file
+from ironkv.rdb.values import FORMATS, VERSION_FIELDS
+from ironkv.resp.replies import Reply
+from ironkv.server.client import Client
+from ironkv.server.server import Server
+from ironkv.server.states import State
+from ironkv.snapshots import slot_codec
+from ironkv.snapshots.store import EXTRAS, Manifest, SnapshotStore, open_record
+
+log = logging.getLogger(__name__)
+
+SLICE_MS: Final = 1.0
+PAUSE_S: Final = 0.001
+BUSY_PAUSE_S: Final = 0.005
+"""Pause in seconds between two slices while clients send commands."""
+BUSY_COMMANDS: Final = 10
+SLOW_PAUSE_S: Final = 0.02
+"""Pause in seconds while the client reads too slowly, or another snapshot is being taken."""
+KEEPALIVE_S: Final = 1.0
+"""Interval in seconds of the empty lines that a client gets until the file begins, as from Redis."""
+MARK_BYTES: Final = 20
+
+Work: TypeAlias = Callable[[], None]
+
+
+@dataclass(frozen=True)
+class SyncOptions(State):
+    """Options that a client has set with REPLCONF."""
+
+    survives_reset: ClassVar[bool] = True
+
+    accepts_mark: bool = False
+    """Whether the client finds the end of the file by a mark (`capa eof`)."""
+    wants_changes: bool = False
+    """Whether the client is a server that wants all later changes, too."""
+    is_state_only: bool = False
+    """`rdb-only`: the client has promised that it needs no changes."""
+    has_keys: bool = True
+    has_functions: bool = True
+
+
+class RdbTransfer:
+    """Transfer to one client."""
+
+    def __init__(self, server: Server, client: Client, options: SyncOptions, *, full_resync: bool) -> None:
+        """Prepare a transfer. `full_resync`: the client has sent PSYNC and expects its reply."""
+        self.future = ReplyFuture(on_cancel=self._end)
+        """Reply to the client: an error, or none, because the connection closes after the file."""
+        self._server = server
+        self._group = server.group
+        self._scheduler = server.group.scheduler
+        self._client = client
+        self._options = options
+        self._full_resync = full_resync
+        self._mark = secrets.token_hex(MARK_BYTES).encode()
+        self._writer: file.Writer | None = None
+        """Writer of the file, once it has begun."""
+        self._manifest: Manifest | None = None
+        self._records: list[bytes] = []
+        """Key and record, alternately, of the current part of the snapshot."""
+        self._work: Iterator[Work | None] = iter(())
+        """Rest of the current task: yields None often, or work for a thread."""
+        self._encoded: list[bytes] = []
+        """Data of the file that is not in the client's output yet."""
+        self._reader = slot_codec.ItemReader()
+        self._commands = 0
+        self._ended = False
+
+    def begin(self) -> ReplyFuture:
+        """Wait until this node's state is current, then send it."""
+        log.info("%s requests the state as an RDB file", self._client.address)
+        self._group.confirm(self._confirmed)
+        self._scheduler.call_later(KEEPALIVE_S, self._keep_alive)
+        return self.future
+
+    def _end(self) -> None:
+        self._ended = True
+
+    def _keep_alive(self) -> None:
+        if self._writer is None and not self._ended:
+            self._send(b"\n")
+            self._client.flush()
+            self._scheduler.call_later(KEEPALIVE_S, self._keep_alive)
+
+    def _confirmed(self, is_current: bool) -> None:
+        if not is_current:
+            self._refuse(self._group.redirects.no_quorum())
+        elif self._options.has_keys:
+            self._take_snapshot()
+        elif not self._ended:
+            self._begin_file(self._group.machine.applied)
+            self._add_libraries(self._group.keyspace)
+            self._work = self._finish()
+            self._step()
+
+    def _refuse(self, error: Reply) -> None:
+        self._end()
+        self.future.resolve(error)
+
+    # -- the snapshot
+
+    def _take_snapshot(self) -> None:
+        if self._ended:
+            return
+        try:
+            if not self._group.is_suspect:
+                self._group.persistence.backup().then(self._taken)
+                return
+        except CommandError:  # a snapshot is being taken or received, and may lack the newest writes
+            pass
+        self._scheduler.call_later(SLOW_PAUSE_S, self._take_snapshot)
+
+    def _taken(self, reply: Reply) -> None:
+        if self._ended:
+            return
+        if isinstance(reply, CommandError):
+            self._refuse(reply)
+            return
+        self._manifest = manifest = Manifest.unpacked(reply[0])
+        self._begin_file(manifest.index)
+        self._fetch(b"")
+
+    def _fetch(self, after: bytes) -> None:
+        assert self._manifest is not None
+        self._group.persistence.backup_records(self._manifest.index, after).then(self._fetched)
+
+    def _fetched(self, reply: Reply) -> None:
+        if isinstance(reply, CommandError):
+            self._abort(reply)
+            return
+        self._records = reply
+        self._work = self._convert() if reply else self._finish()
+        self._step()
+
+    # -- the file
+
+    def _begin_file(self, index: int) -> None:
+        if self._full_resync:
+            self._send(f"+FULLRESYNC {self._server.run_id} {index}\r\n".encode())
+        self._send(b"$EOF:%b\r\n" % self._mark)
+        aux = {"redis-ver": "7.2.0", "redis-bits": "64", "ctime": str(int(self._scheduler.wall_ms() / 1000))}
+        self._writer = file.Writer(self._encoded.append, aux | {"ironkv-index": str(index)}, self._version())
+
+    def _version(self) -> int:
+        """Return the RDB version of the file. The protocol has no way to warn the client, so the log does."""
+        version = FORMATS[self._group.settings.snapshot.rdb_format]
+        if version >= VERSION_FIELDS or not self._options.has_keys:
+            return version
+        if not self._group.keyspace.has_field_deadlines():
+            return version
+        log.warning(
+            "hash fields have deadlines, so only Redis 7.4 and later can load the file for %s. For Valkey "
+            "9.0 and later, set snapshot.rdb_format to valkey",
+            self._client.address,
+        )
+        return VERSION_FIELDS
+
+    def _send(self, *parts: bytes) -> None:
+        self._client.out += parts
+        self._client.output_bytes += sum(map(len, parts))
+
+    def _add_libraries(self, keyspace: Keyspace) -> None:
+        assert self._writer is not None
+        if self._options.has_functions:
+            for library in keyspace.libraries:
+                self._writer.add_library(library.text)
+
+    def _convert(self) -> Iterator[Work | None]:
+        """Write the keys of the current records, and yield after each."""
+        assert self._manifest is not None
+        assert self._writer is not None
+        path, now_ms = self._group.persistence.snapshots.path, self._manifest.stamp_ms
+        for key, record in zip(self._records[::2], self._records[1::2], strict=True):
+            content = open_record(path, key, record)
+            group = SnapshotStore.group_of(key)
+            if group == EXTRAS:
+                scratch = Keyspace()
+                slot_codec.decode_globals(scratch, b"".join(content[1::2]))
+                self._add_libraries(scratch)
+                continue
+            for part in content[1::2]:
+                if self._reader.has_large(part):
+                    yield self._add_large
+                for item in self._reader.take(group[0], part):
+                    if item[3] is None or item[3] > now_ms:
+                        self._writer.add(*item)
+                    yield None
+        self._fetch(self._records[-2])
+
+    def _add_large(self) -> None:
+        """Write the large value whose parts have all been read. This runs in a thread."""
+        assert self._manifest is not None
+        assert self._writer is not None
+        for item in self._reader.end():
+            if item[3] is None or item[3] > self._manifest.stamp_ms:
+                self._writer.add(*item)
+
+    def _finish(self) -> Iterator[Work | None]:
+        assert self._writer is not None
+        if self._reader.has_large():
+            yield self._add_large
+        self._writer.end()
+        self._encoded.append(self._mark)
+        yield None
+        log.info("%s has received %d keys as an RDB file", self._client.address, self._writer.keys)
+        self._end()
+        self._client.close()
+
+    # -- slices
+
+    def _step(self) -> None:
+        """Work for one slice, unless the client still has to read what it got."""
+        if self._ended:
+            return
+        client, scheduler, encoded = self._client, self._scheduler, self._encoded
+        if encoded:
+            self._send(*encoded)
+            encoded.clear()
+        if client.is_slow or client.out:
+            client.flush()
+        if client.is_slow or client.out:
+            scheduler.call_later(SLOW_PAUSE_S, self._step)
+            return
+        until = scheduler.steady_ms() + SLICE_MS
+        try:
+            for work in self._work:
+                if work is not None:
+                    self._group.persistence.in_thread(work, self._worked)
+                    return
+                if encoded or scheduler.steady_ms() >= until:
+                    break
+            else:
+                return  # the next records are on their way, or the transfer has ended
+        except (IronKVError, MemoryError) as error:
+            self._abort(error)
+            return
+        processed = self._server.statistics.commands_processed
+        commands, self._commands = processed - self._commands, processed
+        scheduler.call_later(BUSY_PAUSE_S if commands > BUSY_COMMANDS else PAUSE_S, self._step)
+
+    def _worked(self, error: BaseException | None) -> None:
+        """Continue after work in the thread."""
+        if error is None:
+            self._step()
+        else:
+            self._abort(error)
+
+    def _abort(self, error: BaseException) -> None:
+        """Close the connection, because a file that has begun can end in no other way."""
+        log.error("the state could not be sent to %s: %s", self._client.address, error)
+        self._end()
+        self._client.kill()

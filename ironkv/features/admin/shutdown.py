@@ -1,0 +1,111 @@
+"""SHUTDOWN stops the node. FAILOVER transfers the leadership to another node."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from ironkv.commands.arguments import integer
+from ironkv.commands.table import Args
+from ironkv.errors import CommandError, NotInteger, SyntaxFault
+from ironkv.features.cluster.status import is_master, is_transferring, raft_status
+from ironkv.features.scripts.scripts import Scripts
+from ironkv.resp.quoting import decode_text
+from ironkv.resp.replies import OK, Reply
+from ironkv.server.client import Client
+from ironkv.server.feature import Feature, serves
+from ironkv.server.server import Server
+
+SHUTDOWN_OPTIONS: Final = frozenset((b"NOSAVE", b"SAVE", b"NOW", b"FORCE", b"ABORT"))
+
+
+class Shutdown(Feature):
+    """SHUTDOWN and FAILOVER."""
+
+    def __init__(self, server: Server, scripts: Scripts, stop: Callable[[], None]) -> None:
+        super().__init__(server)
+        self._scripts = scripts
+        self._stop = stop
+
+    @serves("SHUTDOWN")
+    def shutdown(self, client: Client, args: Args) -> Reply:
+        """Stop the node: SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [ABORT].
+
+        Every acknowledged write is already on disk. A leader transfers its leadership first. Connections are
+        closed without a reply.
+        """
+        options = [word.upper() for word in args[1:]]
+        if not SHUTDOWN_OPTIONS.issuperset(options) or {b"NOSAVE", b"SAVE"} <= set(options):
+            raise SyntaxFault
+        if b"ABORT" in options:
+            if len(options) > 1:
+                raise SyntaxFault
+            raise CommandError("ERR No shutdown in progress.")
+        if self._scripts.running is not None and b"NOSAVE" not in options:
+            raise CommandError(self._scripts.running.busy_error)
+        client.closing = True
+        client.replies = "off"
+        self._stop()
+        return OK
+
+    @serves("FAILOVER")
+    def failover(self, client: Client, args: Args) -> Reply:
+        """Transfer the leadership: FAILOVER [TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds].
+
+        Replies OK once the transfer has begun. Without TO, the target is the follower with the most complete
+        log. The transfer gives up after an election timeout. FORCE has no effect, because a follower
+        without the last writes cannot be elected.
+        """
+        host, port, abort = _parse_failover(args)
+        if not self.settings.cluster.enabled:
+            raise CommandError("ERR FAILOVER requires connected replicas.")
+        if abort:
+            if not is_transferring(self.group):
+                raise CommandError("ERR No failover in progress.")
+            raise CommandError("ERR a failover cannot be aborted; it ends within an election timeout")
+        if not is_master(self.group):
+            raise CommandError("ERR FAILOVER is not valid when server is a replica.")
+        if is_transferring(self.group):
+            raise CommandError("ERR FAILOVER already in progress.")
+        self.group.driver.transfer(None if host is None else self._follower_at(host, port))
+        return OK
+
+    def _follower_at(self, host: str, port: int) -> str:
+        for member in raft_status(self.group).nodes:
+            if (member.host, member.port) == (host, port) and member.id != self.settings.node.id:
+                return member.id
+        raise CommandError("ERR FAILOVER target HOST and PORT is not a replica.")
+
+
+def _parse_failover(args: Args) -> tuple[str | None, int, bool]:
+    """Parse FAILOVER -> (host, port, whether ABORT is given). Raises CommandError."""
+    host, port, force, abort, timeout_ms, position = None, 0, False, False, 0, 1
+    while position < len(args):
+        word, more = args[position].upper(), len(args) - position - 1
+        if word == b"TO" and more >= 2 and host is None:
+            host, port = decode_text(args[position + 1]), integer(args[position + 2])
+            position += 3
+            if position < len(args) and args[position].upper() == b"FORCE":
+                force = True
+                position += 1
+        elif word == b"TIMEOUT" and more >= 1 and not timeout_ms:
+            timeout_ms = _timeout_ms(args[position + 1])
+            position += 2
+        elif word == b"ABORT" and len(args) == 2:
+            abort = True
+            position += 1
+        else:
+            raise SyntaxFault
+    if force and not timeout_ms:
+        raise CommandError("ERR FAILOVER with force option requires both a timeout and target HOST and IP.")
+    return host, port, abort
+
+
+def _timeout_ms(text: bytes) -> int:
+    try:
+        timeout_ms = integer(text)
+    except NotInteger:
+        raise CommandError("ERR value is not an integer or out of range") from None
+    if timeout_ms <= 0:
+        raise CommandError("ERR FAILOVER timeout must be greater than 0")
+    return timeout_ms

@@ -1,0 +1,114 @@
+"""SAVE, BGSAVE, BGREWRITEAOF, LASTSAVE, and the commands of `ironkv backup`: snapshots of this node.
+
+Every acknowledged write is already on disk. A snapshot only shortens a restart and allows the journal to be
+trimmed.
+"""
+
+from __future__ import annotations
+
+from ironkv.commands.arguments import integer
+from ironkv.commands.table import Args
+from ironkv.errors import OUT_OF_MEMORY, CommandError, SyntaxFault
+from ironkv.replication.comparison import ReplicaComparison
+from ironkv.resp.replies import Reply, Status
+from ironkv.server.client import Client
+from ironkv.server.feature import Feature, reports, serves
+from ironkv.server.server import Fields, Server
+
+
+class Snapshots(Feature):
+    """Commands that take and read snapshots, and INFO's section `persistence`."""
+
+    def __init__(self, server: Server, comparison: ReplicaComparison) -> None:
+        super().__init__(server)
+        self._comparison = comparison
+
+    @serves("SAVE")
+    def save(self, client: Client, args: Args) -> Reply:
+        """Take a snapshot, and reply OK once it is on disk. Other clients are served meanwhile."""
+        return self.group.persistence.save()
+
+    @serves("BGSAVE")
+    def bgsave(self, client: Client, args: Args) -> Reply:
+        """Start a snapshot: BGSAVE [SCHEDULE]."""
+        schedule = len(args) > 1
+        if len(args) > 2 or (schedule and args[1].upper() != b"SCHEDULE"):
+            raise SyntaxFault
+        return Status(b"Background saving " + self._begin(client, may_wait=schedule))
+
+    @serves("BGREWRITEAOF")
+    def bgrewriteaof(self, client: Client, args: Args) -> Reply:
+        """Start a snapshot, which allows the journal to be trimmed.
+
+        The journal is this node's append-only file.
+        """
+        return Status(b"Background append only file rewriting " + self._begin(client, may_wait=True))
+
+    def _begin(self, client: Client, *, may_wait: bool) -> bytes:
+        """Start or schedule a snapshot, and return the word for which it was. Raises CommandError."""
+        if not client.in_exec:  # a snapshot must hold whole entries
+            try:
+                self.group.persistence.save()
+            except CommandError:
+                if not may_wait:
+                    raise
+            else:
+                return b"started"
+        self.group.persistence.save_soon()
+        return b"scheduled"
+
+    @serves("LASTSAVE")
+    def lastsave(self, client: Client, args: Args) -> Reply:
+        """Return the Unix time of the newest snapshot in seconds, or that of the node's start without one."""
+        return self.group.persistence.status().last_save_s
+
+    @serves("IRONKV|BACKUP")
+    def backup(self, client: Client, args: Args) -> Reply:
+        """Take a snapshot of all applied entries. Once it is on disk, return [manifest, cluster, version]."""
+        return self.group.persistence.backup()
+
+    @serves("IRONKV|RECORDS")
+    def records(self, client: Client, args: Args) -> Reply:
+        """Return [key, record, ...], about 1 MB of a backup's snapshot: IRONKV RECORDS index after.
+
+        The records follow the key `after`. The reply is empty at the end.
+        """
+        return self.group.persistence.backup_records(integer(args[2]), args[3])
+
+    @reports("persistence")
+    def _persistence(self) -> Fields:
+        """Yield the persistence fields. The journal takes the place of Redis's append-only file."""
+        persistence = self.group.persistence
+        journal, snapshot = persistence.journal.view(), persistence.status()
+        yield "loading", int(not self.group.is_serving)
+        yield "async_loading", 0
+        if self.group.loading:
+            yield "loading_loaded_perc", f"{100 * persistence.progress.share:.2f}"
+            yield "loading_eta_seconds", persistence.progress.left_s
+        yield "rdb_changes_since_last_save", snapshot.changes_since
+        yield "rdb_bgsave_in_progress", int(snapshot.in_progress)
+        yield "rdb_last_save_time", snapshot.last_save_s
+        yield "rdb_last_bgsave_status", "err" if snapshot.error else "ok"
+        yield "rdb_last_bgsave_time_sec", snapshot.last_took_ms // 1000 if snapshot.newest_index else -1
+        yield "rdb_current_bgsave_time_sec", -1
+        yield "aof_enabled", 1
+        yield "aof_rewrite_in_progress", 0
+        yield "aof_rewrite_scheduled", 0
+        yield "aof_last_write_status", "err" if snapshot.journal_waits else "ok"
+        full = "maxmemory is reached" if self.server.admission.no_room is OUT_OF_MEMORY else "no"
+        yield "ironkv_writes_refused", snapshot.lacking or full
+        yield "aof_current_size", journal["bytes_used"]
+        yield "ironkv_journal_first_index", journal["first_index"]
+        yield "ironkv_journal_last_index", journal["last_index"]
+        yield "ironkv_journal_bytes_mapped", journal["bytes_mapped"]
+        yield "ironkv_journal_writes", journal["writes"]
+        yield "ironkv_journal_last_write_ms", journal["last_write_ms"]
+        yield "ironkv_snapshot_index", snapshot.newest_index
+        yield "ironkv_snapshot_bytes", snapshot.bytes_used
+        yield "ironkv_snapshot_bytes_free", snapshot.bytes_free
+        yield "ironkv_snapshot_last_took_ms", snapshot.last_took_ms
+        yield "ironkv_snapshot_last_bytes_written", snapshot.last_bytes_written
+        yield "ironkv_snapshot_longest_slice_ms", snapshot.longest_slice_ms
+        yield "ironkv_replica_difference", self._comparison.remark or "no"
+        yield "ironkv_failed_effects", self.group.machine.failed_effects
+        yield "ironkv_replicas_equal_index", self._comparison.equal_index

@@ -1,0 +1,111 @@
+"""Announcements: a node tells its clients of another one, before they notice a change.
+
+Clients of Sentinel learn of a new leader by the message `+switch-master`.
+
+Client libraries ask for `MOVING` with CLIENT MAINT_NOTIFICATIONS. They then open new connections at the new
+address for `VALID_S` seconds, and return to the configured one afterwards. A former leader sends its clients
+to the next leader. With `forward`, clients may stay until the node stops.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ironkv.commands.table import Args
+from ironkv.errors import SyntaxFault
+from ironkv.features.cluster.sentinel import master_names
+from ironkv.features.pubsub import PubSub
+from ironkv.resp.replies import OK, Push, Reply, encode
+from ironkv.server.client import Client
+from ironkv.server.feature import Feature, serves
+from ironkv.server.server import Server
+from ironkv.server.states import State
+
+VALID_S: Final = 30
+USES_ONLY_HOST: Final = b"redis-py"
+"""Client library that ignores the port of the new address, by its name in CLIENT SETINFO."""
+
+
+class WantsMoving(State):
+    """State of a client after CLIENT MAINT_NOTIFICATIONS ON."""
+
+    __slots__ = ("wants_address",)
+
+    def __init__(self, *, wants_address: bool) -> None:
+        self.wants_address = wants_address
+
+
+class Announcements(Feature):
+    """Announcements to this node's own clients. Every node makes them."""
+
+    def __init__(self, server: Server, pubsub: PubSub) -> None:
+        super().__init__(server)
+        self._pubsub = pubsub
+        self._address_book = self.group.address_book
+        self._me = self.settings.node.id
+        self._leader: str | None = None
+        """Last known leader."""
+        self._leader_address: tuple[str, int] | None = None
+        self.group.events.role_changed.subscribe(self._on_role_changed)
+
+    @serves("CLIENT|MAINT_NOTIFICATIONS")
+    def client_maint_notifications(self, client: Client, args: Args) -> Reply:
+        """CLIENT MAINT_NOTIFICATIONS (ON | OFF) [option value ...].
+
+        The option MOVING-ENDPOINT-TYPE is the form of the new address. Only `none` has a meaning here.
+        """
+        if not len(args) % 2 or args[2].upper() not in (b"ON", b"OFF"):
+            raise SyntaxFault
+        options = dict(zip(map(bytes.upper, args[3::2]), args[4::2], strict=True))
+        if args[2].upper() == b"ON":
+            client.enter(
+                WantsMoving(wants_address=options.get(b"MOVING-ENDPOINT-TYPE", b"").lower() != b"none")
+            )
+        else:
+            client.leave(WantsMoving)
+        return OK
+
+    def _on_role_changed(self) -> None:
+        leader = self.group.leader()
+        if leader is None or leader not in self._address_book.clients:
+            return
+        has_led, self._leader = self._leader == self._me, leader
+        if has_led and leader != self._me and not self.settings.forwards:
+            self._send_moving(leader)
+        before, self._leader_address = self._leader_address, self._address_book.clients[leader]
+        if before is None or before == self._leader_address:
+            return
+        old, new = (b"%b %d" % (host.encode(), port) for host, port in (before, self._leader_address))
+        for name in master_names(self.settings):
+            self._pubsub.deliver(b"+switch-master", b"%b %b %b" % (name, old, new))
+        self.group.wake()
+
+    def send_away(self) -> bool:
+        """Send this node's clients to another one before it stops. Return False if they must find one.
+
+        This is for `forward`, because otherwise they already know the leader. The clients may know only a
+        load balancer. So they get an address only if the settings announce it to them.
+        """
+        book = self._address_book
+        others = [node for node in book.clients if node != self._me and book.announces(node)]
+        if not self.settings.forwards or not others:
+            return False
+        leader = self.group.leader()
+        self._send_moving(leader if leader in others else others[0])
+        return True
+
+    def _send_moving(self, node: str) -> None:
+        """Send MOVING with the node's address to all clients that want it. The term numbers the messages."""
+        addresses, term = self._address_book.clients, self.group.driver.core.term
+        host, port = addresses[node]
+        is_same_port = port == addresses.get(self._me, (host, port))[1]
+        for client in [*self.server.clients.by_id.values()]:
+            state = client.state(WantsMoving)
+            if (
+                state
+                and client.proto == 3
+                and (is_same_port or not client.lib_name.startswith(USES_ONLY_HOST))
+            ):
+                endpoint = f"{host}:{port}".encode() if state.wants_address else None
+                client.push(encode(Push([b"MOVING", term, VALID_S, endpoint]), 3))
+        self.group.wake()

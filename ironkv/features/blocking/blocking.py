@@ -1,0 +1,405 @@
+"""Blocking: the queues of blocked clients, and the attempts of their commands.
+
+Only the leader has blocked clients. It logs a blocking command, which is applied without waiting. If the
+command finds nothing, the client joins a queue for each of its keys, in log order. While the client waits,
+the command is retried as another item of the log:
+
+    at once      When a command that fills one of the keys joins a batch. The retry follows directly behind
+                 it in the same batch, so that no other client comes between.
+    afterwards   When the listener reports any other change of one of the keys.
+
+A client has at most one attempt in progress, so it can receive only one element. XREAD does not write. It is
+a deferred reply, or is answered from the state once the entries are there.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Collection, Sequence
+from functools import partial
+from typing import Final
+
+from ironkv.commands.blocking import wait_ms
+from ironkv.commands.costs.meter import TooCostly
+from ironkv.commands.costs.model import FREE, Cost
+from ironkv.commands.reply_future import WouldBlock
+from ironkv.commands.streams.stream_reads import parse_read
+from ironkv.commands.table import READ, WRITE, Args, Command, Filled, Key, command_named
+from ironkv.errors import CommandError, NoRoom, NotAvailable, ReplyError, WrongType
+from ironkv.features.acl.authorization import Authorizer
+from ironkv.features.blocking.waiter import Waiter
+from ironkv.keyspace.keyspace import Database
+from ironkv.keyspace.slots import slot_of
+from ironkv.keyspace.streams import Stream
+from ironkv.replication.items import Deferred
+from ironkv.resp.replies import NULL_ARRAY, Reply
+from ironkv.server.client import Client
+from ironkv.server.feature import Feature, reports
+from ironkv.server.server import Fields, Server
+
+STEPPED_DOWN: Final = (
+    "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)"
+)
+CHECK_MS_MIN: Final = 20
+"""Minimum milliseconds between two checks of the pending entries for a waiting XREADGROUP with CLAIM."""
+CHECK_MS_MAX: Final = 3_600_000
+FOLLOWING_NS: Final = 100_000_000
+"""Estimated work of a batch from which costly attempts do not follow a write. Their replies need memory."""
+ATTEMPTS_MAX: Final = 1_000
+"""Maximum number of waiting clients tried per key at a time."""
+
+
+class Blocking(Feature):
+    """Blocked clients, by key."""
+
+    def __init__(self, server: Server, authorizer: Authorizer) -> None:
+        super().__init__(server)
+        self._authorizer = authorizer
+        self.queues: dict[Key, dict[Waiter, None]] = {}
+        """Waiters by key. A key without waiters is not in it."""
+        self.ready: dict[Key, None] = {}
+        """Changed keys that have waiters, in the order of the changes."""
+        self.route(
+            partial(server.writes.run, instead=self._begin), lambda each: each.blocks and each.route is WRITE
+        )
+        self.route(self._run_read, lambda each: each.blocks and each.route is READ)
+        self.group.events.stepped_down.subscribe(self._give_up)
+        self.group.events.state_suspect.subscribe(self._give_up)
+        self.group.events.database_replacing.subscribe(self._on_replacing)
+
+    # -- start waiting
+
+    def _begin(self, client: Client, command: Command, args: Args) -> bool:
+        """Try an admitted command and suspend its client. Return False if it does not ask to wait."""
+        max_ms = wait_ms(command, args) if self.keyspace.migration is None else None
+        if max_ms is None:
+            return False
+        client.written_name, args[0] = args[0], command.wire_name
+        self._block(Waiter(self, client, command, args), max_ms, try_it=True)
+        return True
+
+    def _run_read(self, client: Client, command: Command, args: Args) -> bool:
+        """Run XREAD, and wait for new stream entries if there are none. This is a `Step`."""
+        try:
+            return self.server.reads.run(client, command, args)
+        except WouldBlock as nothing:
+            if not self.group.leading:
+                return self.server.writes.to_leader(client, command, args)
+            waiter = Waiter(self, client, command, args)
+            waiter.reading = nothing.reading
+            self._block(waiter, nothing.reading[0].block_ms or 0, try_it=False)
+            return True
+
+    def _block(self, waiter: Waiter, max_ms: int, *, try_it: bool) -> None:
+        if waiter.command.name == "XREADGROUP":
+            waiter.claim_ms = parse_read(waiter.args).claim_ms
+        if max_ms:
+            waiter.until_ms = self.group.scheduler.steady_ms() + max_ms
+        waiter.client.wait_for(waiter.future)
+        if try_it:
+            self._attempt(waiter)
+        else:
+            self._enqueue(waiter)
+
+    def _attempt(self, waiter: Waiter, *, follows: bool = False) -> None:
+        """Add an attempt of the command to the batch. As in Redis, it tries all its keys again.
+
+        One that `follows` a write is left out if it would have to run on a draft, or if it is costly and the
+        batch is full: `_serve` makes it later.
+        """
+        group, admission = self.group, self.server.admission
+        if waiter.reading is not None:
+            waiter.future.idle = False
+            group.defer(
+                waiter,
+                Deferred(waiter.args, partial(self._read_in_batch, waiter), reads=True),
+                behind_all=True,
+            )
+            return
+        args = list(waiter.args)
+        cost = admission.estimate([(waiter.command, args, waiter.database)]) if waiter.command.cost else FREE
+        is_full = group.proposals.open_batch.work >= FOLLOWING_NS
+        if follows and (not isinstance(cost, Cost) or (cost.work and is_full)):
+            return
+        waiter.future.idle = False
+        if isinstance(cost, Cost):
+            waiter.item = args
+            group.submit(waiter, [args], waiter.database)
+            if cost is not FREE:
+                admission.charge(waiter, cost, may_close=not follows)
+        else:
+            waiter.item = self.server.writes.on_draft(waiter.client, waiter.command, args)
+            group.submit_item(waiter, waiter.item, waiter.database)
+
+    def _read_in_batch(self, waiter: Waiter) -> Reply:
+        try:
+            return waiter.read(self.keyspace, self.server.admission.limits)
+        except CommandError as error:
+            return error.with_traceback(None)
+
+    # -- replies of attempts
+
+    def tried(self, waiter: Waiter, reply: Reply) -> None:
+        """Handle the reply of an attempt."""
+        nothing = reply is None or reply is NULL_ARRAY
+        if isinstance(reply, NotAvailable) and not isinstance(reply, NoRoom) and waiter.queued:
+            reply = CommandError(STEPPED_DOWN)  # the attempt certainly had no effect
+        elif isinstance(reply, WrongType) and waiter.queued and waiter.type_name != b"stream":
+            nothing = not self._wakes_to_wrong_type(waiter)
+        elif isinstance(reply, WrongType) and waiter.reading is not None:
+            nothing = True  # XREAD ignores a key of another type, XREADGROUP returns the error
+        if not nothing and (first := self._overtaken(waiter, reply)) is not None:
+            first.client.batch = waiter.batch
+            self.resolve(first, reply)
+            waiter.command.usage.unfinished -= 1  # the attempt was the call of `first`
+            nothing = True
+        if not nothing:
+            self.resolve(waiter, reply)
+        elif waiter.overdue is not None:
+            self.resolve(waiter, waiter.overdue)
+        elif waiter.client.ending:
+            waiter.client.kill()
+        elif not self.group.leading:
+            self.resolve(waiter, CommandError(STEPPED_DOWN))
+        else:
+            if waiter.reading is None:
+                waiter.command.usage.unfinished += 1
+            self._enqueue(waiter)
+            for key in waiter.keys:
+                self.ready[waiter.database, key] = None  # an element may have arrived meanwhile
+
+    def _overtaken(self, waiter: Waiter, reply: Reply) -> Waiter | None:
+        """Return an earlier waiter that wants what `waiter` received, if there is one.
+
+        The earlier one was tried behind a command that might have filled the key, but did not.
+        """
+        if waiter.type_name == b"stream" or isinstance(reply, ReplyError):
+            return None
+        moves = waiter.command.moves_element
+        key = waiter.keys[0] if moves or type(reply) is not list else reply[0]
+        for other in self.queues.get((waiter.database, key), ()):
+            if other is waiter:
+                return None
+            if not other.pending and waiter.wants_as(other):
+                return other
+        return None
+
+    def _wakes_to_wrong_type(self, waiter: Waiter) -> bool:
+        """Return whether a key has an element, but an earlier key or the destination has the wrong type."""
+        filled = self._first_filled(waiter)
+        if filled is None:
+            return False
+        values = self.keyspace.database(waiter.database).values
+        earlier = waiter.keys[: waiter.keys.index(filled)]
+        return waiter.command.moves_element or any(key in values[slot_of(key)] for key in earlier)
+
+    def _first_filled(self, waiter: Waiter) -> bytes | None:
+        return next((key for key in waiter.keys if self._available(waiter, key)), None)
+
+    def resolve(self, waiter: Waiter, reply: Reply) -> None:
+        self.leave(waiter)
+        waiter.future.resolve(reply)
+
+    def _denied(self, waiter: Waiter) -> bool:
+        """Return whether the user has lost the permission while waiting. If so, the client gets the error."""
+        refusal = self._authorizer.refusal(waiter.client, waiter.command, waiter.args)
+        if refusal is not None:
+            self.resolve(waiter, refusal)
+        return refusal is not None
+
+    # -- queues
+
+    def _enqueue(self, waiter: Waiter) -> None:
+        waiter.future.idle = True
+        if waiter.claim_ms is not None:
+            self._watch_pending(waiter, waiter.claim_ms)
+        if waiter.queued:
+            return
+        waiter.queued = waiter.future.waits = True
+        for key in waiter.keys:
+            self.queues.setdefault((waiter.database, key), {})[waiter] = None
+        self.group.listeners.add(self._on_event)
+        self.group.events.submitted.subscribe(self._retry_blocked)
+        self.server.clients.flushing.subscribe(self._serve)
+        if waiter.until_ms is not None:
+            delay_ms = max(0.0, waiter.until_ms - self.group.scheduler.steady_ms())
+            waiter.timer = self.group.scheduler.call_later(delay_ms / 1000, lambda: self._time_is_up(waiter))
+
+    def _time_is_up(self, waiter: Waiter) -> None:
+        if not waiter.future.done:
+            waiter.interrupt(NULL_ARRAY)
+
+    def leave(self, waiter: Waiter) -> None:
+        """Remove a waiter. Cancel its current attempt if the batch is not proposed yet."""
+        if waiter.timer is not None:
+            waiter.timer.cancel()
+            waiter.timer = None
+        if waiter.claim_timer is not None:
+            waiter.claim_timer.cancel()
+            waiter.claim_timer = None
+        if waiter.pending:
+            self.group.proposals.cancel(waiter, waiter.item)
+        if not waiter.queued:
+            return
+        waiter.queued = False
+        for key in waiter.keys:
+            db_key = waiter.database, key
+            queue = self.queues.get(db_key)
+            if queue is not None and waiter in queue:
+                del queue[waiter]
+                if not queue:
+                    del self.queues[db_key]
+        if not self.queues:
+            self.group.listeners.remove(self._on_event)
+            self.group.events.submitted.unsubscribe(self._retry_blocked)
+            self.server.clients.flushing.unsubscribe(self._serve)
+            self.ready.clear()
+
+    # -- XREADGROUP with CLAIM, which also waits for pending entries to become idle
+
+    def _watch_pending(self, waiter: Waiter, claim_ms: int) -> None:
+        """Check the pending entries when the first one may be idle for long enough.
+
+        An entry that becomes pending later is not idle before the next check.
+        """
+        if waiter.claim_timer is not None:
+            waiter.claim_timer.cancel()
+        left_ms = min(claim_ms, CHECK_MS_MAX, self._idle_in_ms(waiter, claim_ms))
+        waiter.claim_timer = self.group.scheduler.call_later(
+            max(left_ms, CHECK_MS_MIN) / 1000, lambda: self._claim(waiter, claim_ms)
+        )
+
+    def _claim(self, waiter: Waiter, claim_ms: int) -> None:
+        if waiter.pending or waiter.future.done:
+            return
+        if self._idle_in_ms(waiter, claim_ms) > 0:
+            self._watch_pending(waiter, claim_ms)
+        elif not self._denied(waiter):
+            self._attempt(waiter)
+
+    def _idle_in_ms(self, waiter: Waiter, claim_ms: int) -> int:
+        """Return the milliseconds until the waiter can claim an entry. 0 or less means now."""
+        database, name = self.keyspace.database(waiter.database), parse_read(waiter.args).group
+        now_ms = self.group.clock_us() // 1000
+        delivered_ms: list[int] = []
+        for key in waiter.keys:
+            stream = database.values[slot_of(key)].get(key)
+            if type(stream) is Stream and (group := stream.groups.get(name or b"")) is not None:
+                entries = stream.entries
+                delivered_ms += (each.delivered_ms for id_, each in group.pending.items() if id_ in entries)
+        return min(delivered_ms) + claim_ms - now_ms if delivered_ms else max(claim_ms, 1)
+
+    def _give_up(self) -> None:
+        """End all waiting, because this node no longer leads. The log decides attempts in progress."""
+        waiters = {waiter: None for queue in self.queues.values() for waiter in queue}
+        for waiter in waiters:
+            waiter.interrupt(CommandError(STEPPED_DOWN))
+
+    @reports("clients")
+    def _keys(self) -> Fields:
+        """Count the keys with waiters, and those with an XREADGROUP, which also returns at their deletion."""
+        of_groups = sum(
+            any(waiter.command.name == "XREADGROUP" for waiter in queue) for queue in self.queues.values()
+        )
+        yield "total_blocking_keys", len(self.queues)
+        yield "total_blocking_keys_on_nokey", of_groups
+
+    # -- serving
+
+    def _on_event(self, database: Database, event: bytes, key: bytes) -> None:
+        """Note that a key has changed."""
+        db_key = database.index, key
+        if db_key in self.queues:
+            self.ready[db_key] = None
+
+    def _on_replacing(self, database: Database, other: Database | None) -> None:
+        """Mark all keys of a database as changed before it is replaced."""
+        self.ready.update({db_key: None for db_key in self.queues if db_key[0] == database.index})
+
+    def _serve(self) -> None:
+        """Retry the waiters of all changed keys."""
+        if not self.ready:
+            return
+        ready, self.ready = self.ready, {}
+        if not self.group.leading:
+            return
+        for index, key in ready:
+            left = None
+            for waiter in list(self.queues.get((index, key), ()))[:ATTEMPTS_MAX]:
+                if waiter.pending:
+                    continue
+                available = self._available(waiter, key)
+                if waiter.reading is not None:
+                    self._read(waiter)
+                elif waiter.type_name == b"stream":
+                    if self._has_news(waiter, key) and not self._denied(waiter):
+                        self._attempt(waiter)
+                elif available:
+                    left = available if left is None else left
+                    if left > 0 and not self._denied(waiter):
+                        left -= self._first_filled(waiter) == key
+                        self._attempt(waiter)
+
+    def _available(self, waiter: Waiter, key: bytes) -> int:
+        """Return the number of elements at a key, 0 if its type is wrong."""
+        database = self.keyspace.database(waiter.database)
+        value = database.values[slot_of(key)].get(key)
+        if value is None or type(value) is bytes or value.type_name != waiter.type_name:
+            return 0
+        return len(value)
+
+    def _has_news(self, waiter: Waiter, key: bytes) -> bool:
+        """Return whether a group has new entries, or is gone. The reader gets an error in the latter case."""
+        stream = self.keyspace.database(waiter.database).values[slot_of(key)].get(key)
+        if type(stream) is not Stream:
+            return True
+        group = stream.groups.get(parse_read(waiter.args).group or b"")
+        return group is None or stream.entries.last() > group.last_id
+
+    def _read(self, waiter: Waiter) -> None:
+        assert waiter.reading is not None
+        keyspace = self.keyspace
+        keyspace.now_ms = keyspace.stamp_ms  # at the applied time no key can be due
+        try:
+            found = waiter.read(keyspace, self.server.admission.limits)
+        except WrongType:
+            return
+        except TooCostly as error:
+            found = error
+        if found is not None and not self._denied(waiter):
+            self.resolve(waiter, found)
+
+    def _retry_blocked(self, commands: Sequence[Args | int], index: int) -> None:
+        """Retry blocked commands directly behind the commands that fill their keys."""
+        filled = _filled_by(commands, index, self.queues)
+        pending = deque((db_key, maximum) for db_key, maximum in filled.items() if db_key in self.queues)
+        while pending:
+            (db_key, maximum) = pending.popleft()
+            queue = list(self.queues.get(db_key, ()))[:ATTEMPTS_MAX]
+            tried = next((waiter for waiter in queue if waiter.pending), None)
+            for waiter in queue:
+                if maximum <= 0:
+                    break
+                if waiter.pending or self._denied(waiter):
+                    continue
+                if tried is not None and not waiter.wants_as(tried):
+                    break  # if that attempt finds nothing, `_serve` tries this waiter
+                if waiter.type_name != b"stream":
+                    maximum -= 1
+                self._attempt(waiter, follows=True)
+                if waiter.command.moves_element:
+                    onward = waiter.database, waiter.args[2]
+                    if onward in self.queues:
+                        pending.append((onward, 1))
+
+
+def _filled_by(commands: Sequence[Args | int], index: int, blocked: Collection[Key]) -> Filled:
+    """Return the keys that commands may fill, in order, with the known number of elements."""
+    filled: Filled = {}
+    for args in commands:
+        if isinstance(args, int):
+            index = args
+        elif (command := command_named(args[0])) is not None and command.fills is not None:
+            for key, elements in command.fills(args, index, blocked).items():
+                filled[key] = filled.get(key, 0) + elements
+    return filled

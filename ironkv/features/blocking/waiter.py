@@ -1,0 +1,89 @@
+"""Waiter: the blocked command of one client."""
+
+from __future__ import annotations
+
+from asyncio import TimerHandle
+from typing import TYPE_CHECKING, Final
+
+from ironkv.commands.blocking import same_request
+from ironkv.commands.costs.meter import Limits, check_read
+from ironkv.commands.reply_future import ReplyFuture
+from ironkv.commands.streams.stream_ids import id_text
+from ironkv.commands.streams.stream_reads import ReadRequest, new_entries
+from ironkv.commands.table import Args, Command
+from ironkv.keyspace.keyspace import Keyspace
+from ironkv.replication.batch import ReplyReceiver
+from ironkv.replication.items import Item
+from ironkv.resp.replies import Reply
+from ironkv.server.client import Client
+
+if TYPE_CHECKING:
+    from ironkv.features.blocking.blocking import Blocking
+
+TYPES: Final = {"list": b"list", "sortedset": b"zset", "stream": b"stream"}
+"""ACL category of a command -> type of the value that it waits for."""
+
+
+class Waiter(ReplyReceiver):
+    """Blocked command. It receives the replies of its attempts, of which at most one is `pending`."""
+
+    def __init__(self, blocking: Blocking, client: Client, command: Command, args: Args) -> None:
+        super().__init__()
+        self._blocking = blocking
+        self.client = client
+        self.command = command
+        self.args = args
+        self.database = client.db_index
+        self.keys: list[bytes] = list(command.key_args(args))
+        """Keys that the command waits for, without the destination key."""
+        if command.moves_element:
+            del self.keys[1:]
+        self.type_name = next(name for category, name in TYPES.items() if category in command.acl_categories)
+        """Type of the value that the command waits for."""
+        self.future = ReplyFuture(lambda: blocking.leave(self))
+        self.future.interrupt = self.interrupt
+        self.future.waits = False
+        self.item: Args | Item = []
+        """Current attempt, as it was added to the batch."""
+        self.queued = False
+        self.overdue: Reply | None = None
+        """Reply if the current attempt finds nothing, because of a timeout or CLIENT UNBLOCK."""
+        self.until_ms: float | None = None
+        """Time of the timeout, in milliseconds of the steady clock."""
+        self.timer: TimerHandle | None = None
+        self.claim_ms: int | None = None
+        """CLAIM of XREADGROUP in milliseconds, otherwise None."""
+        self.claim_timer: TimerHandle | None = None
+        self.reading: tuple[ReadRequest, list[int]] | None = None
+        """Parsed XREAD request, and the last IDs that the client has seen."""
+
+    @property
+    def origin(self) -> Client:
+        return self.client
+
+    def deliver(self, replies: list[Reply]) -> None:
+        self.pending -= len(replies)
+        if not self.future.done:
+            self.client.batch = self.batch  # WAIT needs the entry's index
+            self._blocking.tried(self, replies[0])
+
+    def read(self, keyspace: Keyspace, limits: Limits) -> Reply:
+        """Return the new entries for XREAD, or None. Raises WrongType and TooCostly."""
+        assert self.reading is not None
+        (request, starts), db = self.reading, keyspace.database(self.database)
+        resolved = [*self.args[: -len(starts)], *map(id_text, starts)]
+        check_read(limits, self.command, db, resolved)
+        return new_entries(db, request, starts)
+
+    def wants_as(self, other: Waiter) -> bool:
+        """Return whether both waiters want the same from a key, so that either can be served."""
+        return same_request(self.command, self.args, other.command, other.args)
+
+    def interrupt(self, reply: Reply) -> None:
+        """End the waiting with this reply, unless the current attempt finds something."""
+        if self.pending:
+            self.overdue = reply
+        else:
+            if self.reading is None:
+                self.command.usage.unfinished -= 1
+            self._blocking.resolve(self, reply)

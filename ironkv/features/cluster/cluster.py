@@ -1,0 +1,303 @@
+"""CLUSTER and ASKING: describe the cluster as a Redis Cluster, for clients that support one.
+
+The leader owns all 16,384 slots, and the followers are its replicas. Slots move only with the leadership.
+A node presents itself as part of a Redis Cluster only with on_follower_write = "redirect".
+"""
+
+from __future__ import annotations
+
+import ipaddress
+from itertools import islice
+from typing import Final
+
+from ironkv.commands.arguments import integer, next_word
+from ironkv.commands.containers import help_of
+from ironkv.commands.numkeys import number_between
+from ironkv.commands.table import Args
+from ironkv.errors import CommandError, SyntaxFault
+from ironkv.features.cluster.peers import Peer, has_leader, id_of, peers, shard_id
+from ironkv.features.cluster.status import raft_status
+from ironkv.keyspace.slots import SLOTS, slot_of
+from ironkv.resp.replies import OK, Reply
+from ironkv.server.client import Client
+from ironkv.server.feature import Feature, serves
+
+LAST: Final = SLOTS - 1
+HELP: Final = help_of(
+    "CLUSTER",
+    """
+COUNT-FAILURE-REPORTS <node-id>
+    Return number of failure reports for <node-id>.
+COUNTKEYSINSLOT <slot>
+    Return the number of keys in <slot>.
+GETKEYSINSLOT <slot> <count>
+    Return key names stored by current node in a slot.
+INFO
+    Return information about the cluster.
+KEYSLOT <key>
+    Return the hash slot for <key>.
+LINKS
+    Return information about all network links between this node and its peers.
+    Output format is an array where each array element is a map containing attributes of a link
+MYID
+    Return the node id.
+MYSHARDID
+    Return the node's shard id.
+NODES
+    Return cluster configuration seen by node. Output format:
+    <id> <ip:port@bus-port[,hostname]> <flags> <master> <pings> <pongs> <epoch> <link> <slot> ...
+REPLICAS <node-id>
+    Return <node-id> replicas.
+SLOT-STATS SLOTSRANGE <start-slot> <end-slot>
+    Return the number of keys in each of these slots.
+SLOT-STATS ORDERBY <metric> [LIMIT <limit>] [ASC|DESC]
+    Return the slots with the most or the fewest keys. The only metric is key-count.
+SHARDS
+    Return information about slot range mappings and the nodes associated with them.
+SLOTS
+    Return information about slots range mappings. Each range is made of:
+    start, end, master and replicas IP addresses, ports and ids
+""",
+)
+
+
+class ClusterCommands(Feature):
+    """CLUSTER and ASKING."""
+
+    def _check_enabled(self) -> None:
+        """Raise CommandError on a node that does not present itself as part of a Redis Cluster."""
+        if not self.settings.redirects:
+            raise CommandError("ERR This instance has cluster support disabled")
+
+    def _line(self, peer: Peer, master: Peer | None) -> bytes:
+        """Return a node's line of CLUSTER NODES.
+
+        https://redis.io/docs/latest/commands/cluster-nodes/#serialization-format
+        """
+        flags = ["myself"] if peer.is_me else []
+        flags.append("master" if peer.is_master else "slave")
+        if not (peer.online or peer.is_me):
+            flags.append("fail?")
+        name = "" if _is_address(peer.host) else f",{peer.host}"
+        words = [
+            peer.id.decode(),
+            f"{peer.host}:{peer.port}@{peer.cluster_port}{name}",
+            ",".join(flags),
+            "-" if peer.is_master or master is None else master.id.decode(),
+            "0",
+            "0",
+            str(raft_status(self.group).term),
+            "connected" if peer.online or peer.is_me else "disconnected",
+            *([f"0-{LAST}"] if peer.is_master else []),
+        ]
+        return " ".join(words).encode()
+
+    def _known(self) -> tuple[Peer | None, list[Peer]]:
+        """Return the master, or None if there never was one, and all nodes. Raises CommandError."""
+        self._check_enabled()
+        found = peers(self.group)
+        return (found[0] if found and found[0].is_master else None), found
+
+    def _named(self, node_id: bytes) -> tuple[Peer, list[Peer]]:
+        """Return the node with this id, and all nodes. Raises CommandError."""
+        found = self._known()[1]
+        for peer in found:
+            if peer.id == node_id:
+                return peer, found
+        raise CommandError(f"ERR Unknown node {node_id.decode('utf-8', 'surrogateescape')}")
+
+    @serves("CLUSTER|SLOTS")
+    def slots(self, client: Client, args: Args) -> Reply:
+        """Reply with one range, its owner and the reachable replicas. Before any leader it is empty."""
+        master, found = self._known()
+        if master is None:
+            return []
+        shown: list[Reply] = [0, LAST]
+        for peer in found:
+            if peer.is_master or peer.is_me or peer.online:
+                shown.append([peer.host.encode(), peer.port, peer.id, []])
+        return [shown]
+
+    @serves("CLUSTER|SHARDS")
+    def shards(self, client: Client, args: Args) -> Reply:
+        """Reply with one shard. Replication offsets are indexes of log entries."""
+        master, found = self._known()
+        nodes: list[Reply] = []
+        for peer in found:
+            loading = peer.is_me and self.group.loading
+            shown: dict[Reply, Reply] = {
+                b"id": peer.id,
+                b"port": peer.port,
+                b"ip": peer.host.encode(),
+                b"endpoint": peer.host.encode(),
+            }
+            if not _is_address(peer.host):
+                shown[b"hostname"] = peer.host.encode()
+            shown |= {
+                b"role": b"master" if peer.is_master else b"replica",
+                b"replication-offset": peer.offset,
+                b"health": b"loading" if loading else b"online" if peer.online or peer.is_me else b"failed",
+            }
+            nodes.append(shown)
+        shard: dict[Reply, Reply] = {b"slots": [0, LAST] if master is not None else [], b"nodes": nodes}
+        return [shard]
+
+    @serves("CLUSTER|NODES")
+    def nodes(self, client: Client, args: Args) -> Reply:
+        """Reply with a line for each node. Ping times are always 0, and the epoch is the Raft term."""
+        master, found = self._known()
+        return b"".join(self._line(peer, master) + b"\n" for peer in found)
+
+    @serves("CLUSTER|INFO")
+    def info(self, client: Client, args: Args) -> Reply:
+        """Reply with the cluster's state. `cluster_state` is `fail` while no leader is known."""
+        master, found = self._known()
+        up = has_leader(self.group)
+        assigned = SLOTS if master is not None else 0
+        term = raft_status(self.group).term
+        fields = {
+            "cluster_state": "ok" if up else "fail",
+            "cluster_slots_assigned": assigned,
+            "cluster_slots_ok": assigned if up else 0,
+            "cluster_slots_pfail": 0 if up else assigned,
+            "cluster_slots_fail": 0,
+            "cluster_known_nodes": len(found),
+            "cluster_size": int(master is not None),
+            "cluster_current_epoch": term,
+            "cluster_my_epoch": term,
+        }
+        return "".join(f"{name}:{value}\r\n" for name, value in fields.items()).encode()
+
+    @serves("CLUSTER|LINKS")
+    def links(self, client: Client, args: Args) -> Reply:
+        """Reply with a map for each connection. Each node opens two to every other node (`peers.probes`)."""
+        self._check_enabled()
+        return [
+            {
+                b"direction": b"to" if link.dialled else b"from",
+                b"node": id_of(self.settings, link.peer),
+                b"create-time": link.made_ms,
+                b"events": b"rw" if link.unsent else b"r",
+                b"send-buffer-allocated": link.unsent,
+                b"send-buffer-used": link.unsent,
+            }
+            for link in self.group.links.view()
+        ]
+
+    @serves("CLUSTER|MYID")
+    def my_id(self, client: Client, args: Args) -> Reply:
+        self._check_enabled()
+        return id_of(self.settings, self.settings.node.id)
+
+    @serves("CLUSTER|MYSHARDID")
+    def my_shard_id(self, client: Client, args: Args) -> Reply:
+        self._check_enabled()
+        return shard_id(self.settings)
+
+    @serves("CLUSTER|KEYSLOT")
+    def key_slot(self, client: Client, args: Args) -> Reply:
+        """CLUSTER KEYSLOT key."""
+        self._check_enabled()
+        return slot_of(args[2])
+
+    @serves("CLUSTER|COUNTKEYSINSLOT")
+    def count_keys(self, client: Client, args: Args) -> Reply:
+        """CLUSTER COUNTKEYSINSLOT slot: count this node's keys, with expired ones not yet deleted."""
+        self._check_enabled()
+        return len(self.keyspace.database(0).values[_slot(args[2], "ERR Invalid slot")])
+
+    @serves("CLUSTER|GETKEYSINSLOT")
+    def keys_in_slot(self, client: Client, args: Args) -> Reply:
+        """CLUSTER GETKEYSINSLOT slot count: list the keys that COUNTKEYSINSLOT counts."""
+        self._check_enabled()
+        complaint = "ERR Invalid slot or number of keys"
+        slot, maximum = _slot(args[2], complaint), integer(args[3])
+        if maximum < 0:
+            raise CommandError(complaint)
+        return [*islice(self.keyspace.database(0).values[slot], maximum)]
+
+    @serves("CLUSTER|SLOT-STATS")
+    def slot_stats(self, client: Client, args: Args) -> Reply:
+        """Return the number of keys in slots, as COUNTKEYSINSLOT counts them.
+
+        CLUSTER SLOT-STATS (SLOTSRANGE start-slot end-slot | ORDERBY metric [LIMIT limit] [ASC | DESC])
+        """
+        self._check_enabled()
+        sizes = list(map(len, self.keyspace.database(0).values))
+        kind = args[2].upper()
+        if kind == b"SLOTSRANGE" and len(args) == 5:
+            start, end = map(_number_of_slot, args[3:])
+            if start > end:
+                raise CommandError(f"ERR Start slot number {start} is greater than end slot number {end}")
+            found = list(range(start, end + 1))
+        elif kind == b"ORDERBY":
+            maximum, descending = _parse_order(args[3:])
+            # The sort is stable, so slots with the same number of keys stay in ascending order.
+            found = sorted(range(SLOTS), key=sizes.__getitem__, reverse=descending)[:maximum]
+        else:
+            raise SyntaxFault
+        return [[slot, {b"key-count": sizes[slot]}] for slot in found]
+
+    @serves("CLUSTER|REPLICAS", "CLUSTER|SLAVES")
+    def list_replicas(self, client: Client, args: Args) -> Reply:
+        """CLUSTER REPLICAS node-id: list the replicas as CLUSTER NODES does."""
+        peer, found = self._named(args[2])
+        if not peer.is_master:
+            raise CommandError("ERR The specified node is not a master")
+        return [self._line(each, peer) for each in found if not each.is_master]
+
+    @serves("CLUSTER|COUNT-FAILURE-REPORTS")
+    def count_failure_reports(self, client: Client, args: Args) -> Reply:
+        """CLUSTER COUNT-FAILURE-REPORTS node-id: reply 1 if this node cannot reach that node, else 0."""
+        peer = self._named(args[2])[0]
+        return int(not (peer.online or peer.is_me))
+
+    @serves("CLUSTER|HELP")
+    def cluster_help(self, client: Client, args: Args) -> Reply:
+        self._check_enabled()
+        return HELP
+
+    @serves("ASKING")
+    def asking(self, client: Client, args: Args) -> Reply:
+        """Do nothing. No node sends ASK redirects, because slots never migrate."""
+        self._check_enabled()
+        return OK
+
+
+def _slot(text: bytes, complaint: str) -> int:
+    slot = integer(text)
+    if not 0 <= slot < SLOTS:
+        raise CommandError(complaint)
+    return slot
+
+
+def _is_address(host: str) -> bool:
+    """Return whether a host is an IP address and not a name."""
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return True
+
+
+def _number_of_slot(text: bytes) -> int:
+    return number_between(text, 0, LAST, "ERR Invalid or out of range slot")
+
+
+def _parse_order(words: Args) -> tuple[int, bool]:
+    """Parse metric [LIMIT limit] [ASC | DESC] -> (maximum slots, descending). Raises CommandError."""
+    if words[0].upper() != b"KEY-COUNT":
+        raise CommandError("ERR Unrecognized sort metric for ORDERBY.")
+    maximum: int | None = None
+    order = b""
+    rest = iter(words[1:])
+    for word in rest:
+        option = word.upper()
+        if option == b"LIMIT" and maximum is None:
+            complaint = f"ERR Limit has to lie in between 1 and {SLOTS} (maximum number of slots)."
+            maximum = number_between(next_word(rest), 1, SLOTS, complaint)
+        elif option in (b"ASC", b"DESC") and not order:
+            order = option
+        else:
+            raise SyntaxFault
+    return maximum or SLOTS, order != b"ASC"

@@ -1,0 +1,107 @@
+"""RAFT commands: show the state of Raft on this node, and change the cluster. Redis does not have them."""
+
+from __future__ import annotations
+
+from ironkv.commands.cluster.raft import check_request
+from ironkv.commands.reply_future import ReplyFuture
+from ironkv.commands.table import Args
+from ironkv.errors import CommandError
+from ironkv.features.cluster.status import Member, is_transferring, raft_status
+from ironkv.replication.group import Group
+from ironkv.resp.replies import Reply
+from ironkv.server.client import Client
+from ironkv.server.feature import Feature, serves
+
+
+class RaftCommands(Feature):
+    """RAFT and its subcommands."""
+
+    @serves("RAFT|STATUS")
+    def status(self, client: Client, args: Args) -> Reply:
+        """Reply with a map. `leader` is null while none is known; `members` is as in RAFT MEMBERS."""
+        raft = raft_status(self.group)
+        return {
+            b"id": self.settings.node.id.encode(),
+            b"cluster": self.settings.cluster.name.encode(),
+            b"role": raft.role.encode(),
+            b"term": raft.term,
+            b"leader": None if raft.leader is None else raft.leader.encode(),
+            b"commit": raft.commit,
+            b"applied": raft.applied,
+            b"last_index": raft.last_index,
+            b"fresh": int(raft.fresh),
+            b"transferring": int(is_transferring(self.group)),
+            b"member": int(raft.member),
+            b"feature_level": raft.feature_level,
+            b"members": [_described(member) for member in raft.nodes],
+        }
+
+    @serves("RAFT|MEMBERS")
+    def members(self, client: Client, args: Args) -> Reply:
+        """Reply with a map for each member.
+
+        `status.Member` describes the fields.
+        """
+        return [_described(member) for member in raft_status(self.group).nodes]
+
+    @serves("RAFT|TRANSFER")
+    def transfer(self, client: Client, args: Args) -> Reply:
+        """RAFT TRANSFER [id] [FORCE]: reply OK once the transfer has begun, or if that node already leads.
+
+        The leader abandons a transfer after an election timeout. FORCE ends a running script.
+        """
+        if len(args) > 4 or (len(args) == 4 and args[3].upper() != b"FORCE"):
+            raise CommandError("ERR wrong number of arguments for 'raft|transfer' command")
+        return change_members(self.group, args[1:])
+
+    @serves("RAFT|ADD")
+    def add(self, client: Client, args: Args) -> Reply:
+        """RAFT ADD id host port cluster_port: reply OK once the node is a learner, or has the new address."""
+        return change_members(self.group, args[1:])
+
+    @serves("RAFT|PROMOTE")
+    def promote(self, client: Client, args: Args) -> Reply:
+        """RAFT PROMOTE id: reply OK once the node is a voter.
+
+        The leader promotes learners automatically once they have caught up.
+        """
+        return change_members(self.group, args[1:])
+
+    @serves("RAFT|REMOVE")
+    def remove(self, client: Client, args: Args) -> Reply:
+        """RAFT REMOVE id: reply OK once the node is not a member any more."""
+        return change_members(self.group, args[1:])
+
+    @serves("RAFT|SNAPSHOT")
+    def snapshot(self, client: Client, args: Args) -> Reply:
+        """Take a snapshot of this node's state, and reply OK once it is on disk."""
+        return self.group.persistence.save()
+
+
+def _described(member: Member) -> Reply:
+    return {
+        b"id": member.id.encode(),
+        b"host": member.host.encode(),
+        b"port": member.port,
+        b"cluster_port": member.cluster_port,
+        b"vote": member.vote.encode(),
+        b"role": member.role.encode(),
+        b"match": member.match,
+        b"lag_ms": member.lag_ms,
+        b"offline_since": member.offline_since,
+        b"online": int(member.online),
+    }
+
+
+def change_members(group: Group, words: Args) -> Reply | ReplyFuture:
+    """Request a membership change, and reply OK once it is done. Raises CommandError and NotAvailable.
+
+    `words` is ADD id host port cluster_port, PROMOTE id, REMOVE id, or TRANSFER [id] [FORCE].
+    """
+    if not group.settings.cluster.enabled:
+        raise CommandError("ERR this node is not part of a cluster")
+    words = [words[0].upper(), *words[1:]]
+    check_request(words)
+    if group.loading:
+        raise group.redirects.no_quorum()
+    return group.membership.request(words)

@@ -1,0 +1,110 @@
+"""Roles: the state of replication, in Redis's terms and in Raft's. Offsets are indices of log entries."""
+
+from __future__ import annotations
+
+from ironkv.commands.table import Args
+from ironkv.features.cluster.status import Member, RaftStatus, is_master, is_transferring, raft_status
+from ironkv.resp.replies import Reply
+from ironkv.server.client import Client
+from ironkv.server.feature import Feature, reports, serves
+from ironkv.server.server import Fields
+
+
+class Roles(Feature):
+    """ROLE, and INFO's sections `replication`, `cluster` and `raft`."""
+
+    @serves("ROLE")
+    def role(self, client: Client, args: Args) -> Reply:
+        """Return a leader's followers, or a follower's leader."""
+        raft = raft_status(self.group)
+        if is_master(self.group):
+            online = self._online_followers(raft)
+            followers = [
+                [_bulk(member.host), _bulk(member.port), _bulk(member.match or 0)] for member in online
+            ]
+            return [b"master", raft.last_index, followers]
+        host, port, up = _master_link(raft)
+        return [b"slave", _bulk(host), port, b"connected" if up else b"connect", raft.applied]
+
+    @reports("replication")
+    def _replication(self) -> Fields:
+        raft = raft_status(self.group)
+        if is_master(self.group):
+            yield "role", "master"
+            online = self._online_followers(raft)
+            yield "connected_slaves", len(online)
+            for position, member in enumerate(online):
+                yield f"slave{position}", _slave(member)
+        else:
+            yield from _as_follower(raft)
+        state = "failover-in-progress" if is_transferring(self.group) else "no-failover"
+        yield "master_failover_state", state
+        yield "master_repl_offset", raft.last_index
+
+    @reports("cluster")
+    def _cluster(self) -> Fields:
+        yield "cluster_enabled", int(self.settings.redirects)
+
+    @reports("raft")
+    def _raft(self) -> Fields:
+        raft = raft_status(self.group)
+        yield "raft_role", raft.role
+        yield "raft_term", raft.term
+        yield "raft_fresh", int(raft.fresh)
+        yield "raft_member", int(raft.member)
+        yield "raft_feature_level", raft.feature_level
+        yield "raft_cluster_id", f"{raft.cluster_id:x}"
+        yield "raft_leader", raft.leader or ""
+        yield "raft_commit_index", raft.commit
+        yield "raft_applied_index", raft.applied
+        yield "raft_last_index", raft.last_index
+        yield "raft_nodes", len(raft.nodes)
+        for position, member in enumerate(raft.nodes):
+            yield f"raft_node{position}", _member(member)
+
+    def _online_followers(self, raft: RaftStatus) -> list[Member]:
+        return [member for member in raft.nodes if member.online and member.id != self.settings.node.id]
+
+
+def _bulk(value: object) -> bytes:
+    return str(value).encode()
+
+
+def _master_link(raft: RaftStatus) -> tuple[str, int, bool]:
+    """Return the leader's host and port, and whether this node has a connection to it.
+
+    Without a known leader, the host is empty and the port is 0.
+    """
+    host, port = raft.leader_address or ("", 0)
+    return host, port, any(member.id == raft.leader and member.online for member in raft.nodes)
+
+
+def _slave(member: Member) -> str:
+    lag_s = int((member.lag_ms or 0) / 1000)
+    return f"ip={member.host},port={member.port},state=online,offset={member.match or 0},lag={lag_s}"
+
+
+def _as_follower(raft: RaftStatus) -> Fields:
+    host, port, up = _master_link(raft)
+    yield "role", "slave"
+    yield "master_host", host
+    yield "master_port", port
+    yield "master_link_status", "up" if up else "down"
+    yield "master_sync_in_progress", 0
+    yield "slave_read_repl_offset", raft.last_index
+    yield "slave_repl_offset", raft.applied
+    yield "slave_read_only", 1
+    yield "connected_slaves", 0
+
+
+def _member(member: Member) -> str:
+    known = {
+        "id": member.id,
+        "host": member.host,
+        "port": member.port,
+        "role": member.role,
+        "state": "online" if member.online else "offline",
+        "match": member.match,
+        "lag_ms": member.lag_ms,
+    }
+    return ",".join(f"{name}={value}" for name, value in known.items() if value is not None)

@@ -1,0 +1,138 @@
+"""SENTINEL commands: every node answers on its client port like a Sentinel that monitors this cluster.
+
+The master has two names: the cluster's name, and `mymaster`. When the leader changes, each node publishes
+`+switch-master` to its own subscribers. Valkey calls the master a primary in the names of its commands.
+https://redis.io/docs/latest/operate/oss_and_stack/management/sentinel/
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ironkv.commands.table import Args
+from ironkv.config.settings import Settings
+from ironkv.errors import CommandError
+from ironkv.features.cluster.peers import Peer, has_leader, id_of, peers
+from ironkv.features.cluster.status import raft_status
+from ironkv.resp.replies import NULL_ARRAY, Reply, Status
+from ironkv.server.client import Client
+from ironkv.server.feature import Feature, serves
+
+USUAL_NAME: Final = b"mymaster"
+
+
+class Sentinel(Feature):
+    """SENTINEL and its subcommands."""
+
+    def _check_name(self, name: bytes) -> None:
+        if name not in master_names(self.settings):
+            raise CommandError("ERR No such master with that name")
+
+    def _described(self, name: bytes, peer: Peer, role: str, flags: list[str]) -> dict[Reply, Reply]:
+        """Return the fields that masters, replicas and Sentinels have in common."""
+        online = peer.online or peer.is_me
+        if not online:
+            flags = [*flags, "s_down", "disconnected"]
+        return {
+            b"name": name,
+            b"ip": peer.host.encode(),
+            b"port": b"%d" % peer.port,
+            b"runid": peer.id,
+            b"flags": ",".join([role, *flags]).encode(),
+            b"last-ok-ping-reply": b"%d" % peer.lag_ms,
+            b"down-after-milliseconds": b"%d" % self.settings.raft.election_timeout_ms,
+        }
+
+    def _master(self, name: bytes) -> dict[Reply, Reply] | None:
+        """Describe the master under this name. Return None before the first leader."""
+        found = peers(self.group)
+        if not found or not found[0].is_master:
+            return None
+        flags = [] if has_leader(self.group) else ["s_down", "o_down"]
+        return {
+            **self._described(name, found[0], "master", flags),
+            b"role-reported": b"master",
+            b"config-epoch": b"%d" % raft_status(self.group).term,
+            b"num-slaves": b"%d" % (len(found) - 1),
+            b"num-other-sentinels": b"%d" % (len(found) - 1),
+            b"quorum": b"%d" % _quorum(found),
+        }
+
+    @serves("SENTINEL|GET-PRIMARY-ADDR-BY-NAME", "SENTINEL|GET-MASTER-ADDR-BY-NAME")
+    def get_master(self, client: Client, args: Args) -> Reply:
+        """SENTINEL GET-MASTER-ADDR-BY-NAME master-name: null while no leader is known, so clients retry."""
+        if args[2] not in master_names(self.settings) or not has_leader(self.group):
+            return NULL_ARRAY
+        master = peers(self.group)[0]
+        if not master.is_master:  # the leader is not in the list while its own removal is being committed
+            return NULL_ARRAY
+        return [master.host.encode(), b"%d" % master.port]
+
+    @serves("SENTINEL|PRIMARIES", "SENTINEL|MASTERS")
+    def masters(self, client: Client, args: Args) -> Reply:
+        """Reply with the master, once under each of its names."""
+        shown = [self._master(name) for name in master_names(self.settings)]
+        return [each for each in shown if each is not None]
+
+    @serves("SENTINEL|PRIMARY", "SENTINEL|MASTER")
+    def master(self, client: Client, args: Args) -> Reply:
+        """SENTINEL MASTER master-name."""
+        self._check_name(args[2])
+        shown = self._master(args[2])
+        if shown is None:
+            raise CommandError("ERR No such master with that name")
+        return shown
+
+    @serves("SENTINEL|REPLICAS", "SENTINEL|SLAVES")
+    def list_replicas(self, client: Client, args: Args) -> Reply:
+        """SENTINEL REPLICAS master-name."""
+        self._check_name(args[2])
+        found = peers(self.group)
+        host, port = (found[0].host, found[0].port) if found and found[0].is_master else ("?", 0)
+        shown: list[Reply] = []
+        for peer in found:
+            if not peer.is_master:
+                link_up = has_leader(self.group) and (peer.online or peer.is_me)
+                described = self._described(f"{peer.host}:{peer.port}".encode(), peer, "slave", [])
+                described |= {
+                    b"role-reported": b"slave",
+                    b"master-link-status": b"ok" if link_up else b"err",
+                    b"master-host": host.encode(),
+                    b"master-port": b"%d" % port,
+                    b"slave-repl-offset": b"%d" % peer.offset,
+                }
+                shown.append(described)
+        return shown
+
+    @serves("SENTINEL|SENTINELS")
+    def sentinels(self, client: Client, args: Args) -> Reply:
+        """SENTINEL SENTINELS master-name: list all nodes except this one."""
+        self._check_name(args[2])
+        others = [peer for peer in peers(self.group) if not peer.is_me]
+        return [self._described(peer.id, peer, "sentinel", []) for peer in others]
+
+    @serves("SENTINEL|CKQUORUM")
+    def check_quorum(self, client: Client, args: Args) -> Reply:
+        """SENTINEL CKQUORUM master-name: check that this node and the nodes it reaches are a majority."""
+        self._check_name(args[2])
+        found = peers(self.group)
+        usable = sum(peer.votes and (peer.online or peer.is_me) for peer in found)
+        if usable < _quorum(found):
+            raise CommandError(
+                f"NOQUORUM {usable} usable Sentinels. Not enough available Sentinels to reach the majority "
+                "and authorize a failover"
+            )
+        return Status(b"OK %d usable Sentinels. Quorum and failover authorization can be reached" % usable)
+
+    @serves("SENTINEL|MYID")
+    def my_id(self, client: Client, args: Args) -> Reply:
+        return id_of(self.settings, self.settings.node.id)
+
+
+def master_names(settings: Settings) -> list[bytes]:
+    """Return the names by which clients may refer to the master."""
+    return [*dict.fromkeys((settings.cluster.name.encode(), USUAL_NAME))]
+
+
+def _quorum(found: list[Peer]) -> int:
+    return sum(peer.votes for peer in found) // 2 + 1

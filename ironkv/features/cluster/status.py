@@ -1,0 +1,116 @@
+"""Status: the state of Raft and of the members, as this node knows it. INFO, RAFT and HTTP show it."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from ironkv.replication.group import Group
+from ironkv.system import clock
+
+
+class Member(NamedTuple):
+    """Member of the cluster. Only the leader knows `match` and `lag_ms` of other members."""
+
+    id: str
+    host: str
+    port: int
+    cluster_port: int
+    vote: str
+    """`voter`, `learner`, or `leaving` during a change of voters."""
+    role: str
+    match: int | None
+    """Index of the newest log entry that it is known to have."""
+    lag_ms: int | None
+    online: bool
+    offline_since: int | None
+    """Unix time in seconds at which this node lost its connection; None if it has one, or never had."""
+
+
+class RaftStatus(NamedTuple):
+    """State of Raft on this node."""
+
+    role: str
+    """`leader`, `follower` or `candidate`."""
+    fresh: bool
+    """Whether the node is recovering after the loss of its disk."""
+    term: int
+    leader: str | None
+    leader_address: tuple[str, int] | None
+    last_leader: str | None
+    """The last leader that this node has known."""
+    commit: int
+    applied: int
+    last_index: int
+    nodes: list[Member]
+    member: bool
+    """False once this node is removed from the cluster."""
+    feature_level: int
+    cluster_id: int
+
+
+def raft_status(group: Group) -> RaftStatus:
+    """Return the state of Raft. While the node loads, the log may still change the members."""
+    addresses = group.address_book.clients
+    if group.loading:
+        journal = group.persistence.journal
+        return RaftStatus(
+            role="follower",
+            fresh=False,
+            term=journal.term_now,
+            leader=None,
+            leader_address=None,
+            last_leader=None,
+            commit=journal.commit,
+            applied=group.machine.applied,
+            last_index=journal.last_index,
+            nodes=[_configured_member(group, name) for name in addresses],
+            member=True,
+            feature_level=group.keyspace.feature_level,
+            cluster_id=group.machine.membership[1].cluster_id,
+        )
+    core = group.driver.core
+    return RaftStatus(
+        role=core.role.name.lower(),
+        fresh=core.recovering,
+        term=core.term,
+        leader=core.leader,
+        leader_address=addresses.get(core.leader) if core.leader else None,
+        last_leader=group.redirects.last_leader,
+        commit=core.commit,
+        applied=group.machine.applied,
+        last_index=core.last_index,
+        nodes=[_member(group, name) for name in addresses],
+        member=not group.address_book.is_removed,
+        feature_level=group.keyspace.feature_level,
+        cluster_id=group.links.cluster_id,
+    )
+
+
+def is_master(group: Group) -> bool:
+    """Return whether this node reports itself as master: the leader, or a node without a cluster."""
+    return not group.settings.cluster.enabled or raft_status(group).role == "leader"
+
+
+def is_transferring(group: Group) -> bool:
+    """Return whether this node is transferring the leadership."""
+    return not group.loading and group.driver.transferring
+
+
+def _configured_member(group: Group, name: str) -> Member:
+    book = group.address_book
+    host, port = book.clients[name]
+    is_me = name == group.settings.node.id
+    return Member(name, host, port, book.cluster_port(name), "voter", "follower", None, None, is_me, None)
+
+
+def _member(group: Group, name: str) -> Member:
+    core, is_me = group.driver.core, name == group.settings.node.id
+    follower, rules = core.followers.get(name), core.configuration
+    return _configured_member(group, name)._replace(
+        vote="learner" if name in rules.learners else "voter" if name in rules.voters else "leaving",
+        role=core.role.name.lower() if is_me else "leader" if name == core.leader else "follower",
+        match=core.last_index if is_me else follower.match if follower else None,
+        lag_ms=int(clock.boot_ms() - follower.heard) if follower else None,
+        online=is_me or group.links.online(name),
+        offline_since=group.peer_events.lost_at.get(name),
+    )

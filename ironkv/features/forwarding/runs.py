@@ -1,0 +1,55 @@
+"""Runs: which requests a follower forwards together, and what it reads from their encoded replies."""
+
+from __future__ import annotations
+
+from ironkv.commands.table import LOCAL, WRITE, Args, Command, find
+from ironkv.errors import CommandError
+from ironkv.server.client import Client
+
+CONFIG_SET = "CONFIG|SET"
+
+
+def take_run(client: Client, command: Command, args: Args) -> list[tuple[Command, Args]]:
+    """Return the current request of a client, and remove the following ones that may join it."""
+    run = [(command, args)]
+    count = client.queued - client.later
+    if count <= 0 or command.blocks or command.route is LOCAL or client.replies != "on":
+        return run
+    for following in client.turn(count):
+        joining = _joining(client, following)
+        if joining is None:
+            client.put_back(following)
+            break
+        run.append((joining, following))
+    return run
+
+
+def _joining(client: Client, args: Args) -> Command | None:
+    """Return the command of a request that passes the client's gates and may share a run, else None."""
+    try:
+        command = find(args)
+    except CommandError:
+        return None
+    if command.route is LOCAL or command.blocks or command.has_password or command.name == "EXEC":
+        return None
+    for gate in client.gates:
+        verdict = gate.admit(client, command, args)
+        if not isinstance(verdict, Command):
+            return None
+        command = verdict
+    return command
+
+
+def writes(command: Command) -> bool:
+    """Return whether a forwarded command may be logged."""
+    return command.route is WRITE or command.name == CONFIG_SET
+
+
+def without_refusals(data: bytes, refused: int) -> bytes | None:
+    """Return the replies without the refusals at the end, or None if these are not there."""
+    lines = data.rsplit(b"\r\n", refused + 1)
+    refusals = lines[-1 - refused : -1]
+    if len(refusals) != refused or not all(line.startswith(b"-") for line in refusals):
+        return None
+    head = lines[: -1 - refused]
+    return head[0] + b"\r\n" if head else b""

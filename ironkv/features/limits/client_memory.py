@@ -1,0 +1,87 @@
+"""Client memory: keeps the sum of all clients' buffers below `maxmemory-clients`, as Redis's client eviction.
+
+Adding up the buffers takes time in proportion to the number of clients. So the node only counts by how much
+they may have grown, and adds them up when that could exceed the limit.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable
+from typing import Final
+
+from ironkv.server.client import Client
+from ironkv.server.feature import Feature, reports
+from ironkv.server.server import Fields, Server
+from ironkv.system.cgroups import default_maxmemory_clients
+
+log = logging.getLogger(__name__)
+
+PARSED_FACTOR: Final = 10
+"""Memory of small parsed requests, as a multiple of their size on the wire."""
+SLACK: Final = 16
+"""Divisor of the limit that gives the minimum growth between two checks."""
+SAMPLE_EVERY_S: Final = 0.2
+
+
+class ClientMemory(Feature):
+    """Limit on the buffers of this node's clients, and of the clients that other nodes forward to it."""
+
+    def __init__(self, server: Server) -> None:
+        super().__init__(server)
+        self._clients = server.clients
+        self._maximum = self._traffic = 0
+        self.evicted = 0
+        """Number of clients that were closed for this limit."""
+        self._clients.buffers_grown.subscribe(self._check)
+        server.statistics_reset.subscribe(self._reset_statistics)
+        server.live_settings.follow(self._limit_buffers, "limits.maxmemory_clients")
+        server.live_settings.on_change(
+            self._limit_requests, "limits.proto_max_bulk_len", "limits.client_query_buffer_limit"
+        )
+        self.group.cron.every(SAMPLE_EVERY_S, self.sample)
+
+    def _limit_buffers(self) -> None:
+        """Apply the limit from the next `sample` on."""
+        self._maximum = self.settings.limits.maxmemory_clients or default_maxmemory_clients()
+        self._clients.free_bytes = -1
+
+    def _limit_requests(self) -> None:
+        limits = self.settings.limits
+        for client in self._clients.by_id.values():
+            client.parser.set_limits(limits.proto_max_bulk_len, limits.client_query_buffer_limit)
+
+    def _check(self) -> None:
+        evicted, used = evict(self._clients.all, self._maximum)
+        self.evicted += evicted
+        self._clients.free_bytes = max(self._maximum - used, self._maximum // SLACK)
+
+    def sample(self) -> None:
+        """Count all traffic since the last call. Small requests and replies do not call `Clients.grew`."""
+        statistics = self.server.statistics
+        before, self._traffic = self._traffic, PARSED_FACTOR * statistics.bytes_in + statistics.bytes_out
+        self._clients.grew(abs(self._traffic - before))  # CONFIG RESETSTAT lowers the counters
+
+    def _reset_statistics(self) -> None:
+        self.evicted = 0
+
+    @reports("stats")
+    def _info(self) -> Fields:
+        yield "evicted_clients", self.evicted
+
+
+def evict(clients: Iterable[Client], maximum: int) -> tuple[int, int]:
+    """Close the clients with the largest buffers, until all buffers need at most `maximum` bytes.
+
+    Clients with CLIENT NO-EVICT or with empty buffers stay connected. Return how many were closed, and the
+    bytes that the others need.
+    """
+    sizes = {client: client.memory for client in clients}
+    used, evicted = sum(sizes.values()), 0
+    for client in sorted(sizes, key=sizes.__getitem__, reverse=True) if used > maximum else ():
+        if used > maximum and sizes[client] and not client.no_evict:
+            log.warning("%s evicted: the clients' buffers exceed maxmemory-clients", client.address)
+            client.kill()
+            used -= sizes[client]
+            evicted += 1
+    return evicted, used

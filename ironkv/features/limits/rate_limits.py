@@ -1,0 +1,190 @@
+"""Rate limits: maximum commands and bytes per second for each client address and each user.
+
+Commands and bytes have a token bucket each. It fills at the rate, up to the amount of `burst_s` seconds, and
+a chunk of requests takes its tokens at once. Requests that find the bucket empty are not run; they get the
+error LIMITED in order.
+
+While a bucket is more than half full, its clients get a small share of it in advance. The next chunks use
+this share, which costs almost nothing. By default there are no limits, and the request loop checks nothing.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Hashable
+from typing import Final, NamedTuple
+
+from ironkv.commands.table import Args, Refused
+from ironkv.errors import CommandError
+from ironkv.server.client import Client
+from ironkv.server.feature import Feature, reports
+from ironkv.server.server import Fields, Server
+from ironkv.server.states import State
+
+SETTINGS: Final = (
+    "limits.rate_limit_address_commands",
+    "limits.rate_limit_address_bytes",
+    "limits.rate_limit_user_commands",
+    "limits.rate_limit_user_bytes",
+    "limits.rate_limit_burst",
+)
+"""Settings in the order of the fields of `Rates`."""
+ADVANCE: Final = 12
+"""Bits by which a full bucket is shifted right to get the share in advance. Small buckets give none."""
+UNBOUNDED: Final = 1 << 60
+KNOWN_MAX: Final = 10_000
+"""Maximum number of buckets. Full ones are dropped first, then the oldest."""
+
+
+class Rates(NamedTuple):
+    """Limits per second; 0 for no limit."""
+
+    address_commands: int = 0
+    """Commands per second for all connections of an address together."""
+    address_bytes: int = 0
+    user_commands: int = 0
+    user_bytes: int = 0
+    burst_s: int = 1
+    """Seconds for which the tokens may be used at once."""
+
+    @property
+    def any(self) -> bool:
+        return any(self[:4])
+
+
+class _Bucket:
+    """Remaining commands and bytes of a rate."""
+
+    __slots__ = ("at_s", "bytes", "commands")
+
+    def __init__(self, commands: float, size: float, at_s: float) -> None:
+        self.commands, self.bytes, self.at_s = commands, size, at_s
+
+
+class Advance(State):
+    """Tokens that a client has in advance. They are void once it is another user."""
+
+    __slots__ = ("bytes", "commands", "user")
+    survives_reset = True
+
+    def __init__(self, user: bytes) -> None:
+        self.user = user
+        self.commands = self.bytes = 0
+
+
+class RateLimits(Feature):
+    """Buckets of all addresses and users on this node."""
+
+    def __init__(self, server: Server) -> None:
+        super().__init__(server)
+        self.rates = Rates()
+        self.limited = {"address": 0, "user": 0}
+        """Number of rejected commands, by the kind of limit."""
+        self.limited_bytes = 0
+        self._buckets: dict[Hashable, _Bucket] = {}
+        server.live_settings.follow(self._configure, *SETTINGS)
+
+    @reports("stats")
+    def _info(self) -> Fields:
+        yield "ironkv_limited_commands", sum(self.limited.values())
+
+    @property
+    def known(self) -> int:
+        """Number of addresses and users that have a bucket."""
+        return len(self._buckets)
+
+    def _configure(self) -> None:
+        """Apply new rates. All buckets become full."""
+        self.rates = Rates(*map(self.settings.value, SETTINGS))
+        self._buckets.clear()
+        for client in self.server.clients.all:
+            client.leave(Advance)
+        filters = self.server.loop.filters
+        if self.admit in filters:
+            filters.remove(self.admit)
+        if self.rates.any:
+            filters.append(self.admit)
+
+    def admit(self, client: Client, requests: list[Args], size: int) -> list[Args]:
+        """Return the requests, with errors in place of those that exceed a limit. This is a `Filter`."""
+        advance = client.state(Advance)
+        if advance is None or advance.user != client.user:
+            advance = client.enter(Advance(client.user))
+        if len(requests) <= advance.commands and size <= advance.bytes and client.authenticated:
+            advance.commands -= len(requests)
+            advance.bytes -= size
+            return requests
+        rates, now_s = self.rates, time.monotonic()
+        address = client.address.rpartition(":")[0]
+        wanted = len(requests)
+        within = allowed = self._take(
+            ("address", address), rates.address_commands, rates.address_bytes, wanted, size, now_s
+        )
+        # An unauthenticated client must not use the default user's tokens.
+        if allowed and client.authenticated:
+            user = ("user", client.user)
+            allowed = self._take(user, rates.user_commands, rates.user_bytes, allowed, size, now_s)
+        if allowed == wanted:
+            if client.authenticated:
+                self._renew(advance, ("address", address), ("user", client.user))
+            return requests
+        refused = wanted - allowed
+        self.limited["address"] += wanted - within
+        self.limited["user"] += within - allowed
+        self.limited_bytes += size * refused // len(requests)
+        error = CommandError("LIMITED too many requests from this client or user, try again later")
+        return requests[:allowed] + [Refused.because(error, request) for request in requests[allowed:]]
+
+    def _renew(self, advance: Advance, address: Hashable, user: Hashable) -> None:
+        """Give a client tokens in advance if its buckets are more than half full."""
+        rates = self.rates
+        limits = (
+            (self._buckets.get(address), rates.address_commands, rates.address_bytes),
+            (self._buckets.get(user), rates.user_commands, rates.user_bytes),
+        )
+        commands = size = UNBOUNDED
+        for bucket, max_commands, max_bytes in limits:
+            if bucket is not None and max_commands:
+                bucket.commands += advance.commands  # the rest of the last advance
+                whole = max_commands * rates.burst_s
+                commands = min(commands, whole >> ADVANCE if bucket.commands > whole / 2 else 0)
+            if bucket is not None and max_bytes:
+                bucket.bytes += advance.bytes
+                whole = max_bytes * rates.burst_s
+                size = min(size, whole >> ADVANCE if bucket.bytes > whole / 2 else 0)
+        if not commands or not size:
+            commands = size = 0
+        for bucket, max_commands, max_bytes in limits:
+            if bucket is not None:
+                bucket.commands -= commands if max_commands else 0
+                bucket.bytes -= size if max_bytes else 0
+        advance.commands, advance.bytes = commands, size
+
+    def _take(self, source: Hashable, commands: int, size: int, count: int, taken: int, now_s: float) -> int:
+        """Take the tokens for a chunk. Return how many of its commands are allowed."""
+        if not commands and not size:
+            return count
+        burst = self.rates.burst_s
+        bucket = self._buckets.get(source)
+        if bucket is None:
+            if len(self._buckets) >= KNOWN_MAX:
+                self._forget(now_s)
+            bucket = self._buckets[source] = _Bucket(commands * burst, size * burst, now_s)
+        passed, bucket.at_s = max(0.0, now_s - bucket.at_s), now_s
+        bucket.commands = min(commands * burst, bucket.commands + commands * passed)
+        bucket.bytes = min(size * burst, bucket.bytes + size * passed)
+        allowed = min(count, int(bucket.commands)) if commands else count
+        if size and bucket.bytes <= 0:
+            allowed = 0
+        bucket.commands -= allowed
+        if allowed:  # a request larger than the burst passes once, and is charged afterwards
+            bucket.bytes -= taken
+        return allowed
+
+    def _forget(self, now_s: float) -> None:
+        """Drop the buckets that are full again, or else the oldest half."""
+        idle = [
+            source for source, bucket in self._buckets.items() if now_s - bucket.at_s > self.rates.burst_s
+        ]
+        for source in idle or [*self._buckets][: KNOWN_MAX // 2]:
+            del self._buckets[source]

@@ -1,0 +1,76 @@
+"""Timeouts: about once a second, closes clients that idle or do not read their replies."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable
+from typing import Final
+
+from ironkv.features.pubsub import Subscriptions
+from ironkv.server.client import Client
+from ironkv.server.clients import OutputLimit
+from ironkv.server.feature import Feature
+from ironkv.server.server import Server
+
+log = logging.getLogger(__name__)
+
+OUTPUT_SETTINGS: Final = (
+    "limits.pubsub_output_hard",
+    "limits.pubsub_output_soft",
+    "limits.pubsub_output_soft_s",
+)
+
+
+class Timeouts(Feature):
+    """Limits on how long a client may idle, and on how many replies it may leave unread."""
+
+    def __init__(self, server: Server) -> None:
+        super().__init__(server)
+        server.live_settings.follow(self._limit_output, *OUTPUT_SETTINGS)
+        self.group.cron.every(1.0, self.check)
+
+    def _limit_output(self) -> None:
+        self.server.clients.output_limit = OutputLimit(*map(self.settings.value, OUTPUT_SETTINGS))
+
+    def check(self) -> None:
+        """Close the clients that exceed a limit."""
+        clients, settings = self.server.clients.by_id.values(), self.settings
+        if settings.server.timeout:
+            close_idle(clients, self.group.cron.now_s, settings.server.timeout)
+        if settings.limits.client_output_buffer_limit:
+            close_slow(clients, settings.limits.client_output_buffer_limit)
+        for client in [client for client in clients if client.listens]:
+            client.enforce_output_limit()
+
+
+def close_idle(clients: Iterable[Client], now_s: float, timeout_s: int) -> None:
+    """Close clients that have neither sent a request nor read any reply for longer than `timeout_s`.
+
+    Clients that are owed a reply, subscribers and clients in MONITOR stay connected.
+    """
+    idle = [
+        client
+        for client in clients
+        if now_s - client.last_active > timeout_s
+        and not client.pending
+        and client.waits_for is None
+        and not client.listens
+    ]
+    for client in idle:
+        if client.takes_replies():
+            client.last_active = now_s
+            continue
+        log.debug("%s idled for %d s", client.address, timeout_s)
+        client.kill()
+
+
+def close_slow(clients: Iterable[Client], maximum: int) -> None:
+    """Close clients with more than `maximum` bytes of unread replies. Subscribers have their own limit."""
+    slow = [
+        client
+        for client in clients
+        if client.state(Subscriptions) is None and client.buffer_sizes()[1] > maximum
+    ]
+    for client in slow:
+        log.warning("%s does not read its replies: closed", client.address)
+        client.kill()

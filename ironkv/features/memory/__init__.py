@@ -1,0 +1,12 @@
+"""Memory: keeps the data within `limits.maxmemory`, and within what the machine has.
+
+Only the leader refuses writes or evicts keys, and it logs each eviction. So all replicas have the same keys,
+whatever their own limits are.
+
+Read in this order:
+    memory           the feature: what admission asks, the MEMORY commands, and INFO memory
+    room             how much more writes may add, and the error when they may not
+    counted_memory   what counts against the limit; `buffers` do not
+    eviction         which keys the leader deletes, and when
+    machine_memory, lazy_free, huge_pages    the process and the operating system
+"""

@@ -1,0 +1,33 @@
+"""Buffers: the memory of a node that does not count against `limits.maxmemory`.
+
+Evicting keys would not free it, so it has bounds of its own (docs/guides/limits.md). Redis treats its
+buffers for replicas and for the append-only file in the same way.
+"""
+
+from __future__ import annotations
+
+from ironkv.replication.group import Group
+from ironkv.server.clients import Clients
+
+
+def log_bytes(group: Group) -> int:
+    """Return the bytes of writes on their way into the log, and of the log's caches."""
+    if group.loading:
+        return group.persistence.journal.memory_bytes
+    unsent = sum(link.unsent for link in group.links.view())
+    cached = group.driver.core.tail_bytes + group.persistence.journal.memory_bytes
+    return group.proposals.in_flight.bytes + unsent + cached
+
+
+def client_bytes(clients: Clients) -> int:
+    """Return the bytes of the clients' requests that have not run yet, and of their sockets' buffers.
+
+    Replies that are not in such a buffer yet are left out, because they refer to the values of keys.
+    """
+    return sum(
+        sum(client.buffer_sizes())
+        - sum(map(len, client.out))
+        + client.queue_bytes
+        + sum(state.memory for state in client.states)
+        for client in clients.by_id.values()
+    )

@@ -1,0 +1,106 @@
+"""Counted memory: the memory that `limits.maxmemory` limits. It is that of the process without its buffers.
+
+A measurement of the whole process (`commands.admin.process_memory`) takes long, and contains small buffers
+that come and go with some 100 kB. So a limit could not be close to the memory in use. If there are few keys,
+their estimated sizes count instead, which follow each write as in Redis. What the process needs besides them
+counts as constant, until a measurement differs by `FLUCTUATION`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from itertools import chain
+from sys import getsizeof
+from typing import TYPE_CHECKING, Final
+
+from ironkv.commands.admin.memory import DEADLINE_BYTES, KEY_BYTES, SAMPLES, footprint
+from ironkv.commands.admin.process_memory import USUAL, process_memory
+
+if TYPE_CHECKING:
+    from ironkv.keyspace.keyspace import Keyspace
+
+KEYS_MAX: Final = 2_000
+"""Maximum number of keys that are counted. That takes about 1 ms."""
+FLUCTUATION: Final = 4 << 20
+"""Maximum change in bytes of what the process needs besides its keys that counts as none."""
+
+
+class CountedMemory:
+    """Estimate of the memory in use. `log_bytes` and `client_bytes` are from `features.memory.buffers`."""
+
+    def __init__(
+        self, keyspace: Keyspace, log_bytes: Callable[[], int], client_bytes: Callable[[], int]
+    ) -> None:
+        self._keyspace = keyspace
+        self._log_bytes = log_bytes
+        self._client_bytes = client_bytes
+        self.empty = process_memory.bytes()
+        """Bytes that the process needed before it had any keys."""
+        self.buffers = 0
+        """Bytes of the buffers at the last measurement."""
+        self.measurements = 0
+        """Number of measurements. It stays 0 where the allocators do not report."""
+        self._rest = self.empty
+        """Bytes that the process needs besides its keys and its buffers."""
+        self._tolerance = 0
+        """Maximum difference to a measurement that does not change `_rest`. A starting node still grows."""
+        self._clears = 0
+        """Value of `Keyspace.clears` when a measurement was last forced."""
+
+    def bytes(self, share: float = USUAL) -> int:
+        """Return the bytes in use. They are measured again if that takes at most `share` of the time."""
+        counted = self.of_few_keys(share)
+        return self.of_process(share) if counted is None else counted
+
+    def notice_clears(self) -> None:
+        """Make the next call measure if the last measurement is older than a FLUSHALL."""
+        if self._clears != self._keyspace.clears:
+            self._clears = self._keyspace.clears
+            process_memory.forget()
+
+    def of_process(self, share: float) -> int:
+        """Return the bytes in use by the size of the process. Cleared databases do not count."""
+        used = self.without_buffers(share)
+        return int(used * (1 - self._keyspace.cleared_share())) if self._keyspace.pending_free else used
+
+    def without_buffers(self, share: float = USUAL) -> int:
+        """Return the bytes of the process without its buffers."""
+        # The journal's thread may free its buffers during a measurement, so they are also read before it.
+        log_bytes, before = self._log_bytes(), process_memory.measurements
+        used = process_memory.bytes(share)
+        if process_memory.measurements != before:
+            self.measurements += 1
+            self.buffers = max(log_bytes, self._log_bytes()) + self._client_bytes()
+        return max(used - self.buffers, 0)
+
+    def of_few_keys(self, share: float = USUAL) -> int | None:
+        """Return the bytes in use by the sizes of the keys, or None if there are too many."""
+        keys = self._keys_bytes()
+        if keys is None:
+            return None
+        if not self._tolerance:
+            process_memory.forget()  # the last measurement may be older than the start
+        keyspace, before = self._keyspace, self.measurements
+        rest = self.without_buffers(share) - keys
+        if self.measurements != before:  # else deleted keys may still count
+            # A snapshot in progress may hold deleted keys, and so do databases that were cleared just now.
+            is_exact = (keyspace.before_write is None or not self._tolerance) and not keyspace.cleared_share()
+            if is_exact and abs(rest - self._rest) >= self._tolerance:
+                self._rest, self._tolerance = rest, FLUCTUATION
+        return self._rest + keys
+
+    def _keys_bytes(self) -> int | None:
+        """Return the estimated size of all keys, or None if there are too many."""
+        databases = self._keyspace.used()
+        if sum(map(len, databases)) > KEYS_MAX:
+            return None
+        total = 0
+        for database in databases:
+            slots = [*filter(None, database.values)]
+            values = [*chain.from_iterable(map(dict.values, slots))]
+            total += KEY_BYTES * len(values) + sum(map(getsizeof, chain.from_iterable(slots)))
+            total += sum(
+                getsizeof(each) if type(each) is bytes else footprint(each, SAMPLES) for each in values
+            )
+            total += DEADLINE_BYTES * sum(map(len, filter(None, database.deadlines)))
+        return total

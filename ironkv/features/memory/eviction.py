@@ -1,0 +1,318 @@
+"""Eviction: the leader deletes keys when the memory in use exceeds `limits.maxmemory`.
+
+The leader chooses the keys and logs their deletion, so all replicas delete the same keys at the same entry.
+Followers never evict by themselves.
+
+Few keys are counted after each batch that may exceed the limit (`features.memory.counted_memory`).
+
+With more keys, measuring the memory in use takes too long to do it for each batch. Between two measurements
+(`commands.admin.process_memory`), the leader estimates it: each logged byte adds `_growth` bytes, and each
+evicted key frees its estimated size. Each measurement corrects the estimate, and the factor. So after each
+batch, about as much is evicted as the batch has added.
+
+The caches of the log and the buffers of clients do not count (`features.memory.buffers`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from itertools import filterfalse
+from math import ceil
+from sys import getsizeof
+from typing import Final
+
+from ironkv.commands.admin.memory import DEADLINE_BYTES, KEY_BYTES, SAMPLES, footprint
+from ironkv.commands.scripting.effects import EVICT, EVICT_VOLATILE
+from ironkv.errors import ReplyError
+from ironkv.features.memory.counted_memory import CountedMemory
+from ironkv.keyspace.accesses import AccessFrequencies, AccessTimes, ModificationTimes
+from ironkv.keyspace.keyspace import DATABASES, Database
+from ironkv.keyspace.slots import slot_of
+from ironkv.keyspace.victims import POLICIES, VictimChooser, Victims
+from ironkv.replication.batch import ReplyReceiver
+from ironkv.replication.group import Group
+from ironkv.replication.item_keys import named_among
+from ironkv.replication.items import Effect, Effects
+from ironkv.resp.replies import Reply
+from ironkv.system import clock
+
+SETTINGS: Final = (
+    "limits.maxmemory",
+    "limits.maxmemory_policy",
+    "limits.maxmemory_policy_by_db",
+    "limits.maxmemory_samples",
+    "limits.lfu_log_factor",
+    "limits.lfu_decay_time",
+)
+KEYS_MAX: Final = 1_000
+"""Maximum keys of one deletion, which take about 3 ms to choose."""
+AHEAD_KEYS_MAX: Final = 20_000
+"""Maximum keys of one deletion for which a write waits."""
+DELAY_S: Final = 0.002
+"""Seconds between a batch and the deletion after it. So the deletion shares an entry with the next writes."""
+SIZED: Final = 16
+"""Number of chosen keys of a database whose sizes stand for those of all."""
+GROWTH_FIRST: Final = 1.5
+"""Bytes in memory for each logged byte, before any were measured. Strings of 300 bytes need that much."""
+GROWTH_MAX: Final = 8.0
+GROWTH_INERTIA: Final = 16 << 20
+"""Number of logged bytes whose growth counts as much as what was learned before.
+
+Buffers of clients come and go with some MB. A factor learned from few bytes would evict far too much.
+"""
+SHARE: Final = 0.003
+"""Maximum share of the time for measurements while the memory in use grows as expected."""
+NOTICEABLE: Final = 16 << 20
+"""Minimum growth of the process in bytes at which the next measurement comes soon."""
+UNMEASURED_MAX: Final = 0.125
+"""Maximum share of the keys' memory that is evicted before the next measurement comes soon."""
+SOON: Final = 0.05
+"""Maximum share of the time for measurements in these cases."""
+
+
+class Eviction(ReplyReceiver):
+    """Eviction of this node, if it leads. A deletion waits for the `pending` ones, unless a write does."""
+
+    def __init__(self, group: Group, memory: CountedMemory, on_exhausted: Callable[[], None]) -> None:
+        """`on_exhausted` is called when the policies allow no further key, and when they do again."""
+        super().__init__()
+        self._group = group
+        self._keyspace = group.keyspace
+        self._limits = group.settings.limits
+        self._memory = memory
+        self._on_exhausted = on_exhausted
+        self._chooser = VictimChooser(group.keyspace)
+        self._used = 0.0
+        """Estimate of the memory in use, in bytes."""
+        self._is_counted = False
+        """Whether there are so few keys that they are counted."""
+        self._measured: int | None = None
+        """Memory in use at the last measurement, in bytes."""
+        self._clears = 0
+        """Value of `Keyspace.clears` at the last measurement."""
+        self._growth = GROWTH_FIRST
+        self._logged = self._freed = 0
+        """Bytes of the applied entries and of the evicted keys since the last measurement."""
+        self._in_flight = 0
+        """Estimated bytes of the keys whose deletion is not applied yet."""
+        self._scheduled = False
+        """Whether `_evict_now` is about to be called."""
+        self._exhausted = False
+        """Whether the policies allowed no key at the last attempt."""
+        self._key_bytes = 256.0
+        """Average size of the last evicted keys."""
+        group.keyspace.make_accesses = self._make_accesses
+
+    # -- settings
+
+    def configure(self) -> None:
+        """Apply the settings, and evict keys if the limit is exceeded now."""
+        limits, chooser = self._limits, self._chooser
+        names: dict[int, str] = dict.fromkeys(range(DATABASES), limits.maxmemory_policy)
+        words = iter(limits.maxmemory_policy_by_db.split())
+        names |= {int(database): policy for database, policy in zip(words, words, strict=True)}
+        chooser.policies = [POLICIES[name] for name in names.values()]
+        chooser.samples = limits.maxmemory_samples
+        for database in self._keyspace.used():
+            accesses = self._make_accesses(database.index)
+            if type(accesses) is not type(database.accesses):
+                database.accesses = accesses
+            elif isinstance(database.accesses, AccessFrequencies):
+                database.accesses.tune(limits.lfu_log_factor, limits.lfu_decay_time)
+        self._exhausted = False
+        self.check()
+
+    def _make_accesses(self, index: int) -> AccessTimes | AccessFrequencies | None:
+        """Return new records of uses for a database if its policy needs them, else None."""
+        policy, now_ms = self._chooser.policies[index], int(clock.boot_ms())
+        if policy is None or policy.order not in ("lru", "lrm", "lfu"):
+            return None
+        if policy.order == "lrm":
+            return ModificationTimes(now_ms, lambda: self._keyspace.applying)
+        if policy.order == "lru":
+            return AccessTimes(now_ms)
+        frequencies = AccessFrequencies(now_ms)
+        frequencies.tune(self._limits.lfu_log_factor, self._limits.lfu_decay_time)
+        return frequencies
+
+    def advance(self) -> None:
+        """Set the time of the following accesses. This is due about every 50 ms."""
+        now_ms = int(clock.boot_ms())
+        for database in self._keyspace.used():
+            if database.accesses is not None:
+                database.accesses.advance(now_ms, database.values)
+
+    # -- memory in use
+
+    @property
+    def is_active(self) -> bool:
+        """Whether this node evicts keys when its memory is full."""
+        return (
+            self._group.leading
+            and self._limits.maxmemory > 0
+            and any(self._chooser.policies)
+            and self._keyspace.migration is None  # the source decides which keys there are
+        )
+
+    @property
+    def makes_room(self) -> bool:
+        """Whether evictions make room, so that commands that add data need not be rejected."""
+        return self.is_active and self._memory.measurements > 0 and not self._exhausted
+
+    def look_again(self) -> None:
+        """Notice keys that can be evicted since the last attempt has found none."""
+        self._exhausted = self._exhausted and not self._chooser.has_candidates()
+
+    def check(self) -> None:
+        """Measure the memory in use if that is cheap enough now, and evict keys if there is too much."""
+        if not self.is_active or self._group.abort_hold is not None:  # a script's draft would count as data
+            return
+        self._measure()
+        self._evict()
+
+    def _measure(self) -> None:
+        keyspace, memory = self._keyspace, self._memory
+        self._clears = keyspace.clears
+        memory.notice_clears()
+        counted = memory.of_few_keys()
+        self._is_counted = counted is not None
+        if counted is not None:
+            self._correct(counted)
+            return
+        if keyspace.before_write is not None:
+            return  # the snapshot in progress still holds deleted values
+        limit, before = self._limits.maxmemory, memory.measurements
+        used = memory.of_process(SOON if self._may_be_far_off else SHARE)
+        has_grown = used > max(limit, (self._measured or 0) + max(limit // 64, NOTICEABLE))
+        if has_grown and memory.measurements == before:
+            used = memory.of_process(SOON)
+        if memory.measurements != before:
+            self._correct(used)
+
+    @property
+    def _may_be_far_off(self) -> bool:
+        """Whether so much was evicted by the estimate alone that its error may matter."""
+        return self._freed > (self._limits.maxmemory - self._memory.empty) * UNMEASURED_MAX
+
+    def _correct(self, used: int) -> None:
+        """Replace the estimate by a measurement, and learn from the difference to the last one."""
+        if self._measured is not None and self._logged > 0:
+            added = used - self._measured + self._freed
+            growth = (self._growth * GROWTH_INERTIA + added) / (GROWTH_INERTIA + self._logged)
+            self._growth = min(max(growth, 0.0), GROWTH_MAX)
+        self._measured = used
+        self._used = used - self._in_flight
+        self._logged = self._freed = 0
+
+    def applied(self, size: int) -> None:
+        """Count applied entries of `size` bytes, and evict keys if they have exceeded the limit."""
+        if self.is_active:
+            self._logged += size
+            self._used += self._growth * size
+            most = (self._measured or 0) + GROWTH_MAX * self._logged if self._is_counted else self._used
+            if most > self._limits.maxmemory and not (self._scheduled or self.pending):
+                self._scheduled = True
+                self._group.scheduler.call_later(DELAY_S, self._evict_now)
+
+    def _evict_now(self) -> None:
+        self._scheduled = False
+        if self.is_active and self._group.abort_hold is None:
+            if self._is_counted or self._may_be_far_off:
+                self._measure()
+            self._evict()
+
+    # -- evicting
+
+    def _evict(self) -> None:
+        """Log the deletion of as many keys as exceed the limit, unless one is in flight."""
+        excess = self._used - self._limits.maxmemory
+        if self.pending or excess <= 0 or not self._memory.measurements:
+            return
+        if self._clears != self._keyspace.clears:
+            return  # FLUSHALL has made room, and the next measurement tells how much
+        if self._group.driver.transferring:
+            return  # the next leader continues
+        if self._group.abort_hold is not None:
+            return  # a script changes the records of uses in another thread
+        victims = self._choose(excess)
+        was_exhausted, self._exhausted = self._exhausted, not victims
+        if self._exhausted != was_exhausted:
+            self._on_exhausted()
+        # A key that a client is writing now must not disappear right after the reply.
+        busy = named_among(self._group.proposals.unresolved(), set().union(*victims.values()))
+        effects, _ = self._deletion(victims, busy)
+        if effects:
+            self._group.submit_item(self, Effects(effects))
+
+    def make_room(self, size: int, spared: set[bytes]) -> int:
+        """Log the deletion of about `size` bytes ahead of the waiting batches, and return its bytes."""
+        if not self.is_active:
+            return 0
+        victims = self._choose(size, AHEAD_KEYS_MAX, spared)
+        effects, freed = self._deletion(victims, spared)
+        if effects:
+            self._group.proposals.add_ahead(self, Effects(effects))
+            self._group.wake()
+        return freed
+
+    def _deletion(self, victims: Victims, busy: set[bytes]) -> tuple[list[Effect], int]:
+        """Return the effects that delete the victims except the `busy` ones, and count their bytes."""
+        effects: list[Effect] = []
+        count = logged = 0
+        for database, chosen in victims.items():
+            keys = [key for key in chosen if key not in busy] if busy else chosen
+            if keys:
+                policy = self._chooser.policies[database.index]
+                is_volatile = policy is not None and policy.volatile
+                effects += database.index, [EVICT_VOLATILE if is_volatile else EVICT, *keys]
+                count += len(keys)
+                logged += sum(map(len, keys)) + 2 * len(keys)
+        freed = int(count * self._key_bytes)
+        self._in_flight += freed
+        self._logged -= logged  # `applied` counts this entry, too, but it adds nothing
+        self._used -= freed + self._growth * logged
+        return effects, freed
+
+    def _choose(self, wanted: float, maximum: int = 0, spared: Collection[bytes] = ()) -> Victims:
+        """Return keys to evict: about `wanted` bytes, at most `maximum` or `KEYS_MAX`, none of `spared`."""
+        victims: dict[Database, dict[bytes, None]] = {}
+        count, maximum = 0, maximum or KEYS_MAX
+        while (left := ceil(wanted / self._key_bytes) - count) > 0 and count < maximum:
+            found = self._chooser.coldest(min(left, maximum - count) + len(spared))
+            if spared:
+                found = {
+                    db: rest
+                    for db, keys in found.items()
+                    if (rest := [*filterfalse(spared.__contains__, keys)])
+                }
+            sizes = [
+                _size_of(database, key)
+                for database, keys in found.items()
+                for key in keys[:: ceil(len(keys) / SIZED)]
+            ]
+            if sizes:
+                self._key_bytes = max(sum(sizes) / len(sizes), KEY_BYTES)
+            for database, keys in found.items():
+                left = max(ceil(wanted / self._key_bytes) - count, 0)
+                victims.setdefault(database, {}).update(dict.fromkeys(keys[:left]))
+            before, count = count, sum(map(len, victims.values()))
+            if count == before:
+                break
+        return {database: [*keys] for database, keys in victims.items()}
+
+    def deliver(self, replies: list[Reply]) -> None:
+        """Count the freed bytes. An error means that this node no longer leads."""
+        self.pending -= len(replies)
+        if not isinstance(replies[0], ReplyError):
+            self._freed += self._in_flight
+        self._in_flight = 0
+
+
+def _size_of(database: Database, key: bytes) -> int:
+    """Estimate the bytes that the deletion of a key frees."""
+    slot = slot_of(key)
+    value = database.values[slot][key]
+    deadlines = database.deadlines[slot]
+    deadline = DEADLINE_BYTES if deadlines and key in deadlines else 0
+    size = getsizeof(value) if type(value) is bytes else footprint(value, SAMPLES)
+    return KEY_BYTES + getsizeof(key) + deadline + size

@@ -1,0 +1,182 @@
+"""Memory: tells admission how much room there is, and reports the memory in use."""
+
+from __future__ import annotations
+
+import os
+from typing import Final, NamedTuple
+
+from ironkv.commands.admin.process_memory import process_memory
+from ironkv.commands.table import Args
+from ironkv.errors import OUT_OF_MEMORY
+from ironkv.features.memory import buffers
+from ironkv.features.memory.counted_memory import CountedMemory
+from ironkv.features.memory.eviction import SETTINGS, Eviction
+from ironkv.features.memory.huge_pages import HugePages
+from ironkv.features.memory.lazy_free import LazyFree
+from ironkv.features.memory.room import RoomForWrites
+from ironkv.replication.group import STORAGE_INTERVAL_S
+from ironkv.resp.replies import OK, Reply, Verbatim
+from ironkv.server.admission import Room
+from ironkv.server.client import Client
+from ironkv.server.feature import Feature, reports, serves
+from ironkv.server.server import Fields, Server
+
+HUGE_PAGES_INTERVAL_S: Final = 5.0
+DOCTOR_SHARE: Final = 0.8
+"""Share of the machine's memory above which MEMORY DOCTOR warns."""
+_UNITS: Final = ((1 << 40, "T"), (1 << 30, "G"), (1 << 20, "M"), (1 << 10, "K"))
+
+
+class Usage(NamedTuple):
+    """Memory of the process in bytes."""
+
+    used: int
+    """What the allocators have handed out, as in Redis."""
+    buffers: int
+    """The part of `used` that does not count against `limits.maxmemory`."""
+    resident: int
+    """Resident size, which includes free pages."""
+    peak: int
+
+
+class Memory(Feature):
+    """Memory of this node. Implements `server.admission.Memory`, and keeps `Admission.no_room` current."""
+
+    def __init__(self, server: Server) -> None:
+        super().__init__(server)
+        group, cron = self.group, self.group.cron
+        self._admission = server.admission
+        self._admission.memory = self
+        self.counted = CountedMemory(
+            self.keyspace, lambda: buffers.log_bytes(group), lambda: buffers.client_bytes(server.clients)
+        )
+        self.for_writes = RoomForWrites(self.settings, self.counted)
+        self.eviction = Eviction(group, self.counted, self.check)
+        group.events.disk_changed.subscribe(self.renew_refusal)
+        group.events.role_changed.subscribe(self.check)
+        server.live_settings.follow(self._configure, *SETTINGS)
+        cron.every(0.0, LazyFree(self.keyspace, group.scheduler).check)
+        cron.every(0.0, self.eviction.advance)
+        cron.every(STORAGE_INTERVAL_S, self.eviction.check)
+        cron.every(STORAGE_INTERVAL_S, self.renew_refusal)
+        cron.every(1.0, process_memory.return_unused)
+        cron.every(1.0, self.check)
+        cron.every(HUGE_PAGES_INTERVAL_S, HugePages().check)
+
+    def _configure(self) -> None:
+        applied = self.group.events.applied
+        (applied.subscribe if self.settings.limits.maxmemory else applied.unsubscribe)(self.eviction.applied)
+        self.eviction.configure()
+        self.check()
+
+    # -- admission
+
+    @property
+    def is_full(self) -> bool:
+        """Whether commands that add data are refused because of `limits.maxmemory`."""
+        return self._admission.no_room is OUT_OF_MEMORY
+
+    @property
+    def _may_be_full(self) -> bool:
+        return self.group.leading and not self.eviction.makes_room
+
+    def renew_refusal(self) -> None:
+        """Refuse commands that add data while the disk or the memory is full, or accept them again."""
+        lacking = self.group.persistence.lacking
+        self._admission.no_room = self.for_writes.refusal(lacking, may_be_full=self._may_be_full)
+
+    def check(self, *, urgent: bool = False) -> None:
+        """Compare the memory in use with `limits.maxmemory` if this node would refuse writes for it."""
+        if not urgent:
+            self._admission.forget()
+        if self._may_be_full:
+            self.for_writes.check_memory(urgent=urgent)
+        self.renew_refusal()
+
+    def recheck(self) -> None:
+        self.eviction.look_again()
+        self.check(urgent=True)
+
+    def room(self, admitted: int) -> Room:
+        room = self.for_writes.room(admitted, evicts=self.eviction.is_active)
+        self.renew_refusal()
+        return room
+
+    def make_room(self, size: int, spared: set[bytes]) -> int:
+        return self.eviction.make_room(size, spared)
+
+    # -- reports
+
+    def usage(self) -> Usage:
+        used, of_buffers = self.counted.of_few_keys(), 0
+        if used is None:
+            used = self.counted.without_buffers() + self.counted.buffers
+            of_buffers = self.counted.buffers
+        return Usage(used, of_buffers, process_memory.resident_bytes(), max(used, process_memory.peak))
+
+    @reports("memory")
+    def _info(self) -> Fields:
+        usage, keyspace, limits = self.usage(), self.keyspace, self.settings.limits
+        yield from _sized("used_memory", usage.used)
+        yield from _sized("used_memory_rss", usage.resident)
+        yield "mem_fragmentation_ratio", f"{usage.resident / max(usage.used, 1):.2f}"
+        yield from _sized("used_memory_peak", usage.peak)
+        yield "used_memory_peak_perc", f"{100 * usage.used / usage.peak:.2f}%"
+        yield from _sized("total_system_memory", _system_bytes())
+        yield from _sized("maxmemory", limits.maxmemory)
+        yield "maxmemory_policy", limits.maxmemory_policy
+        yield "mem_not_counted_for_evict", usage.buffers
+        yield "lazyfree_pending_objects", keyspace.cleared_keys()
+        yield "lazyfreed_objects", keyspace.swept
+        of_scripts = sum(map(len, keyspace.scripts.values()))
+        of_libraries = sum(len(library.text) for library in keyspace.libraries)
+        yield "used_memory_scripts_eval", of_scripts
+        yield "number_of_cached_scripts", len(keyspace.scripts)
+        yield "number_of_functions", keyspace.libraries.functions
+        yield "number_of_libraries", len(keyspace.libraries)
+        yield "used_memory_functions", of_libraries
+        yield from _sized("used_memory_scripts", of_scripts + of_libraries)
+
+    @serves("MEMORY|STATS")
+    def memory_stats(self, client: Client, args: Args) -> Reply:
+        """Return the fields of Redis that have a meaning in IronKV."""
+        usage, keys = self.usage(), sum(map(len, self.keyspace.used()))
+        return {
+            b"peak.allocated": usage.peak,
+            b"total.allocated": usage.used,
+            b"clients.normal": sum(sum(each.buffer_sizes()) for each in self.server.clients.by_id.values()),
+            b"keys.count": keys,
+            b"keys.bytes-per-key": usage.used // keys if keys else 0,
+            b"peak.percentage": 100 * usage.used / usage.peak,
+        }
+
+    @serves("MEMORY|DOCTOR")
+    def memory_doctor(self, client: Client, args: Args) -> Reply:
+        """Report the memory in use, and warn if it is too much."""
+        used, total = self.usage().used, _system_bytes()
+        advice = "Nothing stands out."
+        if used > DOCTOR_SHARE * total:
+            advice = "Snapshots and bursts of writes need more free memory than that: give the machine more."
+        return Verbatim(f"This node holds {human(used)} of {human(total)}. {advice}\n".encode())
+
+    @serves("MEMORY|PURGE")
+    def memory_purge(self, client: Client, args: Args) -> Reply:
+        """Return free pages to the system."""
+        process_memory.return_pages()
+        return OK
+
+
+def human(size: int) -> str:
+    """Format bytes as Redis abbreviates them (bytesToHuman): `1.20M`."""
+    for unit, letter in _UNITS:
+        if size >= unit:
+            return f"{size / unit:.2f}{letter}"
+    return f"{size}B"
+
+
+def _sized(name: str, size: int) -> Fields:
+    return (name, size), (f"{name}_human", human(size))
+
+
+def _system_bytes() -> int:
+    return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")

@@ -1,0 +1,348 @@
+"""Importer: runs a session with the source on the leader, logs what arrives, and reports the progress."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import secrets
+import ssl
+import threading
+import time
+from collections import deque
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final, NamedTuple
+
+from ironkv.commands.admin import sealed_password, source_commands
+from ironkv.commands.admin.follow import SOURCE, Kind, seal_password
+from ironkv.commands.costs.model import FREE, Cost
+from ironkv.commands.scripting import redis_call
+from ironkv.commands.table import Args, Command, find
+from ironkv.errors import CommandError, ReplyError
+from ironkv.features.pubsub import PubSub
+from ironkv.features.scripts.scripts import Scripts
+from ironkv.keyspace import feature_level
+from ironkv.keyspace.draft import Draft
+from ironkv.keyspace.migration import Phase
+from ironkv.migration.memory import Writes
+from ironkv.migration.source import Received, Session
+from ironkv.replication.batch import ReplyReceiver
+from ironkv.replication.group import STORAGE_INTERVAL_S
+from ironkv.replication.items import Effects
+from ironkv.resp.replies import Reply
+from ironkv.server.client import Client
+from ironkv.server.feature import Feature, reports
+from ironkv.server.server import Fields, Server
+
+log = logging.getLogger(__name__)
+
+RETRY_S: Final = 0.5
+RETRY_TRANSFER_S: Final = 5.0
+"""Seconds before the next connection to the source. Each new transfer costs the source a fork."""
+NO_MEMORY: Final = "the leader's machine has too little memory for the data of the source"
+
+
+class Progress(NamedTuple):
+    """Progress of a migration, which only the leader knows."""
+
+    link: str
+    """`up`, `transfer` or `down`."""
+    trouble: str
+    offset: int
+    lag_s: float
+    bytes: int = 0
+    total_bytes: int = 0
+    total_keys: int = 0
+    keys_per_second: float = 0.0
+    left_s: float | None = None
+    """Expected seconds until the end of the transfer; None if they are unknown."""
+
+
+class RedisImporter(Feature, ReplyReceiver):
+    """Importer of the data of a Redis server (IRONKV FOLLOW). It receives the replies to its own entries."""
+
+    def __init__(self, server: Server, scripts: Scripts, pubsub: PubSub) -> None:
+        Feature.__init__(self, server)
+        ReplyReceiver.__init__(self)
+        self._scripts = scripts
+        self._pubsub = pubsub
+        self._session: Session | None = None
+        self._retry_at = 0.0
+        self._trouble = ""
+        """Reason why the last session ended."""
+        self._waiting: deque[tuple[bytes, Received, float]] = deque()
+        """Parts of the session that are not logged yet, each with its token and the time of its arrival."""
+        self._sent: deque[tuple[Session, Received, float]] = deque()
+        """Parts on their way through the log, each with its session and the monotonic time of its arrival."""
+        self._heard_s = time.monotonic()
+        """Monotonic time at which the last session had its newest data."""
+        self.route(self._run_follow, lambda command: command.name == "IRONKV|FOLLOW")
+        self.group.cron.every(STORAGE_INTERVAL_S, self.check)
+
+    def _run_follow(self, client: Client, command: Command, args: Args) -> bool:
+        """Run IRONKV FOLLOW. Its password is sealed before the request is logged or forwarded."""
+        try:
+            seal_password(args, self.group.links.secret)
+        except CommandError as error:
+            if self.settings.forwards and not self.group.leading:  # otherwise the next step refuses it
+                client.reply(error)
+                return True
+        return self.server.writes.run(client, command, args)
+
+    def check(self) -> None:
+        """Start or end the session as the state and the role of this node require."""
+        group, state, session = self.group, self.keyspace.migration, self._session
+        wanted = group.leading and state is not None and state.phase is not Phase.STOPPED
+        if session is not None:
+            if not wanted or state is None or state.number != session.state.number:
+                self._end(session, "")
+            return
+        # A new leader knows the position once it has applied an entry of its own term.
+        ready = wanted and not self.pending and group.driver.applied_term == group.driver.core.term
+        if not ready or state is None or time.monotonic() < self._retry_at:
+            return
+        if self.keyspace.feature_level < feature_level.LEVEL:
+            # An older member may not know a form of the stream, or give it another result.
+            older = ", ".join(self.keyspace.outdated_members)
+            self._trouble = f"all members must have this version first: upgrade {older}" if older else ""
+            return
+        context = None
+        if state.tls:
+            try:
+                context = ssl.create_default_context(cafile=group.settings.tls.ca_cert_file or None)
+            except OSError as error:
+                self._trouble = f"tls.ca_cert_file: {error}"
+                return
+        if state.is_sealed:
+            try:
+                state = replace(
+                    state,
+                    password=sealed_password.unseal(state.password, group.links.secret),
+                    is_sealed=False,
+                )
+            except ValueError as error:
+                self._trouble = f"the password cannot be read, because {error}: repeat the first command"
+                return
+        log.info("following the Redis server %s from offset %d", state.address, state.offset)
+        port = group.settings.server.port
+        session = Session(state, context, port, secrets.token_bytes(8), self._post, self._has_ended)
+        self._session = session
+        try:
+            threading.Thread(target=session.run, name="migration", daemon=True).start()
+        except RuntimeError as error:  # the system has no thread left
+            self._end(session, str(error))
+
+    def _end(self, session: Session, why: str) -> None:
+        session.close()
+        self._session = None
+        self._waiting.clear()
+        if session.received:
+            self._heard_s = session.heard_s
+        state = self.keyspace.migration
+        repeats = why and state is not None and state.phase is Phase.TRANSFER
+        self._retry_at = time.monotonic() + (RETRY_TRANSFER_S if repeats else RETRY_S)
+        if why and why != self._trouble:
+            address = session.state.address
+            log.warning("the connection to the Redis server %s has ended: %s", address, why)
+        self._trouble = why
+
+    def close(self) -> None:
+        """End the session, because the node stops."""
+        if self._session is not None:
+            self._end(self._session, "")
+
+    # -- called in the thread of the session
+
+    def _post(self, session: Session, received: Received) -> None:
+        token = session.token
+        self.group.scheduler.run_from_thread(lambda: self._receive(session, token, received))
+
+    def _has_ended(self, session: Session, why: str, is_final: bool) -> None:
+        with contextlib.suppress(RuntimeError):  # the node has stopped
+            self.group.scheduler.run_from_thread(lambda: self._after(session, why, is_final))
+
+    # -- on the event loop
+
+    def _after(self, session: Session, why: str, is_final: bool) -> None:
+        if session is not self._session:
+            return
+        self._end(session, why)
+        if is_final:
+            log.error("the migration has stopped: %s", why)
+            values = [why.encode("utf-8", "replace")]
+            self._write(session, Received(Kind.STOP, values), session.state.number, values, time.monotonic())
+
+    def _receive(self, session: Session, token: bytes, received: Received) -> None:
+        if session is self._session:
+            self._waiting.append((token, received, time.monotonic()))
+            if len(self._waiting) == 1:
+                self._log_waiting()
+
+    def _log_waiting(self) -> None:
+        """Log the waiting parts in their order, up to one that must wait longer."""
+        while self._waiting and self._session is not None:
+            if not self._log(self._session, *self._waiting[0]):
+                return
+            self._waiting.popleft()
+
+    def _log(self, session: Session, token: bytes, received: Received, arrived_s: float) -> bool:
+        """Log a part. Return False if it must wait, or if the session has ended."""
+        admission = self.server.admission
+        if admission.no_room is not None:
+            self._end(session, str(admission.no_room))
+            return False
+        values = received.values
+        if received.has_code:
+            if self._waits_for_script():
+                return False
+            try:
+                values = [*values[:3], self._with_effects(values[3]), *values[4:]]
+            except CommandError as error:
+                self._after(session, f"a function library cannot be loaded: {error}", True)
+                return False
+        memory = self._memory_of(session, received)
+        if memory is None:
+            return False
+        fence = session.state.number if received.kind is Kind.BEGIN else token
+        self._write(session, received, fence, values, arrived_s)
+        admission.charge(self, Cost(0, memory))
+        return True
+
+    def _waits_for_script(self) -> bool:
+        """Return whether a script runs. The waiting parts are then tried again later."""
+        if self._scripts.is_free:
+            return False
+        self.group.scheduler.call_later(0.02, self._log_waiting)
+        return True
+
+    def _memory_of(self, session: Session, received: Received) -> int | None:
+        """Return the bytes that a part may add, if the machine has them.
+
+        Else return None: the part waits for the earlier ones, or the migration has stopped.
+        """
+        admission, state = self.server.admission, self.keyspace.migration
+        cost, writes = Cost(0, received.memory, 3 * received.size) if received.memory else FREE, None
+        if received.kind is Kind.COMMANDS and state is not None:
+            # The database matters only for estimates, and for those all earlier parts are applied.
+            writes = Writes(received.values[3], state.database)
+            if writes.depend_on_state and self.pending:
+                return None
+            cost = writes.upper_bound(self.keyspace)
+        if admission.machine_holds(cost):
+            return cost.memory
+        if self.pending or self._waits_for_script():
+            return None
+        taken = 0
+
+        def take(cost: Cost) -> bool:
+            nonlocal taken
+            holds = admission.machine_holds(cost)
+            admission.credit -= cost.memory
+            taken += cost.memory
+            return holds
+
+        if writes is not None and writes.trial(self.keyspace, take):
+            return taken
+        self._after(session, NO_MEMORY, True)
+        return None
+
+    def _write(
+        self,
+        session: Session,
+        received: Received,
+        fence: bytes | int,
+        values: Sequence[object],
+        arrived_s: float,
+    ) -> None:
+        proposals = self.group.proposals
+        self._sent.append((session, received, arrived_s))
+        self.group.submit_item(self, Effects([[SOURCE, int(received.kind), fence, *values]]))
+        proposals.count_bytes(self, received.size)
+        proposals.close_batch()  # large entries would make the nodes wait for each other
+
+    def _with_effects(self, items: Sequence[Args | int]) -> list[Args | int]:
+        """Return the items, with its effects in place of each that loads libraries. Raises CommandError."""
+        keyspace = self.keyspace
+        draft = Draft(keyspace, keyspace.now_ms, keyspace.applied_index + 1)
+        draft.migration = None  # the libraries are the source's
+        logged: list[Args | int] = []
+        for item in items:
+            if isinstance(item, int) or item[0] != b"FUNCTION":
+                logged.append(item)
+                continue
+            command = find(item)
+            context = redis_call.Context(activity=self._scripts.activity)
+            source_commands.change_libraries(context, draft.database(0), item, keyspace.now_ms)
+            if source_commands.loads_library(command):
+                logged += [effect for effect in context.effects if type(effect) is list]
+            else:
+                logged.append(item)
+        return logged
+
+    def deliver(self, replies: list[Reply]) -> None:
+        """Acknowledge the parts that are committed, or end the session of a part that is not."""
+        self.pending -= len(replies)
+        pubsub = self._pubsub
+        for reply in replies:
+            session, received, _ = self._sent.popleft()
+            if session is not self._session:
+                continue
+            if isinstance(reply, ReplyError):
+                self._end(session, str(reply))
+                continue
+            session.applied(received.end)
+            for name, channel, message in received.messages:
+                (pubsub.publish_to_shard if name == b"SPUBLISH" else pubsub.publish)(channel, message)
+        if self._waiting and not self.pending:  # not at once: the node is in the middle of applying entries
+            self.group.scheduler.call_later(0, self._log_waiting)
+
+    # -- progress
+
+    def progress(self) -> Progress | None:
+        """Return the progress; None without a migration, or if this node does not lead."""
+        session, state = self._session, self.keyspace.migration
+        if state is None or not self.group.leading:
+            return None
+        now, rate, left_s = time.monotonic(), 0.0, None
+        if session is None or session.state.number != state.number:  # `check` ends that of a former migration
+            return Progress("down", self._trouble, state.offset, now - self._heard_s)
+        if session.received and state.phase is Phase.TRANSFER and state.token == session.token:
+            rate = state.keys / max(now - session.began_s, 0.001)
+            if session.expected_keys and rate:
+                left_s = max(session.expected_keys - state.keys, 0) / rate
+        return Progress(
+            link="up" if session.online else "transfer" if session.received else "down",
+            trouble="" if session.received else self._trouble,
+            offset=max(session.settled, state.offset),
+            bytes=session.received,
+            total_bytes=session.expected_bytes,
+            total_keys=session.expected_keys,
+            keys_per_second=rate,
+            lag_s=now - (self._sent[0][2] if self._sent else now if session.online else self._heard_s),
+            left_s=left_s,
+        )
+
+    @reports("migration")
+    def _info(self) -> Fields:
+        state = self.keyspace.migration
+        if state is None:
+            yield "migration_state", "none"
+            return
+        yield "migration_state", state.phase.name.lower()
+        yield "migration_source", state.address
+        yield "migration_user", state.user
+        yield "migration_tls", int(state.tls)
+        yield "migration_error", " ".join(state.error.split())
+        yield "migration_replid", state.replid
+        yield "migration_keys", state.keys
+        progress = self.progress()
+        yield "migration_offset", (progress or state).offset
+        if progress is not None:
+            yield "migration_link", progress.link
+            yield "migration_trouble", " ".join(progress.trouble.split())
+            yield "migration_bytes", progress.bytes
+            yield "migration_total_bytes", progress.total_bytes
+            yield "migration_total_keys", progress.total_keys
+            yield "migration_keys_per_second", round(progress.keys_per_second)
+            yield "migration_lag_seconds", f"{progress.lag_s:.3f}"
+            yield "migration_seconds_left", -1 if progress.left_s is None else round(progress.left_s)

@@ -1,0 +1,124 @@
+"""CLIENT PAUSE: suspends all requests of clients, or only writes, for a while.
+
+Writes also wait during a leadership transfer, as with Redis's FAILOVER.
+"""
+
+from __future__ import annotations
+
+from ironkv.commands.arguments import integer
+from ironkv.commands.containers import wrong_subcommand
+from ironkv.commands.scripting.fcall import cannot_write
+from ironkv.commands.table import WRITE, Args, Command
+from ironkv.errors import CommandError, NotInteger
+from ironkv.features.transactions.queue import TransactionQueue
+from ironkv.replication.group import Group
+from ironkv.resp.replies import OK, Reply
+from ironkv.server.client import Client
+from ironkv.server.feature import Feature, serves
+from ironkv.server.server import Server
+from ironkv.server.states import Gate, Verdict
+
+
+class AllPaused(Gate):
+    """Gate of CLIENT PAUSE ALL."""
+
+    blocks = True
+
+    def admit(self, client: Client, command: Command, args: Args) -> Verdict:
+        return None
+
+
+class WritesPaused(Gate):
+    """Gate of CLIENT PAUSE WRITE. Commands that are queued in a transaction wait with its EXEC."""
+
+    blocks = True
+
+    def __init__(self, group: Group) -> None:
+        self._group = group
+
+    def admit(self, client: Client, command: Command, args: Args) -> Verdict:
+        queue = client.state(TransactionQueue) if command.name == "EXEC" else None
+        commands = [(command, args)] if queue is None else queue.commands
+        return None if any(self._delays(*each) for each in commands) else command
+
+    def _delays(self, command: Command, args: Args) -> bool:
+        """Return whether a command may change keys. The first EVAL of a read-only script does not."""
+        if command.route is not WRITE:
+            return command.may_replicate
+        if not (self._group.leading or self._group.settings.forwards):  # it gets the leader's address at once
+            return False
+        if command.runs_lua:
+            return not cannot_write(self._group.keyspace, command, args)
+        return "write" in command.flags
+
+
+class Transferring(WritesPaused):
+    """Gate of a leadership transfer: nothing may join the log until the next leader is known."""
+
+    def _delays(self, command: Command, args: Args) -> bool:
+        return command.may_replicate or (command.route is WRITE and command.name != "EXEC")
+
+
+class Pause(Feature):
+    """Pauses of this node."""
+
+    def __init__(self, server: Server) -> None:
+        super().__init__(server)
+        self._all, self._writes = AllPaused(), WritesPaused(self.group)
+        self._transferring = Transferring(self.group)
+        self._ends_ms: dict[Gate, float] = {}
+        """Time of the steady clock at which each closed gate opens."""
+        self.group.events.transfer_changed.subscribe(self._on_transfer)
+
+    @property
+    def is_transferring(self) -> bool:
+        """Whether writes wait for the next leader."""
+        return self._transferring in self._ends_ms
+
+    @serves("CLIENT|PAUSE")
+    def client_pause(self, client: Client, args: Args) -> Reply:
+        """CLIENT PAUSE timeout [WRITE | ALL]: it never shortens or weakens a pause, but 0 ends it."""
+        if len(args) > 4:
+            raise wrong_subcommand(args)
+        mode = args[3].upper() if len(args) == 4 else b"ALL"
+        if mode not in (b"WRITE", b"ALL"):
+            raise CommandError("ERR CLIENT PAUSE mode must be WRITE or ALL")
+        try:
+            timeout_ms = integer(args[2])
+        except NotInteger:
+            raise CommandError("ERR timeout is not an integer or out of range") from None
+        if timeout_ms < 0:
+            raise CommandError("ERR timeout is negative")
+        if not timeout_ms:
+            return self.client_unpause(client, args)
+        self._close(self._all if mode == b"ALL" else self._writes, timeout_ms)
+        return OK
+
+    @serves("CLIENT|UNPAUSE")
+    def client_unpause(self, client: Client, args: Args) -> Reply:
+        self._open(self._all)
+        self._open(self._writes)
+        return OK
+
+    def _on_transfer(self, has_begun: bool) -> None:
+        if has_begun:
+            self._close(self._transferring, 2 * self.settings.raft.election_timeout_ms)
+        else:
+            self._open(self._transferring)
+
+    def _close(self, gate: Gate, timeout_ms: float) -> None:
+        scheduler = self.group.scheduler
+        self._ends_ms[gate] = max(self._ends_ms.get(gate, 0.0), scheduler.steady_ms() + timeout_ms)
+        self.server.clients.close_gate(gate)
+        scheduler.call_later(timeout_ms / 1000, lambda: self._open_if_due(gate))
+
+    def _open_if_due(self, gate: Gate) -> None:
+        left_ms = self._ends_ms.get(gate, 0.0) - self.group.scheduler.steady_ms()
+        if left_ms <= 0:
+            self._open(gate)
+        else:  # a shorter pause has ended, or the timer used another clock and fired early
+            self.group.scheduler.call_later(max(left_ms, 1.0) / 1000, lambda: self._open_if_due(gate))
+
+    def _open(self, gate: Gate) -> None:
+        self._ends_ms.pop(gate, None)
+        self.server.clients.open_gate(gate)

@@ -1,0 +1,70 @@
+"""Busy script: makes clients wait while a script runs in a thread.
+
+After `busy-reply-threshold` the clients get the error BUSY. Commands with the flag `allow_busy` are always
+served, because they can end the script. Unlike in Redis, so is INFO: an operator must see what the node does.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from time import perf_counter_ns
+
+from ironkv.commands.scripting.call_stats import CallStats
+from ironkv.commands.scripting.redis_call import Abandoned, Context
+from ironkv.commands.table import Args, Command
+from ironkv.errors import CommandError
+from ironkv.server.client import Client
+from ironkv.server.states import Gate, Verdict
+
+
+class BusyScript(Gate):
+    """Run in a thread. It is the gate in front of all clients until it ends."""
+
+    def __init__(self, command: Command, args: Args) -> None:
+        self.command = command
+        self.args = args
+        """Request as the client has sent it, for FUNCTION STATS."""
+        self.began_ns = perf_counter_ns()
+        self.calls = CallStats()
+        self.context: Context | None = None
+        self.end: Abandoned | None = None
+        """Exception that ends the run at its next poll."""
+        self.refuses = False
+        """Whether the threshold has passed."""
+
+    def admit(self, client: Client, command: Command, args: Args) -> Verdict:
+        if "allow_busy" in command.flags or command.name == "INFO":
+            return command
+        return CommandError(self.busy_error) if self.refuses else None
+
+    @property
+    def is_function(self) -> bool:
+        """Whether FUNCTION KILL ends the run. If not, SCRIPT KILL does."""
+        return self.command.name.startswith("F")
+
+    @property
+    def busy_error(self) -> str:
+        """Error for other clients while the script runs for too long."""
+        kind = "FUNCTION" if self.is_function else "SCRIPT"
+        return f"BUSY Redis is busy running a script. You can only call {kind} KILL or SHUTDOWN NOSAVE."
+
+    @property
+    def name(self) -> bytes:
+        """The function's name, or the script's SHA-1 digest."""
+        if self.command.name == "EVAL":
+            return hashlib.sha1(self.args[1], usedforsecurity=False).hexdigest().encode()
+        return self.args[1] if self.command.runs_lua else self.command.wire_name
+
+    @property
+    def has_written(self) -> bool:
+        return self.context is not None and self.context.has_written
+
+    @property
+    def took_ms(self) -> int:
+        return (perf_counter_ns() - self.began_ns) // 1_000_000
+
+    def poll(self) -> None:
+        """Raise `end` if it is set."""
+        self.calls.compact()
+        if self.end is not None:
+            raise self.end

@@ -1,0 +1,356 @@
+"""Runner: runs a script, a transaction with one, or a write whose cost only a draft can show.
+
+A run begins on the event loop, and most finish there within microseconds. After 10 ms the run is abandoned
+without effects and begins again in a thread. Meanwhile the node still takes part in the cluster, but it
+applies no commands and its clients wait (`busy`). All runs share one Lua state, so one runs at a time.
+https://redis.io/docs/latest/develop/interact/programmability/
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from time import perf_counter, perf_counter_ns
+
+from ironkv.commands.costs.meter import LacksMemory, TooCostly, WriteMeter
+from ironkv.commands.scripting import redis_call
+from ironkv.commands.scripting.call_stats import CallStats
+from ironkv.commands.scripting.redis_call import (
+    Abandoned,
+    Context,
+    EndOfRun,
+    PassedOn,
+    ScriptActivity,
+    carry_out_write,
+)
+from ironkv.commands.table import Args, Command, find
+from ironkv.commands.transactions import Unlogged, aborted, execute
+from ironkv.errors import CommandError, NotAvailable, ReplyError, internal_error
+from ironkv.features.acl.authorization import Authorizer
+from ironkv.features.monitor import Monitors
+from ironkv.features.pubsub import PubSub
+from ironkv.features.scripts.busy import BusyScript
+from ironkv.features.tracking.tracked_client import CachedRead
+from ironkv.keyspace import encoding_limits
+from ironkv.keyspace.draft import Draft
+from ironkv.keyspace.keyspace import Database, ExpiryNotLogged
+from ironkv.replication.item_keys import named_keys
+from ironkv.replication.items import Later, NeedsState, Outcome, Prepared, Transaction
+from ironkv.resp.replies import Reply
+from ironkv.server import budget
+from ironkv.server.admission import Shortage
+from ironkv.server.budget import Budget
+from ironkv.server.client import Client
+from ironkv.server.server import Server
+
+
+class TakesLong(EndOfRun):
+    """Signal that a run has used up its time on the event loop and must restart in a thread."""
+
+
+class Run(NeedsState):
+    """Request of a client for the runner."""
+
+    __slots__ = ("_runner", "client", "command", "is_script", "shortage", "spared", "takes_long")
+
+    def __init__(
+        self, runner: Runner, client: Client, command: Command, original: Args | Transaction
+    ) -> None:
+        self.original = original
+        self._runner = runner
+        self.client = client
+        self.command = command
+        self.is_script = command.runs_lua or command.runs_on_leader or type(original) is Transaction
+        """Whether its effects are logged. Otherwise the run only tries it, and it is logged as it is."""
+        self.takes_long = False
+        """Whether it has taken too long on the event loop before, and so must run in a thread."""
+        self.shortage: Shortage | None = None
+        self.spared: set[bytes] | None = None
+        """Keys that it has watched. No eviction that goes ahead of it may take them, or those it names."""
+
+    def may_run(self) -> bool:
+        return self._runner.is_free
+
+    def prepare(self, draft: Draft, database: int) -> Outcome:
+        return self._runner.prepare(self, draft, database)
+
+    def prepare_in_thread(self, draft: Draft, database: int, done: Callable[[Outcome], None]) -> None:
+        self._runner.run_in_thread(
+            self, draft, database, lambda result: done(self._runner.outcome_of(result))
+        )
+
+
+class Result(Prepared):
+    """Result of a run. Its client and its observers learn of it once the effects are committed."""
+
+    __slots__ = ("_runner", "context", "ns", "run", "value")
+
+    def __init__(
+        self, runner: Runner, run: Run, value: Reply, context: Context, encoded: bytes | None, ns: int = 0
+    ) -> None:
+        super().__init__(encoded)
+        self._runner = runner
+        self.run = run
+        self.value = value
+        """Reply of the script; `Later.NEXT_ENTRY` if it has lacked memory."""
+        self.context = context
+        self.ns = ns
+        if type(value) is bytes:
+            self.reply_bytes = len(value)
+        elif type(value) is list:
+            self.reply_bytes = sum([len(each) if type(each) is bytes else 8 for each in value])
+
+    @property
+    def request(self) -> Args:
+        return self.run.request
+
+    def reply(self, result: Reply) -> Reply:
+        return self._runner.deliver(self)
+
+
+class Runner:
+    """Runner for this node's clients. Implements `commands.scripting.redis_call.ScriptEnv`."""
+
+    def __init__(
+        self,
+        server: Server,
+        activity: ScriptActivity,
+        authorizer: Authorizer,
+        pubsub: PubSub,
+        monitors: Monitors,
+    ) -> None:
+        self._server = server
+        self._group = server.group
+        self._admission = server.admission
+        self._activity = activity
+        self._authorizer = authorizer
+        self._pubsub = pubsub
+        self._monitors = monitors
+        self.clock_ns: Callable[[], int] = perf_counter_ns
+        """Clock that measures how long a script holds the event loop, in nanoseconds."""
+        self._slice_ends_ns = 0
+        """Time at which the current run on the event loop must end."""
+        self.budget = Budget(server.group)
+        """Budget of the runs in batches. If they shared that of the reads, either could starve."""
+        self.running: BusyScript | None = None
+        """Current run in a thread, or None."""
+        self.context: Context | None = None
+        """Context of the current run, on the event loop or in a thread."""
+        self._calls = CallStats()
+        """Calls by scripts on the event loop that the statistics lack. They are added once for a batch."""
+        server.group.cron.every(1.0, self._calls.publish)  # those of batches that have failed
+
+    @property
+    def is_free(self) -> bool:
+        """Whether a run of a batch may begin now."""
+        return self.running is None and not self.budget.is_spent
+
+    # -- on a draft
+
+    def prepare(self, run: Run, draft: Draft, database: int) -> Outcome:
+        """Run a request of a batch on the event loop."""
+        if run.shortage is None:
+            self._admission.before_run()
+        else:
+            spared = {*named_keys(run), *(run.spared or ())}
+            is_open_ended = run.command.runs_lua or type(run.original) is Transaction
+            verdict = self._admission.before_rerun(run.shortage, spared, may_need_more=is_open_ended)
+            if isinstance(verdict, ReplyError):
+                return Result(self, run, _refusal(run, verdict), Context(), None)
+            if not verdict:
+                return Later.NEXT_ENTRY
+        if not run.takes_long:
+            try:
+                return self.outcome_of(
+                    self.run_on_loop(run, draft.database(database), draft.now_ms, self.budget)
+                )
+            except TakesLong:
+                run.takes_long = True
+        return Later.IN_THREAD
+
+    def outcome_of(self, result: Result) -> Outcome:
+        """Return what replaces a run in its batch, and charge the batch with its memory."""
+        if result.value is Later.NEXT_ENTRY:
+            return Later.NEXT_ENTRY
+        if result.encoded and result.context.meter is not None:
+            self._admission.after_run(result.context.meter.memory)
+        return result if result.is_void or result.run.is_script else result.run.original
+
+    def run_in_thread(self, run: Run, draft: Draft, database: int, done: Callable[[Result], None]) -> None:
+        """Run a request in a thread, then call `done` on the event loop."""
+        assert self.running is None, "one run at a time"
+        clients, scheduler = self._server.clients, self._group.scheduler
+        busy = self.running = BusyScript(run.command, run.request)
+        context = busy.context = self._context(run, busy.poll, busy.calls)
+        db = draft.database(database)
+
+        def work() -> Result:
+            try:
+                return self._result(run, db, draft.now_ms, context)
+            except BaseException as error:  # the node applies nothing until the run reports its end
+                return Result(self, run, internal_error(run.command.lower_name, error), context, None)
+
+        def refuse() -> None:
+            busy.refuses = True
+            clients.release(busy)
+
+        def finished(result: Result) -> None:
+            self.running = None
+            busy.calls.publish()
+            self._group.hold_state(None)
+            clients.open_gate(busy)
+            done(result)
+
+        self._group.hold_state(self.cancel)
+        clients.close_gate(busy)
+        if threshold_ms := self._server.settings.limits.busy_reply_threshold:
+            scheduler.call_later(threshold_ms / 1000, refuse)
+        scheduler.run_in_thread(work, finished)
+
+    def cancel(self, reply: CommandError | NotAvailable) -> None:
+        """End the run in the thread, if there is one, and discard its effects."""
+        if self.running is not None:
+            self.running.end = Abandoned(reply)
+
+    # -- a run
+
+    def run_on_loop(self, run: Run, db: Database, now_ms: int, charged: Budget) -> Result:
+        """Run a request on the event loop. Raises TakesLong and ExpiryNotLogged."""
+        calls, failures = len(self._calls.rows), len(self._calls.failed)
+        context = self._context(run, self._poll_slice, self._calls)
+        context.before_long_write = _leave_loop
+        began_ns = self.clock_ns()
+        self._slice_ends_ns = began_ns + budget.SLICE_NS
+        try:
+            return self._result(run, db, now_ms, context)
+        except (TakesLong, ExpiryNotLogged):
+            self._calls.keep_first(calls, failures)  # the script will run again
+            raise
+        finally:
+            charged.spend(self.clock_ns() - began_ns)
+
+    def _poll_slice(self) -> None:
+        """Raise TakesLong if the run has used up its time on the event loop."""
+        if self.clock_ns() > self._slice_ends_ns:
+            raise TakesLong
+
+    def _context(self, run: Run, poll: Callable[[], None], calls: CallStats) -> Context:
+        admission = self._admission
+        context = Context(self._activity, calls, poll, perf_counter() + redis_call.POLL_S)
+        context.no_room, context.env, context.client = admission.no_room, self, run.client
+        context.meter = WriteMeter(
+            admission.limits, admission.fits, run.shortage.promised if run.shortage else 0
+        )
+        context.is_script = run.is_script
+        context.permissions = self._authorizer.rights_of(run.client)
+        if self._monitors.clients:
+            context.shown = []
+        if type(run.command) is CachedRead:
+            context.reads = {}
+        return context
+
+    def _result(self, run: Run, db: Database, now_ms: int, context: Context) -> Result:
+        """Run a request to its end. Raises TakesLong and ExpiryNotLogged."""
+        began, original, encoded = perf_counter_ns(), run.original, None
+        value: Reply
+        self.context, encoding_limits.active = context, db.keyspace.encoding_limits
+        try:
+            if isinstance(original, Transaction):
+                value = execute(
+                    db, now_ms, original.expires_at_ms, original.parts, partial(_run_part, context)
+                )
+            else:
+                value = _run_command(context, run.command, db, original, now_ms)
+            encoded = context.take_effects()
+        except Abandoned as end:
+            value = _refusal(run, end.reply) if type(end.reply) is TooCostly else end.reply
+        except LacksMemory as lack:
+            run.shortage = Shortage(lack.cost, run.shortage.promised if run.shortage else 0)
+            value = Later.NEXT_ENTRY
+        except ExpiryNotLogged:
+            raise
+        except Exception as error:
+            value = internal_error(run.command.lower_name, error)
+        finally:
+            self.context, encoding_limits.active = None, encoding_limits.DEFAULT
+        return Result(self, run, value, context, encoded, perf_counter_ns() - began)
+
+    def deliver(self, result: Result) -> Reply:
+        """Return the reply of a run after its effects are committed.
+
+        Also record its statistics, show its commands to MONITOR and publish its messages.
+        """
+        context, run, reply = result.context, result.run, result.value
+        if self._calls.rows:
+            self._calls.publish()
+        usage, stats = run.command.usage, self._server.command_stats
+        usage.took(result.ns)
+        usage.failed += isinstance(reply, ReplyError)
+        if result.ns >= stats.slow_ns:
+            stats.note_slow(run.command, run.request, result.ns, run.client)
+        for error in context.errors:
+            self._server.statistics.count_error(error)
+        for database, args in context.shown or ():
+            self._monitors.show_script(database, args)
+        if type(run.command) is CachedRead:
+            run.command.script_ended(context, run.request)
+        if (
+            isinstance(reply, CommandError)
+            and context.errors
+            and str(reply).startswith(str(context.errors[-1]))
+        ):
+            return PassedOn(str(reply))
+        if result.is_void:
+            return reply
+        for sharded, channel, message in context.messages:
+            (self._pubsub.publish_to_shard if sharded else self._pubsub.publish)(channel, message, run.client)
+        if type(run.original) is Transaction and type(reply) is list:
+            db = self._group.keyspace.database(0)
+            return [each.answer(db, 0) if isinstance(each, Unlogged) else each for each in reply]
+        return reply
+
+    # -- commands.scripting.redis_call.ScriptEnv
+
+    def subscribers(self, sharded: bool, channel: bytes) -> int:
+        return self._pubsub.count(sharded, channel)
+
+    def describe(self, client: Client, command: Command, args: Args) -> Reply:
+        return self._group.scheduler.run_on_loop(
+            lambda: self._server.loop.handlers[command.name](client, args)
+        )
+
+
+def _leave_loop() -> None:
+    raise TakesLong
+
+
+def _refusal(run: Run, error: ReplyError) -> ReplyError:
+    """Return the reply to a request that is refused as a whole."""
+    return aborted(error) if type(run.original) is Transaction else error
+
+
+def _run_command(context: Context, command: Command, db: Database, args: Args, now_ms: int) -> Reply:
+    """Return the reply to a script or a write. The writes before an error stay, as in Redis."""
+    try:
+        if command.runs_lua or command.runs_on_leader:
+            return command.handler(db, args, now_ms, context)
+        return carry_out_write(context, command, db, args, now_ms)
+    except CommandError as error:  # any other exception voids the run
+        return error.with_traceback(None)
+
+
+def _run_part(context: Context, db: Database, part: Args | Unlogged, now_ms: int) -> Reply:
+    """Return the reply to one command of a transaction, or the command if it is answered after the commit."""
+    if (now_s := perf_counter()) > context.polls_at_s:
+        context.polls_at_s = now_s + redis_call.POLL_S
+        context.poll()
+        context.check_size()
+    if not isinstance(part, Unlogged):
+        reply = _run_command(context, find(part), db, part, now_ms)
+    elif part.needs_state:
+        reply = part.answer(db, now_ms, context)
+    else:
+        return part
+    assert context.meter is not None
+    context.meter.hold(reply)
+    return reply

@@ -1,0 +1,178 @@
+"""Scripts: the way of EVAL and FCALL through the server, and the commands that concern a running script.
+
+A script that may write is admitted like any write. It joins a batch as a `Run`, and the leader runs it on a
+draft when that batch is prepared. A read-only script runs at once, on the state of any node.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ironkv.commands.reply_future import ReplyFuture
+from ironkv.commands.scripting.eval import asks_to_debug
+from ironkv.commands.scripting.fcall import needs_no_log
+from ironkv.commands.scripting.function_libraries import ENGINE
+from ironkv.commands.scripting.redis_call import ScriptActivity
+from ironkv.commands.table import READ, WRITE, Args, Command
+from ironkv.errors import MACHINE_IS_FULL, CommandError, ReplyError
+from ironkv.features.acl.authorization import Authorizer
+from ironkv.features.monitor import Monitors
+from ironkv.features.pubsub import PubSub
+from ironkv.features.scripts.busy import BusyScript
+from ironkv.features.scripts.runner import Result, Run, Runner, TakesLong
+from ironkv.keyspace.draft import Draft
+from ironkv.keyspace.keyspace import ExpiryNotLogged
+from ironkv.replication.items import Later, Transaction
+from ironkv.resp.replies import OK, Reply
+from ironkv.server.client import Client
+from ironkv.server.feature import Feature, serves
+from ironkv.server.server import Server
+from ironkv.server.states import Gate, Verdict
+
+NO_DEBUGGER: Final = (
+    "ERR the script was not run, because SCRIPT DEBUG is not supported. Send SCRIPT DEBUG NO to run scripts "
+    "without a debugger"
+)
+_UNKILLABLE: Final = (
+    "UNKILLABLE Sorry the script already executed write commands against the dataset. You can either wait "
+    "the script termination or kill the server in a hard way using the SHUTDOWN NOSAVE command."
+)
+
+
+class WantsDebugger(Gate):
+    """Gate of a client that has asked to debug its scripts, and expects a dry run."""
+
+    def admit(self, client: Client, command: Command, args: Args) -> Verdict:
+        return CommandError(NO_DEBUGGER) if command.runs_lua else command
+
+
+class Scripts(Feature):
+    """Scripts of this node's clients."""
+
+    def __init__(
+        self,
+        server: Server,
+        activity: ScriptActivity,
+        authorizer: Authorizer,
+        pubsub: PubSub,
+        monitors: Monitors,
+    ) -> None:
+        super().__init__(server)
+        self.activity = activity
+        self.runner = Runner(server, activity, authorizer, pubsub, monitors)
+        server.writes.on_draft = self.on_draft
+        server.clients.refused.subscribe(self._on_refusal)
+        self.route(self._run_writing, lambda command: command.runs_lua and command.route is WRITE)
+        self.route(self._run_read_only, lambda command: command.runs_lua and command.route is READ)
+
+    @property
+    def running(self) -> BusyScript | None:
+        """The run in a thread, or None."""
+        return self.runner.running
+
+    @property
+    def is_free(self) -> bool:
+        """Whether Lua may be entered now."""
+        return self.runner.is_free
+
+    def on_draft(self, client: Client, command: Command, original: Args | Transaction) -> Run:
+        """Return the item for a request that must run on a draft."""
+        return Run(self.runner, client, command, original)
+
+    # -- steps
+
+    def _run_writing(self, client: Client, command: Command, args: Args) -> bool:
+        """Run EVAL, EVALSHA or FCALL. One that is declared read-only needs no entry."""
+        if not client.pending and needs_no_log(self.keyspace, command, args) and self.group.has_lease():
+            client.is_current = True
+            return self._run_read_only(client, command, args)
+        return self.server.writes.run(client, command, args)
+
+    def _run_read_only(self, client: Client, command: Command, args: Args) -> bool:
+        reads = self.server.reads
+        if client.pending or not reads.is_current_for(client):
+            return False
+        if reads.waits_for_tick(client) or reads.waits_for_budget(client):
+            return False
+        self.read(client, command, args)
+        return True
+
+    def read(self, client: Client, command: Command, original: Args | Transaction) -> None:
+        """Answer a read-only script, or a transaction with one. The client must be owed no reply.
+
+        The state must be current for it, and on a follower its time must be logged.
+        """
+        run, keyspace, index = self.on_draft(client, command, original), self.keyspace, client.db_index
+        try:
+            result = self.runner.run_on_loop(
+                run, keyspace.database(index), keyspace.now_ms, self.server.reads.budget
+            )
+        except (ExpiryNotLogged, TakesLong) as reason:
+            if self.group.leading:  # if the script meets an expired key, an entry records that
+                run.takes_long = type(reason) is TakesLong
+                self.group.submit_item(client, run, index)
+            else:
+                self._read_in_thread(client, run)
+        else:
+            client.answer(_reply_to_read(result))
+
+    def _read_in_thread(self, client: Client, run: Run) -> None:
+        draft, future = Draft(self.keyspace, self.keyspace.now_ms, self.keyspace.applied_index), ReplyFuture()
+
+        def done(result: Result) -> None:
+            draft.close()
+            future.resolve(_reply_to_read(result))
+
+        client.wait_for(future)
+        self.runner.run_in_thread(run, draft, client.db_index, done)
+
+    # -- commands
+
+    @serves("SCRIPT|KILL", "FUNCTION|KILL")
+    def kill(self, client: Client, args: Args) -> Reply:
+        """End the run in the thread, if it has not written yet."""
+        running, kind = self.running, args[0].upper().decode()
+        if running is None or running.end is not None:
+            raise CommandError("NOTBUSY No scripts in execution right now.")
+        if running.is_function != (kind == "FUNCTION"):
+            raise CommandError(running.busy_error)
+        if running.has_written:
+            raise CommandError(_UNKILLABLE)
+        self.runner.cancel(
+            CommandError(f"ERR Error running script: Script killed by user with {kind} KILL...")
+        )
+        return OK
+
+    @serves("FUNCTION|STATS")
+    def function_stats(self, client: Client, args: Args) -> Reply:
+        """Describe the functions and the running script of this node. That script does not delay this."""
+        run, libraries = self.running, self.keyspace.libraries
+        shown: Reply = None
+        if run is not None:
+            shown = {b"name": run.name, b"command": list(run.args), b"duration_ms": run.took_ms}
+        counts = {b"libraries_count": len(libraries), b"functions_count": libraries.functions}
+        return {b"running_script": shown, b"engines": {ENGINE: counts}}
+
+    @serves("SCRIPT|DEBUG")
+    def script_debug(self, client: Client, args: Args) -> Reply:
+        """SCRIPT DEBUG (YES | SYNC | NO): only NO is supported, because a debugger would stop the whole node.
+
+        redis-cli ignores the refusal and sends the script, for what its user takes for a dry run. So the
+        client runs no scripts from then on, until SCRIPT DEBUG NO or RESET.
+        """
+        if args[2].upper() == b"NO":
+            client.leave(WantsDebugger)
+            return OK
+        if asks_to_debug(args):
+            client.enter(WantsDebugger())
+            raise CommandError("ERR SCRIPT DEBUG is not supported")
+        raise CommandError("ERR Use SCRIPT DEBUG YES/SYNC/NO")
+
+    def _on_refusal(self, client: Client, command: Command | None, args: Args, error: ReplyError) -> None:
+        if asks_to_debug(args):  # redis-cli also ignores NOPERM, BUSY and LOADING
+            client.enter(WantsDebugger())
+
+
+def _reply_to_read(result: Result) -> Reply:
+    """Return the reply of a read-only run. Only the replies of a transaction can make it lack memory."""
+    return MACHINE_IS_FULL if result.value is Later.NEXT_ENTRY else result.reply(None)

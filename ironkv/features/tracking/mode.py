@@ -1,0 +1,91 @@
+"""Options of CLIENT TRACKING."""
+
+from __future__ import annotations
+
+from collections.abc import Container
+from itertools import combinations
+from typing import Final, NamedTuple
+
+from ironkv.commands.arguments import integer
+from ironkv.errors import CommandError, SyntaxFault
+from ironkv.resp.quoting import decode_text
+
+_OTHER_MODE: Final = (
+    "before disabling tracking for this client, and then re-enabling it with a different mode."
+)
+
+
+class TrackingMode(NamedTuple):
+    """Options of CLIENT TRACKING ON."""
+
+    redirect: int = 0
+    """ID of the client that receives the invalidations; 0 for the tracking client itself."""
+    broadcast: bool = False
+    """BCAST: report all changes of keys with these prefixes, whether or not the client has read the keys."""
+    opt_in: bool = False
+    """OPTIN: the client may cache only what it reads right after CLIENT CACHING YES."""
+    opt_out: bool = False
+    """OPTOUT: the client may cache everything except what it reads right after CLIENT CACHING NO."""
+    no_loop: bool = False
+    """NOLOOP: do not report the client's own changes."""
+    prefixes: tuple[bytes, ...] = ()
+    """Prefixes for BCAST. The empty one stands for all keys."""
+
+
+def parse_mode(options: list[bytes], client_ids: Container[int]) -> TrackingMode:
+    """Parse the options. Raises CommandError."""
+    mode = TrackingMode()
+    rest = iter(options)
+    for option in rest:
+        match option.upper():
+            case b"BCAST":
+                mode = mode._replace(broadcast=True)
+            case b"OPTIN":
+                mode = mode._replace(opt_in=True)
+            case b"OPTOUT":
+                mode = mode._replace(opt_out=True)
+            case b"NOLOOP":
+                mode = mode._replace(no_loop=True)
+            case b"REDIRECT" if (value := next(rest, None)) is not None:
+                if mode.redirect:
+                    raise CommandError("ERR A client can only redirect to a single other client")
+                mode = mode._replace(redirect=integer(value))
+                if mode.redirect not in client_ids:
+                    raise CommandError("ERR The client ID you want redirect to does not exist")
+            case b"PREFIX" if (value := next(rest, None)) is not None:
+                mode = mode._replace(prefixes=(*mode.prefixes, value))
+            case _:
+                raise SyntaxFault
+    return mode
+
+
+def joined(before: TrackingMode | None, mode: TrackingMode) -> TrackingMode:
+    """Return the new mode, with the prefixes that the client already has. Raises CommandError."""
+    if mode.prefixes and not mode.broadcast:
+        raise CommandError("ERR PREFIX option requires BCAST mode to be enabled")
+    if before is not None and before.broadcast != mode.broadcast:
+        raise CommandError(f"ERR You can't switch BCAST mode on/off {_OTHER_MODE}")
+    if mode.broadcast and (mode.opt_in or mode.opt_out):
+        raise CommandError("ERR OPTIN and OPTOUT are not compatible with BCAST")
+    if mode.opt_in and mode.opt_out:
+        raise CommandError("ERR You can't specify both OPTIN mode and OPTOUT mode")
+    if before is not None and ((mode.opt_in and before.opt_out) or (mode.opt_out and before.opt_in)):
+        raise CommandError(f"ERR You can't switch OPTIN/OPTOUT mode {_OTHER_MODE}")
+    if not mode.broadcast:
+        return mode
+    held = before.prefixes if before is not None else ()
+    for prefix in mode.prefixes:
+        for other in held:
+            _must_differ(prefix, other, "an existing prefix")
+    for prefix, other in combinations(mode.prefixes, 2):
+        _must_differ(prefix, other, "another provided prefix")
+    return mode._replace(prefixes=tuple(dict.fromkeys((*held, *(mode.prefixes or (b"",))))))
+
+
+def _must_differ(prefix: bytes, other: bytes, what: str) -> None:
+    """Raise CommandError if a key can have both prefixes."""
+    if prefix.startswith(other) or other.startswith(prefix):
+        raise CommandError(
+            f"ERR Prefix '{decode_text(prefix)}' overlaps with {what} '{decode_text(other)}'. "
+            "Prefixes for a single client must not overlap."
+        )

@@ -1,0 +1,156 @@
+"""Tracked client: the state of CLIENT TRACKING, which decides which replies the client may cache."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING, Final
+
+from ironkv.commands.scripting.redis_call import Context
+from ironkv.commands.table import READ, Args, Command
+from ironkv.commands.traits import Traits
+from ironkv.errors import CommandError
+from ironkv.features.pubsub import Subscriptions
+from ironkv.features.tracking.mode import TrackingMode
+from ironkv.keyspace.keyspace import Database
+from ironkv.resp.replies import Push, Reply, encode
+from ironkv.server.client import Client
+from ironkv.server.states import Gate
+
+if TYPE_CHECKING:
+    from ironkv.features.tracking.tracking import Tracking
+
+CHANNEL: Final = b"__redis__:invalidate"
+"""Channel in the messages to clients that receive the invalidations of others and use RESP2."""
+
+
+class CachedRead(Command):
+    """Row of the command table for a request whose reply the client may cache."""
+
+    __slots__ = ("_command", "_tracked")
+
+    def __init__(self, command: Command, tracked: TrackedClient) -> None:
+        for name in (*Traits.__slots__, *Command.__slots__):
+            setattr(self, name, getattr(command, name))
+        self._tracked = tracked
+        self._command = command
+        if not command.runs_lua:
+            self.handler = self._read
+
+    def _read(self, db: Database, args: Args, now_ms: int) -> Reply:
+        self._tracked.tracking.add(self._tracked, self.keys_in(args), db)
+        return self._command.handler(db, args, now_ms)
+
+    def keys_in(self, args: Args) -> Sequence[bytes]:
+        """Return the keys of a request. An invalid one has none."""
+        try:
+            return self.key_args(args)
+        except CommandError:
+            return ()
+
+    def script_ended(self, context: Context, args: Args) -> None:
+        """Track the keys that a script, or a transaction with one, has read, before its reply is sent."""
+        reads, tracked = dict(context.reads or ()), self._tracked
+        if self.name == "EXEC":
+            reads.update(dict.fromkeys(self.keys_in(args), tracked.client.db_index))
+        if context.has_written:
+            tracked.distrust([*reads])
+            return
+        for key, database in reads.items():
+            tracked.tracking.add(tracked, (key,), tracked.tracking.keyspace.database(database))
+
+
+class TrackedClient(Gate):
+    """Tracking of one client. As a gate, it replaces the row of a read by a `CachedRead`."""
+
+    def __init__(self, tracking: Tracking, client: Client) -> None:
+        self.tracking = tracking
+        self.client = client
+        self.mode = TrackingMode()
+        self.caching = False
+        """Whether CLIENT CACHING concerns the next command."""
+        self.is_broken = False
+        """Whether an invalidation was lost, because the client that receives them has disconnected."""
+        self._chosen: Args | None = None
+        """Newest request, if it followed CLIENT CACHING."""
+        self._is_transaction_chosen = False
+        """Whether CLIENT CACHING concerns the following commands of the current transaction."""
+        self._commands: dict[str, CachedRead] = {}
+
+    def admit(self, client: Client, command: Command, args: Args) -> Command:
+        if command.wire_name == b"CLIENT":  # CLIENT CACHING concerns the next other command
+            return command
+        if self.caching:
+            self.caching, self._chosen = False, args
+        elif args is not self._chosen:
+            self._chosen = None
+        if command.name == "MULTI":
+            self._is_transaction_chosen = self._chosen is not None
+        return self._cached(command, chosen=self._chosen is not None)
+
+    def in_transaction(self, command: Command, args: Args) -> Command:
+        """Return the row for a request of a transaction. CLIENT CACHING before MULTI concerns all of them."""
+        if command.name == "CLIENT|CACHING":
+            self._is_transaction_chosen |= args[2].upper() == (b"YES" if self.mode.opt_in else b"NO")
+            return command
+        return self._cached(command, chosen=self._is_transaction_chosen)
+
+    @property
+    def flags(self) -> str:
+        return "t" + "R" * self.is_broken + "B" * self.mode.broadcast
+
+    @property
+    def fields(self) -> dict[str, int]:
+        return {"redir": self.mode.redirect}
+
+    def on_leave(self, client: Client) -> None:
+        self.tracking.remove(self)
+
+    def _cached(self, command: Command, *, chosen: bool) -> Command:
+        mode = self.mode
+        if (mode.opt_in and not chosen) or (mode.opt_out and chosen):
+            return command
+        if command.route is not READ and not command.runs_lua:
+            return command
+        cached = self._commands.get(command.name)
+        if cached is None:
+            cached = self._commands[command.name] = CachedRead(command, self)
+        return cached
+
+    def of_exec(self, command: Command, commands: Iterable[tuple[Command, Args]]) -> Command:
+        """Return the row for the EXEC of a transaction with a script. Its keys are those of plain reads."""
+        keys = keys_read((command, args) for command, args in commands if not command.runs_lua)
+        cached = CachedRead(command, self)
+        cached.find_keys = lambda args: keys
+        return cached
+
+    def distrust(self, keys: Sequence[bytes]) -> None:
+        """Invalidate keys behind the current reply, because they may have changed since it was computed."""
+        prefixes = self.mode.prefixes
+        wanted = [key for key in dict.fromkeys(keys) if not prefixes or key.startswith(prefixes)]
+        if wanted:
+            self.invalidate(wanted, after_reply=True)
+
+    def invalidate(self, keys: list[bytes] | None, *, after_reply: bool = False) -> None:
+        """Send an invalidation of these keys; None for all keys."""
+        receiver, redirect = self.client, self.mode.redirect
+        if redirect:
+            other = receiver.clients.by_id.get(redirect)
+            if other is None or other.closing:
+                self.is_broken = True
+                if receiver.proto == 3:
+                    broken = Push([b"tracking-redir-broken", redirect])
+                    receiver.push(encode(broken, 3), after_reply=after_reply)
+                return
+            receiver = other
+        if receiver.proto == 3:
+            message = Push([b"invalidate", keys])
+        elif redirect and receiver.state(Subscriptions) is not None:
+            message = Push([b"message", CHANNEL, keys])
+        else:
+            return  # RESP2 has no messages between replies
+        receiver.push(encode(message, receiver.proto), after_reply=after_reply)
+
+
+def keys_read(commands: Iterable[tuple[Command, Args]]) -> list[bytes]:
+    """Return the keys of all requests whose replies may be cached."""
+    return [key for command, args in commands if type(command) is CachedRead for key in command.keys_in(args)]

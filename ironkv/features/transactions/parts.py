@@ -1,0 +1,78 @@
+"""Parts of a transaction that change nothing. They are not logged, and the client's node answers them."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ironkv.commands.costs.meter import ReadMeter
+from ironkv.commands.reply_future import ReplyFuture, WouldBlock
+from ironkv.commands.scripting.redis_call import Context
+from ironkv.commands.table import Args, Command
+from ironkv.commands.transactions import Unlogged
+from ironkv.errors import CommandError
+from ironkv.keyspace.keyspace import Database
+from ironkv.resp.replies import NULL_ARRAY, Reply
+from ironkv.server.client import Client
+from ironkv.server.server import Server
+
+NOT_INSIDE: Final = "ERR Command not allowed inside a transaction"
+
+
+class Refusal(Unlogged):
+    """Command that does not run."""
+
+    __slots__ = ("_error",)
+
+    def __init__(self, error: CommandError) -> None:
+        self._error = error
+
+    def answer(self, db: Database, now_ms: int, context: Context | None = None) -> Reply:
+        return self._error
+
+
+class LocalCommand(Unlogged):
+    """Command that does not need the state, such as PING or CONFIG SET."""
+
+    __slots__ = ("_args", "_client", "_command", "_reply", "_server")
+
+    def __init__(self, server: Server, client: Client, command: Command, args: Args) -> None:
+        self._server, self._client, self._command, self._args = server, client, command, args
+        self._reply: tuple[Reply] | None = None
+        """Its reply. It must not run twice when a read makes the transaction begin again."""
+        if command.name == "SSUBSCRIBE":  # Redis allows SUBSCRIBE here, but not SSUBSCRIBE
+            self._reply = (CommandError("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client"),)
+
+    def answer(self, db: Database, now_ms: int, context: Context | None = None) -> Reply:
+        if self._reply is None:
+            self._client.in_exec = True
+            reply = self._server.loop.call(self._client, self._command, self._args)
+            self._client.in_exec = False
+            self._reply = (CommandError(NOT_INSIDE) if isinstance(reply, ReplyFuture) else reply,)
+        return self._reply[0]
+
+
+class Read(Unlogged):
+    """Read. `meter` adds up the work of all reads of its transaction."""
+
+    __slots__ = ("_client", "_meter", "_server", "args", "command")
+
+    needs_state = True
+
+    def __init__(
+        self, server: Server, client: Client, command: Command, args: Args, meter: ReadMeter
+    ) -> None:
+        self._server, self._client, self._meter = server, client, meter
+        self.command, self.args = command, args
+
+    def answer(self, db: Database, now_ms: int, context: Context | None = None) -> Reply:
+        command = self.command
+        try:
+            if command.cost is not None:
+                self._meter.add(self, command, db, self.args)
+            if command.runs_lua:
+                return command.handler(db, self.args, now_ms, context)
+            return self._server.reads.execute(self._client, command, db, self.args, now_ms)
+        except CommandError as error:
+            return error.with_traceback(None)
+        except WouldBlock:
+            return NULL_ARRAY

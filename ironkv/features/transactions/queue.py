@@ -1,0 +1,50 @@
+"""Queue of a transaction: the state of a client between MULTI and EXEC."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ironkv.commands.table import Args, Command, Route
+from ironkv.server.client import Client
+from ironkv.server.states import Gate, Step, Verdict
+
+COMMAND_BYTES: Final = 200
+ARGUMENT_BYTES: Final = 50
+"""Memory in bytes per queued command and per argument, beside their contents."""
+
+
+class TransactionQueue(Gate):
+    """Commands of a transaction. As a gate, it passes requests to `enqueue` instead of their own step."""
+
+    __slots__ = ("_enqueue", "bytes", "commands", "flawed", "has_script", "routes")
+
+    def __init__(self, enqueue: Step) -> None:
+        self._enqueue = enqueue
+        self.commands: list[tuple[Command, Args]] = []
+        self.bytes = 0
+        self.routes: set[Route] = set()
+        self.has_script = False
+        """Whether a part of it runs only once, on the leader."""
+        self.flawed = False
+        """Whether a request was refused, so that EXEC must refuse the transaction."""
+
+    def admit(self, client: Client, command: Command, args: Args) -> Verdict:
+        return command if command.not_queued else self._enqueue
+
+    def add(self, command: Command, args: Args) -> None:
+        self.commands.append((command, args))
+        self.bytes += COMMAND_BYTES + ARGUMENT_BYTES * len(args) + sum(map(len, args))
+        self.routes.add(command.route)
+        self.has_script |= command.runs_lua or command.runs_on_leader
+
+    @property
+    def flags(self) -> str:
+        return "x"
+
+    @property
+    def fields(self) -> dict[str, int]:
+        return {"multi": len(self.commands), "multi-mem": self.bytes}
+
+    @property
+    def memory(self) -> int:
+        return self.bytes

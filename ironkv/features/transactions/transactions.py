@@ -1,0 +1,329 @@
+"""Transactions: queues the requests after MULTI, and logs them as one item at EXEC.
+
+Reads and commands of this node are answered when the item is applied, on the node that has the client. A
+transaction without writes is not logged at all; it is a single read. `docs/decisions/` explains why WATCH is
+exact.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+from functools import partial
+from time import perf_counter_ns
+from typing import Final
+
+from ironkv.commands.arguments import database_index
+from ironkv.commands.costs.meter import ReadMeter, TooCostly
+from ironkv.commands.scripting.eval import asks_to_debug
+from ironkv.commands.table import LOCAL, READ, TABLE, WRITE, Args, Command, find
+from ironkv.commands.transactions import ABORTED, EXEC, Part, aborted, apply_part, execute
+from ironkv.errors import OUT_OF_MEMORY, CommandError, ReplyError
+from ironkv.features.acl.authorization import Authorizer, Guard
+from ironkv.features.scripts.scripts import Scripts
+from ironkv.features.tracking.tracked_client import TrackedClient
+from ironkv.features.transactions.parts import NOT_INSIDE, LocalCommand, Read, Refusal
+from ironkv.features.transactions.queue import TransactionQueue
+from ironkv.features.transactions.watched_keys import Watch, WatchedKeys, Watching
+from ironkv.keyspace.keyspace import ExpiryNotLogged
+from ironkv.replication.batch import Decision, ReplyReceiver
+from ironkv.replication.events import Event
+from ironkv.replication.item_keys import may_touch
+from ironkv.replication.items import Transaction
+from ironkv.resp.replies import NULL_ARRAY, OK, Reply, Status
+from ironkv.server.client import Client
+from ironkv.server.feature import Feature, serves
+from ironkv.server.server import Server
+from ironkv.server.writes import FutureReceiver
+
+QUEUED: Final = Status(b"QUEUED")
+
+
+class Transactions(Feature):
+    """Transactions of all clients."""
+
+    def __init__(self, server: Server, authorizer: Authorizer, scripts: Scripts) -> None:
+        super().__init__(server)
+        self._authorizer = authorizer
+        self._scripts = scripts
+        self._admission = server.admission
+        self._watches = WatchedKeys(self.group)
+        self._exec_command = TABLE[EXEC]
+        self.elsewhere: Callable[[Client, TransactionQueue], bool] | None = None
+        """Returns whether it has taken a transaction for another node. None if this node does not forward."""
+        self.unwatched: Event[[Client]] = Event()
+        """A client no longer watches any key."""
+        self.route(self._exec, lambda command: command.name == "EXEC")
+        self.route(self._run_watch, lambda command: command.name == "WATCH")
+        server.clients.refused.subscribe(self._on_refusal)
+
+    # -- between MULTI and EXEC
+
+    @serves("MULTI")
+    def multi(self, client: Client, args: Args) -> Reply:
+        if client.state(TransactionQueue) is not None:
+            raise CommandError("ERR MULTI calls can not be nested")
+        client.enter(TransactionQueue(self._enqueue))
+        return OK
+
+    @serves("DISCARD")
+    def discard_command(self, client: Client, args: Args) -> Reply:
+        if client.state(TransactionQueue) is None:
+            raise CommandError("ERR DISCARD without MULTI")
+        self.discard(client)
+        return OK
+
+    def discard(self, client: Client) -> None:
+        """Drop the queued commands and the watched keys."""
+        client.leave(TransactionQueue)
+        self.unwatch(client)
+
+    def _enqueue(self, client: Client, command: Command, args: Args) -> bool:
+        """Queue a request. This is a `Step`."""
+        queue = client.state(TransactionQueue)
+        assert queue is not None
+        if (tracked := client.state(TrackedClient)) is not None:
+            command = tracked.in_transaction(command, args)
+        if (refusal := self._add(queue, command, args)) is None:
+            client.reply(QUEUED)
+        else:
+            client.refuse(command, args, refusal)
+        return True
+
+    def _add(self, queue: TransactionQueue, command: Command, args: Args) -> ReplyError | None:
+        """Add a request to the queue, or return why it cannot be added."""
+        if "no_multi" in command.flags or asks_to_debug(args):  # at EXEC it would be too late for its scripts
+            return CommandError(NOT_INSIDE)
+        if command.route is WRITE:
+            if not self.group.leading and self.elsewhere is None:
+                return self.group.redirects.not_leader(command.slot_of(args))
+            if self._admission.no_room is not None:
+                no_room = self._admission.refusal_for_room(command)
+                if no_room is not None and (self.group.leading or no_room is OUT_OF_MEMORY):
+                    return no_room  # else the leader's disk counts
+        queue.add(command, args)
+        if queue.bytes > self.settings.limits.client_query_buffer_limit:
+            queue.commands.clear()
+            return CommandError("ERR the transaction is larger than client-query-buffer-limit")
+        return None
+
+    def _on_refusal(self, client: Client, command: Command | None, args: Args, error: ReplyError) -> None:
+        if args[0].upper() == EXEC:
+            self.discard(client)
+        elif (queue := client.state(TransactionQueue)) is not None:
+            queue.flawed = True
+
+    def load(self, client: Client, requests: list[Args]) -> None:
+        """Queue the commands of a transaction that another node has queued, checked and forwarded."""
+        queue = client.enter(TransactionQueue(self._enqueue))
+        for args in requests:
+            try:
+                queue.flawed |= self._add(queue, find(args), args) is not None
+            except CommandError:  # the other node runs a newer version
+                queue.flawed = True
+
+    # -- EXEC
+
+    def _exec(self, client: Client, command: Command, args: Args) -> bool:
+        """Run EXEC. This is a `Step`."""
+        queue, leading = client.state(TransactionQueue), self.group.leading
+        if queue is None:
+            command.usage.failed += 1
+            self.server.command_stats.took(client, command, args, 0)
+            client.reply(CommandError("ERR EXEC without MULTI"))
+            return True
+        if queue.flawed:
+            return self._abort(client, CommandError(f"{ABORTED} previous errors."))
+        if client.pending and (not leading or _concerns_session(queue) or self._admission.must_wait(client)):
+            return False
+        if self.elsewhere is not None and self.elsewhere(client, queue):
+            return True
+        if self._admission.no_room is not None:
+            for each, _ in queue.commands:
+                if (no_room := self._admission.refusal_for_room(each)) is not None:
+                    return self._abort(client, no_room)
+        if WRITE not in queue.routes and not (queue.has_script and leading):
+            return self._read(client, queue)
+        if not leading:
+            return self._abort(client, self.group.redirects.not_leader())
+        self._submit(client, queue)
+        return True
+
+    def _abort(self, client: Client, reason: ReplyError) -> bool:
+        self.discard(client)
+        client.reply(aborted(reason))
+        return True
+
+    def _parts(self, client: Client, queue: TransactionQueue) -> list[Part]:
+        """End the queueing, and return the parts that EXEC runs."""
+        client.leave(TransactionQueue)
+        server, is_guarded = self.server, client.state(Guard) is not None
+        parts: list[Part] = []
+        meter = ReadMeter(self._admission.limits)
+        for command, args in queue.commands:
+            error = self._authorizer.refusal_at_exec(client, command, args) if is_guarded else None
+            if error is None and command.route is WRITE and command.is_checked:
+                error = self._admission.complaint(command, args)
+            if error is not None:
+                parts.append(Refusal(error))
+            elif command.route is WRITE:
+                client.written_name, args[0] = args[0], command.wire_name
+                parts.append(args)
+            elif command.route is READ:
+                parts.append(Read(server, client, command, args, meter))
+            else:
+                parts.append(LocalCommand(server, client, command, args))
+                if command.name == "SELECT" and not self.settings.redirects:
+                    with contextlib.suppress(CommandError):
+                        parts.append(database_index(args[1]))
+        return parts
+
+    def _submit(self, client: Client, queue: TransactionQueue) -> None:
+        """Log a transaction, unless a watched key has changed."""
+        group, index = self.group, client.db_index
+        item = Transaction(self._parts(client, queue))
+        cost = None if queue.has_script else self._admission.estimate(_commands(item.parts, index))
+        if isinstance(cost, TooCostly):
+            self._abort(client, cost)
+            return
+        decision: Decision | None = None
+        watched: set[bytes] = set()
+        if (watching := client.state(Watching)) is not None:
+            watch = watching.hand_over(client)
+            watched, decision = {name for _, name in watch.keys}, partial(self._decide, watch, item)
+            if not may_touch(group.proposals.unresolved(), watched):
+                if (refusal := decision()) is not None:
+                    client.reply(refusal)
+                    return
+                decision = None
+        owner: ReplyReceiver = client
+        if _concerns_session(queue):
+            owner = receiver = FutureReceiver(client)
+            changes_users = any(command.changes_users for command, _ in queue.commands)
+            client.wait_for(
+                self.server.barriers.everywhere(receiver.future) if changes_users else receiver.future
+            )
+        if cost is None:
+            run = self._scripts.on_draft(client, self._command_for(client, queue), item)
+            run.spared, run.is_script = watched, queue.has_script
+            group.submit_item(owner, run, index, decision)
+            if not queue.has_script:
+                self._admission.charge_trial(owner)
+        else:
+            group.submit_item(owner, item, index, decision)
+            self._admission.charge(owner, cost, may_close=False)
+            if group.events.submitted.callbacks:
+                group.events.submitted(item.commands(), index)
+        group.proposals.count_bytes(owner, queue.bytes)
+        if cost is not None:
+            self._admission.close_if_full()
+
+    def _decide(self, watch: Watch, item: Transaction) -> Reply:
+        """End a watch, and return the reply of EXEC if a watched key has changed. This is a `Decision`."""
+        item.expires_at_ms = self._watches.expires_at_ms(watch)
+        self._watches.forget(watch)
+        return NULL_ARRAY if watch.dirty else None
+
+    def _command_for(self, client: Client, queue: TransactionQueue) -> Command:
+        """Return the row of EXEC for a transaction that runs as a script does."""
+        tracked = client.state(TrackedClient) if queue.has_script else None
+        return self._exec_command if tracked is None else tracked.of_exec(self._exec_command, queue.commands)
+
+    # -- a transaction without writes
+
+    def _read(self, client: Client, queue: TransactionQueue) -> bool:
+        """Run a transaction as a single read. Return False if it must wait."""
+        reads, index, watching = self.server.reads, client.db_index, client.state(Watching)
+        costly = [(command, args) for command, args in queue.commands if command.cost is not None]
+        work = sum(self._admission.work_of_deferred(command, args, index) for command, args in costly)
+        if client.pending:  # changes of watched keys are known only after they are applied
+            if watching is not None or queue.has_script or not reads.may_defer(client, work):
+                return False
+        else:
+            if (READ in queue.routes or watching is not None) and not self._may_read(client, watching):
+                return False
+            if (work or queue.has_script) and reads.waits_for_budget(client):
+                return False
+        if watching is not None and self._is_void(watching.watch):
+            self.discard(client)
+            client.reply(NULL_ARRAY)
+            return True
+        parts = self._parts(client, queue)
+        self.unwatch(client)
+        answer = partial(self._execute, client, parts, index)
+        if queue.has_script:
+            self._scripts.read(client, self._command_for(client, queue), Transaction(parts))
+        elif client.pending:
+            reads.defer(client, [EXEC], answer, work)
+        else:
+            reads.budget.spend(work)
+            try:
+                client.answer(answer())
+            except ExpiryNotLogged:
+                reads.defer_with_tick(client, [EXEC], answer)
+        return True
+
+    def _may_read(self, client: Client, watching: Watching | None) -> bool:
+        """Return whether the state is current for a transaction. If not, suspend its client."""
+        reads = self.server.reads
+        is_current = reads.is_current_for(client) if watching is None else reads.is_exact_for(client)
+        return is_current and not reads.waits_for_tick(client)
+
+    def _execute(self, client: Client, parts: list[Part], index: int) -> Reply:
+        keyspace, began = self.keyspace, perf_counter_ns()
+        reply = execute(keyspace.database(index), keyspace.now_ms, 0, parts, apply_part)
+        self._exec_command.usage.took(perf_counter_ns() - began)
+        return reply
+
+    def _is_void(self, watch: Watch) -> bool:
+        return watch.dirty or 0 < self._watches.expires_at_ms(watch) <= self.keyspace.now_ms
+
+    # -- WATCH
+
+    def _run_watch(self, client: Client, command: Command, args: Args) -> bool:
+        """Run WATCH once the state is current. This is a `Step`."""
+        if client.pending:
+            return False
+        is_valid = self.group.leading and client.state(TransactionQueue) is None
+        if is_valid and not self.server.reads.is_exact_for(client):
+            return False
+        return self.server.loop.run_local(client, command, args)
+
+    @serves("WATCH")
+    def watch(self, client: Client, args: Args) -> Reply:
+        """WATCH key [key ...]. A follower refuses it, because only the leader sees every change."""
+        if client.state(TransactionQueue) is not None:
+            raise CommandError("ERR WATCH inside MULTI is not allowed")
+        if not self.group.leading:
+            raise self.group.redirects.not_leader(TABLE[b"WATCH"].slot_of(args))
+        watch = (client.state(Watching) or client.enter(Watching(self._watches))).watch
+        if not watch.dirty:
+            self._watches.add(watch, self.keyspace.database(client.db_index), args[1:], self.keyspace.now_ms)
+        return OK
+
+    @serves("UNWATCH")
+    def unwatch_command(self, client: Client, args: Args) -> Reply:
+        self.unwatch(client)
+        return OK
+
+    def unwatch(self, client: Client) -> None:
+        client.leave(Watching)
+        self.unwatched(client)
+
+
+def _concerns_session(queue: TransactionQueue) -> bool:
+    """Return whether a transaction may change how later requests are handled, so that these must wait."""
+    return LOCAL in queue.routes or any(command.changes_users for command, _ in queue.commands)
+
+
+def _commands(parts: list[Part], index: int) -> list[tuple[Command, Args, int]]:
+    """Return the writes and the reads of a transaction that begins in database `index`."""
+    commands = []
+    for part in parts:
+        if isinstance(part, list):
+            commands.append((find(part), part, index))
+        elif isinstance(part, Read):
+            commands.append((part.command, part.args, index))
+        elif isinstance(part, int):
+            index = part
+    return commands

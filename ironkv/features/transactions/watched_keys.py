@@ -1,0 +1,128 @@
+"""WATCH: records watched keys and whether they have changed. Only the leader can know this."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from ironkv.commands.table import Key
+from ironkv.keyspace.events import UNTOUCHED
+from ironkv.keyspace.field_expiry import NEVER, ExpiringHash
+from ironkv.keyspace.keyspace import Database
+from ironkv.keyspace.slots import slot_of
+from ironkv.replication.group import Group
+from ironkv.server.client import Client
+from ironkv.server.states import State
+
+
+class Watch:
+    """Watched keys of one client, until its EXEC."""
+
+    __slots__ = ("dirty", "fields_expire_at_ms", "keys")
+
+    def __init__(self) -> None:
+        self.keys: dict[Key, bool] = {}
+        """Key -> True if it had expired before WATCH. Its removal is not a change then."""
+        self.fields_expire_at_ms = NEVER
+        """Earliest deadline of a field that was alive at WATCH. Its event comes only with a later purge."""
+        self.dirty = False
+        """True if a key has changed, or may have. EXEC must not run the transaction."""
+
+
+class WatchedKeys:
+    """Watches of all clients on this node."""
+
+    def __init__(self, group: Group) -> None:
+        self._keyspace = group.keyspace
+        self._listeners = group.listeners
+        self._by_key: dict[Key, list[Watch]] = {}
+        group.events.stepped_down.subscribe(self._invalidate_all)
+        group.events.database_replacing.subscribe(self._on_replacing)
+
+    def add(self, watch: Watch, database: Database, keys: Iterable[bytes], now_ms: int) -> None:
+        """Watch more keys of a database. `now_ms` is the time of the client's read."""
+        for name in keys:
+            key = database.index, name
+            if key not in watch.keys:
+                deadline = self._deadline(key)
+                watch.keys[key] = deadline is not None and deadline <= now_ms
+                self._by_key.setdefault(key, []).append(watch)
+                value = database.values[slot_of(name)].get(name)
+                if type(value) is ExpiringHash and not watch.keys[key]:
+                    next_ms = value.deadlines.next_ms(now_ms)
+                    watch.fields_expire_at_ms = min(watch.fields_expire_at_ms, next_ms)
+        self._listeners.add(self._on_event)
+
+    def forget(self, watch: Watch) -> None:
+        for key in watch.keys:
+            watching = self._by_key.get(key, [])
+            if watch in watching:
+                watching.remove(watch)
+                if not watching:
+                    del self._by_key[key]
+        if not self._by_key:
+            self._listeners.remove(self._on_event)
+
+    def _invalidate_all(self) -> None:
+        """Mark all watches as changed: a node that no longer leads may miss changes."""
+        for watching in self._by_key.values():
+            for watch in watching:
+                watch.dirty = True
+        self._by_key.clear()
+        self._listeners.remove(self._on_event)
+
+    def expires_at_ms(self, watch: Watch) -> int:
+        """Return the earliest expiry time of the keys and fields that were alive at WATCH; 0 for never."""
+        deadlines = [self._deadline(key) for key, was_dead in watch.keys.items() if not was_dead]
+        if watch.fields_expire_at_ms != NEVER:
+            deadlines.append(watch.fields_expire_at_ms)
+        return min((deadline for deadline in deadlines if deadline is not None), default=0)
+
+    def _deadline(self, key: Key) -> int | None:
+        index, name = key
+        deadlines = self._keyspace.database(index).deadlines[slot_of(name)]
+        return deadlines.get(name) if deadlines else None
+
+    # -- changes of keys
+
+    def _on_event(self, database: Database, event: bytes, name: bytes) -> None:
+        key = database.index, name
+        for watch in self._by_key.get(key, ()):
+            if event == b"expired" and watch.keys[key]:
+                watch.keys[key] = False
+            elif event not in UNTOUCHED:
+                watch.dirty = True
+
+    def _on_replacing(self, database: Database, other: Database | None) -> None:
+        """Mark the changed watches before a database is replaced by `other` or emptied."""
+        for key, watching in self._by_key.items():
+            index, name = key
+            if index != database.index:
+                continue
+            is_here = name in database.values[slot_of(name)]
+            comes = other is not None and name in other.values[slot_of(name)]
+            for watch in watching:
+                if watch.keys[key] and not comes:
+                    watch.keys[key] = False
+                elif is_here or comes:
+                    watch.dirty = True
+
+
+class Watching(State):
+    """State of a client between WATCH and EXEC."""
+
+    def __init__(self, watches: WatchedKeys) -> None:
+        self._watches = watches
+        self.watch = Watch()
+
+    @property
+    def flags(self) -> str:
+        return "d" * self.watch.dirty
+
+    def hand_over(self, client: Client) -> Watch:
+        """End the state, but not the watch. The caller must pass it to `WatchedKeys.forget`."""
+        watch, self.watch = self.watch, Watch()
+        client.leave(Watching)
+        return watch
+
+    def on_leave(self, client: Client) -> None:
+        self._watches.forget(self.watch)

@@ -1,0 +1,116 @@
+"""WAIT and WAITAOF: clients that wait until enough nodes have an entry on disk.
+
+https://redis.io/docs/latest/commands/wait/
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from ironkv.commands.arguments import integer
+from ironkv.commands.reply_future import ReplyFuture
+from ironkv.commands.table import Args
+from ironkv.errors import CommandError
+from ironkv.replication.driver import Driver
+from ironkv.resp.replies import Reply
+from ironkv.server.client import Client
+from ironkv.server.feature import Feature, serves
+from ironkv.server.server import Server
+
+
+class Wait(NamedTuple):
+    """Wait of one client for the entry with index `entry`."""
+
+    entry: int
+    local: int
+    """1 if this node itself must have the entry on disk, else 0."""
+    replicas: int
+    """Number of followers that must have the entry on disk."""
+    aof: bool
+    """Whether the command is WAITAOF, which returns both numbers."""
+    future: ReplyFuture
+
+    def holding(self, driver: Driver) -> tuple[int, int]:
+        """Return (1 if this node has the entry on disk else 0, number of followers that have it on disk)."""
+        followers = sum(follower.match >= self.entry for follower in driver.core.followers.values())
+        return int(driver.core.durable_index >= self.entry), followers
+
+    def is_over(self, driver: Driver) -> bool:
+        local, replicas = self.holding(driver)
+        return local >= self.local and replicas >= self.replicas
+
+    def reply(self, driver: Driver) -> Reply:
+        local, replicas = self.holding(driver)
+        return [local, replicas] if self.aof else replicas
+
+
+class Waits(Feature):
+    """Waits of this node's clients."""
+
+    def __init__(self, server: Server) -> None:
+        super().__init__(server)
+        self.waits: list[Wait] = []
+        """Waits without a reply."""
+        self.group.events.role_changed.subscribe(self._check)
+
+    @serves("WAIT")
+    def wait(self, client: Client, args: Args) -> Reply:
+        """Return the number of followers that have this client's writes on disk: WAIT numreplicas timeout.
+
+        The reply to a write already means that a majority has it. WAIT reports on the other nodes.
+        """
+        return self._begin(client, 0, integer(args[1]), _timeout_ms(args[2]), aof=False)
+
+    @serves("WAITAOF")
+    def waitaof(self, client: Client, args: Args) -> Reply:
+        """Wait until nodes have this client's writes on disk: WAITAOF numlocal numreplicas timeout.
+
+        The reply is [1 if this node has them, number of followers that have them]. A leader's own disk may be
+        the last to store what a majority already has.
+        """
+        local = integer(args[1])
+        if not 0 <= local <= 1:
+            raise CommandError("ERR value is out of range, must be between 0 and 1")
+        replicas = integer(args[2])
+        if replicas < 0:
+            raise CommandError("ERR value is out of range, must be positive")
+        return self._begin(client, local, replicas, _timeout_ms(args[3]), aof=True)
+
+    def _begin(self, client: Client, local: int, replicas: int, timeout_ms: int, *, aof: bool) -> Reply:
+        """Return the reply, or a future for it if too few nodes have the entry yet. 0 is no timeout."""
+        if not self.group.leading:
+            raise self.group.redirects.not_leader()
+        driver, future = self.group.driver, ReplyFuture(on_cancel=self._drop_finished)
+        wait = Wait(client.batch.index if client.batch else 0, local, replicas, aof, future)
+        if client.in_exec or wait.is_over(driver):  # a transaction cannot wait, and gets the present numbers
+            return wait.reply(driver)
+        future.interrupt = lambda reply: future.resolve(
+            reply if isinstance(reply, CommandError) else wait.reply(driver)
+        )
+        self.waits.append(wait)
+        self.group.events.raft_messages.subscribe(self._check)
+        if timeout_ms:
+            self.group.scheduler.call_later(timeout_ms / 1000, lambda: future.resolve(wait.reply(driver)))
+        return future
+
+    def _check(self) -> None:
+        """Reply to each wait that is over, or to all if this node does not lead."""
+        for wait in self.waits:
+            if not self.group.leading or wait.is_over(self.group.driver):
+                wait.future.resolve(wait.reply(self.group.driver))
+        self._drop_finished()
+
+    def _drop_finished(self) -> None:
+        self.waits = [wait for wait in self.waits if not wait.future.done]
+        if not self.waits:
+            self.group.events.raft_messages.unsubscribe(self._check)
+
+
+def _timeout_ms(text: bytes) -> int:
+    try:
+        timeout_ms = integer(text)
+    except CommandError:
+        raise CommandError("ERR timeout is not an integer or out of range") from None
+    if timeout_ms < 0:
+        raise CommandError("ERR timeout is negative")
+    return timeout_ms

@@ -1,0 +1,113 @@
+"""The features of a node, and the order of their gates."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from ironkv.features.acl.authorization import Authorizer, Guard
+from ironkv.features.acl.commands import AclCommands
+from ironkv.features.acl.protected_mode import ProtectedMode
+from ironkv.features.admin.client_list import ClientList
+from ironkv.features.admin.config import ConfigCommands
+from ironkv.features.admin.connection import ConnectionCommands
+from ironkv.features.admin.debug import Debug
+from ironkv.features.admin.info import Info
+from ironkv.features.admin.latency import LatencyMonitor
+from ironkv.features.admin.no_touch import NoTouch
+from ironkv.features.admin.shutdown import Shutdown
+from ironkv.features.admin.slowlog import CommandLogs
+from ironkv.features.admin.snapshots import Snapshots
+from ironkv.features.admin.sync import Sync
+from ironkv.features.announcements import Announcements
+from ironkv.features.blocking.blocking import Blocking
+from ironkv.features.cluster.cluster import ClusterCommands
+from ironkv.features.cluster.raft import RaftCommands
+from ironkv.features.cluster.roles import Roles
+from ironkv.features.cluster.sentinel import Sentinel
+from ironkv.features.forwarding.follower import Forwarding
+from ironkv.features.forwarding.leader import ForwardedSessions
+from ironkv.features.hot_keys import HotKeys
+from ironkv.features.limits.client_memory import ClientMemory
+from ironkv.features.limits.rate_limits import RateLimits
+from ironkv.features.limits.timeouts import Timeouts
+from ironkv.features.memory.memory import Memory
+from ironkv.features.migration.importer import RedisImporter
+from ironkv.features.monitor import Monitors
+from ironkv.features.notifications import Notifications
+from ironkv.features.pause import AllPaused, Pause, Transferring, WritesPaused
+from ironkv.features.pubsub import PubSub, Subscriptions
+from ironkv.features.scripts.busy import BusyScript
+from ironkv.features.scripts.crash_reports import CrashReports
+from ironkv.features.scripts.script_activity import ScriptActivity
+from ironkv.features.scripts.scripts import Scripts, WantsDebugger
+from ironkv.features.tracking.tracked_client import TrackedClient
+from ironkv.features.tracking.tracking import Tracking
+from ironkv.features.transactions.queue import TransactionQueue
+from ironkv.features.transactions.transactions import Transactions
+from ironkv.features.wait import Waits
+from ironkv.replication.comparison import ReplicaComparison
+from ironkv.replication.feature_level import FeatureLevel
+from ironkv.server.loading import Loading
+from ironkv.server.server import Server
+
+GATES: Final = (
+    Guard,  # NOAUTH, NOPERM
+    WantsDebugger,  # no scripts after SCRIPT DEBUG
+    Subscriptions,  # RESP2: only the commands of subscribers
+    Loading,  # LOADING
+    BusyScript,  # waits, then BUSY
+    AllPaused,  # waits
+    TransactionQueue,  # QUEUED
+    WritesPaused,  # waits
+    Transferring,  # waits
+    TrackedClient,  # records the keys of reads
+    NoTouch,  # hides reads from eviction
+)
+"""Every check between a valid request and its step, in the order of Redis's `processCommand`."""
+
+
+class Features:
+    """All features. Each comes after those that it uses. Fields of INFO appear in this order."""
+
+    def __init__(self, server: Server, activity: ScriptActivity, stop: Callable[[], None]) -> None:
+        """Build the features. `stop` makes the node stop in good order."""
+        self.feature_level = FeatureLevel(server.group)
+        self.comparison = ReplicaComparison(server.group)
+        self.info = Info(server)
+        self.memory = Memory(server)
+        self.rate_limits = RateLimits(server)
+        self.timeouts = Timeouts(server)
+        self.client_memory = ClientMemory(server)
+        self.hot_keys = HotKeys(server)
+        self.monitors = Monitors(server)
+        self.pause = Pause(server)
+        self.pubsub = pubsub = PubSub(server)
+        self.notifications = Notifications(server, pubsub)
+        self.announcements = Announcements(server, pubsub)
+        self.tracking = Tracking(server)
+        self.authorizer = authorizer = Authorizer(server)
+        self.acl = AclCommands(server, authorizer.accounts)
+        self.protected_mode = ProtectedMode(server, authorizer)
+        self.scripts = scripts = Scripts(server, activity, authorizer, pubsub, self.monitors)
+        self.crash_reports = CrashReports(server, activity)
+        self.transactions = transactions = Transactions(server, authorizer, scripts)
+        self.blocking = Blocking(server, authorizer)
+        self.waits = Waits(server)
+        self.migration = RedisImporter(server, scripts, pubsub)
+        self.connection = ConnectionCommands(server, authorizer)
+        self.client_list = ClientList(server, authorizer.accounts)
+        self.config = ConfigCommands(server, authorizer.accounts)
+        self.command_logs = CommandLogs(server)
+        self.latency = LatencyMonitor(server)
+        self.debug = Debug(server)
+        self.snapshots = Snapshots(server, self.comparison)
+        self.sync = Sync(server)
+        self.shutdown = Shutdown(server, scripts, stop)
+        self.roles = Roles(server)
+        self.cluster = ClusterCommands(server)
+        self.raft = RaftCommands(server)
+        self.sentinel = Sentinel(server)
+        # Forwarding comes last, because it wraps the steps of commands that only the leader can answer.
+        self.forwarding = Forwarding(server, authorizer, transactions) if server.settings.forwards else None
+        self.forwarded = ForwardedSessions(server, authorizer, transactions, self.forwarding)

@@ -1,0 +1,167 @@
+"""Channel: carries forwarded requests, their replies and the other `messages` on the links between nodes.
+
+All messages of a loop turn to one node share a frame. Large messages are cut into pieces, so that Raft's
+messages can go in between. What a link cannot take waits here. Its size is limited: it is at most the
+clients' requests, and the replies that sessions may send ahead of their clients.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from itertools import count
+from typing import Any, Final, Protocol
+
+from ironkv.message_pack import UnpackError, pack, unpack
+from ironkv.peers import wire
+from ironkv.replication.messages import Message
+
+FRAME_BYTES: Final = 256 << 10
+"""Bytes at which a frame is closed. A larger message is cut into pieces of this size."""
+
+
+class Transport(Protocol):
+    """What the channel needs of the connections between nodes."""
+
+    feature_levels: dict[str, int]
+    """Highest feature level that each peer supports."""
+
+    def forward(self, peer: str, frame: bytes) -> bool:
+        """Send a frame. False if the peer is not connected, or if much waits to be sent to it."""
+
+
+class Channel:
+    """Messages that wait for each node, and incomplete ones that came from it."""
+
+    def __init__(self, transport: Transport, wake: Callable[[], None]) -> None:
+        self._transport = transport
+        self._wake = wake
+        self._handlers: dict[int, Callable[[str, Message], None]] = {}
+        self.outgoing: dict[str, deque[bytes]] = {}
+        """Encoded messages of this loop turn, by node."""
+        self.frames: dict[str, deque[bytes]] = {}
+        """Frames that the links have not taken yet, by node."""
+        self._pieces: dict[str, list[bytes] | None] = {}
+        """Fragments of the current message of each node; None if one of them was dropped."""
+        self._expected: dict[str, tuple[int, ...]] = {}
+        """Position of the fragment that continues the current message of each node."""
+        self._numbers = count()
+
+    def on(self, kinds: Iterable[int], handler: Callable[[str, Message], None]) -> None:
+        """Call `handler` with the sender and each message of these kinds. Others are ignored.
+
+        It raises TypeError, ValueError or IndexError for a malformed message.
+        """
+        self._handlers.update(dict.fromkeys(kinds, handler))
+
+    def send(self, peer: str, message: Message) -> None:
+        """Send a message at the end of this loop turn. All messages to one node stay in order."""
+        outgoing = self.outgoing.get(peer)
+        if outgoing is None:
+            outgoing = self.outgoing[peer] = deque()
+            self._wake()
+        outgoing.append(pack(message))
+
+    def flush(self) -> None:
+        """Send as much as the links take."""
+        while self.outgoing:
+            peer, messages = self.outgoing.popitem()
+            has_positions = self._transport.feature_levels.get(peer, 0) >= wire.POSITION_LEVEL
+            numbers = self._numbers if has_positions else None
+            self.frames.setdefault(peer, deque()).extend(_frames(messages, numbers))
+        for peer, frames in [*self.frames.items()]:
+            while frames and self._transport.forward(peer, frames[0]):
+                frames.popleft()
+            if not frames:
+                del self.frames[peer]
+
+    def arrived(self, peer: str, frame: wire.Forwarded | wire.Fragment, *, is_wanted: bool = True) -> None:
+        """Handle a frame from a peer. Raises WireError.
+
+        A fragment that is not wanted drops its whole message: the rest alone could pass for another one.
+        """
+        if isinstance(frame, wire.Forwarded):
+            messages = frame.messages
+        else:
+            if frame.position:
+                self._check_position(peer, frame)
+            pieces = self._pieces.setdefault(peer, [])
+            if pieces is not None and is_wanted:
+                pieces.append(frame.data)
+            else:
+                pieces = self._pieces[peer] = None
+            if frame.last:
+                self.forget_fragments(peer)
+            if pieces is None or not frame.last:
+                return
+            messages = [_unpacked(b"".join(pieces))]
+        for message in messages:
+            try:
+                if (handler := self._handlers.get(message[0])) is not None:
+                    handler(peer, message)
+            except (TypeError, ValueError, IndexError) as error:
+                raise wire.WireError(f"malformed forwarded message: {error}") from error
+
+    def _check_position(self, peer: str, fragment: wire.Fragment) -> None:
+        """Raise FragmentsLost unless a fragment begins a message, or continues the current one.
+
+        Two nodes have two connections. If one of them breaks, either side drops its part of a message,
+        while the other connection still delivers.
+        """
+        (number, offset), expected = fragment.position, self._expected.get(peer)
+        if fragment.position != expected:
+            self.forget_fragments(peer)
+            if offset:
+                raise wire.FragmentsLost("the beginning of its forwarded message was lost with a connection")
+        self._expected[peer] = number, offset + len(fragment.data)
+
+    def forget_fragments(self, peer: str) -> None:
+        """Drop the incomplete message of a peer."""
+        self._pieces.pop(peer, None)
+        self._expected.pop(peer, None)
+
+    def lost(self, peer: str) -> None:
+        """Drop all messages of a peer after its connection broke."""
+        self.outgoing.pop(peer, None)
+        self.frames.pop(peer, None)
+        self.forget_fragments(peer)
+
+
+def _unpacked(data: bytes) -> Any:
+    try:
+        return unpack(data, max_map_len=0, max_ext_len=0)
+    except (ValueError, UnpackError) as error:
+        raise wire.WireError(f"malformed forwarded message: {error}") from error
+
+
+def _frames(messages: deque[bytes], numbers: Iterator[int] | None) -> list[bytes]:
+    """Return frames that hold these messages, in order. Without `numbers`, fragments have no position."""
+    frames: list[bytes] = []
+    some: list[bytes] = []
+    size = 0
+    for message in messages:
+        if len(message) > FRAME_BYTES:
+            if some:
+                frames.append(wire.forwarded(some))
+                some, size = [], 0
+            frames += _pieces(message, None if numbers is None else next(numbers))
+            continue
+        some.append(message)
+        size += len(message)
+        if size >= FRAME_BYTES:
+            frames.append(wire.forwarded(some))
+            some, size = [], 0
+    if some:
+        frames.append(wire.forwarded(some))
+    return frames
+
+
+def _pieces(message: bytes, number: int | None) -> list[bytes]:
+    return [
+        wire.fragment(
+            low + FRAME_BYTES >= len(message),
+            message[low : low + FRAME_BYTES],
+            () if number is None else (number, low),
+        )
+        for low in range(0, len(message), FRAME_BYTES)
+    ]

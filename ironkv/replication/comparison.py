@@ -1,0 +1,303 @@
+"""Replica comparison: checks that all replicas have the same state at the same entry (docs/decisions/0026).
+
+Every replica hashes its state between the same two entries (`StateMachine.on_check`) and sends the digest:
+
+    member → leader   DIGEST     version, index, digest    the newest one, every few seconds
+    leader → member   DIFFERS    index, digest             a majority of the voters has this other digest
+    member → all      SUSPECT    version, index            an effect of this entry has failed on the member
+    leader → member   CONFIRMED  index, digest             a majority of the voters has the member's digest
+
+A member whose digest differs from that of a majority fetches the state again (`state_refetch`). A leader
+hands over leadership first. Without a majority, no node can know which state is right. Then the log and the
+metrics report the difference, and all nodes continue.
+
+A member on which an effect has failed is *suspect*, and serves no data until its digest is confirmed. The
+other members may not have met the failure. So the leader requests a comparison at once, by an entry of its
+own (`effects.CHECK`). If all voters have answered and no majority agrees, a state that is not suspect wins.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections import Counter
+from typing import Final
+
+from ironkv import __version__
+from ironkv.errors import Fault, NotAvailable
+from ironkv.keyspace import feature_level
+from ironkv.replication.batch import ReplyReceiver
+from ironkv.replication.group import STORAGE_INTERVAL_S, Group
+from ironkv.replication.items import Effects
+from ironkv.snapshots import transfer
+
+log = logging.getLogger(__name__)
+
+REPORT_EVERY_MS: Final = 5_000.0
+SUSPECT_MS: Final = 2_000.0
+"""Time in ms after its last message for which the leader takes a member for suspect."""
+RETRY_MS: Final = 1_000.0
+"""Time in ms after which the leader requests a comparison again, if a reachable member lacks the digest.
+
+It doubles each time, because a new request aborts the hashing of a slow member.
+"""
+VERSION: Final = __version__.encode()
+"""Version sent with a digest. Other versions may encode the same state differently, so they are ignored."""
+
+
+class ReplicaComparison(ReplyReceiver):
+    """This node's part in the comparisons."""
+
+    def __init__(self, group: Group) -> None:
+        super().__init__()
+        self._group = group
+        self._me: str = group.settings.node.id
+        self._reports: dict[str, tuple[int, bytes]] = {}
+        """Newest (index, digest) of this node and, on the leader, of the other members."""
+        self._report_at = 0.0
+        self.differing: tuple[str, ...] = ()
+        """Members that differed in the last comparison. Only the leader has them."""
+        self.equal_index = 0
+        """Index of the newest entry at which the compared replicas were equal. Only the leader updates it."""
+        self.differences = 0
+        """Number of times that this node has found a difference since it started."""
+        self._suspect_index = 0
+        """Value of `StateMachine.suspect_index` for which this node has stopped serving."""
+        self._suspects: dict[str, tuple[int, float]] = {}
+        """Suspect members: the index of their newest failure, and the steady time in ms of their report."""
+        self._requested_at = 0
+        """Applied index at this node's last request for a comparison."""
+        self._retry_at, self._retry_ms = 0.0, RETRY_MS
+        group.persistence.on_hashed = self.hashed
+        group.events.serving_changed.subscribe(self._on_serving_changed)
+        group.events.snapshot_part.subscribe(self.received)
+        group.cron.every(STORAGE_INTERVAL_S, self.check)
+
+    @property
+    def remark(self) -> str:
+        """Message for the operator; empty if there is none."""
+        if self._group.persistence.refetching.active:
+            return "its state differed from that of the other replicas: it is fetching the state again"
+        if index := self._group.machine.suspect_index:
+            return f"an effect of entry {index} has failed: it waits until a majority confirms its state"
+        return f"replicas differ: {', '.join(self.differing)}" if self.differing else ""
+
+    # -- events
+
+    def hashed(self, index: int, digest: bytes) -> None:
+        """Record the digest of this node's state at entry `index`, and compare it."""
+        self._reports[self._me] = index, digest
+        self._report_at = 0.0
+        self._retry_at = self._group.scheduler.steady_ms() + self._retry_ms
+        self.check()
+        self._compare()
+
+    def _on_serving_changed(self) -> None:
+        """Look at the state once the entries that are being applied are complete."""
+        self._group.events.applied.subscribe(self._on_applied)
+
+    def _on_applied(self, size: int) -> None:
+        """Stop serving if an effect has failed since the last call."""
+        group = self._group
+        group.events.applied.unsubscribe(self._on_applied)
+        index = group.machine.suspect_index
+        if index not in (0, self._suspect_index) and not group.persistence.refetching.active:
+            self._suspect_index = index
+            group.stop_serving()
+            group.scheduler.run_later(0.0, self.check)  # later, because it may enter the driver
+
+    def check(self) -> None:
+        """Send reports and requests that are due, or hand over leadership during a refetch.
+
+        Raises Fault if an effect has failed and a member runs another version: the effect may need that
+        version, and digests cannot show it.
+        """
+        group = self._group
+        if group.persistence.refetching.active:
+            self._reports.pop(self._me, None)
+            if not self._has_other_voters():
+                log.error("the state differed from that of replicas that are no longer members: keeping it")
+                group.persistence.refetching.end()
+            else:
+                self._hand_over()
+            return
+        if group.is_suspect:
+            self._report_suspicion()
+        if group.leading:
+            self._request_comparison()
+            return
+        self.differing, self._requested_at = (), 0
+        now, leader = group.scheduler.steady_ms(), group.leader()
+        is_due = now >= self._report_at or group.is_suspect
+        if leader is not None and self._me in self._reports and is_due:
+            self._report_at = now + REPORT_EVERY_MS
+            group.links.send_snapshot_part(leader, [transfer.DIGEST, VERSION, *self._reports[self._me]])
+
+    def received(self, peer: str, content: list[object]) -> None:
+        """Handle a snapshot part if it is about digests, else ignore it. Raises Fault as `check` does."""
+        group = self._group
+        match content:
+            case [transfer.DIGEST, bytes(version), int(index), bytes(digest)] if version == VERSION:
+                self._reports[peer] = index, digest
+                self._compare()
+            case [transfer.DIGEST, bytes(), int(), bytes()] if group.is_member(peer):
+                self._stop_if_suspect(peer)
+            case [transfer.SUSPECT, bytes(version), int()] if version != VERSION:
+                group.links.send_snapshot_part(peer, [transfer.DIGEST, VERSION, 0, b""])
+            case [transfer.SUSPECT, bytes(), int(index)] if group.is_member(peer):
+                is_new = peer not in self._suspects
+                self._suspects[peer] = index, group.scheduler.steady_ms()
+                self._reports.pop(peer, None)  # its digest follows, unless it has restarted since
+                if is_new and group.leading:
+                    self._request_comparison()
+            case [transfer.DIFFERS | transfer.CONFIRMED, int(index), bytes(digest)] if peer == group.leader():
+                self._accept(index, digest)
+
+    # -- a suspect state
+
+    def _report_suspicion(self) -> None:
+        group = self._group
+        index, members = group.machine.suspect_index, group.driver.core.configuration.everybody
+        peers = sorted(members - {self._me})
+        for peer in peers:
+            if group.links.feature_levels.get(peer, feature_level.LEVEL) != feature_level.LEVEL:
+                self._stop_if_suspect(peer)
+        if not self._has_other_voters():
+            self._trust("this node is the only voter")
+            return
+        self._suspects[self._me] = index, group.scheduler.steady_ms()
+        for peer in peers:
+            group.links.send_snapshot_part(peer, [transfer.SUSPECT, VERSION, index])
+
+    def _has_other_voters(self) -> bool:
+        return bool(self._group.driver.core.configuration.voters - {self._me})
+
+    def _stop_if_suspect(self, peer: str) -> None:
+        """Raise Fault if an effect has failed here, because `peer` runs another version."""
+        index = self._group.machine.suspect_index
+        if index and not self._group.persistence.refetching.active:
+            raise Fault(
+                f"an effect of entry {index} has failed on this node, and {peer} runs another version of "
+                "IronKV: upgrade all nodes to the same version"
+            )
+
+    def _accept(self, index: int, right: bytes) -> None:
+        """Act on the leader's decision that `right` is the digest of the state at entry `index`."""
+        at, mine = self._reports.get(self._me, (0, b""))
+        if at != index or not mine:
+            return
+        if mine != right:
+            self._step_out(index, mine, right)
+        elif 0 < self._group.machine.suspect_index <= index:
+            self._trust(f"the comparison at entry {index} has confirmed it")
+
+    def _trust(self, reason: str) -> None:
+        group = self._group
+        log.warning("serving the state again: %s", reason)
+        group.machine.set_suspect(0)
+        self._suspect_index = 0
+        self._suspects.pop(self._me, None)
+        group.persistence.save_soon()  # or a restart would meet the failure again
+
+    def _step_out(self, index: int, mine: bytes, right: bytes) -> None:
+        """Stop serving, and fetch the state again."""
+        log.error(
+            "this node's state differs at entry %d: digest %s, but the majority has %s. Fetching it again",
+            index,
+            mine.hex(),
+            right.hex(),
+        )
+        self._suspects.pop(self._me, None)
+        self._group.persistence.refetch(index)
+        self._group.stop_serving()
+        self.check()
+
+    def _hand_over(self, target: str | None = None) -> None:
+        group = self._group
+        if group.leading and not group.driver.transferring:
+            with contextlib.suppress(NotAvailable):
+                group.driver.transfer(target)
+
+    # -- on the leader
+
+    def _request_comparison(self) -> None:
+        """Log a request for a comparison if a member is suspect, and no digests can decide about it."""
+        group = self._group
+        now, applied = group.scheduler.steady_ms(), group.machine.applied
+        self._suspects = {name: each for name, each in self._suspects.items() if now - each[1] < SUSPECT_MS}
+        if not self._suspects:
+            self._retry_ms = RETRY_MS
+            return
+        failed_at = max(index for index, _ in self._suspects.values())
+        if self.pending or failed_at > applied:
+            return
+        if failed_at <= self._requested_at:
+            if now < self._retry_at or group.persistence.is_hashing or self._have_all_reported(failed_at):
+                return
+            self._retry_ms *= 2
+        self._requested_at, self._retry_at = applied, now + self._retry_ms
+        group.proposals.close_batch()
+        group.submit_item(self, Effects([]))  # it is logged as `effects.CHECK`
+
+    def _have_all_reported(self, failed_at: int) -> bool:
+        """Return whether all reachable members have hashed the same entry, at or after `failed_at`."""
+        group = self._group
+        names = [self._me, *filter(group.is_member, group.reachable())]
+        indexes = {self._reports.get(name, (0, b""))[0] for name in names}
+        return len(indexes) == 1 and min(indexes) >= failed_at
+
+    def _compare(self) -> None:
+        """Compare the digests of the newest entry that two members have hashed. Only the leader does so."""
+        group = self._group
+        if not group.leading:
+            return
+        members = group.driver.core.configuration
+        reports = {name: each for name, each in self._reports.items() if name in members.everybody}
+        counts = Counter(index for index, _ in reports.values())
+        # A suspect leader takes no snapshot, so a member that waits for one never sends a digest.
+        silent = group.persistence.requests.waiting if group.is_suspect else frozenset()
+        is_alone = bool(silent) and members.voters - silent == {self._me}
+        index = max((index for index, count in counts.items() if count > 1 or is_alone), default=0)
+        digests = {name: digest for name, (at, digest) in reports.items() if at == index}
+        if not digests:
+            return
+        right = self._right_digest(digests, members.voters, silent)
+        self._note_differences(index, digests, right)
+        if not right:
+            return
+        for name, digest in digests.items():
+            if name != self._me and (digest != right or name in self._suspects):
+                verdict = transfer.CONFIRMED if digest == right else transfer.DIFFERS
+                group.links.send_snapshot_part(name, [verdict, index, right])
+        self._accept(index, right)
+
+    def _right_digest(
+        self, digests: dict[str, bytes], voters: frozenset[str], silent: frozenset[str]
+    ) -> bytes:
+        """Return the digest that all members must have; empty if that cannot be decided.
+
+        The `silent` members cannot send a digest before this decision.
+        """
+        for digest, count in Counter(digests[name] for name in voters & digests.keys()).items():
+            if 2 * count > len(voters):
+                return digest
+        if not self._suspects or not voters - silent <= digests.keys() or self._me not in digests:
+            return b""
+        # No further digest can come, and the suspect members would never serve again.
+        others = sorted(voters - silent - self._suspects.keys())
+        if self._me in self._suspects and others:
+            self._hand_over(others[0])
+            return b""
+        return digests[self._me]
+
+    def _note_differences(self, index: int, digests: dict[str, bytes], right: bytes) -> None:
+        if len({*digests.values()}) == 1:
+            self.differing, self.equal_index = (), index
+            return
+        differing = tuple(sorted(name for name in digests if digests[name] != right))
+        if differing != self.differing:
+            self.differing = differing
+            self.differences += 1
+            by_member = ", ".join(f"{name} {digest.hex()}" for name, digest in sorted(digests.items()))
+            what = "the minority fetches the state again" if right else "no majority has the same state"
+            log.error("the states of replicas differ at entry %d: %s; %s", index, by_member, what)

@@ -1,0 +1,80 @@
+"""Cron: the periodic work of a node (Redis: serverCron)."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from ironkv.replication.scheduler import Scheduler
+
+LATE_S: Final = 0.02
+"""Delay of the timer in seconds above which arrived messages are read first."""
+
+
+class Cron:
+    """Runs Raft's timer when it is due, and each job at its interval."""
+
+    def __init__(
+        self,
+        scheduler: Scheduler,
+        run_raft_timer: Callable[[float], float],
+        pause_min_ms: float,
+    ) -> None:
+        """Create the cron without jobs.
+
+        `run_raft_timer` gets the pause of the event loop and returns the time to the next call, both in ms.
+        Pauses up to `pause_min_ms` count as 0.
+        """
+        self._scheduler = scheduler
+        self._run_raft_timer = run_raft_timer
+        self.now_s = time.monotonic()
+        """Monotonic time of the last turn in seconds. It is cheaper to read than the clock."""
+        self.delay_s = 0.0
+        """Seconds by which the last turn was late."""
+        self._pause_min_ms = pause_min_ms
+        self._due_s = 0.0
+        self._wait_s = 0.05
+        """Seconds from this turn to the next one."""
+        self._jobs: list[tuple[float, Callable[[], None]]] = []
+        self._jobs_due_s: list[float] = []
+
+    def every(self, interval_s: float, job: Callable[[], None]) -> None:
+        """Run `job` at intervals of at least `interval_s`. 0 means each turn: every 100 ms or more often."""
+        self._jobs.append((interval_s, job))
+        self._jobs_due_s.append(0.0)
+
+    def start(self) -> None:
+        self._due_s = time.monotonic()
+        self._timer()
+
+    def _timer(self) -> None:
+        """Run the turn that is due. After a pause of the event loop, arrived messages are read first.
+
+        The event loop runs timers before it reads sockets. A follower would start an election while the
+        leader's heartbeats wait to be read.
+        """
+        if time.monotonic() - self._due_s > LATE_S:
+            # The second call_soon runs after the event loop has polled the sockets.
+            self._scheduler.call_soon(lambda: self._scheduler.call_soon(self._turn))
+        else:
+            self._turn()
+
+    def _turn(self) -> None:
+        now_s = time.monotonic()
+        # Measure here, not in `_timer`: reading what has arrived may take long, for example a large command.
+        self._scheduler.guard(self._run_due, now_s, max(now_s - self._due_s, 0.0))
+        self._due_s = now_s + self._wait_s  # the time that this turn takes counts as a pause, too
+        self._scheduler.call_later(self._wait_s, self._timer)
+
+    def _run_due(self, now_s: float, delay_s: float) -> None:
+        self.now_s, self.delay_s = now_s, delay_s
+        pause_ms = 1000 * delay_s
+        wait_ms = self._run_raft_timer(pause_ms if pause_ms > self._pause_min_ms else 0.0)
+        self._wait_s = wait_ms / 1000.0
+        due_s = self._jobs_due_s
+        for number, (interval_s, job) in enumerate(self._jobs):
+            if now_s >= due_s[number]:
+                due_s[number] = now_s + interval_s
+                job()

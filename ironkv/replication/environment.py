@@ -1,0 +1,156 @@
+"""Environment: connects the parts of a group, which know each other only through small protocols."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING
+
+from ironkv.errors import Fault, NotAvailable
+from ironkv.raft.configuration import Address
+from ironkv.raft.messages import Entry, Persist, Role
+from ironkv.system import clock
+
+if TYPE_CHECKING:
+    from ironkv.keyspace.keyspace import Keyspace
+    from ironkv.peers.links import Links
+    from ironkv.replication.driver import Driver
+    from ironkv.replication.group import Group
+    from ironkv.snapshots.store import Manifest
+
+log = logging.getLogger(__name__)
+
+
+class Environment:
+    """Implements `DriverEnv`, `MembershipEnv` and `PersistenceEnv` for one group."""
+
+    def __init__(self, group: Group, requests_seen: Callable[[], int]) -> None:
+        self._group = group
+        self._events = group.events
+        self.scheduler = group.scheduler
+        self.wake, self.flush, self.leader = group.wake, group.flush, group.leader
+        self.append_tick = group.append_tick
+        self.requests_seen = requests_seen
+        self._requests = 0
+        """Value of `requests_seen` at the last journal write."""
+        self._led_term = 0
+        """Term in which this node leads; 0 if it does not."""
+
+    @property
+    def links(self) -> Links:
+        return self._group.links
+
+    @property
+    def driver(self) -> Driver:
+        return self._group.driver
+
+    def steady_ms(self) -> float:
+        return clock.boot_s() * 1000.0
+
+    def wall_ms(self) -> float:
+        return self.scheduler.wall_ms()
+
+    def not_leader(self) -> NotAvailable:
+        return self._group.redirects.not_leader()
+
+    def member_addresses(self) -> Mapping[str, Address]:
+        return self._group.address_book.addresses
+
+    # -- the state
+
+    def may_apply(self) -> bool:
+        return self._group.abort_hold is None
+
+    def end_hold(self) -> None:
+        self._group.end_hold(self.not_leader())
+
+    def applied(self, index: int, size: int, took_ms: float) -> None:
+        self._group.persistence.compaction.advanced(index, size, took_ms)
+        for callback in self._events.applied.callbacks:
+            callback(size)
+
+    def cannot_apply(self, entry: Entry, fault: Fault) -> Fault:
+        return self._group.persistence.cannot_apply(entry, fault)
+
+    def install(self, manifest: Manifest, keyspace: Keyspace) -> bool:
+        group = self._group
+
+        def adopt() -> None:
+            group.end_hold(group.redirects.no_quorum())  # the thread reads the state that is replaced
+            group.keyspace.adopt(keyspace)
+            group.events.state_replaced()
+            group.machine.applied = manifest.index
+            group.machine.set_suspect(0)
+            if manifest.membership[0]:
+                group.machine.membership = manifest.membership
+
+        index, configuration = manifest.membership
+        return group.driver.install(manifest.index, manifest.term, configuration if index else None, adopt)
+
+    # -- the journal
+
+    def check_room(self, size: int) -> None:
+        self._group.persistence.disk.check_entry(size)
+
+    def persist(self, persist: Persist) -> None:
+        self._group.persistence.writer.write(
+            persist, lambda error: self.scheduler.run(self.on_persisted, persist, error)
+        )
+
+    def on_persisted(self, persist: Persist, error: BaseException | None) -> None:
+        """Continue after a journal write. Raises Fault if it failed."""
+        if error is not None:
+            raise error if isinstance(error, Fault) else Fault(f"the journal failed: {error!r}")
+        self._has_written()
+        self._group.driver.persisted(persist.mark)
+
+    def has_persisted(self) -> bool:
+        before, self._requests = self._requests, self.requests_seen()
+        if before != self._requests:  # clients of this node need the event loop
+            return False
+        if not self._group.persistence.writer.has_written():
+            return False
+        self._has_written()
+        return True
+
+    def _has_written(self) -> None:
+        persistence = self._group.persistence
+        if persistence.disk.on_write(persistence.writer.free_bytes):
+            self._events.disk_changed()
+        for callback in self._events.journal_written.callbacks:
+            callback()
+
+    # -- roles and members
+
+    def hold_writes(self, held: bool) -> None:
+        self._events.transfer_changed(held)
+
+    def role_changed(self) -> None:
+        group = self._group
+        core, group.leading = group.driver.core, group.driver.leading
+        group.stats.role_changed(time.time(), core.role, core.term, core.leader)
+        group.redirects.changed()
+        before, self._led_term = self._led_term, core.term if group.leading else 0
+        if self._led_term != before:
+            self.end_hold()  # also that of a follower: a new leader could apply nothing until its end
+            if before:
+                self._events.stepped_down()
+        self._events.role_changed()
+        follows = f" of {core.leader}" if core.leader and core.role is Role.FOLLOWER else ""
+        log.info("term %d: %s%s", core.term, core.role.name.lower(), follows)
+
+    def members_changed(self) -> None:
+        group = self._group
+        book, core, (index, applied) = group.address_book, group.driver.core, group.machine.membership
+        was_removed = book.is_removed
+        book.follow(core.configuration, applied)
+        group.membership.poll()
+        group.membership_record.follow(core.configuration, recovering=core.recovering)
+        group.links.cluster_id = applied.cluster_id
+        group.links.set_peers(book.peers, book.founders)
+        if book.is_removed and not was_removed:
+            if index:
+                log.warning("%s is not a cluster member: rejecting all commands", group.settings.node.id)
+            else:
+                log.info("%s waits for the cluster's data", group.settings.node.id)

@@ -1,0 +1,79 @@
+"""Events: what the group reports to the layers above it, which it does not know."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Generic, ParamSpec, TypeAlias
+
+from ironkv.commands.table import Args
+from ironkv.keyspace.keyspace import Database
+from ironkv.peers import wire
+from ironkv.replication.batch import Batch
+
+P = ParamSpec("P")
+
+Published: TypeAlias = tuple[bool, bytes, bytes]
+"""A message of PUBLISH: (True for a shard channel, channel, message)."""
+
+
+class Event(Generic[P]):
+    """List of callbacks. Calling the event calls them in the order of their subscription."""
+
+    __slots__ = ("callbacks",)
+
+    def __init__(self) -> None:
+        self.callbacks: tuple[Callable[P, object], ...] = ()
+
+    def subscribe(self, callback: Callable[P, object]) -> None:
+        """Add a callback, unless it is there already."""
+        if callback not in self.callbacks:
+            self.callbacks += (callback,)
+
+    def unsubscribe(self, callback: Callable[P, object]) -> None:
+        self.callbacks = tuple(each for each in self.callbacks if each != callback)
+
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> None:
+        for callback in self.callbacks:
+            callback(*args, **kwargs)
+
+
+class GroupEvents:
+    """Events of a group. All of them happen on the event loop."""
+
+    def __init__(self) -> None:
+        self.role_changed: Event[[]] = Event()
+        """The role, the term or the leader has changed."""
+        self.stepped_down: Event[[]] = Event()
+        """A term has ended in which this node led. It may already lead in a later one."""
+        self.transfer_changed: Event[[bool]] = Event()
+        """A leadership transfer begins (True), or the next leader is known (False). Writes must wait."""
+        self.serving_changed: Event[[]] = Event()
+        """`Group.is_serving` may have changed. This can happen while an entry is being applied."""
+        self.state_suspect: Event[[]] = Event()
+        """The state may differ from that of the other replicas: nothing may rely on it any longer."""
+        self.state_replaced: Event[[]] = Event()
+        """A snapshot has replaced the state, without events for single keys."""
+        self.database_replacing: Event[[Database, Database | None]] = Event()
+        """A command is about to empty a database, or to replace its contents by those of the second one."""
+        self.submitted: Event[[Sequence[Args | int], int]] = Event()
+        """Writes that begin in this database have joined a batch. What a callback submits follows them."""
+        self.batch_applied: Event[[Batch, int, bool]] = Event()
+        """A batch of this node was applied in so many nanoseconds. True if one of its commands has failed."""
+        self.applied: Event[[int]] = Event()
+        """Entries of so many bytes were applied."""
+        self.journal_written: Event[[]] = Event()
+        """A write to the journal is durable."""
+        self.disk_changed: Event[[]] = Event()
+        """The disk may have become too full for further data, or have space again."""
+        self.raft_messages: Event[[]] = Event()
+        """Messages of a peer were handled, so it may have acknowledged further entries."""
+        self.peer_lost: Event[[str]] = Event()
+        """The connection to a peer has broken, so messages of the channel may be missing."""
+        self.published: Event[[list[Published]]] = Event()
+        """Clients of another node have published messages."""
+        self.snapshot_part: Event[[str, list[object]]] = Event()
+        """A peer has sent a message about snapshots or digests. It is not checked yet."""
+        self.script_crash: Event[[str, wire.ScriptCrash]] = Event()
+        """The crash reporter of a peer has sent a report."""
+        self.flush: Event[[]] = Event()
+        """The work for one event is done: replies can be sent now."""

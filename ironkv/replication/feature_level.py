@@ -1,0 +1,44 @@
+"""Feature level: the leader raises it as soon as all members support more (`keyspace.feature_level`)."""
+
+from __future__ import annotations
+
+from ironkv.commands.scripting.effects import FEATURE_LEVEL
+from ironkv.keyspace import feature_level
+from ironkv.replication.batch import ReplyReceiver
+from ironkv.replication.group import STORAGE_INTERVAL_S, Group
+from ironkv.replication.items import Effects
+
+
+class FeatureLevel(ReplyReceiver):
+    """Feature levels that the members support."""
+
+    def __init__(self, group: Group) -> None:
+        super().__init__()
+        self._group = group
+        group.events.applied.subscribe(self._on_applied)
+        group.cron.every(STORAGE_INTERVAL_S, self.check)
+
+    def _on_applied(self, size: int) -> None:
+        if self._group.keyspace.feature_level < feature_level.LEVEL:
+            self.check()
+        else:  # the level never falls
+            self._group.events.applied.unsubscribe(self._on_applied)
+
+    def check(self) -> None:
+        """Log a higher level if this node leads and all members support it.
+
+        A new cluster does not wait for members that are away: they have no data that an older version could
+        misread.
+        """
+        group, keyspace, wanted = self._group, self._group.keyspace, feature_level.LEVEL
+        if keyspace.feature_level >= wanted or self.pending or not group.leading:
+            return
+        known = group.links.feature_levels
+        members = group.driver.core.configuration.everybody - {group.settings.node.id}
+        if not keyspace.stamp_ms and group.driver.settled:  # no batch was ever logged
+            members &= known.keys()
+        levels = {member: known.get(member, feature_level.LOWEST) for member in sorted(members)}
+        keyspace.outdated_members = tuple(member for member, level in levels.items() if level < wanted)
+        common = min([wanted, *levels.values()])
+        if common > keyspace.feature_level:
+            group.submit_item(self, Effects([[FEATURE_LEVEL, common]]))

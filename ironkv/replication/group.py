@@ -1,0 +1,335 @@
+"""Group: this node's replica of the replicated state machine.
+
+It knows nothing of connections or of Lua. The layers above it use four things:
+
+    reading      `may_read` under a lease, or `confirm` by a ReadIndex round; then `keyspace` is current
+    writing      `submit` and `submit_item`; the receiver gets its replies in order, once they are committed
+    waiting      `defer` puts a reply behind the receiver's writes
+    observing    `events`
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+from ironkv.commands.table import Args
+from ironkv.errors import LOADING, NotAvailable
+from ironkv.keyspace import feature_level
+from ironkv.keyspace.listeners import Listeners
+from ironkv.peers.links import Links
+from ironkv.raft.configuration import Configuration
+from ironkv.replication.address_book import AddressBook
+from ironkv.replication.batch import Decision, ReplyReceiver
+from ironkv.replication.channel import Channel
+from ironkv.replication.cron import Cron
+from ironkv.replication.driver import Driver
+from ironkv.replication.environment import Environment
+from ironkv.replication.events import GroupEvents, Published
+from ironkv.replication.items import Deferred, Item
+from ironkv.replication.membership import Membership
+from ironkv.replication.membership_record import MembershipRecord
+from ironkv.replication.no_leader_warning import NoLeaderWarning
+from ironkv.replication.peer_events import PeerEvents
+from ironkv.replication.persistence import Persistence
+from ironkv.replication.proposals import Proposals
+from ironkv.replication.raft_core import build_core
+from ironkv.replication.read_index import ReadIndexQueue, mode_of
+from ironkv.replication.redirects import Redirects
+from ironkv.replication.scheduler import Scheduler
+from ironkv.replication.state_machine import StateMachine
+from ironkv.system import clock
+from ironkv.system.clock import ClusterClock
+
+if TYPE_CHECKING:
+    from ironkv.config.settings import Settings
+
+UNKNOWN_AFTER_TIMEOUTS: Final = 4
+"""Election timeouts after which a write of a lost term is reported as unknown.
+
+By then the next leader has usually committed or replaced it.
+"""
+FRAME_MAX: Final = (1 << 30) + (64 << 20)
+"""Maximum bytes of a message between nodes: the longest request that a node can allow, and its envelope."""
+ASK_AGAIN_S: Final = 0.02
+"""Seconds between a ReadIndex round that has failed and the next one."""
+STORAGE_INTERVAL_S: Final = 0.2
+
+
+class Group:
+    """The replicated state machine. `replication.recovery` loads its state, and then `start` follows."""
+
+    driver: Driver
+    """Driver of the Raft core. Like `membership`, it exists from `start` on."""
+    membership: Membership
+
+    def __init__(
+        self,
+        settings: Settings,
+        scheduler: Scheduler,
+        first: Configuration,
+        secret: bytes,
+        requests_seen: Callable[[], int],
+    ) -> None:
+        """Open the data directory. Raises Fault or OSError.
+
+        `first` has the members of a new directory, and `secret` is that of the cluster. `requests_seen`
+        returns a counter of requests, so that background work can give way to clients.
+        """
+        self.settings = settings
+        self.scheduler = scheduler
+        self.events = GroupEvents()
+        self.machine = StateMachine()
+        self.machine.on_suspicion = self.events.serving_changed
+        self.keyspace = self.machine.keyspace
+        self.keyspace.before_replace = self.events.database_replacing
+        self.listeners = Listeners(self.keyspace)
+        self.leading = False
+        """Whether this node accepts writes, because it leads as far as it knows."""
+        self.loading = True
+        """Whether the node still recovers its state from disk. Only `serve` ends this."""
+        self.replayed = 1 << 63
+        """Last journal index at the node's start. Entries up to it may have been applied before."""
+        self.timeout_ms = float(UNKNOWN_AFTER_TIMEOUTS * settings.raft.election_timeout_ms)
+        """Milliseconds to wait for a leader, and for the replies of a node that no longer leads."""
+        self.read_mode = mode_of(settings.raft.reads)
+        self.time = ClusterClock(clock.boot_ms(), clock.wall_ms())
+        self.abort_hold: Callable[[NotAvailable], None] | None = None
+        """Asks the thread that holds the state to end (`hold_state`); None if there is none."""
+        self._wakes = False
+        self._published: list[Published] = []
+        self.cron = Cron(scheduler, self._run_raft_timer, settings.raft.heartbeat_ms)
+        self.environment = Environment(self, requests_seen)
+        self.persistence = Persistence(settings, self.machine, self.environment, first)
+        self.address_book = AddressBook(settings)
+        self.membership_record = MembershipRecord(settings)
+        self.redirects = Redirects(settings, self.address_book, self.leader)
+        self.reads = ReadIndexQueue()
+        self.proposals = Proposals(self.machine, self.events, self.redirects.no_quorum)
+        self.stats = self.proposals.stats
+        self.peer_events = PeerEvents(self)
+        self.links = Links(
+            settings.cluster.name,
+            settings.node.id,
+            self.address_book.peers,
+            FRAME_MAX,
+            self.peer_events,
+            leads=lambda: self.driver.core.term if self.leading else 0,
+            incarnation=self.persistence.directory.incarnation,
+            secret=secret,
+            allow_insecure=settings.cluster.allow_insecure,
+            feature_level=feature_level.LEVEL,
+        )
+        self.channel = Channel(self.links, self.wake)
+        self._no_leader_warning = NoLeaderWarning(
+            lambda peer: self.links.online(peer), self.timeout_ms / 1000
+        )
+        self.cron.every(STORAGE_INTERVAL_S, lambda: self.persistence.run_periodic(clock.boot_ms()))
+        self.cron.every(1.0, self._warn_without_leader)
+
+    def start(self) -> None:
+        """Build the Raft core from the recovered state."""
+        settings, persistence, environment = self.settings, self.persistence, self.environment
+        self.address_book.learn(persistence.directory.first)
+        core = build_core(settings, persistence, self.machine.applied, self.read_mode != "read_index")
+        self.peer_events.introduce(core)
+        self.driver = Driver(
+            environment,
+            self.links,
+            core,
+            self.machine,
+            self.proposals,
+            self.reads,
+            self.time,
+            self.redirects.write_lost,
+            self.timeout_ms,
+            persistence.journal.term(self.machine.applied),
+        )
+        self.membership = Membership(environment, self.links, self.driver)
+        self.machine.check_every_ms = 1000 * settings.cluster.compare_every_s
+        self.machine.on_check = persistence.check
+        if settings.cluster.enabled:
+            environment.members_changed()
+
+    def serve(self) -> None:
+        """End `loading`."""
+        self.loading = False
+        self.events.serving_changed()
+
+    # -- reading
+
+    @property
+    def is_serving(self) -> bool:
+        """Whether the state may be used. It is neither being loaded nor `is_suspect`."""
+        return not (self.loading or self.machine.suspect_index)
+
+    @property
+    def is_suspect(self) -> bool:
+        """Whether the state may differ from that of the other replicas (`replication.comparison`)."""
+        return self.machine.suspect_index > 0
+
+    def may_read(self, accepts_stale: bool = False) -> bool:
+        """Return whether the state can be read now, without a round, and set its time for that read.
+
+        That needs the leader's lease, unless the reader or the setting `raft.reads` accepts a stale state.
+        """
+        now = clock.boot_s() * 1000.0  # every read passes here, so calls of functions are avoided
+        if now < self.driver.readable_until:
+            keyspace, now_ms = self.keyspace, int(now + self.time.offset_ms)
+            keyspace.now_ms = now_ms if now_ms > keyspace.stamp_ms else keyspace.stamp_ms
+            return True
+        if (accepts_stale or self.read_mode == "stale") and not self.address_book.is_removed:
+            self.keyspace.now_ms = self.keyspace.stamp_ms
+            return True
+        return False
+
+    def has_lease(self) -> bool:
+        """Return whether the state is current for every reader. If so, set its time as `may_read` does."""
+        return clock.boot_s() * 1000.0 < self.driver.readable_until and self.may_read()
+
+    def confirm(self, done: Callable[[bool], None], *, patience_ms: float = 0.0) -> None:
+        """Call `done` with True once the state has every write that was acknowledged before this call.
+
+        This is a ReadIndex round (Raft thesis, section 6.4). If no leader confirms it, it is repeated for
+        `patience_ms`, and then `done` gets False.
+        """
+        until_ms = self.scheduler.steady_ms() + patience_ms
+
+        def begin() -> None:
+            self.reads.waiting.append(ended)
+            self.wake()
+
+        def ended(is_current: bool) -> None:
+            if is_current or self.scheduler.steady_ms() >= until_ms:
+                done(is_current)
+            else:
+                self.scheduler.call_later(ASK_AGAIN_S, begin)
+
+        begin()
+
+    def leader_time_ms(self) -> int:
+        """Return the cluster time in ms: that of now on the leader, else the last one that a leader sent."""
+        # A follower's own estimate only ever moves forward, so it gains on the leader if its clock is faster.
+        return self.time.now_ms(clock.boot_ms()) if self.leading else int(self.time.last_shown[1])
+
+    def clock_us(self) -> int:
+        """Return this node's best estimate of the time, in microseconds since the epoch."""
+        if self.leading:
+            return max(self.time.now_us(clock.boot_ms()), self.keyspace.stamp_ms * 1000)
+        return int(self.scheduler.wall_ms() * 1000)
+
+    def hold_state(self, abort: Callable[[NotAvailable], None] | None) -> None:
+        """Apply no commands until the next call with None, because another thread reads the state.
+
+        If the state must change, `abort` is called with the reason. That thread must then end soon.
+        """
+        self.abort_hold = abort
+        if abort is None:
+            self.wake()
+
+    def end_hold(self, reason: NotAvailable) -> None:
+        """Ask the thread that holds the state to end, if there is one."""
+        if self.abort_hold is not None:
+            self.abort_hold(reason)
+
+    def stop_serving(self) -> None:
+        """End everything that would still use the state, which has just become suspect."""
+        self.end_hold(LOADING)
+        self.events.state_suspect()
+        self.proposals.refuse(LOADING)
+
+    # -- writing
+
+    def submit(self, owner: ReplyReceiver, requests: list[Args], database: int) -> None:
+        """Log writes of one command, each with its `Command.wire_name`. `owner` gets one reply for each.
+
+        It is an error if this node does not lead by the time they are proposed.
+        """
+        if not self._wakes and not self.proposals.open_batch.items:
+            self.wake()
+        self.proposals.write(owner, requests, database)
+
+    def submit_item(
+        self, owner: ReplyReceiver, item: Item, database: int = 0, decision: Decision | None = None
+    ) -> None:
+        """Log an item as `submit` does. `decision` may still replace it by a reply."""
+        if not self._wakes and not self.proposals.open_batch.items:
+            self.wake()
+        self.proposals.add(owner, item, database, decision)
+
+    def defer(self, owner: ReplyReceiver, item: Deferred, *, behind_all: bool = False) -> None:
+        """Compute a reply once the writes of `owner` are applied, or those of all receivers."""
+        if behind_all:
+            owner.batch = self.proposals.open_batch
+            self.wake()
+        self.proposals.defer(owner, item)
+
+    def append_tick(self) -> None:
+        """Log the current time, if this node leads."""
+        self.proposals.open_batch.ticks = self.leading
+        self.driver.core.announce_next_commit()
+        self.wake()
+
+    # -- the other nodes
+
+    def leader(self) -> str | None:
+        """Return the leader as far as this node knows."""
+        return self.driver.core.leader
+
+    def leader_to_ask(self) -> str | None:
+        """Return the leader, or None if there is none or this node is not a member of the cluster."""
+        return None if self.address_book.is_removed else self.driver.core.leader
+
+    def is_member(self, node: str) -> bool:
+        """Return whether the node is a member of the cluster. The leader always knows."""
+        return node in self.driver.core.configuration.everybody
+
+    def reachable(self) -> list[str]:
+        """Return the connected peers."""
+        return [peer for peer in self.links.peers if self.links.online(peer)]
+
+    def publish(self, message: Published) -> None:
+        """Send a message to all other nodes at the end of this loop turn, without any guarantee."""
+        self._published.append(message)
+        self.wake()
+
+    # -- the event loop
+
+    def wake(self) -> None:
+        """Schedule the work at the end of this loop turn: there is something to propose, read or send."""
+        if not self._wakes:
+            self._wakes = True
+            self.scheduler.call_soon(self._on_wake)
+
+    def _on_wake(self) -> None:
+        self._wakes = False
+        if self.loading:
+            self.flush()
+        else:
+            self.scheduler.guard(self.driver.on_client_requests)
+
+    def flush(self) -> None:
+        """Send the replies, and the messages to other nodes, that are ready."""
+        for callback in self.events.flush.callbacks:
+            callback()
+        if self._published:
+            published, self._published = self._published, []
+            self.links.publish(published)
+        if self.channel.outgoing or self.channel.frames:
+            self.channel.flush()
+
+    def _run_raft_timer(self, paused_ms: float) -> float:
+        """Do what is due, and return the time in ms to the next call.
+
+        A follower may be elected before that call, which then sends the first heartbeat. So the call must
+        come well within an election timeout.
+        """
+        self.stats.loop_lag.add(int(1e6 * self.cron.delay_s))
+        wait_ms = self.driver.timer(paused_ms)
+        self.membership.poll()
+        return min(wait_ms, self.settings.raft.election_timeout_ms / 3)
+
+    def _warn_without_leader(self) -> None:
+        if not self.address_book.is_removed:
+            others = {*self.links.peers, *self.membership_record.others}
+            self._no_leader_warning.check(self.leader(), others, self.cron.now_s)

@@ -1,0 +1,195 @@
+"""Batches in flight: applies committed entries, and delivers the replies of this node's batches.
+
+The log alone decides the outcome of a batch:
+    committed at its index with its term         it was applied, and the replies are valid under any leader
+    another term committed at its index          it certainly did not happen
+    neither seen in time after stepping down     this node cannot know the outcome: OutcomeUnknown
+An entry missing from this node's own log proves nothing: another node may still have it and commit it.
+
+Replies are delivered batch by batch, in the order of the proposals. So each receiver gets its replies in the
+order of its requests, even if some batches fail.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from itertools import islice
+from time import perf_counter_ns
+from typing import Final
+
+from ironkv.commands.table import Args
+from ironkv.errors import LOADING, UNKNOWN, NotAvailable, OutcomeUnknown, ReplyError
+from ironkv.raft.messages import Entry
+from ironkv.replication.batch import Batch, ReplyReceiver
+from ironkv.replication.events import GroupEvents
+from ironkv.replication.items import Deferred, Item
+from ironkv.replication.state_machine import StateMachine
+from ironkv.replication.stats import ReplicationStats
+from ironkv.resp.replies import Reply
+
+_SUSPECT: Final = "UNKNOWN this node may differ from the other replicas: the write may have happened in part"
+
+
+class InFlight:
+    """Batches that were proposed or rejected, and whose replies are not delivered yet."""
+
+    def __init__(
+        self,
+        machine: StateMachine,
+        events: GroupEvents,
+        stats: ReplicationStats,
+        no_quorum: Callable[[], NotAvailable],
+    ) -> None:
+        """Create an empty queue. `no_quorum` returns the error for a read behind writes that have failed."""
+        self._machine = machine
+        self._events = events
+        self._stats = stats
+        self._no_quorum = no_quorum
+        self.batches: deque[Batch] = deque()
+        """Oldest first."""
+        self.bytes = 0
+        """Request bytes in all batches without delivered replies, also in those that are not here yet."""
+        self._orphaned = False
+        """Whether there may be batches of a term that is over."""
+        self._running: Batch | None = None
+        """Batch that is being applied, or None."""
+        self._delivering = Batch(), 0
+        """Batch whose replies are being delivered, and the number of replies that were delivered before."""
+
+    # -- batches without an entry
+
+    def answer(self, batch: Batch) -> None:
+        """Deliver the replies of a batch that changes nothing. The state must be current."""
+        keyspace = self._machine.keyspace
+        keyspace.now_ms = max(keyspace.stamp_ms, batch.stamp_ms)
+        batch.index, batch.term = self._machine.applied, 0
+        self.batches.append(batch)
+        batch.replies = [item.reply(None) for item in batch.items if isinstance(item, Item)]
+        self._deliver_replies()
+
+    def refuse(self, batches: list[Batch], error: NotAvailable) -> None:
+        """Deliver an error for batches that were not proposed."""
+        for batch in batches:
+            self._stats.proposals_refused += 1
+            self.batches.append(batch)
+            self._fail(batch, error)
+        self._deliver_replies()
+
+    def reply_after_failure(self, item: Deferred) -> Reply:
+        """Return a deferred reply whose batch was not applied."""
+        return self._no_quorum() if item.reads else item.reply(None)
+
+    def _fail(self, batch: Batch, error: ReplyError) -> None:
+        batch.decide()  # it also ends the watch
+        batch.replies = [
+            self.reply_after_failure(item) if isinstance(item, Deferred) else error
+            for item in batch.answered()
+        ]
+
+    # -- committed entries
+
+    def apply(self, entry: Entry, not_done: Callable[[], NotAvailable]) -> None:
+        """Apply a committed entry and deliver the replies to its receivers.
+
+        `not_done` returns the error for writes whose entry was overwritten.
+        """
+        batches = self.batches
+        if self._orphaned:
+            self._apply_among_orphans(entry, not_done)
+        elif batches and batches[0].index == entry.index and batches[0].term == entry.term:
+            self._run(batches[0])
+        else:
+            self._apply_others(entry)
+            return
+        self._deliver_replies()
+
+    def _apply_among_orphans(self, entry: Entry, not_done: Callable[[], NotAvailable]) -> None:
+        here = [batch for batch in self.batches if batch.index == entry.index and batch.replies is None]
+        mine = [batch for batch in here if batch.term == entry.term]
+        if mine:
+            self._run(mine[0])
+        else:
+            self._apply_others(entry)
+        for batch in here:
+            if batch.term != entry.term:
+                self._fail(batch, not_done())
+
+    def _run(self, batch: Batch) -> None:
+        stats, machine = self._stats, self._machine
+        stats.last_commit_ms = took_ms = stats.now_ms - batch.began_ms
+        stats.commits.add(int(1000 * took_ms))
+        failures, began = machine.failures, perf_counter_ns()
+        self._running = batch
+        batch.replies = machine.run(batch.index, batch.stamp_ms, batch.items)
+        self._running = None
+        self._events.batch_applied(batch, perf_counter_ns() - began, machine.failures != failures)
+        if machine.suspect_index:
+            batch.replies = [*map(_withheld, batch.answered(), batch.replies)]
+
+    def _apply_others(self, entry: Entry) -> None:
+        """Apply an entry without receivers on this node."""
+        self._machine.keyspace.for_others = True
+        self._machine.apply(entry)
+        self._machine.keyspace.for_others = False
+
+    @property
+    def author(self) -> ReplyReceiver | None:
+        """Receiver of the command that is being applied; None if it is on another node, or if keys expire."""
+        if self._running is None or self._machine.replies is None:
+            return None
+        before = len(self._machine.replies)
+        for owner, count in zip(self._running.owners, self._running.counts, strict=True):
+            before -= count
+            if before < 0:
+                return owner
+        return None
+
+    # -- replies
+
+    def _deliver_replies(self) -> None:
+        """Deliver the replies of the oldest batches, up to the first without an outcome."""
+        batches = self.batches
+        while batches and (replies := batches[0].replies) is not None:
+            batch = batches.popleft()
+            self.bytes -= batch.bytes
+            at = 0
+            for owner, count in zip(batch.owners, batch.counts, strict=True):
+                self._delivering = batch, at
+                owner.deliver(replies[at : at + count])
+                at += count
+            # Receivers keep their last batch because they need its index. Its commands must not stay in
+            # memory.
+            batch.items, batch.owners, batch.counts, batch.replies = [], [], [], []
+            batch.growths = None
+        if not batches:
+            self._orphaned = False
+
+    def delivered_request(self, position: int) -> Args:
+        """Return the request of one of the replies that a receiver is taking now."""
+        batch, before = self._delivering
+        item = next(islice(batch.answered(), before + position, None))
+        return item.request if isinstance(item, Item) else item
+
+    # -- losing leadership
+
+    def orphan(self, deadline: float) -> None:
+        """Handle the end of a term: the log resolves each batch, or `expire` does at `deadline`."""
+        for batch in self.batches:
+            batch.deadline = min(batch.deadline, deadline)
+        self._orphaned = bool(self.batches)
+
+    def expire(self, now: float) -> None:
+        """Resolve the batches whose deadline has passed as OutcomeUnknown."""
+        if self._orphaned:
+            for batch in self.batches:
+                if batch.replies is None and batch.deadline <= now:
+                    self._fail(batch, OutcomeUnknown(UNKNOWN))
+            self._deliver_replies()
+
+
+def _withheld(item: Args | Item, reply: Reply) -> Reply:
+    """Return what replaces a reply that was computed from a suspect state."""
+    if not isinstance(item, Deferred):
+        return OutcomeUnknown(_SUSPECT)
+    return LOADING if item.reads else reply

@@ -1,0 +1,69 @@
+"""Keys of items: which keys the batches that are not applied yet may change."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from ironkv.commands.scripting.effects import EVICTIONS
+from ironkv.commands.table import ONE_KEY, TABLE, Args, command_named, find
+from ironkv.replication.batch import Batch
+from ironkv.replication.items import BatchItem, NeedsState, commands_of
+
+CHECKED_COMMANDS_MAX: Final = 2_000
+"""Maximum commands to search for one that touches a watched key. Among more, one is assumed to."""
+
+
+def named_keys(item: BatchItem) -> Iterator[bytes]:
+    """Yield the keys that an item names. Scripts name theirs as arguments."""
+    for args in commands_of(item):
+        if isinstance(args, int):
+            continue
+        if args[0] in EVICTIONS:
+            yield from args[1:]
+        elif args[0].upper() in TABLE:
+            yield from find(args).key_args(args)
+
+
+def named_among(batches: Sequence[Batch], keys: set[bytes]) -> set[bytes]:
+    """Return those of `keys` that a command of the batches names, in any database."""
+    found: set[bytes] = set()
+    for batch in batches:
+        command = None if batch.name is None else command_named(batch.name)
+        if command is not None and command.keys == ONE_KEY:
+            found |= keys.intersection([item[1] for item in batch.items if type(item) is list])
+            continue
+        for item in batch.items:
+            if type(item) is list and (command := command_named(item[0])) and command.keys == ONE_KEY:
+                if item[1] in keys:
+                    found.add(item[1])
+            else:
+                found |= keys.intersection(named_keys(item))
+    return found
+
+
+def may_touch(batches: Sequence[Batch], keys: set[bytes]) -> bool:
+    """Return whether the batches may change one of these keys, in any database."""
+    if sum(len(batch.items) for batch in batches) > CHECKED_COMMANDS_MAX:
+        return True
+    for batch in batches:
+        for item in batch.items:
+            if isinstance(item, NeedsState):
+                return True
+            if any(not isinstance(args, int) and _may_touch(args, keys) for args in commands_of(item)):
+                return True
+    return False
+
+
+def _may_touch(args: Args, keys: set[bytes]) -> bool:
+    if args[0] in EVICTIONS:
+        return not keys.isdisjoint(args[1:])
+    if args[0] not in TABLE:  # the text of a script or a library
+        return False
+    command = find(args)
+    if "scripting" in command.acl_categories:
+        return True
+    if "movablekeys" in command.flags and command.find_keys is None:
+        return True
+    named = command.key_args(args)
+    return not named or not keys.isdisjoint(named)

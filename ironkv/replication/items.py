@@ -1,0 +1,212 @@
+"""Items: what a batch consists of.
+
+    Args          a write, as the bare list of its arguments. Most items are one, and cost no further object.
+    int           the index of the database for the following items
+    Transaction   writes that are applied together, with reads between them
+    Effects       changes that this node has decided on, such as an eviction
+    Deferred      a reply that is computed at its place in the batch. It is not logged.
+    NeedsState    a request that must run on a draft of the state first. `Prepared` replaces it.
+
+Each item except the index of a database gets one reply.
+"""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from collections.abc import Callable, Sequence
+from enum import Enum
+from typing import Final, TypeAlias, cast
+
+from ironkv.commands.scripting.effects import EFFECTS
+from ironkv.commands.table import Args
+from ironkv.commands.transactions import EXEC, Part
+from ironkv.keyspace.draft import Draft
+from ironkv.replication import entry_codec
+from ironkv.resp.replies import Reply
+
+Write: TypeAlias = list[object]
+"""A write in the form in which `replication.entry_codec` decodes it. Its name comes first."""
+Effect: TypeAlias = Sequence[object] | int
+"""A command of `commands.scripting.effects`, or the index of the database for the following ones."""
+
+
+class Item:
+    """Base of the items that are more than a bare write."""
+
+    __slots__ = ()
+
+    @property
+    @abstractmethod
+    def request(self) -> Args:
+        """Request that the logs of slow commands and large replies show for it."""
+
+    @property
+    def write(self) -> Write | None:
+        """What is applied for it, exactly as on a follower; None if it changes nothing."""
+        return None
+
+    def logged(self) -> Write | entry_codec.Encoded | None:
+        """Return what the log entry holds for it, or None."""
+        return self.write
+
+    def commands(self) -> Sequence[Args | int]:
+        """Return the commands in it that may change keys, with the indexes of databases between them."""
+        return ()
+
+    def reply(self, result: Reply) -> Reply:
+        """Return its reply. All earlier items are applied, and `result` is that of its own `write`."""
+        return result
+
+
+BatchItem: TypeAlias = Args | int | Item
+_EXEC_REQUEST: Final = [EXEC]
+
+
+class Transaction(Item):
+    """The commands between MULTI and EXEC (`commands.transactions`)."""
+
+    __slots__ = ("expires_at_ms", "parts")
+
+    def __init__(self, parts: list[Part]) -> None:
+        self.parts = parts
+        self.expires_at_ms = 0
+        """Earliest deadline of the watched keys, 0 if there is none. From then on, it does nothing."""
+
+    @property
+    def request(self) -> Args:
+        return _EXEC_REQUEST
+
+    @property
+    def write(self) -> Write:
+        return [EXEC, self.expires_at_ms, self.parts]
+
+    def logged(self) -> Write:
+        return [EXEC, self.expires_at_ms, self.commands()]
+
+    def commands(self) -> Sequence[Args | int]:
+        return [part for part in self.parts if type(part) is list or type(part) is int]
+
+
+class Effects(Item):
+    """Effects that every replica applies without deciding anything (`commands.scripting.effects`)."""
+
+    __slots__ = ("_effects",)
+
+    def __init__(self, effects: Sequence[Effect]) -> None:
+        self._effects = effects
+
+    @property
+    def request(self) -> Args:
+        return [EFFECTS]
+
+    @property
+    def write(self) -> Write | None:
+        return [EFFECTS, self.commands()]
+
+    def commands(self) -> Sequence[Args | int]:
+        return cast("Sequence[Args | int]", self._effects)  # those with keys are lists of bytes
+
+
+class Deferred(Item):
+    """Reply to a request that follows unacknowledged writes of its client."""
+
+    __slots__ = ("_answer", "_request", "reads")
+
+    def __init__(self, request: Args, answer: Callable[[], Reply], *, reads: bool) -> None:
+        self._request = request
+        self._answer = answer
+        self.reads = reads
+        """Whether `answer` reads the state. If so, it is not called when the batch fails."""
+
+    @property
+    def request(self) -> Args:
+        return self._request
+
+    def reply(self, result: Reply) -> Reply:
+        return self._answer()
+
+
+class KnownReply(Deferred):
+    """Reply that is known already, and only waits for its turn."""
+
+    __slots__ = ("_reply",)
+
+    def __init__(self, reply: Reply) -> None:
+        self._request, self._reply, self.reads = [], reply, False
+
+    def reply(self, result: Reply) -> Reply:
+        return self._reply
+
+
+class Prepared(Effects):
+    """Result of a run on a draft: its effects. A subclass has its reply."""
+
+    __slots__ = ("encoded", "is_void", "reply_bytes")
+
+    def __init__(self, encoded: bytes | None) -> None:
+        """Create the result. `encoded` is None if the run was aborted."""
+        self._effects = ()
+        self.encoded = encoded or b""
+        """The effects as an item of the log; empty without any."""
+        self.is_void = encoded is None
+        """Whether the run was aborted. The draft may then hold changes that no replica will get."""
+        self.reply_bytes = 0
+        """Approximate size of its reply, which stays in memory until the entry is applied."""
+
+    @property
+    def write(self) -> Write | None:
+        return [EFFECTS, self.commands()] if self.encoded else None
+
+    def logged(self) -> entry_codec.Encoded | None:
+        return entry_codec.Encoded(self.encoded) if self.encoded else None
+
+    def commands(self) -> Sequence[Args | int]:
+        if self.encoded and not self._effects:  # the leader applies what its followers decode
+            self._effects = entry_codec.decode_item(self.encoded)[1]
+        return cast("Sequence[Args | int]", self._effects)
+
+
+class Later(Enum):
+    """Reason why a run has no result yet. Its draft must not be used any more."""
+
+    NEXT_ENTRY = "next entry"
+    """It must begin again in a later batch."""
+    IN_THREAD = "in a thread"
+    """It takes too long for the event loop."""
+
+
+Outcome: TypeAlias = Prepared | Args | Transaction | Later
+"""Result of a run. A write or a transaction was only tried, and is logged like any other."""
+
+
+class NeedsState(Item):
+    """Request that runs once, on the leader, when all earlier entries are applied."""
+
+    __slots__ = ("original",)
+
+    def __init__(self, original: Args | Transaction) -> None:
+        self.original = original
+
+    @property
+    def request(self) -> Args:
+        return self.original.request if isinstance(self.original, Transaction) else self.original
+
+    def commands(self) -> Sequence[Args | int]:
+        return commands_of(self.original)
+
+    @abstractmethod
+    def may_run(self) -> bool:
+        """Return whether it may run now. If not, `Group.wake` must be called once it may."""
+
+    @abstractmethod
+    def prepare(self, draft: Draft, database: int) -> Outcome:
+        """Run it on the event loop."""
+
+    @abstractmethod
+    def prepare_in_thread(self, draft: Draft, database: int, done: Callable[[Outcome], None]) -> None:
+        """Run it in a thread, under `Group.hold_state`. Then call `done` on the event loop."""
+
+
+def commands_of(item: BatchItem) -> Sequence[Args | int]:
+    """Return `Item.commands` for any item."""
+    return item.commands() if isinstance(item, Item) else (item,)

@@ -1,0 +1,497 @@
+"""Persistence: the data directory, the journal and the snapshots of a node.
+
+After `replication.recovery` has loaded the state, the node takes snapshots when they are due, exchanges them
+with other nodes, and trims the journal entries that they cover.
+
+Invariants between two calls
+    D1  the journal begins at or before the entry after the newest snapshot, so no entry is missing in between
+    D2  only entries that the newest snapshot covers are trimmed
+    D3  a crash may come after an installed snapshot is current and before the journal is emptied; the next
+        start then empties the journal, whose entries are older than the snapshot or were never committed
+"""
+
+from __future__ import annotations
+
+import logging
+import shlex
+from collections.abc import Callable
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, Protocol
+
+from ironkv import __version__
+from ironkv.commands.reply_future import ReplyFuture
+from ironkv.errors import CommandError, Fault
+from ironkv.keyspace.keyspace import Keyspace
+from ironkv.raft.configuration import Configuration
+from ironkv.raft.messages import Entry
+from ironkv.replication.disk_monitor import DiskMonitor
+from ironkv.replication.persistence_status import LoadProgress, PersistenceStatus
+from ironkv.replication.snapshot_requests import REPEAT_MS, SnapshotRequests
+from ironkv.replication.state_machine import StateMachine
+from ironkv.replication.state_refetch import StateRefetch
+from ironkv.resp.replies import OK, Reply
+from ironkv.snapshots import slot_codec, transfer
+from ironkv.snapshots.journal_check import find_mismatch
+from ironkv.snapshots.policy import SnapshotPolicy
+from ironkv.snapshots.store import Manifest, SnapshotStore, lost_for_good
+from ironkv.snapshots.transfer import SnapshotReceiver, SnapshotSender
+from ironkv.snapshots.writer import SnapshotWriter
+from ironkv.storage.codec import checksum_of
+from ironkv.storage.directory import DataDirectory
+from ironkv.storage.disk_space import DiskSpace
+from ironkv.storage.io_thread import Done, IoThread
+from ironkv.storage.journal import Journal
+from ironkv.storage.journal_writer import JournalWriter
+
+if TYPE_CHECKING:
+    from ironkv.config.settings import Settings
+    from ironkv.peers.links import Links
+    from ironkv.replication.driver import Driver
+    from ironkv.replication.scheduler import Scheduler
+
+log = logging.getLogger(__name__)
+
+BUSY_COMMANDS: Final = 20
+"""Commands between two slices of a snapshot above which the event loop counts as busy."""
+BUSY_MS: Final = 200.0
+"""Time in ms for which it then counts as busy, because large pipelines may arrive far apart."""
+RECEIVING: Final = "ERR a snapshot is being received from the leader, so none is taken here"
+COMPARING: Final = "ERR the snapshot was aborted, because the replicas must compare their states"
+
+
+class PersistenceEnv(Protocol):
+    """What persistence needs of its node."""
+
+    def requests_seen(self) -> int:
+        """Return the number of requests of all clients since the start."""
+
+    @property
+    def scheduler(self) -> Scheduler: ...
+
+    @property
+    def links(self) -> Links: ...
+
+    @property
+    def driver(self) -> Driver:
+        """Driver of the Raft core. It exists once the state is recovered."""
+
+    def steady_ms(self) -> float: ...
+
+    def wall_ms(self) -> float: ...
+
+    def leader(self) -> str | None:
+        """Return the leader as far as this node knows."""
+
+    def may_apply(self) -> bool:
+        """Return whether the state may change."""
+
+    def append_tick(self) -> None:
+        """Log an entry without commands if this node leads."""
+
+    def install(self, manifest: Manifest, keyspace: Keyspace) -> bool:
+        """Continue from this state and its entry. Return False if the log has caught up meanwhile."""
+
+
+class Persistence:
+    """Persistence of one node. Implements `WriterEnv`, `TransferEnv` and `RefetchEnv` for its parts."""
+
+    def __init__(
+        self, settings: Settings, machine: StateMachine, env: PersistenceEnv, first: Configuration
+    ) -> None:
+        """Open the data directory. Raises Fault if it cannot be used.
+
+        `first` has the members with which a new directory begins, until the log names them.
+        """
+        self._settings = settings
+        self._machine = machine
+        self._env = env
+        cluster = settings.cluster
+        path = Path(settings.node.data_dir)
+        self.directory = DataDirectory(path, settings.node.id, cluster.name, first)
+        self.locked_ms = env.steady_ms()
+        """Steady time in ms since which no other process has used the data directory."""
+        self.configured = first
+        """Members that the settings name."""
+        self.members: list[tuple[int, Configuration]] = []
+        """Configurations in the snapshot and in the log after it, each with its index. Recovery sets them."""
+        self.progress = LoadProgress()
+        try:
+            # Recovery refuses a loss, before anything is written.
+            self.journal = Journal(
+                path / "journal", settings.journal.map_size, write_ahead=True, accept_loss=True
+            )
+            self.snapshots = SnapshotStore(path / "snapshots")
+        except BaseException:
+            self.directory.close()
+            raise
+        loss, is_empty = self.journal.loss, self.journal.hard is None
+        self.mismatch = None if is_empty else find_mismatch(self.journal, self.snapshots) or loss
+        """Reason why the journal has lost writes, or is not the one of the newest snapshot; or None."""
+        missing = is_empty and (self.snapshots.newest is not None or loss is not None)
+        if missing or (self.mismatch and settings.snapshot.load_index):
+            self.directory.renew(settings.node.id, cluster.name)
+        self.writer = JournalWriter(self.journal, self._trim_failed)
+        self._worker = IoThread("snapshots")
+        self.on_hashed: Callable[[int, bytes], None] = lambda index, digest: None
+        """Called with the index and the digest of the state after each check."""
+        self._snapshotting = SnapshotWriter(
+            self,
+            machine,
+            self.snapshots,
+            self._finished,
+            lambda index, digest: self.on_hashed(index, digest),
+        )
+        self._snapshotting.keep = settings.snapshot.retain
+        self.compaction = SnapshotPolicy(settings.snapshot, env.steady_ms())
+        self._sending = SnapshotSender(self, self.snapshots)
+        self._receiving = SnapshotReceiver(self, self.snapshots, self._before_replacing, self._install)
+        self.refetching = StateRefetch(self, machine, path, self.journal, self.snapshots)
+        self.requests = SnapshotRequests(self.snapshots)
+        space = DiskSpace(path, settings.disk.quota, settings.disk.reserve, settings.journal.map_size)
+        self.disk = DiskMonitor(space, self.journal, self.snapshots)
+        self._waiting: list[ReplyFuture] = []
+        self._armed = self._again = False
+        self._is_awaited = False
+        """Whether a member serves nothing until the current check is complete."""
+        self._commands = 0
+        self._request_at = self._busy_until = self._saved_ms = 0.0
+        self._started_ms = self._env.wall_ms()
+        self._saved_changes = self._begun_changes = 0
+        """Values of `Keyspace.changes` when the newest snapshot began, and when the current one did."""
+
+    def cannot_apply(self, entry: Entry, fault: Fault) -> Fault:
+        """Return the fault with advice for the operator about the entry."""
+        where = shlex.quote(str(self.directory.path.absolute()))
+        return Fault(
+            f"entry {entry.index} cannot be applied: {fault}. If an upgrade does not help and the entry "
+            "stops every node, skip it on all of them (docs/guides/repair.md): "
+            f"ironkv skip {where} --index {entry.index} --term {entry.term} --checksum {checksum_of(entry)}"
+        )
+
+    @property
+    def recovering(self) -> bool:
+        """Whether this node is recovering: it has lost its votes and has not caught up since (`raft.voters`).
+
+        A snapshot does not change that. Without its journal, the node has forgotten its votes, and the
+        entries after the snapshot that it has acknowledged. An only voter has no such promises to keep. But a
+        node that is empty may have been one of several voters, whatever its settings say.
+        """
+        hard = self.journal.hard
+        if hard is not None:
+            return hard.recovering
+        is_empty = self.snapshots.newest is None
+        return bool(self.other_voters) or (self._settings.cluster.enabled and is_empty)
+
+    @property
+    def other_voters(self) -> frozenset[str]:
+        voters = self.directory.first.voters | self._machine.membership[1].voters
+        return voters - {self._settings.node.id}
+
+    @property
+    def lacking(self) -> str | None:
+        """Reason why the disk is too full for commands that add data, or None."""
+        return self.disk.lacking
+
+    # -- taking snapshots
+
+    def run_periodic(self, now: float) -> None:
+        """Take, offer and request snapshots, and trim the journal. This is due a few times a second."""
+        core = self._env.driver.core
+        self.disk.run_periodic(core.durable_index, now)
+        # While this node fetches the state itself, its own snapshots are of no use to others.
+        needs_snapshot = core.needs_snapshot() if not self.refetching.active else ()
+        self.requests.expire(now)
+        self._sending.offer((*needs_snapshot, *self.requests.satisfiable))
+        if self.requests.waiting and self.compaction.entries_since <= 0:
+            self._env.append_tick()  # a new snapshot needs an entry after the newest one
+        self._request_snapshot(now)
+        self._receiving.run_periodic()
+        self._snapshotting.pinned = self._sending.pinned
+        is_wanted = bool(self.requests.waiting or (needs_snapshot and self.snapshots.newest is None))
+        due = self.compaction.due(now, short_of_room=self.lacking is not None, wanted=is_wanted)
+        if due and not (self._snapshotting.checking and (self.lacking is None or self._is_awaited)):
+            self.begin()
+        matched = core.lowest_match(now) if self.disk.keeps_for_followers else transfer.LATEST
+        goal = self.compaction.trim_to(self._snapshotting.pinned, matched, keep_tail=self.lacking is None)
+        self.writer.trim_to(min(goal, core.durable_index))
+
+    def begin(self, *, checked: bool = False) -> bool:
+        """Begin a snapshot now. Return False if one is in progress or there are no new entries.
+
+        `checked` tells that the other replicas hash the same state.
+        """
+        assert not self._machine.is_within_entry, "a restart would lose the rest of the entry"
+        if self._receiving.active or self._machine.suspect_index:  # a restart must meet the failure again
+            return False
+        if not self._snapshotting.begin(self._env.driver.applied_term, checked=checked):
+            return False
+        self.compaction.begun(self._env.steady_ms())
+        self._begun_changes = self._machine.keyspace.changes
+        log.info("taking a snapshot at entry %d", self._machine.applied)
+        self._arm()
+        return True
+
+    def check(self, is_requested: bool) -> None:
+        """Hash the state, as the other replicas do at this entry. If a snapshot is due soon, take it now.
+
+        A member waits for the result of a requested check, so that check aborts a snapshot in progress.
+        """
+        if self._receiving.active or self.refetching.active or not (self.other_voters or is_requested):
+            return
+        if is_requested:
+            self._snapshotting.abandon()
+            self._reply_waiting(CommandError(COMPARING))
+        elif self.compaction.is_near(self._env.steady_ms(), self._machine.check_every_ms):
+            self.begin(checked=True)
+        self._is_awaited = self._is_awaited or is_requested
+        self._snapshotting.check()
+        self._arm()
+
+    @property
+    def is_hashing(self) -> bool:
+        """Whether a check is in progress."""
+        return self._snapshotting.checking
+
+    def reload(self) -> None:
+        """Encode and decode the state, as a restart from a snapshot would (DEBUG RELOAD)."""
+        self._snapshotting.abandon()
+        keyspace = self._machine.keyspace
+        keyspace.adopt(slot_codec.reread(keyspace))
+
+    def save(self) -> ReplyFuture:
+        """Take a snapshot of the applied state. Raises CommandError.
+
+        The future is resolved when the snapshot is on disk.
+        """
+        if self._snapshotting.active:
+            raise CommandError("ERR Background save already in progress")
+        if self._receiving.active:
+            raise CommandError(RECEIVING)
+        future = ReplyFuture()
+        if self.begin():
+            self._waiting.append(future)
+        else:  # the newest snapshot already has all entries
+            self._saved_ms = self._env.wall_ms()
+            self._env.scheduler.run_later(0.0, lambda: future.resolve(OK))
+        return future
+
+    def backup(self) -> ReplyFuture:
+        """Take a snapshot like `save`, and keep it for `backup_records`.
+
+        The reply is [manifest, cluster, version].
+        """
+        future = ReplyFuture()
+
+        def saved(reply: Reply) -> None:
+            newest = self.snapshots.newest
+            if reply is not OK or newest is None:
+                future.resolve(reply if reply is not OK else CommandError("ERR there is nothing to back up"))
+                return
+            self._sending.pin(newest)
+            self._snapshotting.pinned = self._sending.pinned
+            future.resolve([newest.packed(), self._settings.cluster.name.encode(), __version__.encode()])
+
+        self.save().then(saved)
+        return future
+
+    def backup_records(self, index: int, after: bytes) -> ReplyFuture:
+        """Return a future for [key, record, …] after the key `after` in a snapshot that `backup` took.
+
+        The list is empty at the snapshot's end.
+        """
+        future = ReplyFuture()
+        found: list[bytes] = []
+
+        def read() -> None:
+            for key, record in self._sending.pinned_records(index, after):
+                found.extend((key, record))
+
+        def ended(error: BaseException | None) -> None:
+            if error is None:
+                self._sending.renew_pin(index)
+                future.resolve(found)
+            else:
+                future.resolve(CommandError(f"ERR no snapshot {index} is being backed up: {error}"))
+
+        self.in_thread(read, ended)
+        return future
+
+    def save_soon(self) -> None:
+        """Take a snapshot outside of the current call, or after the one in progress."""
+
+        def begin() -> None:
+            if not self.begin() and self._snapshotting.active:
+                self._again = True
+
+        self.run_later(0.0, begin)
+
+    def _arm(self) -> None:
+        if not self._armed:
+            self._armed = True
+            self._env.scheduler.run_later(0.0, self._step)
+
+    def _step(self) -> None:
+        self._armed = False
+        commands, now = self._env.requests_seen(), self._env.steady_ms()
+        if commands - self._commands > BUSY_COMMANDS:
+            self._busy_until = now + BUSY_MS
+        self._commands = commands
+        is_busy = now < self._busy_until and not self._is_awaited
+        wait_ms = self._snapshotting.step(is_busy, hurry=self.compaction.behind)
+        if wait_ms is None:
+            self._is_awaited = False
+        else:
+            self._armed = True
+            self._env.scheduler.run_later(wait_ms, self._step)
+
+    def _finished(self, manifest: Manifest | None) -> None:
+        now = self._env.steady_ms()
+        self.compaction.finished(manifest, self.snapshots.view()["bytes_used"], now)
+        if manifest is not None:
+            self._saved_ms = self._env.wall_ms()
+            self._saved_changes = self._begun_changes
+            log.info(
+                "snapshot %d: %d keys, %.1f MB written in %.2f s",
+                manifest.index,
+                manifest.keys,
+                manifest.bytes_written / 1e6,
+                manifest.took_ms / 1000,
+            )
+        self._reply_waiting(OK if manifest is not None else CommandError(f"ERR {self._snapshotting.error}"))
+        if self._again:
+            self._again = False
+            self.begin()
+
+    def _reply_waiting(self, reply: Reply) -> None:
+        """Send the reply to all clients that wait for the current snapshot."""
+        waiting, self._waiting = self._waiting, []
+        for future in waiting:
+            future.resolve(reply)
+
+    def _trim_failed(self, error: BaseException) -> None:
+        def fail() -> None:
+            raise error if isinstance(error, Fault) else Fault(f"the journal could not be trimmed: {error!r}")
+
+        self._env.scheduler.run_from_thread(fail)
+
+    # -- snapshots between nodes
+
+    def on_snapshot_part(self, peer: str, content: list[object]) -> None:
+        """Handle part of a snapshot transfer from a peer. Raises Damaged if it is invalid."""
+        match content:
+            case [transfer.OFFER, int(index), bytes(manifest)] if peer == self._env.leader():
+                held = self.refetching.wanted - 1 if self.refetching.wanted else self._machine.applied
+                self._receiving.offered(peer, index, manifest, held, self._env.driver.core.term)
+            case [transfer.WANT, int(index)] if peer in self._env.driver.core.configuration.everybody:
+                if index <= self._machine.applied + 1 and not self.refetching.active:
+                    self.requests.add(peer, index, self._env.steady_ms())
+            case [transfer.FETCH, int(index), bytes(after)]:
+                self._sending.fetched(peer, index, after)
+            case [transfer.RECORDS, int(index), bytes(after), list(pairs), int(more)]:
+                self._receiving.received(peer, index, after, pairs, more)
+
+    def refetch(self, index: int) -> None:
+        """Fetch the state again, because it differed from that of the other replicas at entry `index`."""
+        self._before_replacing()
+        self.refetching.begin(index)
+
+    def _request_snapshot(self, now: float) -> None:
+        leader, wanted = self._env.leader(), self.refetching.wanted
+        if wanted and leader not in (None, self._settings.node.id) and now >= self._request_at:
+            self._request_at = now + REPEAT_MS
+            self._env.links.send_snapshot_part(leader, [transfer.WANT, wanted])
+
+    def may_replace_state(self) -> bool:
+        """Return whether the state may be replaced now. It may not while a script reads it."""
+        return self._env.may_apply()
+
+    def _before_replacing(self) -> None:
+        """Abandon the current snapshot, because the state is about to be replaced."""
+        self._snapshotting.abandon()
+        self._reply_waiting(CommandError(RECEIVING))
+
+    def continue_from(self, manifest: Manifest) -> None:
+        """Note that the state is now that of this snapshot."""
+        self.compaction.recovered(manifest.index, self.snapshots.view()["bytes_used"])
+        self._saved_ms = manifest.taken_ms
+        self._saved_changes = self._machine.keyspace.changes
+
+    def _install(self, manifest: Manifest, keyspace: Keyspace) -> None:
+        if self._env.install(manifest, keyspace):
+            self.continue_from(manifest)
+            log.info("continuing from snapshot %d of the leader", manifest.index)
+            if self.refetching.active:
+                self.refetching.end()
+        elif self.refetching.active:
+            self.compaction.recovered(manifest.index, self.snapshots.view()["bytes_used"])
+            self.refetching.received(manifest, keyspace)
+        self.in_thread(lambda: self.snapshots.prune(self._snapshotting.keep, transfer.LATEST), _ignore)
+
+    def send_snapshot_part(self, peer: str, part: list[object]) -> None:
+        self._env.links.send_snapshot_part(peer, part)
+
+    def run_later(self, ms: float, work: Callable[[], None]) -> None:
+        self._env.scheduler.run_later(ms, work)
+
+    # -- for its parts
+
+    def steady_ms(self) -> float:
+        return self._env.steady_ms()
+
+    def wall_ms(self) -> float:
+        return self._env.wall_ms()
+
+    def in_thread(self, work: Callable[[], object], done: Done) -> None:
+        def done_on_loop(error: BaseException | None) -> None:
+            if lost_for_good(error):
+                # LMDB rejects everything until it is opened again, so no snapshot could be taken or received.
+                raise Fault(f"{error}. Check the disk before starting again") from error
+            done(error)
+
+        self._worker.do(work, lambda error: self._env.scheduler.run_from_thread(lambda: done_on_loop(error)))
+
+    def durable_index(self) -> int:
+        return self._env.driver.core.durable_index
+
+    # -- status
+
+    def status(self) -> PersistenceStatus:
+        newest, snapshotting = self.snapshots.newest, self._snapshotting
+        return PersistenceStatus(
+            **self.snapshots.view(),
+            newest_index=newest.index if newest else 0,
+            last_took_ms=newest.took_ms if newest else 0,
+            last_bytes_written=newest.bytes_written if newest else 0,
+            in_progress=snapshotting.active,
+            progress=snapshotting.progress,
+            longest_slice_ms=round(snapshotting.longest_slice_ms, 3),
+            saved_s=int(self._saved_ms / 1000),
+            last_save_s=int((self._saved_ms or self._started_ms) / 1000),
+            error=snapshotting.error,
+            changes_since=self._machine.keyspace.changes - self._saved_changes,
+            lacking=self.lacking,
+            journal_waits=self.writer.full,
+        )
+
+    def note_commit(self) -> None:
+        """Record the highest committed index, at an orderly stop of a node that has recovered."""
+        self.writer.close()
+        try:
+            # A committed entry may not be on this disk yet. Another entry may then have its index there.
+            self.journal.note_commit(min(self._machine.applied, self._env.driver.core.durable_index))
+        except Fault as fault:
+            log.warning("%s", fault)
+
+    def close(self) -> None:
+        """Close all files. No other method may be called afterwards."""
+        self._snapshotting.abandon()
+        self._worker.close()
+        self.writer.close()
+        self.snapshots.close()
+        self.journal.close()
+        self.directory.close()
+
+
+def _ignore(error: BaseException | None) -> None:
+    if error is not None:
+        log.error("old snapshots could not be removed: %s", error)

@@ -1,0 +1,209 @@
+"""Recovery: loads the state from disk in slices, so that the client port answers meanwhile.
+
+The node loads the newest snapshot, checks that the journal fits it, and replays the journal's entries after
+it. The invariants D1 and D3 are those of `replication.persistence`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable, Iterator
+from typing import Final
+
+from ironkv.diagnosis.progress import progress
+from ironkv.errors import Fault
+from ironkv.raft.configuration import Configuration
+from ironkv.raft.messages import EntryKind
+from ironkv.replication.group import Group
+from ironkv.snapshots.store import Damaged, Manifest
+from ironkv.storage.journal import AFTER_A_LOSS
+
+log = logging.getLogger(__name__)
+
+SLICE_S: Final = 0.01
+REPORT_EVERY_S: Final = 2
+KEY_BYTES: Final = 40
+"""Bytes of the journal that take as long to replay as one key of a snapshot takes to load."""
+REJOIN: Final = (
+    "Nothing was changed. While the other nodes are up and healthy, move this node's data directory away "
+    "and start it empty: it fetches everything from them"
+)
+
+
+async def recover(
+    group: Group, is_stopping: Callable[[], bool], report: Callable[[str], object] = lambda status: None
+) -> bool:
+    """Load the newest snapshot and the log. Return False if the node was stopped before the end.
+
+    `report` gets a line about the progress every few seconds. Raises Fault.
+    """
+    loaded = group.persistence.progress
+    started = reported = time.monotonic()
+    pause_at = started + SLICE_S
+    for task, share in Recovery(group).steps():
+        now = time.monotonic()
+        loaded.share, loaded.took_s = share, now - started
+        if now > pause_at:
+            await asyncio.sleep(0)
+            now = time.monotonic()
+            pause_at = now + SLICE_S
+            if now - reported > REPORT_EVERY_S:
+                reported = now
+                status = progress(100 * share, loaded.left_s)
+                log.info("%s (%s)", status, task)
+                report(status)
+            if is_stopping():
+                return False
+    loaded.share, loaded.took_s = 1.0, time.monotonic() - started
+    group.replayed = group.persistence.journal.last_index
+    log.info("recovered entry %d in %.2f s", group.machine.applied, loaded.took_s)
+    return True
+
+
+class Recovery:
+    """Loading of a group's state, and the checks that its files fit each other and the settings."""
+
+    def __init__(self, group: Group) -> None:
+        self._settings = group.settings
+        self._machine = group.machine
+        self._persistence = persistence = group.persistence
+        self._directory = persistence.directory
+        self._journal = persistence.journal
+        self._snapshots = persistence.snapshots
+
+    def steps(self) -> Iterator[tuple[str, float]]:
+        """Load the state from disk into the state machine. Raises Fault.
+
+        Often yields (name of the task, completed share from 0 to 1), so that the caller may pause.
+        """
+        persistence, journal, machine = self._persistence, self._journal, self._machine
+        machine.membership = 0, self._directory.first
+        newest = self._chosen()
+        loaded = self._snapshot_share(newest)
+        if newest is not None:
+            for done in self._load(newest):
+                yield "loading the snapshot", loaded * done
+        self._reconcile(newest)
+        persistence.members = [machine.membership]
+        known = min(max(journal.commit, machine.applied), journal.last_index)
+        first = machine.applied + 1
+        count = journal.last_index + 1 - first
+        for entry in journal.replay(first):
+            if entry.index <= known:
+                began = persistence.steady_ms()
+                try:
+                    machine.apply(entry)
+                except Fault as fault:
+                    raise persistence.cannot_apply(entry, fault) from fault
+                persistence.compaction.advanced(entry.index, len(entry.data), persistence.steady_ms() - began)
+            if entry.kind is EntryKind.CONFIG:  # it is in force even if it is not committed
+                persistence.members.append((entry.index, Configuration.decode(entry.data)))
+            # Uncommitted entries are read, too: a damaged one must be found before it is sent to other nodes.
+            yield "replaying the journal", loaded + (1 - loaded) * (entry.index + 1 - first) / count
+        self._check_members()
+
+    def _snapshot_share(self, newest: Manifest | None) -> float:
+        """Return the expected share of the snapshot in the time to load the state.
+
+        The rest is for the entries after it. Their size is estimated from the mean size of all entries.
+        """
+        if newest is None:
+            return 0.0
+        journal = self._journal
+        sizes, stored = journal.view(), journal.last_index + 1 - journal.first_index
+        after = max(journal.last_index - newest.index, 0) / max(stored, 1)
+        replayed = (sizes["bytes_used"] - sizes["bytes_free"]) * min(after, 1.0)
+        loaded = KEY_BYTES * newest.keys + self._snapshots.view()["bytes_used"]
+        return float(loaded / max(loaded + replayed, 1))
+
+    def _check_members(self) -> None:
+        """Raise Fault if the log was written by other voters than the settings name.
+
+        A node that ran alone and then joined would bring entries that no majority has seen. Only the log
+        changes the members (RAFT ADD).
+        """
+        configured, (index, active) = self._persistence.configured, self._persistence.members[-1]
+        changed = index > 1  # entry 1 names the founders, as the settings do
+        if configured.voters == active.voters or (changed and configured.voters):
+            return
+        if self._directory.first.addresses and configured.voters:
+            return  # the node joined a running cluster, so its settings need not name the other members
+        held, given = (sorted(each.everybody) for each in (active, configured))
+        raise Fault(
+            f"data directory {self._directory.path} belongs to members {held}, but the settings name "
+            f"{given}. Members can only change while the cluster runs (RAFT ADD, RAFT REMOVE)"
+        )
+
+    def _chosen(self) -> Manifest | None:
+        """Return the newest snapshot, or the one that the operator chose.
+
+        In the latter case, delete later ones. Raises Fault if the choice is not possible.
+        """
+        wanted = self._settings.snapshot.load_index
+        if not wanted:
+            return self._snapshots.newest
+        chosen = next((each for each in self._snapshots.manifests if each.index == wanted), None)
+        if chosen is None:
+            held = ", ".join(str(each.index) for each in self._snapshots.manifests) or "none"
+            raise Fault(f"snapshot.load_index is {wanted}, but the snapshots held are: {held}")
+        if self._journal.first_index > chosen.index + 1:
+            raise Fault(
+                f"snapshot {wanted} cannot be used: the journal begins at {self._journal.first_index}, so "
+                "committed entries are missing between them"
+            )
+        self._snapshots.forget_above(wanted)
+        return chosen
+
+    def _load(self, manifest: Manifest) -> Iterator[float]:
+        try:
+            yield from self._snapshots.load(manifest, self._machine.keyspace)
+        except Damaged as damage:
+            raise Fault(f"{damage}. {self._repair_hint(manifest)}") from damage
+        self._machine.applied = manifest.index
+        if manifest.membership[0]:
+            self._machine.membership = manifest.membership
+        self._persistence.continue_from(manifest)
+
+    def _repair_hint(self, damaged: Manifest) -> str:
+        """Return advice for the operator about a damaged snapshot."""
+        older = [
+            each.index
+            for each in self._snapshots.manifests
+            if each.index < damaged.index and self._journal.first_index <= each.index + 1
+        ]
+        if older:
+            return f"{REJOIN}; or start it with --recover-snapshot {older[-1]}: the journal has the rest"
+        return REJOIN
+
+    def _reconcile(self, newest: Manifest | None) -> None:
+        """Make the journal fit the snapshot (D1, D3). Raises Fault if entries are missing."""
+        journal, persistence = self._journal, self._persistence
+        mismatch, others, recovering = persistence.mismatch, persistence.other_voters, persistence.recovering
+        index, term = (newest.index, newest.term) if newest is not None else (0, 0)
+        if journal.first_index > index + 1:
+            raise Fault(
+                f"the journal begins at entry {journal.first_index}, but the newest snapshot ends at "
+                f"{index}: the entries in between are missing. {REJOIN}"
+            )
+        chosen_index = self._settings.snapshot.load_index
+        if newest is not None and journal.hard is None and not (recovering or chosen_index):
+            raise Fault(
+                f"the journal is missing, and no other node has the writes after snapshot {index}. Restore "
+                f"the journal, or continue without these writes: --recover-snapshot {index}"
+            )
+        if newest is None and journal.loss and not others:
+            raise Fault(
+                f"the journal {journal.path} is missing, and this node knows no other that has its writes. "
+                "Restore the journal or a backup, or move the data directory away to start empty"
+            )
+        # The lost entries of a cluster's only voter may have added members, so it must not simply continue.
+        may_continue = newest is not None and bool(others or not self._settings.cluster.enabled)
+        if mismatch and not (chosen_index and may_continue):
+            hint = f"; or continue from the newest snapshot: --recover-snapshot {index}"
+            raise Fault(f"{mismatch}. {AFTER_A_LOSS}{hint if may_continue else ''}")
+        forgot = bool(mismatch and others)
+        if newest is not None and (forgot or journal.last_index < index or journal.term(index) != term):
+            log.info("the journal ends before snapshot %d or differs from it: emptying the journal", index)
+            journal.reset(index, term, recovering=recovering or forgot)

@@ -1,0 +1,46 @@
+"""Budget: limits the time that scripts or costly reads take in one iteration of the event loop."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import Final
+
+from ironkv.replication.group import Group
+
+SLICE_NS: Final = 10_000_000
+"""Maximum time of one script on the event loop, in nanoseconds."""
+TURN_NS: Final = 100_000_000
+"""Time in nanoseconds after which such work pauses, until the event loop has served sockets and timers."""
+
+
+class Budget:
+    """Time budget for one iteration of the event loop."""
+
+    __slots__ = ("_group", "_spent_ns", "_was_emptied", "is_spent", "waiting")
+
+    def __init__(self, group: Group) -> None:
+        self._group = group
+        self._spent_ns = 0
+        self.is_spent = False
+        self.waiting: deque[Callable[[], None]] = deque()
+        """Work that waits for the next iteration, oldest first."""
+        self._was_emptied = True
+        """Whether the last renewal has served all waiting work."""
+
+    def spend(self, ns: int) -> None:
+        """Count the nanoseconds of some work."""
+        before, self._spent_ns = self._spent_ns, self._spent_ns + ns
+        if before <= SLICE_NS < self._spent_ns:  # a timer in each iteration would cost too much
+            self._group.scheduler.call_later(0, self._renew)
+        self.is_spent = self._spent_ns > TURN_NS
+
+    def _renew(self) -> None:
+        if self.is_spent:
+            self._group.wake()
+        self._spent_ns, self.is_spent = 0, False
+        if self._was_emptied:  # the first client has spent the rest of that budget, so it is another's turn
+            self.waiting.rotate(-1)
+        while self.waiting and not self.is_spent:  # now, so that no new request overtakes them
+            self.waiting.popleft()()
+        self._was_emptied = not self.waiting

@@ -1,0 +1,113 @@
+"""Clients: all clients of this node, the gates that concern all of them, and the sending of their replies."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING, NamedTuple
+
+from ironkv.commands.table import Args, Command
+from ironkv.errors import ReplyError
+from ironkv.replication.events import Event
+from ironkv.replication.group import Group
+from ironkv.server.command_stats import CommandStats
+from ironkv.server.states import Gate
+from ironkv.server.statistics import Statistics
+
+if TYPE_CHECKING:
+    from ironkv.server.client import Client
+
+
+class OutputLimit(NamedTuple):
+    """Limits on the unsent bytes of a client that listens, as in Redis's class `pubsub`; 0 for no limit."""
+
+    hard: int
+    """Unsent bytes at which the connection is closed at once."""
+    soft: int
+    """Unsent bytes that the connection may exceed for at most `soft_s` seconds without a break."""
+    soft_s: int
+
+
+class Clients:
+    """What the clients of a node share."""
+
+    def __init__(self, group: Group, statistics: Statistics, gate_order: Sequence[type[Gate]]) -> None:
+        """Create an empty set. A request passes its client's gates in the order of `gate_order`."""
+        self.group = group
+        self.statistics = statistics
+        self.command_stats = CommandStats(group)
+        self.by_id: dict[int, Client] = {}
+        """Clients that CLIENT LIST shows."""
+        self.all: dict[Client, None] = {}
+        """These, and the clients that other nodes forward to this one."""
+        self.gates: tuple[Gate, ...] = ()
+        """Gates in front of all clients."""
+        self.held: dict[Client, None] = {}
+        """Clients that wait at a gate, oldest first."""
+        self.dirty: list[Client] = []
+        """Clients that `flush` must visit."""
+        self.output_limit = OutputLimit(0, 0, 0)
+        self.closes_if_unknown = group.settings.server.on_unknown_outcome == "close"
+        """Whether a connection is closed in place of the reply UNKNOWN."""
+        self.free_bytes = 0
+        """Bytes by which the buffers of all clients may grow before `buffers_grown`."""
+        self.buffers_grown: Event[[]] = Event()
+        self.connected: Event[[Client]] = Event()
+        """A client has connected. A callback may reject it."""
+        self.was_reset: Event[[Client]] = Event()
+        """A client has sent RESET."""
+        self.refused: Event[[Client, Command | None, Args, ReplyError]] = Event()
+        """A request was refused before it ran. Its command is None if it is invalid."""
+        self.flushing: Event[[]] = Event()
+        """The replies of this loop turn are about to be sent."""
+        self._ranks = {kind: rank for rank, kind in enumerate(gate_order)}
+        self._last_id = 0
+
+    def next_id(self) -> int:
+        self._last_id += 1
+        return self._last_id
+
+    def grew(self, size: int) -> None:
+        """Count `size` bytes that a buffer may have gained. This may close any client."""
+        self.free_bytes -= size
+        if self.free_bytes < 0:
+            self.buffers_grown()
+
+    # -- gates
+
+    def in_order(self, gates: Iterable[Gate]) -> tuple[Gate, ...]:
+        """Return gates in the order in which a request passes them."""
+        ranks = self._ranks
+        return tuple(sorted(gates, key=lambda gate: ranks[type(gate)]))
+
+    def close_gate(self, gate: Gate) -> None:
+        """Make the requests of all clients pass this gate, unless they already do."""
+        if gate not in self.gates:
+            self._set_gates((*self.gates, gate))
+
+    def open_gate(self, gate: Gate) -> None:
+        """Remove a gate of `close_gate`, and resume the clients that wait there."""
+        if gate in self.gates:
+            self._set_gates([each for each in self.gates if each is not gate])
+            self.release(gate)
+
+    def _set_gates(self, gates: Iterable[Gate]) -> None:
+        self.gates = self.in_order(gates)
+        for client in self.all:
+            client.renew_gates()
+
+    def release(self, gate: Gate) -> None:
+        """Resume the clients that wait at a gate. It decides about their requests again."""
+        for client in [client for client in self.held if client.waits_for is gate]:
+            del self.held[client]
+            client.resume()
+
+    # -- output
+
+    def flush(self) -> None:
+        """Send each client's replies in one write, and continue with the requests that waited for them."""
+        for callback in self.flushing.callbacks:
+            callback()
+        while self.dirty:
+            dirty, self.dirty = self.dirty, []
+            for client in dirty:
+                client.flush()

@@ -1,1 +1,0 @@
-"""Forwarding: passes writes from a follower to the leader."""

@@ -1,0 +1,47 @@
+"""Live settings: applies the changes of CONFIG SET to the parts that keep copies of settings."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import TYPE_CHECKING
+
+from ironkv.errors import CommandError
+
+if TYPE_CHECKING:
+    from ironkv.config.settings import Settings
+
+
+class LiveSettings:
+    """Callbacks by setting (`section.key`). Most settings need none, because they are read at each use."""
+
+    def __init__(self, settings: Settings) -> None:
+        self._settings = settings
+        self._callbacks: dict[str, list[Callable[[], None]]] = {}
+        self.changed: set[str] = set()
+        """Names of the settings that CONFIG SET has changed, for CONFIG REWRITE."""
+
+    def on_change(self, apply: Callable[[], None], *names: str) -> None:
+        """Call `apply` whenever one of these settings has changed. It may raise CommandError."""
+        for name in names:
+            self._callbacks.setdefault(name, []).append(apply)
+
+    def follow(self, apply: Callable[[], None], *names: str) -> None:
+        """Call `apply` now, and as `on_change` does."""
+        apply()
+        self.on_change(apply, *names)
+
+    def change(self, changes: Mapping[str, object]) -> None:
+        """Change and apply settings. Raises IronKVError, and then changes none."""
+        before = {name: self._settings.value(name) for name in changes}
+        self._settings.change(changes)
+        try:
+            self._apply(changes)
+        except CommandError:
+            self._settings.change(before)
+            self._apply(before)
+            raise
+        self.changed.update(changes)
+
+    def _apply(self, names: Iterable[str]) -> None:
+        for apply in dict.fromkeys(apply for name in names for apply in self._callbacks.get(name, ())):
+            apply()

@@ -1,0 +1,148 @@
+"""The request loop: every request of every client runs here, and passes the same checks in the same order.
+
+    receive   counts a chunk of requests, shows it to the filters, and queues it
+    run       takes one request after the other: its row, then the client's gates, then the command's step
+
+A step is `Reads.run`, `Writes.run` or `run_local`, unless a feature has registered its own for a command.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from time import perf_counter_ns
+from typing import TypeAlias
+
+from ironkv.commands.reply_future import ReplyFuture
+from ironkv.commands.table import LOCAL, READ, WRITE, Args, Command, command_named, every, find
+from ironkv.errors import CommandError, ReplyError, internal_error
+from ironkv.resp.replies import Reply
+from ironkv.server.backpressure import CHUNK_MAX, Backpressure
+from ironkv.server.client import Client
+from ironkv.server.clients import Clients
+from ironkv.server.reads import Reads
+from ironkv.server.shortcut import RUN_MIN, Shortcut
+from ironkv.server.states import Step
+from ironkv.server.writes import Writes
+
+Filter: TypeAlias = Callable[[Client, list[Args], int], list[Args]]
+"""(client, requests, their bytes) -> the requests to queue. It sees each chunk once, when it arrives."""
+LocalHandler: TypeAlias = Callable[[Client, Args], Reply]
+"""Answers a LOCAL command. It may return a `ReplyFuture`, and raise ReplyError."""
+
+
+class RequestLoop:
+    """Request loop of a node."""
+
+    def __init__(self, clients: Clients, reads: Reads, writes: Writes, backpressure: Backpressure) -> None:
+        self._cron = clients.group.cron
+        self._statistics, self._command_stats = clients.statistics, clients.command_stats
+        self._backpressure = backpressure
+        by_route: dict[object, Step] = {LOCAL: self.run_local, READ: reads.run, WRITE: writes.run}
+        self.steps = {command.name: by_route[command.route] for command in every()}
+        """Step of each command, by `Command.name`."""
+        self.handlers: dict[str, LocalHandler] = {each.name: each.handler for each in every()}
+        """Handler of each LOCAL command, by `Command.name`."""
+        self.filters: list[Filter] = []
+        self.shortcut = Shortcut(clients, writes, backpressure, self.steps, self.filters)
+
+    def receive(self, client: Client, requests: list[Args], size: int) -> None:
+        """Handle a chunk of requests of `size` bytes from a client's socket."""
+        statistics = self._statistics
+        statistics.commands_processed += len(requests)
+        statistics.bytes_in += size
+        client.last_active = self._cron.now_s
+        if size >= self._command_stats.large_request:
+            self._command_stats.note_large_requests(client, requests)
+        if self.filters:
+            for each in [*self.filters]:
+                requests = each(client, requests, size)
+        if len(requests) >= RUN_MIN and self.shortcut.run_writes(client, requests, size):
+            return
+        if client.enqueue(requests, size):
+            self.run(client)
+
+    def run(self, client: Client, confirmed: int = 0) -> None:
+        """Run the client's queued requests in order, until one has to wait.
+
+        If `confirmed` is not 0, run only so many. A ReadIndex round has shown that the state is current for
+        them.
+        """
+        count, pending, steps = confirmed, client.pending, self.steps
+        if client.queue_bytes > CHUNK_MAX and not confirmed:
+            count = self._backpressure.share_of(client)
+        size = client.bytes_of(count) if count else client.queue_bytes
+        client.is_running, client.is_confirmed, client.is_current = True, confirmed > 0, confirmed > 0
+        for args in client.turn(count):
+            # 1. The command exists, and has a valid number of arguments.
+            command = command_named(args[0])
+            if command is None or command.subcommands or not command.minimum <= len(args) <= command.maximum:
+                try:
+                    command = find(args)
+                except CommandError as error:
+                    client.last_command = None
+                    client.refuse(None, args, error.with_traceback(None))
+                    continue
+            client.last_command = command
+            # 2. The gates, in the order of `node.features.GATES`. Most clients have none.
+            step = steps[command.name]
+            for gate in client.gates:
+                verdict = gate.admit(client, command, args)
+                if isinstance(verdict, Command):
+                    command = verdict
+                    continue
+                if verdict is None:
+                    client.suspend(gate)
+                    step = _wait
+                else:
+                    step = _refusal(verdict) if isinstance(verdict, ReplyError) else verdict
+                break
+            # 3. The step: a read, a write or a command of this node.
+            if not step(client, command, args):
+                client.put_back(args)
+                break
+            if command.route is LOCAL and not confirmed:  # it may take long, or end READONLY
+                client.is_current = False
+        client.is_running = False
+        if client.pending > pending:
+            self._backpressure.add(client, size)
+
+    # -- commands of this node
+
+    def run_local(self, client: Client, command: Command, args: Args) -> bool:
+        """Answer a LOCAL command. This is a `Step`."""
+        if client.pending and command.after_pending:
+            return False
+        reply = self.call(client, command, args)
+        if isinstance(reply, ReplyFuture):
+            client.wait_for(reply)
+        else:
+            client.reply(reply)
+            client.push_own()
+        return True
+
+    def call(self, client: Client, command: Command, args: Args) -> Reply:
+        """Call the handler of a LOCAL command, and return its reply or its error."""
+        began = perf_counter_ns()
+        try:
+            reply = self.handlers[command.name](client, args)
+        except ReplyError as error:
+            command.usage.failed += 1
+            reply = error.with_traceback(None)
+        except Exception as error:
+            reply = internal_error(command.lower_name, error)
+        self._command_stats.took(client, command, args, perf_counter_ns() - began)
+        if client.lost:  # its transaction has outlived it, and nothing else would end a new state
+            client.forget()
+        return reply
+
+
+def _wait(client: Client, command: Command, args: Args) -> bool:
+    return False
+
+
+def _refusal(error: ReplyError) -> Step:
+    def refuse(client: Client, command: Command, args: Args) -> bool:
+        client.refuse(command, args, error)
+        return True
+
+    return refuse

@@ -1,0 +1,241 @@
+"""Reads: answers a request from this node's state, once that is known to be current.
+
+    the client is owed no reply   at once under the leader's lease, else after a ReadIndex round
+    it is owed replies            behind its writes, when their batch is applied (`replication.proposals`)
+
+A read that meets an expired key may report that only after an entry has logged a later time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from time import perf_counter_ns
+from typing import Final
+
+from ironkv.commands.costs.meter import check_read
+from ironkv.commands.costs.model import Cost
+from ironkv.commands.reply_future import WouldBlock
+from ironkv.commands.table import READ, Args, Command, find
+from ironkv.errors import CommandError, internal_error
+from ironkv.keyspace.keyspace import Database, ExpiryNotLogged
+from ironkv.replication.batch import CONFIRMING
+from ironkv.replication.items import Deferred
+from ironkv.replication.ticks import Ticks
+from ironkv.resp.replies import NULL_ARRAY, Reply
+from ironkv.server.admission import Admission
+from ironkv.server.budget import Budget
+from ironkv.server.client import Client
+from ironkv.server.clients import Clients
+
+DEFER_BEHIND_MAX: Final = 256
+"""Maximum number of owed replies behind which a read is deferred. Beyond, the read waits.
+
+All deferred replies of a batch are computed at once, whatever the size of their values.
+"""
+
+
+class Reads:
+    """Reads of all clients. The methods that may suspend a client must be called from a `Step`."""
+
+    def __init__(self, clients: Clients, admission: Admission, ticks: Ticks) -> None:
+        self._group = group = clients.group
+        self._keyspace = group.keyspace
+        self._stats = clients.command_stats
+        self._admission = admission
+        self._ticks = ticks
+        self.budget = Budget(group)
+        """Budget of costly reads and read-only scripts."""
+        self._patience_ms = group.timeout_ms if group.settings.forwards else 0.0
+        """Time for which a read waits for a leader. Clients of a node that forwards know no other node."""
+
+    def run(self, client: Client, command: Command, args: Args) -> bool:
+        """Answer a READ command. This is a `Step`. Raises WouldBlock for a command that `blocks`."""
+        if client.pending:
+            return not command.blocks and self._run_behind_writes(client, command, args)
+        if not client.is_current:  # as `is_current_for`, without a call
+            if not self._group.may_read(client.readonly):
+                self.wait_for_round(client)
+                return False
+            client.is_current = True
+        if command.cost is not None and self.waits_for_budget(client):
+            return False
+        keyspace = self._keyspace
+        database = keyspace.databases[client.db_index]
+        if database is None:
+            database = keyspace.database(client.db_index)
+        try:
+            reply = self.execute(client, command, database, args, keyspace.now_ms, self.budget)
+        except ExpiryNotLogged:
+            if not self._group.leading:
+                self.wait_for_tick(client)
+                return False
+            self.defer_with_tick(
+                client, args, partial(self._deferred, client, command, args, client.db_index)
+            )
+            return True
+        if (size := client.answer(reply)) >= self._stats.large_reply:
+            self._stats.note_large_reply(client, args, size)
+        return True
+
+    def execute(
+        self,
+        client: Client,
+        command: Command,
+        database: Database,
+        args: Args,
+        now_ms: int,
+        budget: Budget | None = None,
+    ) -> Reply:
+        """Run a read, and return its reply or its error. Raises ExpiryNotLogged and WouldBlock."""
+        stats, began = self._stats, perf_counter_ns()
+        try:
+            if command.cost is not None:
+                work = check_read(self._admission.limits, command, database, args)
+                if budget is not None:
+                    budget.spend(work)
+            if command.heavy:
+                reply = stats.call_heavy(command, command.handler, database, args, now_ms)
+            else:
+                handler = command.handler  # Python 3.11 would look for a method of this name at every call
+                reply = handler(database, args, now_ms)
+        except CommandError as error:
+            command.usage.failed += 1
+            reply = error.with_traceback(None)
+        except ExpiryNotLogged:
+            raise
+        except WouldBlock:
+            stats.took(client, command, args, perf_counter_ns() - began)
+            raise
+        except Exception as error:
+            reply = internal_error(command.lower_name, error)
+        stats.took(client, command, args, perf_counter_ns() - began)
+        return reply
+
+    # -- waiting for a current state
+
+    def is_current_for(self, client: Client) -> bool:
+        """Return whether the state is current for a client that is owed no reply. If not, suspend it."""
+        if client.is_current or self._group.may_read(client.readonly):
+            client.is_current = True
+            return True
+        self.wait_for_round(client)
+        return False
+
+    def is_exact_for(self, client: Client) -> bool:
+        """Do the same, but accept no stale state, whatever READONLY and the settings say."""
+        if client.is_confirmed or self._group.has_lease():
+            client.is_current = True
+            return True
+        self.wait_for_round(client)
+        return False
+
+    def wait_for_round(self, client: Client) -> None:
+        """Suspend a client until a ReadIndex round has confirmed the state for all its requests so far."""
+        count, group = client.queued + 1, self._group
+        client.suspend("ReadIndex round")
+        group.confirm(
+            lambda is_current: self._continue(client, count, group.leader_time_ms(), is_current),
+            patience_ms=self._patience_ms,
+        )
+
+    def wait_for_tick(self, client: Client) -> None:
+        """Suspend a client until the time of its current read is logged."""
+        count = client.queued - client.later + 1
+        # It keeps its time, because a later one could need the next tick, and so on.
+        time_ms = self._keyspace.now_ms
+        client.suspend("tick")
+        self._ticks.wait(time_ms, partial(self._continue, client, count, time_ms))
+
+    def waits_for_tick(self, client: Client) -> bool:
+        """Call `wait_for_tick` if a read on a follower may meet an expiry that is not logged.
+
+        This is for transactions and scripts, which cannot simply begin again when they meet one.
+        """
+        if self._group.leading or self._ticks.is_logged(self._keyspace.now_ms):
+            return False
+        self.wait_for_tick(client)
+        return True
+
+    def waits_for_budget(self, client: Client) -> bool:
+        """Suspend a client if `budget` is spent. The state must be current for its request."""
+        if self.budget.is_spent:
+            client.suspend(self.budget)
+            self.budget.waiting.append(lambda: self._continue(client, 1, self._group.leader_time_ms(), True))
+        return self.budget.is_spent
+
+    def _continue(self, client: Client, count: int, time_ms: int, is_current: bool) -> None:
+        """End the wait of a client's first `count` requests, which read at the cluster time `time_ms`."""
+        if client.lost:
+            return
+        client.waits_for = None
+        if is_current:
+            self._keyspace.now_ms = max(time_ms, self._keyspace.stamp_ms)
+            client.run_confirmed(count)
+        else:
+            self._reject(client, count)
+        client.schedule_flush()
+        self._group.wake()
+
+    def _reject(self, client: Client, count: int) -> None:
+        """Reject the reads at the head of the queue, at most `count`."""
+        error = self._group.redirects.no_quorum()
+        for args in client.turn(count):
+            command = _read_command(args)
+            if command is None:
+                client.put_back(args)
+                break
+            client.clients.refused(client, command, args, error)
+            client.answer(error)
+
+    # -- behind the client's writes
+
+    def may_defer(self, client: Client, work_ns: int) -> bool:
+        """Return whether a read of this estimated work may join the batch of the client's last write."""
+        batch = client.batch
+        assert batch is not None
+        if client.pending >= DEFER_BEHIND_MAX or batch.is_late:
+            return False
+        if work_ns and self._admission.must_wait(client, work_ns):
+            return False
+        if client.is_current or batch.state < CONFIRMING:  # its entry or round is still to come
+            return True
+        client.is_current = self._group.may_read(client.readonly)
+        return client.is_current
+
+    def defer(self, client: Client, args: Args, answer: Callable[[], Reply], work_ns: int) -> None:
+        """Add a read to that batch. `may_defer` must have allowed it."""
+        self._group.proposals.defer(client, Deferred(args, answer, reads=True))
+        if work_ns:
+            self._admission.charge(client, Cost(work_ns))
+
+    def defer_with_tick(self, client: Client, args: Args, answer: Callable[[], Reply]) -> None:
+        """Answer a read on the leader that has met an expired key, once an entry has logged the expiry."""
+        self._group.proposals.open_batch.ticks = True
+        self._group.defer(client, Deferred(args, answer, reads=True), behind_all=True)
+
+    def _run_behind_writes(self, client: Client, command: Command, args: Args) -> bool:
+        index = client.db_index
+        work = 0 if command.cost is None else self._admission.work_of_deferred(command, args, index)
+        if not self.may_defer(client, work):
+            return False
+        self.defer(client, args, partial(self._deferred, client, command, args, index), work)
+        return True
+
+    def _deferred(self, client: Client, command: Command, args: Args, index: int) -> Reply:
+        keyspace = self._keyspace
+        try:
+            return self.execute(client, command, keyspace.database(index), args, keyspace.now_ms)
+        except WouldBlock:
+            return NULL_ARRAY
+        except ExpiryNotLogged as error:  # the time of the batch is logged
+            return internal_error(command.lower_name, error)
+
+
+def _read_command(args: Args) -> Command | None:
+    """Return the command of a request that may have to wait for a current state, else None."""
+    try:
+        command = find(args)
+    except CommandError:
+        return None
+    return command if command.route is READ or command.needs_current_state else None

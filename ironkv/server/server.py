@@ -1,0 +1,77 @@
+"""Server: holds the request loop and its parts for one group."""
+
+from __future__ import annotations
+
+import secrets
+import time
+from collections.abc import Callable, Iterable, Sequence
+from typing import TypeAlias
+
+from ironkv.commands import registry  # noqa: F401  (fills the table)
+from ironkv.commands.costs.model import UNKNOWN
+from ironkv.config.settings import LIVE
+from ironkv.replication.barriers import Barriers
+from ironkv.replication.events import Event
+from ironkv.replication.group import Group
+from ironkv.replication.ticks import Ticks
+from ironkv.server.admission import Admission
+from ironkv.server.backpressure import Backpressure
+from ironkv.server.clients import Clients
+from ironkv.server.live_settings import LiveSettings
+from ironkv.server.loading import Loading
+from ironkv.server.loop import RequestLoop
+from ironkv.server.reads import Reads
+from ironkv.server.states import Gate
+from ironkv.server.statistics import Statistics
+from ironkv.server.writes import Writes
+
+Fields: TypeAlias = Iterable[tuple[str, object]]
+"""Names and values of fields of INFO."""
+
+
+class Server:
+    """The parts between the sockets and the group. Features register with it (`server.feature`)."""
+
+    def __init__(self, group: Group, statistics: Statistics, gate_order: Sequence[type[Gate]]) -> None:
+        self.group = group
+        self.settings = group.settings
+        self.statistics = statistics
+        self.run_id = secrets.token_hex(20)
+        """Random identifier of this run: 40 hex digits, new at every start."""
+        self.live_settings = LiveSettings(group.settings)
+        self.info: dict[str, list[Callable[[], Fields]]] = {}
+        """Sources of the fields of INFO, by the name of their section."""
+        self.statistics_reset: Event[[]] = Event()
+        """A client has sent CONFIG RESETSTAT."""
+        self.clients = clients = Clients(group, statistics, gate_order)
+        self.command_stats = clients.command_stats
+        self.ticks = Ticks(group)
+        self.barriers = Barriers(group)
+        self.admission = Admission(group)
+        self.backpressure = Backpressure(group)
+        self.reads = Reads(clients, self.admission, self.ticks)
+        self.writes = Writes(clients, self.admission, self.barriers)
+        self.loop = RequestLoop(clients, self.reads, self.writes, self.backpressure)
+        Loading(clients)
+        group.events.flush.subscribe(self._flush)
+        group.cron.every(1.0, self._sample)
+        self.live_settings.follow(self._limit_work, "limits.max_write_work_ms", "limits.max_read_work_ms")
+        slow_log = [name for name in LIVE if name.startswith("slowlog.")]
+        self.live_settings.follow(self.command_stats.configure, "latency.monitor_threshold_ms", *slow_log)
+
+    def _flush(self) -> None:
+        if self.ticks.waiting:
+            self.ticks.release()
+        self.clients.flush()
+        if self.backpressure.held_back:
+            self.backpressure.release()
+
+    def _sample(self) -> None:
+        self.statistics.sample(self.group.cron.now_s)
+        self.group.stats.sample(time.time(), self.statistics.commands_processed)
+
+    def _limit_work(self) -> None:
+        given, limits = self.settings.limits, self.admission.limits
+        limits.write_ns = 1_000_000 * given.max_write_work_ms or UNKNOWN
+        limits.read_ns = 1_000_000 * given.max_read_work_ms or UNKNOWN
+        self.admission.forget()

@@ -1,0 +1,102 @@
+"""Shortcut: runs GETs, or a pipeline of one write, in bulk. It is the only way past `server.loop`.
+
+It decides nothing itself. It asks the same gates and the same admission, and takes a chunk only if they allow
+every request without a condition. Otherwise it does nothing, and the loop runs the requests one by one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sized
+from operator import itemgetter
+from time import perf_counter_ns
+from typing import Final
+
+from ironkv.commands.costs.model import Cost
+from ironkv.commands.strings.strings import get_all
+from ironkv.commands.table import TABLE, Args, Command, command_named
+from ironkv.resp.replies import LARGE
+from ironkv.server.backpressure import CHUNK_MAX, Backpressure
+from ironkv.server.client import Client
+from ironkv.server.clients import Clients
+from ironkv.server.states import Step
+from ironkv.server.writes import Writes
+
+RUN_MIN: Final = 4
+"""Minimum number of requests at which looking for a pipeline of one write pays off."""
+_NAME: Final = itemgetter(0)
+
+
+class Shortcut:
+    """Shortcut of a node. `steps` and `filters` are those of its loop."""
+
+    def __init__(
+        self,
+        clients: Clients,
+        writes: Writes,
+        backpressure: Backpressure,
+        steps: Mapping[str, Step],
+        filters: Sized,
+    ) -> None:
+        self._group = clients.group
+        self._statistics, self._command_stats = clients.statistics, clients.command_stats
+        self._writes = writes
+        self._backpressure = backpressure
+        self._steps = steps
+        self._filters = filters
+        self._get = TABLE[b"GET"]
+
+    def run_writes(self, client: Client, requests: list[Args], size: int) -> bool:
+        """Run a chunk of `size` bytes if it is a pipeline of one write. Return False if nothing was done."""
+        name, writes = requests[0][0], self._writes
+        if requests[-1][0] != name or [*map(_NAME, requests)].count(name) != len(requests):
+            return False
+        command = command_named(name)
+        if command is None or command.subcommands or self._steps[command.name] != writes.run:
+            return False
+        if command.fills is not None and self._group.events.submitted.callbacks:
+            return False  # a blocked client must be served between the requests
+        sizes = {*map(len, requests)}
+        if min(sizes) < command.minimum or max(sizes) > command.maximum or size > CHUNK_MAX:
+            return False
+        if not (client.is_idle and self._group.leading and _passes_gates(client, command, requests)):
+            return False
+        cost = writes.admission.admit(client, command, requests, client.db_index)
+        if type(cost) is not Cost:
+            return False
+        client.last_command = command
+        if len(requests[0]) >= command.noop_args_min:
+            requests = requests[writes.answer_noops(client, command, requests) :]
+        if requests:
+            writes.submit(client, command, requests, cost)
+            self._backpressure.add(client, size)
+        return True
+
+    def run_gets(self, client: Client, name: bytes, keys: list[bytes], size: int) -> bytes | None:
+        """Return the replies to GETs of `size` bytes, to be sent at once. None if nothing was done."""
+        group, stats, command = self._group, self._command_stats, self._get
+        if client.pending or client.out or client.dirty or client.replies != "on" or not client.is_idle:
+            return None
+        if size >= stats.large_request or stats.large_reply <= LARGE or self._filters:  # the loop does that
+            return None
+        if client.gates and not _passes_gates(client, command, [[name, key] for key in keys]):
+            return None
+        database = group.keyspace.databases[client.db_index]
+        if database is None or not group.may_read(client.readonly):
+            return None
+        began = perf_counter_ns()
+        wire = get_all(database, keys, client.proto)
+        if wire is not None:
+            stats.took_together(client, command, name, keys, perf_counter_ns() - began)
+            statistics = self._statistics
+            statistics.commands_processed += len(keys)
+            statistics.bytes_in += size
+            client.last_active, client.last_command = group.cron.now_s, command
+        return wire
+
+
+def _passes_gates(client: Client, command: Command, requests: list[Args]) -> bool:
+    for gate in client.gates:
+        for args in requests:
+            if gate.admit(client, command, args) is not command:
+                return False
+    return True

@@ -1,0 +1,58 @@
+"""Statistics: the counters of INFO's section `stats`. Those of single commands are in `command_stats`."""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from typing import Final, NamedTuple
+
+from ironkv.commands.scripting.redis_call import PassedOn
+from ironkv.commands.table import WrongArity
+from ironkv.errors import ReplyError
+
+SAMPLES: Final = 8
+"""Number of samples, taken about once a second, over which throughput is measured."""
+
+
+class _Sample(NamedTuple):
+    at_s: float
+    commands: int
+    bytes_in: int
+    bytes_out: int
+
+
+class Statistics:
+    """Counters since the start of the node, or since CONFIG RESETSTAT."""
+
+    def __init__(self) -> None:
+        self.reset()
+
+    def reset(self) -> None:
+        self.commands_processed = self.bytes_in = self.bytes_out = 0
+        self.connections_received = self.connections_rejected = 0
+        self.query_buffer_disconnections = 0
+        self.errors: Counter[str] = Counter()
+        """Number of error replies by error code."""
+        self._samples: deque[_Sample] = deque(maxlen=SAMPLES)
+
+    def count_error(self, error: ReplyError) -> None:
+        if type(error) is PassedOn:
+            return
+        if type(error) is WrongArity:
+            error.usage.rejected += 1
+        self.errors[str(error).partition(" ")[0]] += 1
+
+    def sample(self, now_s: float) -> None:
+        """Record the counters at this monotonic time."""
+        self._samples.append(_Sample(now_s, self.commands_processed, self.bytes_in, self.bytes_out))
+
+    def rates(self) -> tuple[float, float, float]:
+        """Return (commands, bytes in, bytes out) per second: their mean growth over the last samples."""
+        if len(self._samples) < 2:
+            return 0.0, 0.0, 0.0
+        first, last = self._samples[0], self._samples[-1]
+        span = max(last.at_s - first.at_s, 0.001)
+        return (
+            (last.commands - first.commands) / span,
+            (last.bytes_in - first.bytes_in) / span,
+            (last.bytes_out - first.bytes_out) / span,
+        )

@@ -1,0 +1,173 @@
+"""Writes: passes a request that the leader has admitted to the group, which delivers the reply.
+
+A write that would change nothing is answered like a read, without an entry. Redis does not log it either.
+Examples are a member that is already in the set, or a lock that another client holds. Such a reply is
+linearizable for the same reason as a read: while the lease holds, the state has every acknowledged write.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from time import perf_counter_ns
+
+from ironkv.commands.costs.model import Cost
+from ironkv.commands.reply_future import ReplyFuture
+from ironkv.commands.table import Args, Command
+from ironkv.errors import CommandError, NotAvailable, ReplyError
+from ironkv.keyspace.keyspace import ExpiryNotLogged
+from ironkv.replication.barriers import Barriers
+from ironkv.replication.batch import ReplyReceiver
+from ironkv.replication.items import NeedsState, Transaction
+from ironkv.resp import replies
+from ironkv.resp.replies import Reply
+from ironkv.server.admission import Admission, Invalid, Undecided
+from ironkv.server.client import Client
+from ironkv.server.clients import Clients
+from ironkv.server.states import Step
+
+
+class FutureReceiver(ReplyReceiver):
+    """Receiver of one reply for a client that waits for it with `future`."""
+
+    __slots__ = ("client", "future")
+
+    def __init__(self, client: Client) -> None:
+        super().__init__()
+        self.client = client
+        self.future = ReplyFuture()
+
+    @property
+    def origin(self) -> Client:
+        return self.client
+
+    def deliver(self, replies: list[Reply]) -> None:
+        self.pending -= len(replies)
+        self.client.batch = self.batch  # WAIT needs the entry's index
+        self.future.resolve(replies[0])
+
+
+class Writes:
+    """Writes of all clients."""
+
+    on_draft: Callable[[Client, Command, Args | Transaction], NeedsState]
+    """Returns the item for a request that must run on a draft. `features.scripts` provides it."""
+
+    def __init__(self, clients: Clients, admission: Admission, barriers: Barriers) -> None:
+        self._group = clients.group
+        self._stats = clients.command_stats
+        self.admission = admission
+        self._barriers = barriers
+        self.to_leader: Step = self._redirect
+        """Step for a request that only the leader can run, if this node does not lead."""
+
+    def run(self, client: Client, command: Command, args: Args, instead: Step | None = None) -> bool:
+        """Run a WRITE command. This is a `Step`.
+
+        `instead` gets the admitted request, and returns whether it has taken it.
+        """
+        if not self._group.leading:
+            return self.to_leader(client, command, args)
+        requests = [args]
+        verdict = self.admission.admit(client, command, requests, client.db_index)
+        if type(verdict) is not Cost:
+            if verdict is Undecided.WAIT:
+                return False
+            if isinstance(verdict, ReplyError | Invalid):
+                self._refuse(client, command, args, verdict)
+                return True
+        if instead is not None and instead(client, command, args):
+            return True
+        if command.changes_users:
+            if client.pending:
+                return False
+            client.written_name = args[0]
+            client.wait_for(self.submit_everywhere(client, [command.wire_name, *args[1:]]))
+        elif len(args) >= command.noop_args_min and self.answer_noops(client, command, requests):
+            pass
+        elif type(verdict) is Cost:
+            self.submit(client, command, requests, verdict)
+        else:
+            self._submit_for_draft(client, command, args)
+        return True
+
+    def _refuse(self, client: Client, command: Command, args: Args, reason: ReplyError | Invalid) -> None:
+        if isinstance(reason, Invalid):  # Redis counts it as a call that has failed
+            command.usage.failed += 1
+            self._stats.took(client, command, args, 0)
+            client.reply(reason.error)
+        else:
+            command.usage.rejected += 1
+            client.reply(reason)
+
+    def submit(self, client: Client, command: Command, requests: list[Args], cost: Cost) -> None:
+        """Log admitted requests of one command."""
+        group, admission = self._group, self.admission
+        client.written_name = name = requests[0][0]
+        if name is not command.wire_name:
+            for args in requests:
+                args[0] = command.wire_name
+        group.submit(client, requests, client.db_index)
+        if cost.work:
+            admission.charge(client, cost, may_close=False)
+        elif cost.memory:  # as `charge`, without a call
+            group.proposals.open_batch.memory += cost.memory
+            admission.credit -= cost.memory
+        if command.fills is not None and group.events.submitted.callbacks:
+            group.events.submitted(requests, client.db_index)
+        if cost.work:
+            admission.close_if_full()
+        if command.ends_entry:
+            group.proposals.close_batch()
+
+    def _submit_for_draft(self, client: Client, command: Command, args: Args) -> None:
+        """Log a script, or a write whose cost only a draft will show."""
+        if not command.runs_on_leader:
+            client.written_name, args[0] = args[0], command.wire_name
+        self._group.submit_item(client, self.on_draft(client, command, args), client.db_index)
+        if not command.runs_on_leader:
+            self.admission.charge_trial(client)
+        if command.ends_entry:
+            self._group.proposals.close_batch()
+
+    def submit_everywhere(self, client: Client, args: Args) -> ReplyFuture:
+        """Log a write, and reply once all connected nodes have applied it. Raises NotAvailable."""
+        if not self._group.leading:
+            raise self._group.redirects.not_leader()
+        owner = FutureReceiver(client)
+        self._group.submit(owner, [args], client.db_index)
+        return self._barriers.everywhere(owner.future)
+
+    def answer_noops(self, client: Client, command: Command, requests: list[Args]) -> int:
+        """Answer admitted writes up to the first one that may change something. Return their number.
+
+        The result is 0 while the client has unacknowledged writes, because these may change the reply.
+        """
+        if command.noop_check is None or client.pending or client.replies != "on":
+            return 0
+        if not self._group.has_lease():
+            return 0
+        count_noops, reply = command.noop_check
+        keyspace = self._group.keyspace
+        database, hits, misses = keyspace.database(client.db_index), keyspace.hits, keyspace.misses
+        began = perf_counter_ns()
+        try:
+            count = count_noops(database, requests)
+        except (CommandError, ExpiryNotLogged):  # the log decides
+            return 0
+        finally:
+            keyspace.hits, keyspace.misses = hits, misses  # they count reads only
+        if count:
+            command.usage.took(perf_counter_ns() - began, count)
+            client.answer(reply)  # a forwarded session inspects each reply there
+        if count > 1:
+            client.answer_encoded(replies.encode(reply, client.proto) * (count - 1))
+        return count
+
+    def not_leader(self, client: Client, command: Command, args: Args) -> NotAvailable:
+        """Return the error that tells a client where to send this request."""
+        return self._group.redirects.not_leader(command.slot_of(args), redirect=client.follows_redirects)
+
+    def _redirect(self, client: Client, command: Command, args: Args) -> bool:
+        command.usage.rejected += 1
+        client.reply(self.not_leader(client, command, args))
+        return True

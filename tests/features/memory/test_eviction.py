@@ -1,0 +1,435 @@
+"""Eviction on whole nodes in virtual time, with a gauge that counts the data in place of real memory."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Iterator
+from itertools import accumulate
+from typing import Any
+
+import pytest
+
+from ironkv.client.connection import encode
+from ironkv.commands.bulk import runs
+from ironkv.features.memory import buffers, counted_memory
+from ironkv.features.memory.counted_memory import FLUCTUATION
+from ironkv.keyspace.migration import Migration
+from ironkv.replication.item_keys import named_among
+from ironkv.snapshots import slot_codec
+from tests.commands.compare import meaning
+from tests.commands.oracle import Oracle, running_oracle
+from tests.node.virtual import Client, Cluster, VirtualNode
+
+BASE = 50 << 20
+KEY_BYTES = 500
+KEYS = 400
+"""Number of keys that fit into the limit."""
+OOM = "-OOM command not allowed when used memory > 'maxmemory'."
+
+
+class Gauge:
+    """Takes the place of `process_memory`: a key of the leader counts 500 bytes.
+
+    The caches of the log count, too, as they do in a real process.
+    """
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self.measurements = 0
+        self.interval_ms = 0.0
+        """Time between two measurements. In between, the last one counts."""
+        self._measured_ms = self._used = -1.0
+
+    def bytes(self, share: float = 0.0) -> int:
+        if self._cluster.now >= self._measured_ms + self.interval_ms:
+            self.measurements += 1
+            self._measured_ms = self._cluster.now
+            leaders = [node for node in self._cluster.nodes.values() if node.leading]
+            self._used = sum(
+                KEY_BYTES * keys_of(node) + buffers.log_bytes(node.group) for node in leaders[:1]
+            )
+        return int(self._used)
+
+    def forget(self) -> None:
+        self._measured_ms = -1.0
+
+
+class Buffers:
+    """Takes the place of `process_memory`: besides the keys, the process has buffers that come and go."""
+
+    measurements = 0
+
+    def bytes(self, share: float = 0.0) -> int:
+        self.measurements += 1
+        return BASE + random.randrange(-FLUCTUATION // 4, FLUCTUATION // 4)
+
+    def forget(self) -> None:
+        pass
+
+
+def keys_of(node: VirtualNode) -> int:
+    return sum(map(len, node.keyspace.used()))
+
+
+@pytest.fixture
+def gauge(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> Gauge:
+    return installed_gauge(cluster, monkeypatch)
+
+
+def installed_gauge(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> Gauge:
+    monkeypatch.setattr(counted_memory, "KEYS_MAX", -1)
+    gauge = Gauge(cluster)
+    monkeypatch.setattr(counted_memory, "process_memory", gauge)
+    for node in cluster.nodes.values():
+        node.features.memory.counted.empty = 0
+    return gauge
+
+
+@pytest.fixture
+def oracle() -> Iterator[Oracle]:
+    with running_oracle() as running:
+        yield running
+
+
+def limit(cluster: Cluster, policy: str, *more: str, keys: int = KEYS) -> None:
+    """Give all nodes a limit and a policy."""
+    for node in cluster.nodes.values():
+        words = ["CONFIG", "SET", "maxmemory", str(keys * KEY_BYTES), "maxmemory-policy", policy, *more]
+        client = node.client()
+        client.raw(encode(words))
+        cluster.settle()
+        assert client.take() == [b"OK"]
+
+
+def fill(client: Client, count: int, prefix: str = "k", *, options: str = "", step: int = 50) -> list[Any]:
+    """Set keys in pipelines, and return the replies."""
+    replies = []
+    for low in range(0, count, step):
+        replies += client.ask(*[f"SET {prefix}{n} {'v' * 300} {options}" for n in range(low, low + step)])
+        client.node.cluster.advance(50)
+    return replies
+
+
+def test_leader_makes_room_and_all_replicas_stay_equal(
+    cluster: Cluster, leader: VirtualNode, gauge: Gauge
+) -> None:
+    limit(cluster, "allkeys-lru")
+    client, most = leader.client(), 0
+    for part in range(20):
+        assert fill(client, 200, f"{part}:") == [b"OK"] * 200
+        most = max(most, keys_of(leader))
+    assert KEYS * 0.85 < keys_of(leader) <= KEYS
+    assert most < KEYS * 1.25, "a batch is followed by its deletion"
+    cluster.advance(1_000)
+    nodes = cluster.nodes.values()
+    assert len({slot_codec.digest_of_keyspace(node.keyspace) for node in nodes}) == 1
+    assert [node.keyspace.evicted for node in nodes] == [4_000 - keys_of(leader)] * 3
+    assert f"evicted_keys:{leader.keyspace.evicted}" in str(client.ask("INFO stats"))
+    before = leader.driver.core.last_index
+    cluster.advance(5_000)
+    assert leader.driver.core.last_index <= before + 2, "an idle leader evicts nothing more"
+
+
+@pytest.mark.parametrize("policy", ["noeviction", "allkeys-lru", "volatile-lru", "volatile-ttl"])
+def test_limit_close_to_the_memory_in_use(
+    cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, policy: str
+) -> None:
+    """This is `maxmemory - is the memory limit honoured?` of Redis's suite, while the buffers come and go."""
+    choose = random.Random(1)
+    monkeypatch.setattr(counted_memory, "process_memory", Buffers())
+    leader.features.memory.counted._rest, leader.features.memory.counted._tolerance = BASE, FLUCTUATION
+    client = leader.client()
+
+    def used() -> int:
+        return int(client.ask("INFO memory")[0].split(b"used_memory:")[1].split()[0])
+
+    def add() -> Any:
+        (reply,) = client.ask(f"SET {choose.randrange(1 << 60)} x EX 10000")
+        cluster.advance(3)
+        return reply
+
+    limit = used() + 100 * 1024
+    assert client.ask(f"CONFIG SET maxmemory {limit} maxmemory-policy {policy}") == [b"OK"]
+    count = 0
+    while used() + 4096 <= limit:
+        assert add() == b"OK"
+        count += 1
+    assert 100 < count < 1_000
+    assert leader.keyspace.evicted == 0
+    replies = [add() for _ in range(count)]
+    if policy == "noeviction":
+        cluster.advance(1_000)
+        assert add() == OOM
+        client.ask("FLUSHALL")
+        assert add() == b"OK"
+    else:
+        assert set(replies) == {b"OK"}
+        assert used() < limit + 4096
+        assert keys_of(leader) > count - 20, "no more is evicted than necessary"
+
+
+def test_rare_measurements_suffice(cluster: Cluster, leader: VirtualNode, gauge: Gauge) -> None:
+    """The estimate learns how many bytes a logged byte adds: first 3, then 0, for keys that exist."""
+    gauge.interval_ms = 1_500.0
+    limit(cluster, "allkeys-lru")
+    client = leader.client()
+    sizes = []
+    for part in range(60):
+        assert fill(client, 100, f"{part}:") == [b"OK"] * 100
+        sizes.append(keys_of(leader))
+    assert max(sizes) < 1.5 * KEYS
+    assert min(sizes[10:]) > 0.5 * KEYS
+    assert all(0.8 * KEYS < size < 1.2 * KEYS for size in sizes[-10:]), sizes
+
+
+def test_new_leader_continues(cluster: Cluster, leader: VirtualNode, gauge: Gauge) -> None:
+    limit(cluster, "allkeys-lfu")
+    fill(leader.client(), 1_000)
+    follower = cluster.followers()[0]
+    evicted = follower.keyspace.evicted
+    assert evicted > 0
+    cluster.crash(leader.id)
+    successor = cluster.elect()
+    assert fill(successor.client(), 1_000, "n") == [b"OK"] * 1_000
+    cluster.advance(1_000)
+    assert successor.keyspace.evicted > evicted + 900
+    assert keys_of(successor) <= KEYS
+
+
+def test_followers_never_evict_by_themselves(cluster: Cluster, leader: VirtualNode, gauge: Gauge) -> None:
+    for node in cluster.followers():
+        node.client().ask("CONFIG SET maxmemory 1 maxmemory-policy allkeys-random")
+    assert fill(leader.client(), 500) == [b"OK"] * 500
+    cluster.advance(1_000)
+    assert [keys_of(node) for node in cluster.nodes.values()] == [500] * 3
+
+
+def test_nothing_is_evicted_while_a_script_or_a_source_changes_the_keys(
+    cluster: Cluster, leader: VirtualNode, gauge: Gauge, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fill(leader.client(), 2 * KEYS)
+    with monkeypatch.context() as patch:
+        patch.setattr(leader.group, "abort_hold", lambda reason: None)
+        limit(cluster, "allkeys-lfu")
+        cluster.advance(1_000)
+        assert keys_of(leader) == 2 * KEYS
+    leader.keyspace.migration = Migration(1, "redis", 6379)
+    cluster.advance(1_000)
+    assert keys_of(leader) == 2 * KEYS
+    leader.keyspace.migration = None
+    cluster.advance(1_000)
+    assert keys_of(leader) <= KEYS
+
+
+def test_keys_in_use_stay(cluster: Cluster, leader: VirtualNode, gauge: Gauge) -> None:
+    # By default the colder half of a sample goes. Nearly half of these keys are recent: too close.
+    limit(cluster, "allkeys-lru", "maxmemory-samples", "20")
+    client, quiet = leader.client(), leader.client()
+    quiet.ask("CLIENT NO-TOUCH on")
+    fill(client, 100, "hot")
+    fill(client, 100, "seen")
+    for part in range(20):
+        fill(client, 100, f"{part}:")
+        assert None not in client.ask(*[f"GET hot{n}" for n in range(100)])
+        quiet.ask(*[f"GET seen{n}" for n in range(1, 100)], "TOUCH seen0")
+        client.ask(*[f"EXISTS seen{n}" for n in range(100)], "TYPE seen5", "TTL seen5")
+    assert client.ask(*[f"EXISTS seen{n}" for n in range(100)]) == [1] + 99 * [0]
+
+
+def test_only_volatile_keys_are_evicted_then_writes_are_refused(
+    cluster: Cluster, leader: VirtualNode, gauge: Gauge
+) -> None:
+    limit(cluster, "volatile-lru")
+    client = leader.client()
+    fill(client, 300, "stays")
+    assert fill(client, 400, "goes", options="EX 1000") == [b"OK"] * 400
+    assert OOM not in fill(client, 100, "more")
+    assert OOM in fill(client, 200, "last")
+    cluster.advance(1_000)
+    assert client.ask("SET a 1") == [OOM]
+    assert leader.keyspace.database(0).deadline_count() == 0
+    assert client.ask("EXISTS stays0 stays299 more99") == [3]
+    assert client.ask(*[f"EXPIRE stays{n} 1000" for n in range(200)]) == [1] * 200
+    cluster.advance(1_000)
+    assert client.ask("SET a 1") == [b"OK"], "there are volatile keys again"
+
+
+def test_volatile_key_stays_if_a_script_makes_it_permanent_meanwhile(
+    cluster: Cluster, leader: VirtualNode, gauge: Gauge
+) -> None:
+    """The script does not declare the key, so the leader does not know that it is in use."""
+    limit(cluster, "volatile-lru")
+    client, database = leader.client(), leader.keyspace.database(0)
+    client.ask("SET a 1 EX 1000", "SET b 1 EX 1000")
+    client.raw(encode([b"EVAL", b"return redis.call('persist', 'a')", b"0"]))
+    leader.features.memory.eviction._choose = lambda wanted: {database: [b"a", b"b"]}  # type: ignore[method-assign]
+    leader.features.memory.eviction._used = 1e12
+    leader.features.memory.eviction._evict()
+    cluster.settle()
+    assert client.take() == [1]
+    assert client.ask("MGET a b") == [[b"1", None]]
+
+
+def test_eviction_leaves_the_run_of_commands_beside_it_whole(
+    cluster: Cluster, leader: VirtualNode, gauge: Gauge
+) -> None:
+    """Commands that are applied one by one take several times as long."""
+    limit(cluster, "allkeys-lru")
+    client, database = leader.client(), leader.keyspace.database(0)
+    client.ask("SET a 1")
+    client.ask("CONFIG RESETSTAT")
+    leader.features.memory.eviction._choose = lambda wanted: {database: [b"a"]}  # type: ignore[method-assign]
+    leader.features.memory.eviction._used = 1e12
+    client.raw(b"".join(encode(["SET", f"k{n}", "1"]) for n in range(5)))
+    leader.features.memory.eviction._evict()
+    batch = leader.proposals.open_batch
+    ((calls, together), (effects, handler)) = runs(batch.items)
+    assert (effects[0].write[0], handler, len(calls), together is None) == (b"EFFECTS", None, 5, False)
+    cluster.settle()
+    assert client.take() == [b"OK"] * 5
+    assert client.ask("EXISTS a") == [0]
+    assert "cmdstat_set:calls=5," in str(client.ask("INFO commandstats"))
+
+
+def test_cache_and_queue_share_a_cluster(cluster: Cluster, leader: VirtualNode, gauge: Gauge) -> None:
+    limit(cluster, "noeviction", "limits.maxmemory_policy_by_db", "3 allkeys-lru")
+    queue, cache = leader.client(), leader.client()
+    cache.ask("SELECT 3")
+    fill(queue, 200, "job")
+    assert fill(cache, 1_000) == [b"OK"] * 1_000
+    cluster.advance(1_000)
+    assert queue.ask("DBSIZE") == [200]
+    assert 100 < cache.ask("DBSIZE")[0] <= 200
+    assert cache.ask("OBJECT IDLETIME k999") == [1]
+    assert queue.ask("OBJECT IDLETIME job1") == [0]
+
+
+def test_events_and_watch_notice_evictions(cluster: Cluster, leader: VirtualNode, gauge: Gauge) -> None:
+    listener, client, watcher = leader.client(), leader.client(), leader.client()
+    client.ask("CONFIG SET notify-keyspace-events Ee")
+    listener.ask("SUBSCRIBE __keyevent@0__:evicted")
+    fill(client, 300, "k")
+    old = [b"k%d" % n for n in range(300)]
+    watcher.ask(f"WATCH {b' '.join(old).decode()}", "MULTI", "SET x 1")
+    cluster.advance(100)
+    limit(cluster, "allkeys-lru")
+    fill(client, 400, "n")
+    cluster.advance(500)
+    evicted = [key for kind, _, key in listener.take() if kind == b"message"]
+    assert len(evicted) == leader.keyspace.evicted
+    assert not {*old}.isdisjoint(evicted)
+    assert watcher.ask("EXEC") == [None]
+
+
+def test_key_in_flight_is_not_evicted(cluster: Cluster, leader: VirtualNode, gauge: Gauge) -> None:
+    """Otherwise an acknowledged write would disappear right after its reply."""
+    client = leader.client()
+    client.ask(*[f"SET k{n} 1" for n in range(20)])
+    cluster.automatic_disk = False
+    client.send("SET k1 2", "MSET k2 2 k3 2", "MULTI", "INCR k4", "EXEC")
+    client.send("EVAL return(redis.call('incr',KEYS[1])) 1 k5")
+    cluster.settle()
+    client.send("INCR k6")
+    keys = {b"k%d" % n for n in range(20)}
+    assert named_among(leader.proposals.unresolved(), keys) == {b"k%d" % n for n in range(1, 7)}
+    cluster.automatic_disk = True
+    cluster.settle()
+    assert named_among(leader.proposals.unresolved(), keys) == set()
+
+
+def test_scripts_and_transactions_run_during_eviction(
+    cluster: Cluster, leader: VirtualNode, gauge: Gauge
+) -> None:
+    limit(cluster, "allkeys-random")
+    client = leader.client()
+    script = "for i = 1, 20 do redis.call('set', KEYS[1] .. i, ARGV[1]) end"
+    for n in range(100):
+        client.raw(encode(["EVAL", script, "1", f"s{n}:", "v" * 300]))
+        client.ask("MULTI", f"SET t{n} 1", f"GET t{n}", "EXEC")
+        cluster.advance(10)
+    assert not [reply for reply in client.replies if isinstance(reply, str)]
+    assert client.replies[-1] == [b"OK", b"1"]
+    cluster.advance(1_000)
+    assert len({slot_codec.digest_of_keyspace(node.keyspace) for node in cluster.nodes.values()}) == 1
+    assert 0.8 * KEYS < keys_of(leader) <= KEYS
+
+
+def test_idle_times_and_frequencies_are_those_of_redis(oracle: Oracle, leader: VirtualNode) -> None:
+    oracle.ask([b"SET", b"k", b"v"])
+    payload = oracle.ask([b"DUMP", b"k"]).partition(b"\r\n")[2][:-2]
+    client = leader.client()
+
+    def both(*words: bytes) -> None:
+        """Compare the replies. Redis's clock for idle times may be a second ahead."""
+        client.raw(encode(list(words)))
+        leader.cluster.settle()
+        (ours,), theirs = client.take(), meaning(oracle.ask(list(words)))
+        if isinstance(ours, int):
+            assert 0 <= theirs - ours <= 2 * (words[1] == b"IDLETIME"), words
+        else:
+            assert ours == (f"-{theirs}" if isinstance(theirs, str) else theirs), words
+
+    for policy, option, number in (
+        (b"allkeys-lru", b"IDLETIME", b"1000"),
+        (b"volatile-lfu", b"FREQ", b"100"),
+    ):
+        both(b"CONFIG", b"SET", b"maxmemory-policy", policy)
+        both(b"CONFIG", b"GET", b"maxmemory-policy")
+        both(b"RESTORE", b"k", b"0", payload, b"REPLACE", option, number)
+        for name in (b"TTL", b"TYPE", b"EXISTS"):
+            both(name, b"k")
+        for key in (b"k", b"missing"):
+            both(b"OBJECT", b"IDLETIME", key)
+            both(b"OBJECT", b"FREQ", key)
+        both(b"DEL", b"new")
+        both(b"SET", b"new", b"text")  # Redis shares the objects of small integers
+        both(b"OBJECT", option, b"new")
+    both(b"CONFIG", b"SET", b"maxmemory-policy", b"allkeys-lru")
+    both(b"RESTORE", b"k", b"0", payload, b"REPLACE", b"IDLETIME", b"1000")
+    both(b"TOUCH", b"k", b"missing", b"new")
+    both(b"OBJECT", b"IDLETIME", b"k")
+    both(b"CONFIG", b"SET", b"maxmemory-policy", b"oldest")
+    both(b"CONFIG", b"SET", b"lfu-decay-time", b"-1")
+
+
+def test_hit_rate_is_that_of_redis(
+    cluster: Cluster, leader: VirtualNode, gauge: Gauge, oracle: Oracle
+) -> None:
+    """Both caches hold the same number of keys, and get the same reads."""
+    choose = random.Random(3)
+    weights = [*accumulate(1 / (n + 1) for n in range(2_000))]
+    reads = choose.choices([b"k%d" % n for n in range(2_000)], cum_weights=weights, k=12_000)
+    oracle.ask([b"FLUSHALL"])
+    oracle.ask([b"CONFIG", b"SET", b"maxmemory-policy", b"allkeys-lfu"])
+    room = 0
+
+    def ask_redis(requests: list[list[bytes]]) -> list[Any]:
+        nonlocal room
+        replies = [*map(meaning, oracle.ask_all(requests))]
+        if not room and meaning(oracle.ask([b"DBSIZE"])) >= KEYS:
+            room = int(oracle.ask([b"INFO", b"memory"]).partition(b"used_memory:")[2].split()[0])
+            oracle.ask([b"CONFIG", b"SET", b"maxmemory", b"%d" % room])
+        return replies
+
+    def ask_leader(requests: list[list[bytes]]) -> list[Any]:
+        client.raw(b"".join(map(encode, requests)))
+        cluster.advance(50)
+        return client.take()
+
+    theirs = hits(reads, ask_redis)
+    limit(cluster, "allkeys-lfu", keys=meaning(oracle.ask([b"DBSIZE"])))
+    client = leader.client()
+    ours = hits(reads, ask_leader)
+    assert ours >= 0.97 * theirs, (ours, theirs)
+
+
+def hits(reads: list[bytes], ask: Callable[[list[list[bytes]]], list[Any]]) -> int:
+    """Read keys through a cache, set those that it lacks, and return how many it had."""
+    found = 0
+    for low in range(0, len(reads), 100):
+        part = [*dict.fromkeys(reads[low : low + 100])]
+        values = ask([[b"GET", key] for key in part])
+        missing = [key for key, value in zip(part, values, strict=True) if value is None]
+        ask([[b"SET", key, b"v" * 300] for key in missing])
+        found += len(part) - len(missing)
+    return found

@@ -1,0 +1,50 @@
+"""LOCAL commands: a feature serves each row of `commands.local`, and those of memory and scripts reply."""
+
+from __future__ import annotations
+
+from ironkv.commands.command_info import documentation
+from ironkv.commands.local import unserved
+from ironkv.commands.table import every
+from tests.commands.oracle import Oracle
+from tests.features.session import Session
+from tests.node.virtual import VirtualNode
+
+
+def test_each_declared_command_has_a_handler_that_gives_its_syntax(node: VirtualNode) -> None:
+    for command in every():
+        if command.handler is unserved and not command.subcommands:
+            handler = node.server.loop.handlers[command.name]
+            assert handler is not unserved, command.name
+            if len(vars(handler)["serves"]) > 1:
+                continue
+            arguments = documentation()[command.name].get("syntax", "")
+            assert arguments in " ".join((handler.__doc__ or "").split()), command.name
+
+
+def test_memory_reports_the_state_of_the_server(session: Session) -> None:
+    assert session.do("PFSELFTEST") == b"OK"
+    assert session.do("MODULE LIST") == []
+    assert "Nothing stands out" in str(session.do("MEMORY DOCTOR"))
+    assert session.do("MEMORY PURGE") == b"OK"
+    stats = session.do("MEMORY STATS")
+    assert stats[stats.index(b"total.allocated") + 1] > 1_000_000
+
+
+def test_function_kill_and_help_reply_as_in_redis(session: Session, oracle: Oracle) -> None:
+    oracle.ask([b"FUNCTION", b"FLUSH"])
+    for args in (
+        [b"FUNCTION", b"KILL"],
+        [b"FUNCTION", b"KILL", b"x"],
+        [b"FUNCTION", b"STATS"],
+        [b"FUNCTION", b"HELP"],
+    ):
+        assert session.ask(args) == oracle.ask(args)
+
+
+def test_script_kill_debug_and_help_reply_as_in_redis(session: Session, oracle: Oracle) -> None:
+    for line in ("SCRIPT KILL", "SCRIPT DEBUG NO", "SCRIPT DEBUG perhaps"):
+        args = line.encode().split()
+        assert session.ask(args) == oracle.ask(args)
+    assert b"not supported" in session.ask([b"SCRIPT", b"DEBUG", b"YES"])
+    ours, theirs = session.ask([b"SCRIPT", b"HELP"]), oracle.ask([b"SCRIPT", b"HELP"])
+    assert ours == theirs.replace(b"Prints this help", b"Print this help")

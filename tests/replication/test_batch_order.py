@@ -1,0 +1,152 @@
+"""Order of batches: nothing joins or overtakes a batch once something was computed from it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from ironkv.client.connection import encode
+from ironkv.commands.scripting.effects import EVICT
+from ironkv.raft.config import Overloaded
+from ironkv.replication.items import Effects
+from tests.features.scripts.test_scripts import LONG, all_equal, run, send_script
+from tests.node.virtual import Cluster, Maker, VirtualNode
+from tests.replication.test_proposals import Asker
+
+INCR = "return redis.call('INCR', KEYS[1])"
+
+
+def hold_threads(node: VirtualNode) -> Callable[[], None]:
+    """Keep the next script that moves to a thread from ending. Return a function that ends it."""
+    held: list[tuple[Callable[[], Any], Callable[[Any], None]]] = []
+    node.scheduler.run_in_thread = lambda work, done: held.append((work, done))  # type: ignore[method-assign]
+
+    def end() -> None:
+        work, done = held.pop()
+        done(work())
+
+    return end
+
+
+def test_script_that_arrives_at_the_end_of_a_slow_one_sees_its_writes(
+    cluster: Cluster, leader: VirtualNode
+) -> None:
+    slow, fast = leader.client(), leader.client()
+    assert run(fast, INCR, "n") == 1
+    end_thread = hold_threads(leader)
+    assert run(slow, LONG + INCR, "n") is None
+    end_thread()
+    assert run(fast, INCR, "n") == 3
+    assert slow.take() == [2]
+    assert all_equal(cluster)
+
+
+def test_write_that_arrives_at_the_end_of_a_slow_script_gets_the_current_time(
+    cluster: Cluster, leader: VirtualNode
+) -> None:
+    slow, other = leader.client(), leader.client()
+    end_thread = hold_threads(leader)
+    assert run(slow, LONG + INCR, "n") is None
+    cluster.advance(3000)
+    end_thread()
+    assert other.ask("SET k v PX 2000") == [b"OK"]
+    cluster.advance(100)
+    assert other.ask("PTTL k") == [1900]
+
+
+def test_read_behind_a_slow_script_sees_its_write(cluster: Cluster, leader: VirtualNode) -> None:
+    client = leader.client()
+    client.ask("SET k old")
+    client.raw(encode(["EVAL", LONG + "return redis.call('SET', 'k', 'new')", "0"]) + encode(["GET", "k"]))
+    cluster.advance(500)
+    assert client.take() == [b"OK", b"new"]
+
+
+@pytest.mark.parametrize("in_transaction", [False, True])
+def test_read_that_arrives_at_the_end_of_a_slow_script_gets_the_current_time(
+    cluster: Cluster, leader: VirtualNode, in_transaction: bool
+) -> None:
+    client = leader.client()
+    client.ask("SET k v PX 1000")
+    end_thread = hold_threads(leader)
+    assert run(client, LONG + INCR, "n") is None
+    cluster.advance(2000)
+    end_thread()
+    client.send(*(["MULTI", "GET k", "EXEC"] if in_transaction else ["GET k"]))
+    cluster.advance(100)
+    assert client.take()[-1] == ([None] if in_transaction else None)
+
+
+def test_eviction_does_not_overtake_a_watch_check(cluster: Cluster, leader: VirtualNode) -> None:
+    client = leader.client()
+    client.ask("SET k 1", "WATCH k", "MULTI", "SET seen 1", "GET k")
+    client.send("EXEC")
+    leader.proposals.add(Asker(0), Effects([0, [EVICT, b"k"]]), 0)
+    cluster.settle()
+    assert client.take() == [[b"OK", b"1"]]
+
+
+def test_attempt_that_a_script_has_seen_is_not_cancelled(
+    cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def overloaded(data: bytes) -> None:
+        raise Overloaded
+
+    moving, client = leader.client(), leader.client()
+    client.ask("RPUSH from a")
+    with monkeypatch.context() as patch:
+        patch.setattr(leader.driver, "append", overloaded)
+        moving.send("BLMOVE from to LEFT LEFT 0")
+        assert run(client, "return redis.call('LSET', 'to', 0, 'b')") is None
+        moving.vanish()
+    cluster.advance(200)
+    assert client.take() == [b"OK"]
+    assert all_equal(cluster)
+
+
+def test_script_sees_the_random_choice_of_an_earlier_write(cluster: Cluster, leader: VirtualNode) -> None:
+    client = leader.client()
+    client.ask(f"SADD s {' '.join(f'm{n}' for n in range(200))}")
+    for _ in range(20):
+        send_script(client, "return redis.call('SPOP', 's')")
+        client.send("SPOP s")
+    cluster.settle()
+    popped = client.take()
+    assert len({*popped}) == 40
+    assert client.ask("SCARD s") == [160]
+    assert all_equal(cluster)
+
+
+def test_writes_behind_the_end_of_a_migration_are_accepted(cluster: Cluster, leader: VirtualNode) -> None:
+    client = leader.client()
+    assert client.ask("IRONKV FOLLOW 127.0.0.1 1") == [b"OK"]
+    client.send("IRONKV FOLLOW NO ONE DISCARD", "RPUSH jobs a")
+    send_script(client, "return redis.call('LSET', 'jobs', 0, 'b')")
+    assert client.ask("LRANGE jobs 0 -1") == [b"OK", 1, b"OK", [b"b"]]
+    assert all_equal(cluster)
+
+
+def test_script_sees_a_write_that_is_refused_for_its_whole_entry(
+    cluster: Cluster, leader: VirtualNode
+) -> None:
+    client, asker = leader.client(), Asker(0)
+    assert client.ask("IRONKV FOLLOW 127.0.0.1 1") == [b"OK"]
+    leader.proposals.write(asker, [b"IRONKV FOLLOW NO ONE DISCARD".split(), b"RPUSH jobs a".split()], 0)
+    leader.group.wake()
+    assert "no such key" in run(client, "return redis.call('LSET', 'jobs', 0, 'b')")
+    assert str(asker.told[1]).startswith("READONLY")
+    assert all_equal(cluster)
+
+
+def test_reads_behind_a_script_fail_with_it_without_a_majority(make_cluster: Maker) -> None:
+    cluster = make_cluster(reads="read_index").boot()
+    leader = cluster.elect()
+    client = leader.client()
+    assert run(client, "return 1") == 1
+    cluster.isolate(leader.id)
+    send_script(client, "return 1")
+    client.send("GET k")
+    cluster.advance(3000)
+    assert [reply[:1] for reply in client.take()] == ["-", "-"]

@@ -1,0 +1,250 @@
+"""Replica comparison: a node whose digest differs stops serving its state and fetches it again."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from ironkv.keyspace.slots import slot_of
+from ironkv.snapshots.slot_codec import digest_of_keyspace
+from tests.node.virtual import Cluster, Maker, VirtualNode
+
+EVERY_S = 4
+LOADING = "-LOADING Redis is loading the dataset in memory"
+ABORTED = "-EXECABORT Transaction discarded because of previous errors."
+
+
+def founded(make_cluster: Maker, size: int = 3, **more: Any) -> Cluster:
+    cluster = make_cluster(size, compare_every_s=EVERY_S, **more)
+    cluster.boot().elect("node1")
+    write(cluster, *(f"SET key{n} {n}" for n in range(300)), "ZADD z 1 a 2 b", "SET old x PX 100000000")
+    return cluster.advance(1_000)
+
+
+def write(cluster: Cluster, *commands: str) -> None:
+    assert not any(str(reply).startswith("-") for reply in cluster.leader().client().ask(*commands))
+
+
+def plant(node: VirtualNode, key: bytes = b"key7", value: bytes = b"wrong") -> None:
+    """Change a key without a log entry, like a write that replicas apply differently."""
+    node.keyspace.database(0).set(key, value)
+
+
+def begin_check(cluster: Cluster) -> None:
+    """Advance until a comparison is due, then write once: without writes, none runs."""
+    cluster.advance(1_000 * EVERY_S)
+    write(cluster, "INCR checks")
+
+
+def until(cluster: Cluster, reached: Callable[[], bool], max_ms: int = 20_000) -> None:
+    for _ in range(0, max_ms, 20):
+        if reached():
+            return
+        cluster.advance(20)
+    raise AssertionError("it did not come to that")
+
+
+def assert_equal(cluster: Cluster) -> None:
+    """Check that all replicas are equal, serve clients, and pass the next comparison."""
+    cluster.advance(500)
+    assert not any(node.group.is_suspect for node in cluster.nodes.values())
+    assert len({digest_of_keyspace(node.keyspace) for node in cluster.nodes.values()}) == 1
+    index = cluster.leader().state_machine.applied
+    for _ in range(3):  # a node that is taking a snapshot misses a comparison
+        begin_check(cluster)
+        cluster.advance(2_000)
+        if cluster.leader().features.comparison.equal_index >= index:
+            break
+    assert cluster.leader().features.comparison.equal_index >= index
+    assert cluster.leader().features.comparison.differing == ()
+
+
+def test_equal_replicas_pass_the_comparison(make_cluster: Maker) -> None:
+    cluster = founded(make_cluster)
+    for _ in range(3):
+        begin_check(cluster)
+        write(cluster, "SET key1 later", "DEL key2", "FLUSHDB", "SET key3 x")
+        cluster.advance(1_000)
+        assert cluster.leader().features.comparison.equal_index
+        assert cluster.leader().features.comparison.differences == 0
+
+
+def test_no_comparison_runs_without_writes(make_cluster: Maker) -> None:
+    cluster = founded(make_cluster)
+    begin_check(cluster)
+    cluster.advance(1_000)
+    index = cluster.leader().features.comparison.equal_index
+    cluster.advance(3_000 * EVERY_S)
+    assert cluster.leader().features.comparison.equal_index == index
+
+
+def test_a_follower_that_differs_fetches_the_state_again(make_cluster: Maker) -> None:
+    cluster = founded(make_cluster)
+    follower = cluster.nodes["node2"]
+    plant(follower)
+    begin_check(cluster)
+    until(cluster, lambda: follower.group.is_suspect)
+    assert follower.client().ask("GET key7") == [LOADING]
+    write(cluster, "SET key8 new")
+    until(cluster, lambda: not follower.group.is_suspect)
+    assert cluster.leader().features.comparison.differing == ("node2",)
+    cluster.advance(500)
+    assert follower.client().ask("READONLY", "GET key7", "GET key8") == [b"OK", b"7", b"new"]
+    assert_equal(cluster)
+
+
+def test_a_leader_that_differs_transfers_leadership_first(make_cluster: Maker) -> None:
+    cluster = founded(make_cluster)
+    leader = cluster.leader()
+    plant(leader)
+    begin_check(cluster)
+    until(cluster, lambda: leader.group.is_suspect)
+    assert leader.client().ask("GET key7") == [LOADING]
+    until(cluster, lambda: not leader.group.is_suspect)
+    assert cluster.leader() is not leader
+    assert_equal(cluster)
+
+
+def test_refetched_snapshot_is_newer_than_the_difference(make_cluster: Maker) -> None:
+    """With an older snapshot, the same entries could lead to the same wrong state again."""
+    cluster = founded(make_cluster)
+    cluster.leader().persistence.save()
+    cluster.advance(500)
+    write(cluster, "SET key9 new")
+    cluster.advance(500)
+    follower = cluster.nodes["node2"]
+    plant(follower)
+    differs = follower.state_machine.applied
+    begin_check(cluster)
+    until(cluster, lambda: follower.group.is_suspect)
+    until(cluster, lambda: not follower.group.is_suspect)
+    newest = follower.persistence.snapshots.newest
+    assert newest is not None
+    assert newest.index >= differs
+
+
+def test_transaction_that_meets_a_state_refetch_fails_as_a_whole(make_cluster: Maker) -> None:
+    cluster = founded(make_cluster)
+    leader = cluster.leader()
+    client = leader.client()
+    assert client.ask("MULTI", "SET a 1") == [b"OK", b"QUEUED"]
+    plant(leader)
+    begin_check(cluster)
+    until(cluster, lambda: leader.group.is_suspect)
+    assert client.ask("SET b 1") == [LOADING]
+    until(cluster, lambda: not leader.group.is_suspect)
+    cluster.elect(leader.id)
+    assert client.ask("SET c 1", "EXEC") == [b"QUEUED", ABORTED]
+    assert client.ask("EXISTS a b c") == [0]
+
+
+def test_two_nodes_that_differ_both_keep_serving(make_cluster: Maker) -> None:
+    cluster = founded(make_cluster, 2)
+    plant(cluster.nodes["node2"])
+    begin_check(cluster)
+    until(cluster, lambda: bool(cluster.leader().features.comparison.differing))
+    cluster.advance(5_000)
+    assert not any(node.group.is_suspect for node in cluster.nodes.values())
+    assert cluster.leader().features.comparison.differing == ("node1", "node2")
+
+
+def test_comparisons_eventually_find_a_change_without_a_write(make_cluster: Maker) -> None:
+    cluster = founded(make_cluster)
+    follower = cluster.nodes["node3"]
+    begin_check(cluster)
+    cluster.advance(500)
+    follower.keyspace.database(0).values[slot_of(b"key7")][b"key7"] = b"flipped"
+    for _ in range(17):
+        begin_check(cluster)
+        cluster.advance(500)
+        if cluster.leader().features.comparison.differing:
+            break
+    until(cluster, lambda: not follower.group.is_suspect)
+    assert_equal(cluster)
+
+
+@pytest.mark.parametrize("late_ms", [0, 300, 1_000, 2_500])
+def test_a_restart_does_not_bring_the_wrong_state_back(make_cluster: Maker, late_ms: int) -> None:
+    cluster = founded(make_cluster)
+    follower = cluster.nodes["node2"]
+    plant(follower)
+    write(cluster, "SET key9 new")
+    follower.persistence.save()
+    until(cluster, lambda: follower.persistence.snapshots.newest is not None)
+    begin_check(cluster)
+    until(cluster, lambda: follower.group.is_suspect)
+    cluster.advance(late_ms)
+    cluster.crash("node2")
+    write(cluster, "SET key8 new")
+    cluster.boot("node2")
+    restarted = cluster.nodes["node2"]
+    wrong = restarted.keyspace.database(0).find(b"key7") == b"wrong"
+    assert not wrong or restarted.group.is_suspect
+    until(cluster, lambda: not restarted.group.is_suspect)
+    assert_equal(cluster)
+
+
+def test_a_difference_is_found_while_snapshots_are_taken(make_cluster: Maker) -> None:
+    cluster = founded(make_cluster, snapshot={"interval_s": 5, "after_entries": 1_000})
+    plant(cluster.nodes["node2"])
+    for _ in range(4):
+        begin_check(cluster)
+        cluster.nodes["node3"].persistence.begin()
+        cluster.advance(700)
+        cluster.leader().persistence.begin()
+        cluster.advance(700)
+    assert cluster.nodes["node2"].keyspace.database(0).find(b"key7") == b"7"
+    assert_equal(cluster)
+    for name in cluster.names:
+        cluster.crash(name)
+    cluster.boot().elect()
+    assert_equal(cluster)
+
+
+def test_isolated_node_serves_nothing_until_it_has_fetched_the_state(make_cluster: Maker) -> None:
+    cluster = founded(make_cluster)
+    follower = cluster.nodes["node2"]
+    plant(follower)
+    begin_check(cluster)
+    until(cluster, lambda: follower.group.is_suspect)
+    cluster.isolate("node2")
+    write(cluster, "SET key8 new")
+    cluster.advance(5_000)
+    assert follower.group.is_suspect
+    cluster.heal()
+    until(cluster, lambda: not follower.group.is_suspect)
+    assert_equal(cluster)
+
+
+def remove(cluster: Cluster, name: str) -> None:
+    order = cluster.leader().client().send(f"RAFT REMOVE {name}")
+    cluster.advance(1_500)
+    assert order.take() == [b"OK"]
+
+
+def test_members_change_while_a_node_fetches_the_state(make_cluster: Maker) -> None:
+    cluster = founded(make_cluster)
+    wrong = cluster.nodes["node2"]
+    plant(wrong)
+    begin_check(cluster)
+    until(cluster, lambda: wrong.group.is_suspect)
+    remove(cluster, "node3")
+    until(cluster, lambda: not wrong.group.is_suspect)
+    assert wrong.keyspace.database(0).find(b"key7") == b"7"
+
+
+def test_last_member_serves_its_own_state(make_cluster: Maker, monkeypatch: pytest.MonkeyPatch) -> None:
+    """`ironkv recover` leaves such a member after the permanent loss of the others."""
+    cluster = founded(make_cluster)
+    last = cluster.nodes["node2"]
+    monkeypatch.setattr(last.persistence, "on_snapshot_part", lambda *_: None)  # no snapshot arrives
+    last.persistence.refetch(1)
+    cluster.advance(2_000)
+    assert last.group.is_suspect
+    monkeypatch.setattr(last.features.comparison, "_has_other_voters", lambda: False)
+    cluster.advance(500)
+    assert not last.group.is_suspect
+    cluster.crash("node2")
+    assert not cluster.boot("node2").nodes["node2"].group.is_suspect

@@ -1,0 +1,87 @@
+"""Large forwarded messages while only one of the two connections between two nodes breaks."""
+
+from __future__ import annotations
+
+import msgpack
+import pytest
+
+from ironkv.peers import wire
+from ironkv.replication import channel, messages
+from tests.node.virtual import Cluster
+
+SIZE = 100
+
+
+@pytest.fixture(autouse=True)
+def small_frames(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(channel, "FRAME_BYTES", SIZE)
+
+
+def _set(key: bytes, value: bytes) -> list[object]:
+    user = [b"default", b"", "10.9.9.9:1"]
+    return [messages.RUN, key[0], 1, messages.NEW, 0, 2, user, [[b"SET", key, value]]]
+
+
+def _fragments(cluster: Cluster, message: list[object]) -> list[wire.Fragment]:
+    """Return the fragments that a follower sends to the leader for a message, without delivering them."""
+    leader = cluster.leader()
+    sender = next(node for node in cluster.nodes.values() if node is not leader)
+    sender.group.channel.send(leader.id, message)
+    sender.group.channel.flush()
+    frames = cluster.wires[sender.id, leader.id]
+    parsed = [wire.parse(frame[wire.HEAD.size :], sender.id, leader.id) for frame in frames]
+    frames.clear()
+    return [each for each in parsed if isinstance(each, wire.Fragment)]
+
+
+def _sender(cluster: Cluster) -> str:
+    return next(name for name in cluster.nodes if name != cluster.leader().id)
+
+
+def _deliver(cluster: Cluster, fragments: list[wire.Fragment]) -> None:
+    for fragment in fragments:
+        cluster.leader().peer_events.on_forwarded(_sender(cluster), fragment)
+
+
+def _values(cluster: Cluster) -> object:
+    cluster.advance(500)
+    client = cluster.leader().client()
+    client.send("MGET a b")
+    cluster.advance(100)
+    return client.take()[0]
+
+
+def test_rest_of_a_value_is_not_taken_for_a_request(cluster: Cluster) -> None:
+    hidden = msgpack.packb(_set(b"b", b"invented"))
+    padding = SIZE - len(msgpack.packb(_set(b"a", b"")))
+    head, tail = _fragments(cluster, _set(b"a", b"x" * padding + hidden))
+    assert tail.data == hidden
+    _deliver(cluster, [head])
+    cluster.leader().group.channel.lost(_sender(cluster))
+    with pytest.raises(wire.FragmentsLost):
+        _deliver(cluster, [tail])
+    assert _values(cluster) == [None, None]
+
+
+def test_message_that_its_sender_has_dropped_is_replaced_by_the_next(cluster: Cluster) -> None:
+    dropped, whole = (
+        _fragments(cluster, _set(b"a", b"x" * SIZE)),
+        _fragments(cluster, _set(b"b", b"y" * SIZE)),
+    )
+    _deliver(cluster, [dropped[0], *whole])
+    assert _values(cluster) == [None, b"y" * SIZE]
+
+
+def test_parts_of_two_messages_are_not_joined(cluster: Cluster) -> None:
+    one, other = _fragments(cluster, _set(b"a", b"x" * SIZE)), _fragments(cluster, _set(b"b", b"y" * SIZE))
+    with pytest.raises(wire.FragmentsLost):
+        _deliver(cluster, [one[0], other[1]])
+    assert _values(cluster) == [None, None]
+
+
+def test_older_peer_gets_fragments_without_a_position(cluster: Cluster) -> None:
+    cluster.nodes[_sender(cluster)].links.feature_levels[cluster.leader().id] = wire.POSITION_LEVEL - 1
+    fragments = _fragments(cluster, _set(b"a", b"x" * SIZE))
+    assert [fragment.position for fragment in fragments] == [(), ()]
+    _deliver(cluster, fragments)
+    assert _values(cluster) == [b"x" * SIZE, None]

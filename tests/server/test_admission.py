@@ -1,0 +1,297 @@
+"""Limits of work and memory on whole nodes in virtual time. A gauge counts the strings as their memory."""
+
+from __future__ import annotations
+
+import random
+from typing import Any
+
+import pytest
+
+from ironkv.client.connection import encode
+from ironkv.commands.scripting import redis_call
+from ironkv.features.blocking import blocking
+from ironkv.features.memory import buffers, counted_memory, machine_memory, room
+from ironkv.server import admission
+from ironkv.snapshots import slot_codec
+from tests.node.virtual import Client, Cluster, VirtualNode
+
+MB = 1 << 20
+LIMIT, MARGIN = 10 * MB, 3 * MB
+PADS = [f"SETRANGE k{number} {MB} x" for number in range(40)]
+PADDING = "for i = 1, ARGV[1] do redis.call('setrange', 's' .. i, 1048576, 'x') end return 1"
+MEMBERS = " ".join(f"m{number}" for number in range(1_000))
+UNION = "SUNIONSTORE d" + " s" * 1_000
+
+
+class Gauge:
+    """Takes the place of `process_memory`."""
+
+    def __init__(self, node: VirtualNode) -> None:
+        self._node = node
+        self.measurements = self.peak = 0
+
+    def bytes(self, share: float = 0.0) -> int:
+        self.measurements += 1
+        slots = (slot for db in self._node.keyspace.used() for slot in filter(None, db.values))
+        used = sum(len(value) for slot in slots for value in slot.values())
+        self.peak = max(self.peak, used)
+        return used
+
+    def forget(self) -> None:
+        pass
+
+
+@pytest.fixture
+def gauge(leader: VirtualNode, monkeypatch: pytest.MonkeyPatch) -> Gauge:
+    gauge = Gauge(leader)
+    monkeypatch.setattr(counted_memory, "KEYS_MAX", -1)
+    monkeypatch.setattr(counted_memory, "process_memory", gauge)
+    monkeypatch.setattr(buffers, "log_bytes", lambda _: 0)
+    monkeypatch.setattr(buffers, "client_bytes", lambda _: 0)
+    monkeypatch.setattr(room, "MARGIN_MIN", MARGIN)
+    monkeypatch.setattr(admission, "RESERVED_MIN", MB)
+    leader.features.memory.counted.empty = 0
+    leader.client().ask(f"CONFIG SET maxmemory {LIMIT}")
+    return gauge
+
+
+def ask(client: Client, *commands: str | list[str]) -> list[Any]:
+    client.raw(b"".join(encode(each.split() if isinstance(each, str) else each) for each in commands))
+    client.node.cluster.advance(200)
+    return client.take()
+
+
+def are_equal(cluster: Cluster) -> bool:
+    return len({slot_codec.digest_of_keyspace(node.keyspace) for node in cluster.nodes.values()}) == 1
+
+
+@pytest.mark.parametrize("commands", [PADS, [f"SET k{number} {'v' * MB}" for number in range(20)]])
+def test_pipeline_stays_within_the_margin(leader: VirtualNode, gauge: Gauge, commands: list[str]) -> None:
+    replies = ask(leader.client(), *commands)
+    assert str(replies[-1]).startswith("-OOM")
+    assert LIMIT - MB < gauge.bytes() <= LIMIT + MARGIN
+
+
+def test_transaction_or_script_without_room_changes_nothing(leader: VirtualNode, gauge: Gauge) -> None:
+    client = leader.client()
+    assert ask(client, "MULTI", *PADS, "EXEC")[-1].startswith(
+        "-EXECABORT Transaction discarded because of: OOM"
+    )
+    assert ask(client, ["EVAL", PADDING, "0", "40"])[0].startswith("-OOM")
+    plain = "for i = 1, 40 do redis.pcall('set', 's' .. i, string.rep('x', 1048576)) end"
+    assert ask(client, ["EVAL", plain, "0"])[0].startswith("-OOM")
+    assert ask(client, "DBSIZE") == [0]
+
+
+def test_writes_wait_for_an_eviction(cluster: Cluster, leader: VirtualNode, gauge: Gauge) -> None:
+    client = leader.client()
+    ask(client, "CONFIG SET maxmemory-policy allkeys-lru")
+    assert set(ask(client, *PADS)) == {MB + 1}
+    assert ask(client, ["EVAL", PADDING, "0", "8"], "EXISTS s1 s8") == [1, 2]
+    assert ask(client, "MULTI", *PADS[:8], "EXEC")[-1] == [MB + 1] * 8
+    assert gauge.peak <= LIMIT + MARGIN
+    (before,) = ask(client, "DBSIZE")
+    refused, after = ask(client, f"SETRANGE huge {20 * MB} x", "DBSIZE")
+    assert refused.startswith("-OOM")
+    assert after >= before - 3, "a write that can never fit does not empty the cache"
+    assert are_equal(cluster)
+
+
+def test_long_script_keeps_its_room(cluster: Cluster, leader: VirtualNode, gauge: Gauge) -> None:
+    """The node checks its memory every second, also while a script runs in a thread."""
+    leader.script_ms = 3_000
+    client = leader.client()
+    ask(client, ["EVAL", "for i = 1, 3e6 do end " + PADDING, "0", "2"])
+    cluster.advance(3_000)
+    assert client.take() == [1]
+
+
+def test_machine_limits_writes_without_maxmemory(
+    leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(machine_memory, "available_bytes", lambda unused: 10 * MB)
+    client = leader.client()
+    ask(client, "CONFIG SET maxmemory 0")
+    refused, *others = ask(client, f"SETRANGE k {20 * MB} x", "SET a 1", "DEL a")
+    assert refused.startswith("-OOM")
+    assert others == [b"OK", 1]
+
+
+@pytest.mark.parametrize(
+    "pair",
+    [
+        ["APPEND k x", "GETEX k EX 100"],
+        ["APPEND k x", "GET k"],
+        ["GETDEL k", f"SETRANGE k {MB} x"],
+        ["INCR n", "GETRANGE k 1 -1"],
+        ["INCR n", "DUMP k"],
+    ],
+)
+def test_copies_that_the_replies_of_a_transaction_hold_count(
+    leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, pair: list[str]
+) -> None:
+    monkeypatch.setattr(machine_memory, "available_bytes", lambda unused: 10 * MB)
+    client = leader.client()
+    ask(client, "CONFIG SET maxmemory 0", ["SET", "k", random.Random(1).randbytes(MB // 2).hex()])
+    refused = ask(client, "MULTI", *pair * 30, "EXEC")[-1]
+    assert isinstance(refused, str)
+    assert "OOM" in refused
+    assert ask(client, "MULTI", *["SETBIT k 2 1", "GETBIT k 2"] * 30, "EXEC")[-1][-2:] == [1, 1]
+
+
+def test_copies_close_the_batch(leader: VirtualNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The replies of an entry may hold all copies of a string, on every node."""
+    monkeypatch.setattr(admission, "ENTRY_WORK_NS", 5 * MB)
+    client = leader.client()
+    ask(client, f"SETRANGE k {MB} x")
+    before = leader.core.last_index
+    ask(client, *["APPEND k x", "GETEX k EX 100"] * 20)
+    assert leader.core.last_index >= before + 4
+
+
+@pytest.mark.parametrize(("first", "ahead_max"), [("PING", 3), ("RENAME s s", 20)])
+def test_cheap_requests_between_costly_ones_leave_others_their_turn(
+    leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, first: str, ahead_max: int
+) -> None:
+    monkeypatch.setattr(admission, "ENTRY_WORK_NS", 100_000)
+    busy, other = leader.client(), leader.client()
+    ask(busy, f"SADD s {MEMBERS}")
+    busy.raw(encode(first.split()) + (encode(["SUNIONSTORE", "d", "s"]) + encode(["INCR", "n"])) * 30)
+    assert ask(other, "INCR n")[0] <= ahead_max
+
+
+def test_blocked_readers_of_a_stream_do_not_all_share_one_entry(
+    leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each of them gets a copy of the new entry, on every node."""
+    monkeypatch.setattr(admission, "ENTRY_WORK_NS", 200_000)
+    monkeypatch.setattr(blocking, "FOLLOWING_NS", 200_000)
+    writer, readers = leader.client(), [leader.client() for _ in range(12)]
+    for number, reader in enumerate(readers):
+        ask(writer, f"XGROUP CREATE s g{number} 0 MKSTREAM")
+        ask(reader, f"XREADGROUP GROUP g{number} c BLOCK 0 STREAMS s >")
+    before = leader.core.last_index
+    ask(writer, ["XADD", "s", "*", "f", "v" * 100_000])
+    assert [len(reader.take()) for reader in readers] == [1] * 12
+    assert leader.core.last_index >= before + 5
+
+
+def test_messages_of_a_script_count_as_effects(leader: VirtualNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(redis_call, "EFFECTS_BYTES", MB)
+    script = "for i = 1, 20 do redis.pcall('publish', 'c', string.rep('x', 100000)) end"
+    assert "nothing was done" in str(ask(leader.client(), ["EVAL", script, "0"])[0])
+
+
+@pytest.mark.parametrize(
+    "before",
+    [
+        [f"SADD s {MEMBERS}"],
+        ["RENAME t s"],
+        ["SUNIONSTORE s t"],
+        ["MOVE t 1", "SELECT 1", "RENAME t s", "SWAPDB 0 1", "SELECT 0"],
+        ["EVAL redis.call('rename','t','s') 0"],
+    ],
+)
+@pytest.mark.parametrize("in_transaction", [False, True])
+def test_work_counts_what_earlier_writes_add(
+    leader: VirtualNode, before: list[str], in_transaction: bool
+) -> None:
+    client = leader.client()
+    ask(client, f"SADD t {MEMBERS}", "CONFIG SET limits.max_write_work_ms 50")
+    commands = ["MULTI", *before, UNION, "EXEC"] if in_transaction else [*before, UNION]
+    assert "limits.max_write_work_ms" in ask(client, *commands)[-1]
+    assert ask(client, "EXISTS d", "EXISTS s") == [0, int(not in_transaction)]
+
+
+def test_limit_holds_for_sums_but_not_for_pipelines_and_deletes(
+    cluster: Cluster, leader: VirtualNode
+) -> None:
+    client, union = leader.client(), "SUNIONSTORE d" + " s" * 100
+    ask(client, f"SADD s {MEMBERS}", "CONFIG SET limits.max_write_work_ms 50")
+    assert "max_write_work_ms" in ask(client, "MULTI", *[union] * 5, "EXEC")[-1]
+    script = "for i = 1, 5 do redis.pcall(unpack(ARGV)) end"
+    assert "max_write_work_ms" in ask(client, ["EVAL", script, "0", *union.split()])[0]
+    assert ask(client, "EXISTS d") == [0]
+    before = leader.core.last_index
+    assert ask(client, *[union] * 20) == [1_000] * 20
+    assert leader.core.last_index >= before + 3, "the pipeline is cut into entries"
+    ask(client, "CONFIG SET limits.max_write_work_ms 1")
+    assert ask(client, "MULTI", "LREM l 0 x", "DEL d", "FLUSHALL", "EXEC")[-1] == [0, 1, b"OK"]
+    assert are_equal(cluster)
+
+
+def test_heavy_read_is_refused_everywhere(cluster: Cluster, leader: VirtualNode) -> None:
+    read = "SUNION" + " s" * 30_000
+    ask(leader.client(), f"SADD s {MEMBERS}")
+    for node in (leader, cluster.followers()[0]):
+        script = [
+            "EVAL_RO",
+            "local t = {} for i = 1, 7000 do t[i] = 's' end return redis.call('zunion', 7000, unpack(t))",
+            "0",
+        ]
+        ask(node.client(), "CONFIG SET limits.max_read_work_ms 1000")
+        for commands in ([read], ["MULTI", read, "EXEC"], [script]):
+            assert "limits.max_read_work_ms" in str(ask(node.client(), *commands)[-1])
+    for commands in (["SET a 1", read], ["MULTI", "SET a 1", read, "EXEC"]):
+        assert "limits.max_read_work_ms" in str(ask(leader.client(), *commands)[-1])
+
+
+@pytest.mark.parametrize(
+    ("steps", "fits"),
+    [
+        (["SUNIONSTORE d s", "DEL d"], True),
+        (["SUNIONSTORE d s"], True),
+        ([f"SETRANGE d {MB} x", "UNLINK d"], True),
+        (["SUNIONSTORE d s", "RENAME d e#", "DEL d"], False),
+        ([f"SETRANGE d# {MB} x", "APPEND d# x"], False),
+        (["COPY s d# DB 1", "DEL d#"], False),
+        ([f"SETRANGE d# {MB} x", "SWAPDB 0 1", "DEL d#", "SWAPDB 0 1"], False),
+    ],
+)
+def test_temporary_keys_count_once(leader: VirtualNode, gauge: Gauge, steps: list[str], fits: bool) -> None:
+    client = leader.client()
+    ask(client, f"SADD s {MEMBERS}")
+    lines = [step.replace("#", str(number)) for number in range(120) for step in steps]
+    assert ("OOM" not in str(ask(client, "MULTI", *lines, "EXEC")[-1])) is fits
+    calls = "; ".join(
+        f"redis.call('{step}')".replace(" ", "', '").replace("#", "' .. i .. '") for step in steps
+    )
+    assert (ask(client, ["EVAL", f"for i = 1, 120 do {calls} end return 1", "0"]) == [1]) is fits
+
+
+def test_scans_of_a_large_collection_cost_what_they_return(leader: VirtualNode) -> None:
+    client = leader.client()
+    ask(client, "ZADD z " + " ".join(f"1 m{number}" for number in range(2_000)))
+    replies = ask(client, "MULTI", *["ZSCAN z 0"] * 1_500, "EXEC")[-1]
+    assert {type(reply) for reply in replies} == {list}
+
+
+def test_index_of_a_long_list_counts_when_it_may_be_built_again(leader: VirtualNode) -> None:
+    client = leader.client()
+    ask(
+        client, "RPUSH l" + " x" * 30_000, "CONFIG SET limits.max_write_work_ms 10 limits.max_read_work_ms 10"
+    )
+    assert "max_write_work_ms" in ask(client, "MULTI", *["LPOP l 2", "LSET l 9999 y"] * 1_500, "EXEC")[-1]
+    assert ask(client, "MULTI", *["LINDEX l 9999"] * 1_500, "EXEC")[-1] == [b"x"] * 1_500
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "PSUBSCRIBE",
+        "PUBSUB CHANNELS",
+        "CONFIG GET",
+        "COMMAND LIST FILTERBY PATTERN",
+        "FUNCTION LIST LIBRARYNAME",
+    ],
+)
+def test_costly_pattern_is_refused(leader: VirtualNode, command: str) -> None:
+    assert "limits.max_read_work_ms" in leader.client().ask(f"{command} {'[^a]' * 50_000}")[0]
+
+
+def test_write_in_flight_does_not_pay_for_the_next_one(leader: VirtualNode, gauge: Gauge) -> None:
+    """The earlier write may be refused, or go to another database."""
+    client = leader.client()
+    assert [str(reply)[:4] for reply in ask(client, *[f"SETRANGE k {20 * MB} x"] * 2)] == ["-OOM"] * 2
+    ask(client, *(line for index in range(16) for line in (f"SELECT {index}", f"SETRANGE k {4 * MB} x")))
+    assert gauge.bytes() <= LIMIT + MARGIN

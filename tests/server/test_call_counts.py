@@ -1,0 +1,78 @@
+"""Cost of a request: the function calls that it needs on all nodes must not grow.
+
+Processor time varies by more than 15 % between runs on a shared machine, while the number of calls is exact.
+It tells most of the cost: each call touches code and data that are rarely in the processor's caches.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from types import CodeType, FrameType
+from typing import Any
+
+import pytest
+
+import ironkv
+from tests.node.conftest import Maker
+from tests.node.virtual import Client, Cluster
+
+CALLS = {"SET, one client": 295, "SET, 50 clients": 18.8, "GET, one client": 12, "EVAL, 50 clients": 96}
+"""Calls per request on all three nodes. Update them when a change is worth its cost, or saves some."""
+REQUESTS = {"SET": "SET key value", "GET": "GET key", "EVAL": "EVAL return(redis.call('incr','count')) 0"}
+GROWTH = 1.15
+CLOCKS = (
+    "ironkv.server.reads.perf_counter_ns",
+    "ironkv.server.shortcut.perf_counter_ns",
+    "ironkv.features.scripts.runner.perf_counter_ns",
+    "ironkv.commands.scripting.redis_call.perf_counter",
+    "ironkv.replication.in_flight.perf_counter_ns",
+)
+"""Clocks that stand still here. On a busy machine, a request would need further calls to count as slow."""
+PACKAGE = str(Path(ironkv.__file__).parent)
+
+
+def calls_in(work: Callable[[], None]) -> int:
+    """Return the number of IronKV's function calls in `work`."""
+    count = 0
+    known: dict[CodeType, bool] = {}
+
+    def notice(frame: FrameType, event: str, _: Any) -> None:
+        nonlocal count
+        if event == "call":
+            code = frame.f_code
+            if code not in known:
+                known[code] = code.co_filename.startswith(PACKAGE)
+            count += known[code]
+
+    sys.setprofile(notice)
+    try:
+        work()
+    finally:
+        sys.setprofile(None)
+    return count
+
+
+def send(cluster: Cluster, clients: list[Client], request: str) -> None:
+    for client in clients:
+        client.send(request)
+    cluster.settle()
+    for client in clients:
+        client.take()
+
+
+@pytest.mark.parametrize("what", CALLS)
+def test_calls_per_request_do_not_grow(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch, what: str
+) -> None:
+    for clock in CLOCKS:
+        monkeypatch.setattr(clock, lambda: 0)
+    cluster = make_cluster(3).boot()
+    leader = cluster.elect()
+    clients = [leader.client() for _ in range(50 if "50" in what else 1)]
+    request = REQUESTS[what[:4].strip(",")]
+    for _ in range(3):
+        send(cluster, clients, request)
+    calls = calls_in(lambda: send(cluster, clients, request)) / len(clients)
+    assert calls <= GROWTH * CALLS[what]
