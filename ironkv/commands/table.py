@@ -231,7 +231,7 @@ class Command(Traits):
         self.cost: Estimate | None = None
         """Estimates the cost that the size of a request does not bound (`commands.costs`)."""
         self.costs_when: Callable[[Args], bool] | None = None
-        """Returns whether a request needs `cost`. None if all do."""
+        """Returns whether a request needs `cost`, which one of `unchecked_size` must not. None if all do."""
         self.deletes = False
         """WRITE: whether `cost` is that of a search for data to delete, which alone is never refused."""
         self.grows: Grows | None = None

@@ -36,7 +36,7 @@ from __future__ import annotations
 import random
 from binascii import crc_hqx
 from bisect import bisect_right
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import accumulate, compress, islice
 from typing import ClassVar, Final
 
@@ -564,6 +564,7 @@ class Keyspace:
         "feature_level",
         "for_others",
         "hits",
+        "is_heard",
         "libraries",
         "listener",
         "logged_form",
@@ -642,6 +643,8 @@ class Keyspace:
         """Command to log for a script's current write (`Database.log_as`); None for the request itself."""
         self.before_write: Callable[[dict[bytes, Value]], None] | None = None
         """Called with a slot's values before they or their deadlines change (see the module's docstring)."""
+        self.is_heard: Callable[[int, Sequence[bytes]], bool] = lambda index, keys: True
+        """Returns whether `listener` needs the events of one of these keys of a database."""
         self.listener: Callable[[Database, bytes, bytes], None] | None = None
         """Called with (database, event, key) after a change."""
         self.on_users: Callable[[], None] | None = None

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
+from itertools import repeat
 from typing import TypeAlias
 
 from ironkv.keyspace.keyspace import Database, Keyspace
@@ -16,13 +17,23 @@ class Listeners:
 
     def __init__(self, keyspace: Keyspace) -> None:
         self._keyspace = keyspace
-        self._listeners: dict[Listener, None] = {}
+        self._listeners: dict[Listener, Mapping[tuple[int, bytes], object] | None] = {}
+        keyspace.is_heard = self._is_heard
 
-    def add(self, listener: Listener) -> None:
-        """Add a listener. It receives each event once, however often it was added."""
+    def add(self, listener: Listener, keys: Mapping[tuple[int, bytes], object] | None = None) -> None:
+        """Add a listener. It receives each event once, however often it was added.
+
+        If it cares only for the (database index, key) that are in `keys` at the time, it may miss others.
+        """
         if listener not in self._listeners:
-            self._listeners[listener] = None
+            self._listeners[listener] = keys
             self._connect()
+
+    def _is_heard(self, index: int, names: Sequence[bytes]) -> bool:
+        return any(
+            keys is None or not keys.keys().isdisjoint(zip(repeat(index), names))
+            for keys in self._listeners.values()
+        )
 
     def remove(self, listener: Listener) -> None:
         if listener in self._listeners:

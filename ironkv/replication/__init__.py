@@ -1,1 +1,17 @@
-"""Replication: takes client commands, commits them through Raft and applies them."""
+"""Replication: the group, which is this node's replica of the replicated state machine.
+
+Guarantees
+    A write is acknowledged only after a majority has it on disk. Its receiver otherwise learns that nothing
+    was done, or that the outcome is unknown. A state that `Group.may_read` or `Group.confirm` allows has
+    every acknowledged write. All replicas apply the same items by the same function.
+
+Reading order
+    group                     what the layers above use; `events` is what they observe
+    items, batch              what an entry is made of
+    proposals, preparation    from a write to an entry
+    driver, environment       the Raft core, with the disk and the peers
+    in_flight, application    from a committed entry to its replies; `state_machine` holds the keyspace
+    read_index, ticks, barriers   reads that must wait
+    recovery, persistence     the start of a node, and snapshots
+    membership, comparison    changes of the members, and replicas that differ
+"""

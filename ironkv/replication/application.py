@@ -13,12 +13,12 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final, cast
 
 from ironkv.commands.admin.follow import read_only
-from ironkv.commands.bulk import RUN_MIN, runs
+from ironkv.commands.bulk import RUN_MIN, BulkHandler, runs
 from ironkv.commands.scripting.effects import EffectsFailed
-from ironkv.commands.table import Args, Handler, check_failed, logged_handler
+from ironkv.commands.table import ONE_KEY, TABLE, Args, Handler, check_failed, logged_handler
 from ironkv.errors import CommandError, Fault
 from ironkv.keyspace import encoding_limits
-from ironkv.keyspace.keyspace import Keyspace
+from ironkv.keyspace.keyspace import Database, Keyspace
 from ironkv.replication.items import Item
 from ironkv.resp.replies import Reply
 
@@ -51,20 +51,13 @@ class Application:
         The leader applies the same write for an `Item` that its followers find in the entry.
         """
         keyspace, find_handler, now_ms = self._keyspace, self._find_handler, self._now_ms
-        database, replies = keyspace.database(0), self.replies
+        database, append = keyspace.database(0), self.replies.append
         untyped = cast("list[Any]", items)  # a decoded entry may hold anything
-        append = replies.append
         keyspace.applying, encoding_limits.active = True, keyspace.encoding_limits
         try:
             for calls, together in runs(untyped) if len(items) >= RUN_MIN else [(untyped, None)]:
-                if together is not None and keyspace.listener is None and not self._follows:
-                    try:
-                        replies += together(database, calls)
-                        continue
-                    except CommandError:
-                        pass  # nothing was changed: run each command alone, so that each gets its own reply
-                    except Exception as error:  # partly applied, and replicas may differ
-                        raise self._fault(error) from error
+                if together is not None and not self._follows and self._apply_run(together, database, calls):
+                    continue
                 for item in calls:
                     write = item
                     try:
@@ -85,6 +78,28 @@ class Application:
                         append(self._failed(write, error))
         finally:
             keyspace.applying, encoding_limits.active = False, encoding_limits.DEFAULT
+
+    def _apply_run(self, together: BulkHandler, database: Database, calls: list[Args]) -> bool:
+        """Apply calls of one command at once, without events. Return False if nothing was changed."""
+        keyspace, listener = self._keyspace, self._keyspace.listener
+        if listener is not None:
+            command = TABLE[calls[0][0]]
+            if command.keys == ONE_KEY:
+                keys = [args[1] for args in calls]
+            else:
+                keys = [key for args in calls for key in command.key_args(args)]
+            if keyspace.is_heard(database.index, keys):
+                return False
+        keyspace.listener = None
+        try:
+            self.replies += together(database, calls)
+        except CommandError:  # each command runs alone then, so that each gets its own reply
+            return False
+        except Exception as error:  # partly applied, and replicas may differ
+            raise self._fault(error) from error
+        finally:
+            keyspace.listener = listener
+        return True
 
     def _failed(self, item: object, error: Exception) -> Reply:
         """Return the reply to an item that has raised an exception. Raises Fault if the node must stop."""

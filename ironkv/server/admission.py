@@ -160,26 +160,32 @@ class Admission:
                 return Undecided.WAIT
             if (error := self.refusal_for_room(command)) is not None:
                 return error
-        if command.is_checked:
+        count, words = len(requests), requests[0]
+        if count == 1:
+            has_options = len(words) != command.unchecked_size
+        else:
+            has_options = [*map(len, requests)].count(command.unchecked_size) != count
+            words = [*chain.from_iterable(requests)]
+        if has_options and command.is_checked:
             for args in requests:
-                if len(args) != command.unchecked_size and (complaint := self.complaint(command, args)):
+                if complaint := self.complaint(command, args):
                     return Invalid(complaint)
         if command.runs_on_leader:
             return Undecided.ON_DRAFT
-        if command.cost is None or not (command.costs_when is None or any(map(command.costs_when, requests))):
+        costs_when = command.costs_when  # only options can make it true
+        if command.cost is None or (costs_when and not (has_options and any(map(costs_when, requests)))):
             if not command.adds_data:
                 return FREE
-            words = requests[0] if len(requests) == 1 else [*chain.from_iterable(requests)]
-            memory = sum(map(len, words)) + WORD_BYTES * len(words) + command.key_bytes * len(requests)
+            memory = sum(map(len, words)) + WORD_BYTES * len(words) + command.key_bytes * count
             if memory > self.credit and (self.credit < self._granted or not self._is_fresh):
                 self._measure()
             if memory <= self.credit:
                 return Cost(0, memory)
         elif self.must_wait(owner):
             return Undecided.WAIT
-        if len(requests) > 1:
+        if count > 1:
             return Undecided.WAIT
-        cost = self.estimate([(command, requests[0], index)])
+        cost = self.estimate([(command, words, index)])
         return Undecided.ON_DRAFT if cost is None else cost
 
     def refusal_for_room(self, command: Command) -> NotAvailable | None:

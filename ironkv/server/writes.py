@@ -103,7 +103,7 @@ class Writes:
         """Log admitted requests of one command."""
         group, admission = self._group, self.admission
         client.written_name = name = requests[0][0]
-        if name is not command.wire_name:
+        if name != command.wire_name:
             for args in requests:
                 args[0] = command.wire_name
         group.submit(client, requests, client.db_index)

@@ -18,7 +18,7 @@ import ironkv
 from tests.node.conftest import Maker
 from tests.node.virtual import Client, Cluster
 
-CALLS = {"SET, one client": 295, "SET, 50 clients": 18.8, "GET, one client": 12, "EVAL, 50 clients": 96}
+CALLS = {"SET, one client": 295, "SET, 50 clients": 24.4, "GET, one client": 14, "EVAL, 50 clients": 96}
 """Calls per request on all three nodes. Update them when a change is worth its cost, or saves some."""
 REQUESTS = {"SET": "SET key value", "GET": "GET key", "EVAL": "EVAL return(redis.call('incr','count')) 0"}
 GROWTH = 1.15
@@ -33,7 +33,7 @@ CLOCKS = (
 PACKAGE = str(Path(ironkv.__file__).parent)
 
 
-def calls_in(work: Callable[[], None]) -> int:
+def calls_in(work: Callable[[], object]) -> int:
     """Return the number of IronKV's function calls in `work`."""
     count = 0
     known: dict[CodeType, bool] = {}
@@ -76,3 +76,27 @@ def test_calls_per_request_do_not_grow(
         send(cluster, clients, request)
     calls = calls_in(lambda: send(cluster, clients, request)) / len(clients)
     assert calls <= GROWTH * CALLS[what]
+
+
+@pytest.mark.parametrize("state", ["BLPOP other 0", "WATCH other"])
+def test_client_that_waits_for_another_key_costs_a_pipeline_nothing(make_cluster: Maker, state: str) -> None:
+    cluster = make_cluster(1).boot()
+    client = cluster.elect().client()
+
+    def calls() -> int:
+        pipeline = [f"SET key{n} value" for n in range(200)]
+        client.ask(*pipeline)
+        return calls_in(lambda: client.ask(*pipeline))
+
+    alone = calls()
+    cluster.leader().client().ask(state)
+    assert calls() < alone + 50
+
+
+@pytest.mark.parametrize("form", ["SET key{} value", "MSET other value key{} value"])
+def test_run_of_writes_still_touches_a_watched_key(make_cluster: Maker, form: str) -> None:
+    node = make_cluster(1).boot().elect()
+    watcher = node.client()
+    watcher.ask("WATCH key7")
+    node.client().ask(*map(form.format, range(20)))
+    assert watcher.ask("MULTI", "SET a 1", "EXEC") == [b"OK", b"QUEUED", None]

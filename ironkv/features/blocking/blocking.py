@@ -218,7 +218,7 @@ class Blocking(Feature):
         waiter.queued = waiter.future.waits = True
         for key in waiter.keys:
             self.queues.setdefault((waiter.database, key), {})[waiter] = None
-        self.group.listeners.add(self._on_event)
+        self.group.listeners.add(self._on_event, self.queues)
         self.group.events.submitted.subscribe(self._retry_blocked)
         self.server.clients.flushing.subscribe(self._serve)
         if waiter.until_ms is not None:

@@ -50,7 +50,7 @@ class WatchedKeys:
                 if type(value) is ExpiringHash and not watch.keys[key]:
                     next_ms = value.deadlines.next_ms(now_ms)
                     watch.fields_expire_at_ms = min(watch.fields_expire_at_ms, next_ms)
-        self._listeners.add(self._on_event)
+        self._listeners.add(self._on_event, self._by_key)
 
     def forget(self, watch: Watch) -> None:
         for key in watch.keys:
