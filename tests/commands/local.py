@@ -7,6 +7,7 @@ from functools import partial
 
 from ironkv.commands import registry  # noqa: F401  (importing fills the table)
 from ironkv.commands.arguments import database_index
+from ironkv.commands.command_info import listed
 from ironkv.commands.reply_future import WouldBlock
 from ironkv.commands.scripting.redis_call import Context
 from ironkv.commands.table import Command, Handler, Route, find
@@ -108,5 +109,9 @@ def _function_stats(local: Local, args: list[bytes]) -> Reply:
     return {b"running_script": None, b"engines": {b"LUA": counts}}
 
 
-STAND_INS: dict[str, Handler] = {"SELECT": _select, "FUNCTION|STATS": _function_stats}
+STAND_INS: dict[str, Handler] = {
+    "SELECT": _select,
+    "FUNCTION|STATS": _function_stats,
+    "COMMAND|LIST": lambda local, args: listed(args),
+}
 """Handlers for commands that a feature serves on a node."""
