@@ -2,7 +2,8 @@
 
 A feature is given the server and its group, and registers its own commands, INFO fields, settings and
 periodic work (`server.feature`). It costs a request nothing unless it concerns that client or that key.
-Features may use each other, without cycles. Only `node.features`, which lists them, imports this package.
+Features may use each other, without cycles. `node.features` lists them, and the server and the group never
+import them.
 
-`monitor` is the smallest example of a client's state, and `pause` of a gate.
+Read `pause` first, for gates, and `monitor`, for a client's state. Each folder has its own reading order.
 """

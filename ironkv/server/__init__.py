@@ -10,5 +10,6 @@ Read in this order:
     reads         the step of a read
     writes        the step of a write, and `admission`, which decides whether it may be logged
     connection    a client with a socket
+    shortcut      GETs and pipelines of one write, in bulk
     server        holds all of these; `feature` is how `ironkv.features` extends it
 """

@@ -4,6 +4,7 @@ a LOCAL command     a method with `@serves`; its row is in `commands.local`
 fields of INFO      a method with `@reports`
 a state or a gate   `Client.enter`, or `Clients.close_gate` for all clients (`server.states`)
 a command's step    `route`
+whole chunks        `server.loop.filters`, to count or show each request once
 settings            `server.live_settings.follow`
 periodic work       `group.cron.every`
 events              `group.events`, and those of `server.clients`

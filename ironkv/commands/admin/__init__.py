@@ -1,1 +1,5 @@
-"""Commands for administration and monitoring."""
+"""Commands for administration and monitoring.
+
+These are the parts that need no node; `features.admin` has the others. Read them in any order, except
+`follow` before `source_commands` and `sealed_password`, which serve a migration.
+"""

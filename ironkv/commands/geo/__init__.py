@@ -1,1 +1,4 @@
-"""Geospatial commands."""
+"""Geospatial commands.
+
+Read `geo`, then `geo_search`.
+"""

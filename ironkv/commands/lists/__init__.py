@@ -1,1 +1,4 @@
-"""List commands."""
+"""List commands.
+
+Read `lists`, then `list_elements`.
+"""

@@ -1,1 +1,4 @@
-"""Set commands."""
+"""Set commands.
+
+Read `sets`, then `set_operations`.
+"""

@@ -1,1 +1,4 @@
-"""Sorted set commands."""
+"""Sorted set commands.
+
+Read `sorted_sets`, then `ranges` and `set_operations`.
+"""

@@ -1,1 +1,4 @@
-"""Stream commands."""
+"""Stream commands.
+
+Read `stream_ids`, `streams` and `stream_reads`, then `stream_groups`, `stream_claims` and `stream_info`.
+"""

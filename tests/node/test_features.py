@@ -1,0 +1,15 @@
+"""The list of features and gates."""
+
+from __future__ import annotations
+
+from ironkv.node.features import GATES
+from ironkv.server.states import Gate
+
+
+def gates_below(base: type) -> set[type]:
+    return {found for each in base.__subclasses__() for found in (each, *gates_below(each))}
+
+
+def test_each_gate_has_a_position() -> None:
+    """A gate without one works alone, and fails only when its client meets a second gate."""
+    assert {gate for gate in gates_below(Gate) if gate.__module__.startswith("ironkv.")} == set(GATES)
