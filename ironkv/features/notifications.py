@@ -24,7 +24,7 @@ class Notifications(Feature):
         self._events: frozenset[bytes] = frozenset()
         self._by_key = self._by_event = False
         pubsub.audience_changed.subscribe(self._connect)
-        server.live_settings.follow(self._configure, "server.notify_keyspace_events")
+        server.live_settings.apply_and_watch(self._configure, "server.notify_keyspace_events")
 
     def _configure(self) -> None:
         """Select events as `notify-keyspace-events` does.

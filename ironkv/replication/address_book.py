@@ -36,13 +36,13 @@ class AddressBook:
         self.founders: dict[str, tuple[str, int]] = {}
         """Address of each former founder, which the members call (`peers.links`)."""
         self.rules = self.applied = Configuration(frozenset(self._given))
-        self.follow(self.rules, self.applied)
+        self.set_members(self.rules, self.applied)
 
     def learn(self, first: Configuration) -> None:
         """Add the addresses that the members had when this node joined the cluster."""
         self._given = {**dict(first.addresses), **self._given}
 
-    def follow(self, rules: Configuration, applied: Configuration) -> None:
+    def set_members(self, rules: Configuration, applied: Configuration) -> None:
         """Take the members from `rules`, the newest configuration in the log, and from `applied`.
 
         A member that only `applied` has stays in `peers`, because it must still learn of its removal.

@@ -144,9 +144,9 @@ class Environment:
         group = self._group
         book, core, (index, applied) = group.address_book, group.driver.core, group.machine.membership
         was_removed = book.is_removed
-        book.follow(core.configuration, applied)
+        book.set_members(core.configuration, applied)
         group.membership.poll()
-        group.membership_record.follow(core.configuration, recovering=core.recovering)
+        group.membership_record.update(core.configuration, recovering=core.recovering)
         group.links.cluster_id = applied.cluster_id
         group.links.set_peers(book.peers, book.founders)
         if book.is_removed and not was_removed:

@@ -214,7 +214,7 @@ class Membership:
             if found or now > request.deadline:
                 del self._passed_on[number]
                 request.respond("" if found else UNKNOWN)
-        while self._requests and self._over(self._requests[0], now):
+        while self._requests and self._advance(self._requests[0], now):
             self._requests.pop(0)
 
     def _found(self, request: _Request) -> bool:
@@ -230,7 +230,7 @@ class Membership:
         self._driver.reads.waiting.append(request.poll.ended)
         return False
 
-    def _over(self, request: _Request, now: float) -> bool:
+    def _advance(self, request: _Request, now: float) -> bool:
         """Begin a request or check its progress. Return True if it has ended."""
         # Removing a node that is not a member is an error, not a success.
         sought = request.begun or request.arguments[0] != b"REMOVE"

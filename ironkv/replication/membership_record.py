@@ -49,7 +49,7 @@ class MembershipRecord:
                 self.path,
             )
 
-    def follow(self, configuration: Configuration, *, recovering: bool = False) -> None:
+    def update(self, configuration: Configuration, *, recovering: bool = False) -> None:
         """Record the members that the log names. Remove the record if the settings name all of them.
 
         A recovering node keeps the record, because it receives the oldest configurations first.

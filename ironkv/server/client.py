@@ -259,7 +259,7 @@ class Client(Sender):
     def reply(self, reply: Reply) -> None:
         """Send a reply that is already known, after all replies that the client is still owed."""
         if self.pending:
-            self.clients.group.proposals.defer(self, KnownReply(reply))
+            self.clients.group.defer(self, KnownReply(reply))
         else:
             self.answer(reply)
 

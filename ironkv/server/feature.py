@@ -5,7 +5,7 @@ fields of INFO      a method with `@reports`
 a state or a gate   `Client.enter`, or `Clients.close_gate` for all clients (`server.states`)
 a command's step    `route`
 whole chunks        `server.loop.filters`, to count or show each request once
-settings            `server.live_settings.follow`
+settings            `server.live_settings.apply_and_watch`
 periodic work       `group.cron.every`
 events              `group.events`, and those of `server.clients`
 """

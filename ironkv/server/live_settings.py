@@ -25,7 +25,7 @@ class LiveSettings:
         for name in names:
             self._callbacks.setdefault(name, []).append(apply)
 
-    def follow(self, apply: Callable[[], None], *names: str) -> None:
+    def apply_and_watch(self, apply: Callable[[], None], *names: str) -> None:
         """Call `apply` now, and as `on_change` does."""
         apply()
         self.on_change(apply, *names)

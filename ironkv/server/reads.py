@@ -168,14 +168,13 @@ class Reads:
         """End the wait of a client's first `count` requests, which read at the cluster time `time_ms`."""
         if client.lost:
             return
-        client.waits_for = None
+        client.resume()
         if is_current:
             self._keyspace.now_ms = max(time_ms, self._keyspace.stamp_ms)
             client.run_confirmed(count)
         else:
             self._reject(client, count)
-        client.schedule_flush()
-        self._group.wake()
+        client.schedule_flush()  # again, in case one of the requests has caused a flush
 
     def _reject(self, client: Client, count: int) -> None:
         """Reject the reads at the head of the queue, at most `count`."""
@@ -205,7 +204,7 @@ class Reads:
 
     def defer(self, client: Client, args: Args, answer: Callable[[], Reply], work_ns: int) -> None:
         """Add a read to that batch. `may_defer` must have allowed it."""
-        self._group.proposals.defer(client, Deferred(args, answer, reads=True))
+        self._group.defer(client, Deferred(args, answer, reads=True))
         if work_ns:
             self._admission.charge(client, Cost(work_ns))
 

@@ -55,9 +55,13 @@ class Server:
         Loading(clients)
         group.events.flush.subscribe(self._flush)
         group.cron.every(1.0, self._sample)
-        self.live_settings.follow(self._limit_work, "limits.max_write_work_ms", "limits.max_read_work_ms")
+        self.live_settings.apply_and_watch(
+            self._limit_work, "limits.max_write_work_ms", "limits.max_read_work_ms"
+        )
         slow_log = [name for name in LIVE if name.startswith("slowlog.")]
-        self.live_settings.follow(self.command_stats.configure, "latency.monitor_threshold_ms", *slow_log)
+        self.live_settings.apply_and_watch(
+            self.command_stats.configure, "latency.monitor_threshold_ms", *slow_log
+        )
 
     def _flush(self) -> None:
         if self.ticks.waiting:

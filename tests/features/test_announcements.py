@@ -49,10 +49,10 @@ def test_stopping_node_sends_its_clients_to_an_announced_address(make_cluster: M
     node = cluster.nodes["node1"]
     client = node.client()
     client.ask("HELLO 3", "CLIENT MAINT_NOTIFICATIONS ON")
-    assert not node.redirects.send_away()
+    assert not node.features.announcements.send_away()
     node.address_book._announced = {"node2": ("db2.example", 6379), "node3": ("db3.example", 6379)}
-    node.address_book.follow(node.address_book.rules, node.address_book.applied)
-    assert node.redirects.send_away()
+    node.address_book.set_members(node.address_book.rules, node.address_book.applied)
+    assert node.features.announcements.send_away()
     cluster.advance(10)
     assert [message[3] for message in client.take()] == [b"db2.example:6379"]
 

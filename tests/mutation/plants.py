@@ -198,7 +198,7 @@ PLANTS: Final = (
     Plant(
         "connections do not follow the members",
         "replication/environment.py",
-        "        book.follow(core.configuration, applied)\n",
+        "        book.set_members(core.configuration, applied)\n",
         "",
         MEMBERS,
     ),

@@ -32,36 +32,36 @@ def members(*names: str) -> Configuration:
 
 def test_record_exists_while_the_settings_lack_a_member(tmp_path: Path) -> None:
     record = MembershipRecord(settings(tmp_path, "n1", "n2"))
-    record.follow(members("n1", "n2"))
+    record.update(members("n1", "n2"))
     assert not [*tmp_path.iterdir()]
-    record.follow(members("n1", "n2", "n3"))
+    record.update(members("n1", "n2", "n3"))
     assert json.loads((tmp_path / "data.members" / "record").read_bytes()) == {
         "cluster": "c",
         "members": ["n1", "n2", "n3"],
     }
     assert MembershipRecord(settings(tmp_path, "n1", "n2")).others == ["n3"]
     assert MembershipRecord(settings(tmp_path, "n1", "n2", "n3")).others == []
-    record.follow(members("n1", "n2"))
+    record.update(members("n1", "n2"))
     assert not (tmp_path / "data.members" / "record").exists()
 
 
 def test_configuration_of_an_empty_log_changes_no_record(tmp_path: Path) -> None:
-    MembershipRecord(settings(tmp_path, "n1")).follow(members("n1", "n2"))
+    MembershipRecord(settings(tmp_path, "n1")).update(members("n1", "n2"))
     again = MembershipRecord(settings(tmp_path, "n1"))
-    again.follow(Configuration(frozenset({"n1"})))
+    again.update(Configuration(frozenset({"n1"})))
     assert MembershipRecord(settings(tmp_path, "n1")).others == ["n2"]
 
 
 def test_recovering_node_keeps_the_record(tmp_path: Path) -> None:
     """It receives the oldest entries first, and with them the configuration of the founders."""
     record = MembershipRecord(settings(tmp_path, "n1"))
-    record.follow(members("n1", "n2"))
-    record.follow(members("n1"), recovering=True)
+    record.update(members("n1", "n2"))
+    record.update(members("n1"), recovering=True)
     assert MembershipRecord(settings(tmp_path, "n1")).others == ["n2"]
 
 
 def test_record_of_another_cluster_counts_for_nothing(tmp_path: Path) -> None:
-    MembershipRecord(settings(tmp_path, "n1")).follow(members("n1", "n2"))
+    MembershipRecord(settings(tmp_path, "n1")).update(members("n1", "n2"))
     assert MembershipRecord(settings(tmp_path, "n1", cluster="other")).others == []
 
 
@@ -75,20 +75,20 @@ def test_record_that_cannot_be_written_or_read_is_reported(
     assert "record cannot be read" in caplog.text
     file.unlink()
     file.mkdir()
-    record.follow(members("n1", "n2"))
+    record.update(members("n1", "n2"))
     assert "add `join` to this node's settings" in caplog.text
 
 
 def test_node_with_join_needs_no_record(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     """With an empty directory, it joins again. So a directory that it cannot write to is no problem."""
     (tmp_path / "data.members").touch()
-    MembershipRecord(settings(tmp_path, "n3", join="127.0.0.1:7000")).follow(members("n1", "n2", "n3"))
+    MembershipRecord(settings(tmp_path, "n3", join="127.0.0.1:7000")).update(members("n1", "n2", "n3"))
     assert "cannot be written" not in caplog.text
 
 
 def test_standalone_node_waits_for_no_members(tmp_path: Path) -> None:
     """It starts with an empty directory, and a cluster has left its record beside that."""
-    MembershipRecord(settings(tmp_path, "n1")).follow(members("n1", "n2"))
+    MembershipRecord(settings(tmp_path, "n1")).update(members("n1", "n2"))
     assert MembershipRecord(settings(tmp_path, "n1", enabled=False)).others == []
 
 

@@ -82,7 +82,7 @@ class Authorizer(Feature):
         server.clients.was_reset.subscribe(self._reset_user)
         server.clients.refused.subscribe(self._on_refusal)
         self.group.events.serving_changed.subscribe(self._on_serving_changed)
-        server.live_settings.follow(self._configure, "limits.acllog_max_len", "server.requirepass")
+        server.live_settings.apply_and_watch(self._configure, "limits.acllog_max_len", "server.requirepass")
 
     def _configure(self) -> None:
         self.accounts.log.maximum = self.settings.limits.acllog_max_len

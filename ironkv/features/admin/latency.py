@@ -20,7 +20,7 @@ class LatencyMonitor(Feature):
     def __init__(self, server: Server) -> None:
         super().__init__(server)
         self._latencies = server.command_stats.latencies
-        server.live_settings.follow(self._watch_journal, "latency.monitor_threshold_ms")
+        server.live_settings.apply_and_watch(self._watch_journal, "latency.monitor_threshold_ms")
         self.group.cron.every(0.0, self._on_turn)
 
     def _watch_journal(self) -> None:

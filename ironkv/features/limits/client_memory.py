@@ -35,7 +35,7 @@ class ClientMemory(Feature):
         """Number of clients that were closed for this limit."""
         self._clients.buffers_grown.subscribe(self._check)
         server.statistics_reset.subscribe(self._reset_statistics)
-        server.live_settings.follow(self._limit_buffers, "limits.maxmemory_clients")
+        server.live_settings.apply_and_watch(self._limit_buffers, "limits.maxmemory_clients")
         server.live_settings.on_change(
             self._limit_requests, "limits.proto_max_bulk_len", "limits.client_query_buffer_limit"
         )

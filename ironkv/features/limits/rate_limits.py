@@ -82,7 +82,7 @@ class RateLimits(Feature):
         """Number of rejected commands, by the kind of limit."""
         self.limited_bytes = 0
         self._buckets: dict[Hashable, _Bucket] = {}
-        server.live_settings.follow(self._configure, *SETTINGS)
+        server.live_settings.apply_and_watch(self._configure, *SETTINGS)
 
     @reports("stats")
     def _info(self) -> Fields:

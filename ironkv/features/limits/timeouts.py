@@ -26,7 +26,7 @@ class Timeouts(Feature):
 
     def __init__(self, server: Server) -> None:
         super().__init__(server)
-        server.live_settings.follow(self._limit_output, *OUTPUT_SETTINGS)
+        server.live_settings.apply_and_watch(self._limit_output, *OUTPUT_SETTINGS)
         self.group.cron.every(1.0, self.check)
 
     def _limit_output(self) -> None:

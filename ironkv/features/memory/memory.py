@@ -54,7 +54,7 @@ class Memory(Feature):
         self.eviction = Eviction(group, self.counted, self.check)
         group.events.disk_changed.subscribe(self.renew_refusal)
         group.events.role_changed.subscribe(self.check)
-        server.live_settings.follow(self._configure, *SETTINGS)
+        server.live_settings.apply_and_watch(self._configure, *SETTINGS)
         cron.every(0.0, LazyFree(self.keyspace, group.scheduler).check)
         cron.every(0.0, self.eviction.advance)
         cron.every(STORAGE_INTERVAL_S, self.eviction.check)

@@ -66,7 +66,7 @@ class Tracking(Feature):
         events.state_suspect.subscribe(self.invalidate_all)
         events.role_changed.subscribe(self._on_role_change)
         self.group.cron.every(0.0, self._ask_for_tick)
-        server.live_settings.follow(self._configure, "limits.tracking_table_max_keys")
+        server.live_settings.apply_and_watch(self._configure, "limits.tracking_table_max_keys")
 
     def _configure(self) -> None:
         self._keys_max = self.settings.limits.tracking_table_max_keys
