@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -10,6 +11,9 @@ import pytest
 from tools.docs import reference
 
 ROOT = Path(__file__).resolve().parents[1]
+PACKAGE = ROOT / "ironkv"
+PACKAGES = "|".join(file.parent.name for file in PACKAGE.glob("*/__init__.py"))
+"""Pattern for the name of a top-level package."""
 TESTING = (ROOT / "docs" / "internals" / "testing.md").read_text()
 
 
@@ -50,3 +54,47 @@ def test_named_tests_exist() -> None:
 def test_named_scenarios_exist() -> None:
     for story in set(re.findall(r"`(\w+\.txt)`", TESTING)):
         assert (ROOT / "tests" / "scenarios" / "raft" / story).is_file(), story
+
+
+def quoted_names() -> Iterator[tuple[Path, str]]:
+    """Yield each word in backticks in the package and the documents, with its file."""
+    files = [ROOT / "README.md", *(ROOT / "docs").rglob("*.md"), *PACKAGE.rglob("*.py")]
+    files += [file for part in ("bench", "tools") for file in (ROOT / part).rglob("*.py")]
+    for file in files:
+        yield from ((file, name) for name in re.findall(r"`([\w./:]+)`", file.read_text()))
+
+
+def is_defined(dotted: str) -> bool:
+    """Return whether a dotted name below the package is a module, or consists of words in one."""
+    path, parts = PACKAGE, dotted.split(".")
+    while parts and (path / parts[0]).is_dir():
+        path /= parts.pop(0)
+    if not parts:
+        return True
+    module = path / f"{parts[0]}.py"
+    if module.is_file():
+        return {*parts[1:]} <= {*re.findall(r"\w+", module.read_text())}
+    exported = rf"^(def |class |from .* )?{parts[0]}\b"
+    return re.search(exported, (path / "__init__.py").read_text(), re.MULTILINE) is not None
+
+
+def test_named_modules_exist() -> None:
+    settings = (reference.REFERENCE / "settings.md").read_text()
+    missing = [
+        f"{file.relative_to(ROOT)}: {name}"
+        for file, name in quoted_names()
+        if re.fullmatch(rf"(ironkv\.)?({PACKAGES})(\.\w+)+", name)
+        and f"`{name}`" not in settings
+        and not is_defined(name.removeprefix("ironkv."))
+    ]
+    assert not missing
+
+
+def test_named_source_files_exist() -> None:
+    missing = [
+        f"{file.relative_to(ROOT)}: {name}"
+        for file, name in quoted_names()
+        if (found := re.fullmatch(rf"((?:ironkv|tests|bench|{PACKAGES})/[\w./]*)(::\w+)?", name))
+        and not any((base / (found[1] + end)).exists() for base in (ROOT, PACKAGE) for end in ("", ".py"))
+    ]
+    assert not missing

@@ -67,10 +67,10 @@ def documentation() -> dict[str, dict[str, Any]]:
 
 
 def named(name: bytes) -> Command | None:
-    """Return the row of a name such as `get` or `client|list`, in upper or lower case."""
+    """Return the command with a name such as `get` or `client|list`, in upper or lower case."""
     container, _, sub = name.upper().partition(b"|")
-    row = TABLE.get(container)
-    return row.subcommands.get(sub) if row is not None and sub else row
+    command = TABLE.get(container)
+    return command.subcommands.get(sub) if command is not None and sub else command
 
 
 # -- COMMAND INFO
@@ -78,35 +78,35 @@ def named(name: bytes) -> Command | None:
 
 @command("COMMAND", -1, Route.LOCAL, "loading stale @connection +describes_node +harmless")
 def command_(client: object, args: Args) -> Reply:
-    return [described(row) for row in commands()]
+    return [described(command) for command in commands()]
 
 
 @command("COMMAND|INFO", -2, Route.LOCAL, "loading stale @connection +harmless")
 def command_info(client: object, args: Args) -> Reply:
     """COMMAND INFO [command-name [command-name ...]]."""
-    rows: Iterable[Command | None] = commands() if len(args) == 2 else map(named, args[2:])
-    return [None if row is None else described(row) for row in rows]
+    chosen: Iterable[Command | None] = commands() if len(args) == 2 else map(named, args[2:])
+    return [None if command is None else described(command) for command in chosen]
 
 
-def described(row: Command) -> list[Any]:
-    """Return a row in the form of COMMAND INFO."""
-    docs = documentation()[row.name]
-    specs = key_specs(row)
+def described(command: Command) -> list[Any]:
+    """Return a command in the form of COMMAND INFO."""
+    docs = documentation()[command.name]
+    specs = key_specs(command)
     notes = docs.get("key_spec_notes") or [""] * len(specs)
     return [
-        row.lower_name.encode(),
-        row.arity,
-        statuses(name for name in FLAGS if name in row.flags),
-        *row.keys,
-        statuses(f"@{name}" for name in CATEGORIES if name in row.acl_categories),
+        command.lower_name.encode(),
+        command.arity,
+        statuses(name for name in FLAGS if name in command.flags),
+        *command.keys,
+        statuses(f"@{name}" for name in CATEGORIES if name in command.acl_categories),
         Members(tip.encode() for tip in docs.get("tips", ())),
         Members(spec.described(note) for spec, note in zip(specs, notes, strict=True)),
-        [described(sub) for sub in _subcommands(row)] or Members(),
+        [described(sub) for sub in _subcommands(command)] or Members(),
     ]
 
 
-def _subcommands(row: Command) -> list[Command]:
-    return sorted(row.subcommands.values(), key=lambda sub: sub.name)
+def _subcommands(command: Command) -> list[Command]:
+    return sorted(command.subcommands.values(), key=lambda sub: sub.name)
 
 
 # -- COMMAND DOCS
@@ -115,16 +115,16 @@ def _subcommands(row: Command) -> list[Command]:
 @command("COMMAND|DOCS", -2, Route.LOCAL, "loading stale @connection +harmless")
 def command_docs(client: object, args: Args) -> Reply:
     """COMMAND DOCS [command-name [command-name ...]]: the reply omits unknown names."""
-    rows = commands() if len(args) == 2 else [row for row in map(named, args[2:]) if row is not None]
-    return {row.lower_name.encode(): documented(row) for row in rows}
+    chosen = commands() if len(args) == 2 else filter(None, map(named, args[2:]))
+    return {command.lower_name.encode(): documented(command) for command in chosen}
 
 
-def documented(row: Command) -> dict[bytes, Any]:
-    """Return a row in the form of COMMAND DOCS."""
-    docs = documentation()[row.name]
+def documented(command: Command) -> dict[bytes, Any]:
+    """Return a command in the form of COMMAND DOCS."""
+    docs = documentation()[command.name]
     found = {field.encode(): _encoded(docs[field]) for field in DOCS_FIELDS if field in docs}
-    if row.subcommands:
-        found[b"subcommands"] = {sub.lower_name.encode(): documented(sub) for sub in _subcommands(row)}
+    if command.subcommands:
+        found[b"subcommands"] = {sub.lower_name.encode(): documented(sub) for sub in _subcommands(command)}
     return found
 
 
@@ -156,23 +156,23 @@ declare("COMMAND|LIST", -2, "loading stale @connection +harmless")
 def listed(args: Args) -> list[bytes]:
     """Return the reply to COMMAND LIST. Raises CommandError."""
     wanted = _filter(args[2:])
-    rows = [row for top in commands() for row in (top, *_subcommands(top))]
-    return [row.lower_name.encode() for row in rows if wanted(row)]
+    chosen = [command for top in commands() for command in (top, *_subcommands(top))]
+    return [command.lower_name.encode() for command in chosen if wanted(command)]
 
 
 def _filter(words: Args) -> Callable[[Command], object]:
     if not words:
-        return lambda row: True
+        return lambda command: True
     if len(words) != 3 or words[0].upper() != b"FILTERBY":
         raise SyntaxFault
     kind, text = words[1].upper(), words[2].lower()
     if kind == b"MODULE":  # no command comes from a module
-        return lambda row: False
+        return lambda command: False
     if kind == b"ACLCAT":
-        return lambda row: text.decode("utf-8", "replace") in row.acl_categories
+        return lambda command: text.decode("utf-8", "replace") in command.acl_categories
     if kind == b"PATTERN":
         matches = matcher(text)
-        return lambda row: matches(row.lower_name.encode())
+        return lambda command: matches(command.lower_name.encode())
     raise SyntaxFault
 
 
@@ -193,17 +193,17 @@ def command_getkeysandflags(client: object, args: Args) -> Reply:
 
 def _keys_of(request: Args) -> list[tuple[bytes, tuple[str, ...]]]:
     """Return the keys of a request, each with its flags. Raises CommandError, checks in Redis's order."""
-    row = TABLE.get(request[0].upper())
-    if row is not None and row.subcommands and len(request) > 1:
-        row = row.subcommands.get(request[1].upper())
-    if row is None:
+    command = TABLE.get(request[0].upper())
+    if command is not None and command.subcommands and len(request) > 1:
+        command = command.subcommands.get(request[1].upper())
+    if command is None:
         raise CommandError("ERR Invalid command specified")
-    if not row.keys[0] and row.find_keys is None:
+    if not command.keys[0] and command.find_keys is None:
         raise CommandError("ERR The command has no key arguments")
-    if not row.minimum <= len(request) <= row.maximum:
+    if not command.minimum <= len(request) <= command.maximum:
         raise CommandError("ERR Invalid number of arguments specified for command")
-    found = keys_and_uses(row, request)
-    if not found and "no_mandatory_keys" not in row.flags:
+    found = keys_and_uses(command, request)
+    if not found and "no_mandatory_keys" not in command.flags:
         raise CommandError("ERR Invalid arguments specified for command")
     return found
 

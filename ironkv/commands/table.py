@@ -37,7 +37,7 @@ Args: TypeAlias = list[bytes]
 Handler: TypeAlias = Callable[..., Reply]
 """(Database, Args, now_ms) -> Reply for READ and WRITE, (client, Args) -> Reply for LOCAL.
 
-A command that `runs_on_leader` or `runs_lua` also takes the keyword `context` (`scripting.redis_call`).
+A command that `runs_on_leader` or `runs_lua` also takes the keyword `context` (`redis_call.Context`).
 """
 
 NoopCheck: TypeAlias = tuple[Callable[[Any, Sequence[Args]], int], Reply]

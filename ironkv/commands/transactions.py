@@ -26,11 +26,11 @@ class Unlogged:
     __slots__ = ()
 
     needs_state = False
-    """Whether its reply depends on its place in the transaction."""
+    """Whether its reply depends on its position in the transaction."""
 
     @abstractmethod
     def answer(self, db: Database, now_ms: int, context: Context | None = None) -> Reply:
-        """Return its reply at this place of the transaction. A read may raise ExpiryNotLogged.
+        """Return its reply at this point of the transaction. A read may raise ExpiryNotLogged.
 
         A transaction with a script runs with a `context`.
         """

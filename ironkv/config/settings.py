@@ -306,7 +306,7 @@ LIVE: Final = frozenset(
         "snapshot.rdb_format",
     }
 )
-"""Settings that CONFIG SET may change. `NodeView.on_setting` registers the functions that apply a change."""
+"""Settings that CONFIG SET may change. `LiveSettings.follow` registers the functions that apply a change."""
 
 
 RENAMED: Final = {

@@ -34,14 +34,16 @@ def parse(line: str, *, may_write: bool) -> Args:
 def check(words: Args, *, may_write: bool) -> None:
     """Raise Unsuitable if the console must not run a command."""
     try:
-        row = find(words)
+        command = find(words)
     except CommandError:
         return  # the node replies with the error
-    if row.needs_connection:
-        raise Unsuitable(f"(error) {row.name.replace('|', ' ')} needs a connection that lasts: use redis-cli")
-    reads = row.route is Route.READ and "write" not in row.flags and not row.runs_lua
-    if not (may_write or reads or row.harmless):
-        name = row.name.replace("|", " ")
+    if command.needs_connection:
+        raise Unsuitable(
+            f"(error) {command.name.replace('|', ' ')} needs a connection that lasts: use redis-cli"
+        )
+    reads = command.route is Route.READ and "write" not in command.flags and not command.runs_lua
+    if not (may_write or reads or command.harmless):
+        name = command.name.replace("|", " ")
         raise Unsuitable(f"(error) {name} needs the setting http.token: without it, the console only reads")
 
 
@@ -57,12 +59,13 @@ def is_raw(args: Args) -> bool:
 def usages() -> dict[str, dict[str, str]]:
     """Return the syntax, summary and complexity of each command, by its name as typed: `CONFIG GET`."""
     docs = documentation()
-    rows = [row for row in every() if not row.subcommands or row.name in docs]
+    commands = [command for command in every() if not command.subcommands or command.name in docs]
     return {
-        row.name.replace("|", " "): {
-            part: str(docs.get(row.name, {}).get(part, "")) for part in ("syntax", "summary", "complexity")
+        command.name.replace("|", " "): {
+            part: str(docs.get(command.name, {}).get(part, ""))
+            for part in ("syntax", "summary", "complexity")
         }
-        for row in rows
+        for command in commands
     }
 
 

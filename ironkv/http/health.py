@@ -64,7 +64,7 @@ def health(stats: Mapping[str, Any]) -> Checks:
         else "",
         "snapshot": f"the last snapshot failed: {snapshot['error']}" if snapshot["error"] else "",
         "replicas": snapshot["difference"],
-        "peers": f"out of reach: {', '.join(away)}" if away else "",
+        "peers": f"unreachable: {', '.join(away)}" if away else "",
     }
 
 

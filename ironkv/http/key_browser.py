@@ -14,6 +14,7 @@ from msgspec import Meta, Struct
 
 from ironkv.http.json_api import DatabaseIndex
 from ironkv.http.replies import Decoded, ErrorReply, Fragment, Value
+from ironkv.keyspace.value_types import VALUE_TYPES
 
 T = TypeVar("T")
 
@@ -30,10 +31,7 @@ SCANS_MAX: Final = 50
 """Maximum number of scans for one page of matching elements."""
 AT_ONCE: Final = 8
 """Keys whose commands run together. Each command counts as a client while it runs."""
-LENGTHS: Final = {
-    "string": b"STRLEN", "list": b"LLEN", "hash": b"HLEN",
-    "set": b"SCARD", "zset": b"ZCARD", "stream": b"XLEN",
-}  # fmt: skip
+LENGTHS: Final = {name.decode(): each.length_command for name, each in VALUE_TYPES.items()}
 SCANS: Final = {"hash": b"HSCAN", "set": b"SSCAN", "zset": b"ZSCAN"}
 
 Run = Callable[[list[bytes]], Awaitable[Decoded]]

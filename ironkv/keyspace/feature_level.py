@@ -1,7 +1,7 @@
 """Feature level: a number that says which commands and results all cluster members can apply.
 
 A version supports every level up to `LEVEL`. The level in use is state (`Keyspace.feature_level`). The leader
-raises it by a log entry, once all members support a higher one (`node.feature_level`).
+raises it by a log entry, once all members support a higher one (`replication.feature_level`).
 """
 
 from __future__ import annotations

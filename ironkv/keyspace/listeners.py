@@ -13,7 +13,7 @@ Listener: TypeAlias = Callable[[Database, bytes, bytes], None]
 
 
 class Listeners:
-    """The listeners of a keyspace: sets `keyspace.listener` to call all of them."""
+    """The listeners of a keyspace: sets `Keyspace.listener` to call all of them."""
 
     def __init__(self, keyspace: Keyspace) -> None:
         self._keyspace = keyspace

@@ -62,9 +62,11 @@ class Stream:
         self._received = offset
         self._parser = Parser()
         self._writes = {
-            name: row for name, row in TABLE.items() if source_commands.is_write(row) and not row.subcommands
+            name: command
+            for name, command in TABLE.items()
+            if source_commands.is_write(command) and not command.subcommands
         }
-        """Rows of the usual commands, by name."""
+        """The usual commands, by name."""
         self._database = self._written = database
         """Database that the stream has selected, and the one of the last item."""
         self._items: list[Any] = []
@@ -87,11 +89,11 @@ class Stream:
         writes, normalized = self._writes, source_commands.normalized
         for place, args in enumerate(requests):
             try:
-                row = writes.get(args[0])
-                if row is None or not row.minimum <= len(args) <= row.maximum:
+                command = writes.get(args[0])
+                if command is None or not command.minimum <= len(args) <= command.maximum:
                     self._add(args)
                 else:
-                    self._append(normalized(row, args))
+                    self._append(normalized(command, args))
             except CommandError as error:
                 name = args[0][:64].decode("utf-8", "replace")
                 offset = self.offset + wire_size(requests[:place])
@@ -123,7 +125,7 @@ class Stream:
         if name == b"REPLCONF":
             self.wants_ack |= len(args) > 1 and args[1].upper() == b"GETACK"
             return
-        row = find(args)
+        command = find(args)
         if name == b"SELECT":
             self._database = integer(args[1])
             if not 0 <= self._database < DATABASES:
@@ -132,14 +134,14 @@ class Stream:
             if self._in_transaction is (name == b"MULTI"):
                 raise CommandError("it is nested, or has no MULTI")
             self._in_transaction = name == b"MULTI"
-        elif row.publishes:
+        elif command.publishes:
             self._messages.append(args)
-        elif row.name == "SCRIPT|LOAD":
+        elif command.name == "SCRIPT|LOAD":
             sha = hashlib.sha1(args[2], usedforsecurity=False).hexdigest().encode()
             self._append([SCRIPT, sha, args[2], True])
-        elif source_commands.is_write(row) or source_commands.loads_library(row):
-            self._append(source_commands.normalized(row, args))
-            self._has_code |= source_commands.loads_library(row)
+        elif source_commands.is_write(command) or source_commands.loads_library(command):
+            self._append(source_commands.normalized(command, args))
+            self._has_code |= source_commands.loads_library(command)
         else:
             raise CommandError("IronKV cannot apply this command")
 

@@ -47,4 +47,4 @@ class LinkEvents:
         """
 
     def on_script_crash(self, peer: str, crash: wire.ScriptCrash) -> None:
-        """Handle the report that a script ended a peer's process (`node.crash_reporter`)."""
+        """Handle the report that a script ended a peer's process (`features.scripts.crash_reporter`)."""

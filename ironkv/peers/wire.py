@@ -162,7 +162,7 @@ class MembershipReply(NamedTuple):
 
 
 class Forwarded(NamedTuple):
-    """Messages of `server.forwarding.messages`, not yet checked."""
+    """Messages of `replication.messages`, not yet checked."""
 
     messages: list[Any]
 

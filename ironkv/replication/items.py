@@ -4,7 +4,7 @@
     int           the index of the database for the following items
     Transaction   writes that are applied together, with reads between them
     Effects       changes that this node has decided on, such as an eviction
-    Deferred      a reply that is computed at its place in the batch. It is not logged.
+    Deferred      a reply that is computed at its position in the batch. It is not logged.
     NeedsState    a request that must run on a draft of the state first. `Prepared` replaces it.
 
 Each item except the index of a database gets one reply.

@@ -375,7 +375,7 @@ def _abort_on_panic(runtime: Any) -> None:
     """Make the process abort where Lua would call exit(1).
 
     Memory may run out in a call that lupa makes without protection. The crash reporter
-    (`node.crash_reporter`) detects a signal, and marks the script. An exit would look like an ordinary one.
+    (`features.scripts`) detects a signal, and marks the script. An exit would look like an ordinary one.
     """
     thread = str(runtime.eval("tostring(coroutine.create(function() end))"))  # `thread: 0x…`, its address
     library, abort = ctypes.PyDLL(lua51.__file__), ctypes.CDLL(None).abort

@@ -1,6 +1,6 @@
 """Feature: the base of everything in `ironkv.features`, and the ways in which it extends the server.
 
-a LOCAL command     a method with `@serves`; its row is in `commands.local`
+a LOCAL command     a method with `@serves`; `commands.local` declares it
 fields of INFO      a method with `@reports`
 a state or a gate   `Client.enter`, or `Clients.close_gate` for all clients (`server.states`)
 a command's step    `route`
@@ -52,7 +52,7 @@ class Feature:
         self.settings = server.settings
         for name, member in vars(type(self)).items():
             for command in getattr(member, "serves", ()):
-                assert command in server.loop.handlers, f"{command} has no row"
+                assert command in server.loop.handlers, f"{command} is not in the table"
                 server.loop.handlers[command] = getattr(self, name)
             if section := getattr(member, "reports", None):
                 server.info.setdefault(section, []).append(getattr(self, name))

@@ -45,5 +45,5 @@ class Listener:
 
     def close_clients(self) -> None:
         """Close all connections after the replies that they already have."""
-        for connection in [*self._server.clients.by_id.values()]:
-            connection.close()
+        for client in [*self._server.clients.by_id.values()]:
+            client.close()

@@ -1,7 +1,7 @@
 """The request loop: every request of every client runs here, and passes the same checks in the same order.
 
     receive   counts a chunk of requests, shows it to the filters, and queues it
-    run       takes one request after the other: its row, then the client's gates, then the command's step
+    run       takes one request after the other: its command, the client's gates, then the command's step
 
 A step is `Reads.run`, `Writes.run` or `run_local`, unless a feature has registered its own for a command.
 """

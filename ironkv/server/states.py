@@ -27,7 +27,7 @@ again when the client is resumed. A client that is not suspended resumes when it
 Verdict: TypeAlias = Command | ReplyError | Step | None
 """Decision of a gate.
 
-    Command      The request passes. Later gates and the step get this row, normally the same one.
+    Command      The request passes. Later gates and the step get this command, normally the same one.
     ReplyError   The request is refused.
     Step         This step runs the request, and no further gate sees it.
     None         The client waits until `Clients.release` is called for this gate.

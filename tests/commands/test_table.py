@@ -127,7 +127,7 @@ def test_every_command_of_redis_is_in_the_overview(oracle: Oracle) -> None:
 
 
 def test_requests_without_a_check_need_no_other_treatment() -> None:
-    """The hot path and pipelines add such writes to a batch without a look at these properties."""
+    """The shortcut adds such writes to a batch without a look at these properties."""
     plain = [row for row in commands() if row.route is Route.WRITE and row.unchecked_size]
     assert plain
     assert not [row.name for row in plain if row.blocks or row.changes_users or row.runs_on_leader]

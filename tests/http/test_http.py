@@ -177,7 +177,7 @@ def test_without_a_majority_a_node_is_live_but_not_ready(tmp_path: Path) -> None
         assert get(node, "/livez")[:2] == (200, "ok")
         health = get(node, "/health", TOKEN)
         assert health.status == 503
-        assert "out of reach: node2, node3" in health.json["reason"]
+        assert "unreachable: node2, node3" in health.json["reason"]
         # All paths need the token, except the probes /livez, /readyz and /leader.
         for path in ("/metrics", "/status", "/health"):
             assert get(node, path).status == 401

@@ -13,7 +13,7 @@ from tests.node.virtual import Client, Cluster, Maker
 CHUNK = 50_000
 VALUE = b"v" * 100_000
 FILLER = encode(["GET", "big"]) * 15 + encode(["ECHO", bytes(1_200_000)])
-"""Requests whose replies fill the socket's write buffer, and that fill the backlog of a waiting client."""
+"""Requests whose replies fill the socket's write buffer, and that fill the queue of a waiting client."""
 FILLER_REPLIES = [*[VALUE] * 15, bytes(1_200_000)]
 
 

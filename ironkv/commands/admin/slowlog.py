@@ -73,12 +73,12 @@ def shortened(args: Args) -> list[bytes]:
 
 def without_secrets(args: Args) -> Args:
     """Return a request with its passwords replaced by `(redacted)`."""
-    row = TABLE.get(args[0].upper())
-    if row is None:
+    found = TABLE.get(args[0].upper())
+    if found is None:
         return args
-    sub = row.subcommands.get(args[1].upper(), row) if len(args) > 1 else row
-    if first := sub.secrets_from or row.secrets_from:
+    sub = found.subcommands.get(args[1].upper(), found) if len(args) > 1 else found
+    if first := sub.secrets_from or found.secrets_from:
         return [*args[:first], *(REDACTED for _ in args[first:])]
-    if row.name == "CONFIG" and any(arg.upper() in _SECRET_SETTINGS for arg in args[2::2]):
-        return [*args[:2], *(REDACTED if place % 2 else arg for place, arg in enumerate(args[2:]))]
+    if found.name == "CONFIG" and any(arg.upper() in _SECRET_SETTINGS for arg in args[2::2]):
+        return [*args[:2], *(REDACTED if index % 2 else arg for index, arg in enumerate(args[2:]))]
     return args

@@ -25,10 +25,10 @@ class CallStats:
     A call only appends to lists. Adding up many records together costs much less for each of them.
     """
 
-    __slots__ = ("_totals", "failed", "rows", "seconds")
+    __slots__ = ("_totals", "commands", "failed", "seconds")
 
     def __init__(self) -> None:
-        self.rows: list[Command] = []
+        self.commands: list[Command] = []
         """Command of each recent call."""
         self.seconds: list[float] = []
         """Duration of each recent call."""
@@ -38,11 +38,11 @@ class CallStats:
 
     def keep_first(self, calls: int, failures: int) -> None:
         """Forget the recent calls after the first `calls`, of which `failures` have failed."""
-        del self.rows[calls:], self.seconds[calls:], self.failed[failures:]
+        del self.commands[calls:], self.seconds[calls:], self.failed[failures:]
 
     def compact(self) -> None:
         """Add up the recent records if they are many, so that their memory stays bounded."""
-        if len(self.rows) > RECENT_MAX:
+        if len(self.commands) > RECENT_MAX:
             self._add_up()
 
     def publish(self) -> None:
@@ -55,7 +55,7 @@ class CallStats:
 
     def _add_up(self) -> None:
         durations: defaultdict[Command, list[float]] = defaultdict(list)
-        for command, seconds in zip(self.rows, self.seconds, strict=True):
+        for command, seconds in zip(self.commands, self.seconds, strict=True):
             durations[command].append(seconds)
         for command, each in durations.items():
             total = self._totals[command]

@@ -18,7 +18,7 @@ from ironkv.commands.arguments import SMALL_INTEGERS, integer
 from ironkv.commands.client.connection import REDIS_VERSION
 from ironkv.commands.containers import container
 from ironkv.commands.scripting import effects
-from ironkv.commands.scripting.redis_call import Context, NoCommands, NoContext, ScriptCalls
+from ironkv.commands.scripting.redis_call import Context, NoCommands, ScriptCalls
 from ironkv.commands.scripting.refused_scripts import check_refused
 from ironkv.commands.table import Args, Route, command
 from ironkv.errors import CommandError
@@ -222,10 +222,8 @@ def evalsha(db: Database, args: Args, now_ms: int, context: Context) -> Reply:
     key_specs="2 keynum 0 1 1: RO access",
     find_keys=keys_of_script,
 )
-def eval_ro(db: Database, args: Args, now_ms: int, context: Context | None = None) -> Reply:
+def eval_ro(db: Database, args: Args, now_ms: int, context: Context) -> Reply:
     """EVAL_RO script numkeys [key ...] [arg ...]: it is a read, so it does not cache the script."""
-    if context is None:
-        raise NoContext
     parse_numkeys(args)
     return _run(context, db, script_of(args[1]), args, now_ms, True)
 
@@ -238,10 +236,8 @@ def eval_ro(db: Database, args: Args, now_ms: int, context: Context | None = Non
     key_specs="2 keynum 0 1 1: RO access",
     find_keys=keys_of_script,
 )
-def evalsha_ro(db: Database, args: Args, now_ms: int, context: Context | None = None) -> Reply:
+def evalsha_ro(db: Database, args: Args, now_ms: int, context: Context) -> Reply:
     """EVALSHA_RO sha1 numkeys [key ...] [arg ...]."""
-    if context is None:
-        raise NoContext
     parse_numkeys(args)
     text = _cached(db, args[1])
     return _run(context, db, _script_with_id(id(text), text), args, now_ms, True)

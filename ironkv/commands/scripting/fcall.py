@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from ironkv.commands.scripting import eval
 from ironkv.commands.scripting.eval import calls_for, parse_numkeys, run_watched, script_of
 from ironkv.commands.scripting.function_libraries import code_of
-from ironkv.commands.scripting.redis_call import Context, NoContext
+from ironkv.commands.scripting.redis_call import Context
 from ironkv.commands.table import Args, Command, Route, command
 from ironkv.errors import CommandError, NotInteger
 from ironkv.keyspace.keyspace import Database, Keyspace
@@ -69,10 +69,8 @@ def fcall(db: Database, args: Args, now_ms: int, context: Context) -> Reply:
     key_specs="2 keynum 0 1 1: RO access",
     find_keys=keys_of_call,
 )
-def fcall_ro(db: Database, args: Args, now_ms: int, context: Context | None = None) -> Reply:
+def fcall_ro(db: Database, args: Args, now_ms: int, context: Context) -> Reply:
     """FCALL_RO function numkeys [key ...] [arg ...]."""
-    if context is None:
-        raise NoContext
     return _call(context, db, args, now_ms, True)
 
 

@@ -215,13 +215,6 @@ class Context(Struct):
             raise Abandoned(CommandError(text))
 
 
-class NoContext(Exception):
-    """Raised for a read-only script that is called as a plain read, without its client's permissions.
-
-    The caller must run the script with a context.
-    """
-
-
 class NoCommands:
     """Caller without commands, for a script that is only compiled, and for a library's code."""
 
@@ -306,7 +299,7 @@ class ScriptCalls:
         finally:
             if command is not None:
                 self._stats.seconds.append(perf_counter() - began)
-                self._stats.rows.append(command)
+                self._stats.commands.append(command)
             self._memory[STATE] = IN_LUA
 
     def may(self, args: Args) -> bool | None:
@@ -328,7 +321,7 @@ class ScriptCalls:
             return True  # too few arguments to contain keys, so no key is forbidden
 
     def _admit(self, args: Args, now_s: float) -> Command:
-        """Poll if that is due, and return the row of a command that may run. Raises CommandError."""
+        """Poll if that is due, and return a command that may run. Raises CommandError."""
         run = self._context
         if now_s > run.polls_at_s:
             run.polls_at_s, run.has_polled = now_s + POLL_S, True
@@ -438,7 +431,7 @@ def _metered(
 
 
 def _command_of(args: Args) -> Command:
-    """Return the row for a call. Raises CommandError with Redis's texts for scripts."""
+    """Return the command of a call. Raises CommandError with Redis's texts for scripts."""
     command = TABLE.get(args[0]) or TABLE.get(args[0].upper())
     if command is not None and command.subcommands and len(args) > 1:
         command = command.subcommands.get(args[1].upper())

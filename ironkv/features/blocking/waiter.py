@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from asyncio import TimerHandle
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from ironkv.commands.blocking import same_request
 from ironkv.commands.costs.meter import Limits, check_read
@@ -12,6 +12,7 @@ from ironkv.commands.streams.stream_ids import id_text
 from ironkv.commands.streams.stream_reads import ReadRequest, new_entries
 from ironkv.commands.table import Args, Command
 from ironkv.keyspace.keyspace import Keyspace
+from ironkv.keyspace.value_types import VALUE_TYPES
 from ironkv.replication.batch import ReplyReceiver
 from ironkv.replication.items import Item
 from ironkv.resp.replies import Reply
@@ -19,9 +20,6 @@ from ironkv.server.client import Client
 
 if TYPE_CHECKING:
     from ironkv.features.blocking.blocking import Blocking
-
-TYPES: Final = {"list": b"list", "sortedset": b"zset", "stream": b"stream"}
-"""ACL category of a command -> type of the value that it waits for."""
 
 
 class Waiter(ReplyReceiver):
@@ -38,7 +36,9 @@ class Waiter(ReplyReceiver):
         """Keys that the command waits for, without the destination key."""
         if command.moves_element:
             del self.keys[1:]
-        self.type_name = next(name for category, name in TYPES.items() if category in command.acl_categories)
+        self.type_name = next(
+            name for name, each in VALUE_TYPES.items() if each.category in command.acl_categories
+        )
         """Type of the value that the command waits for."""
         self.future = ReplyFuture(lambda: blocking.leave(self))
         self.future.interrupt = self.interrupt

@@ -216,7 +216,7 @@ class Runner:
 
     def run_on_loop(self, run: Run, db: Database, now_ms: int, charged: Budget) -> Result:
         """Run a request on the event loop. Raises TakesLong and ExpiryNotLogged."""
-        calls, failures = len(self._calls.rows), len(self._calls.failed)
+        calls, failures = len(self._calls.commands), len(self._calls.failed)
         context = self._context(run, self._poll_slice, self._calls)
         context.before_long_write = _leave_loop
         began_ns = self.clock_ns()
@@ -281,7 +281,7 @@ class Runner:
         Also record its statistics, show its commands to MONITOR and publish its messages.
         """
         context, run, reply = result.context, result.run, result.value
-        if self._calls.rows:
+        if self._calls.commands:
             self._calls.publish()
         usage, stats = run.command.usage, self._server.command_stats
         usage.took(result.ns)

@@ -24,7 +24,7 @@ CHANNEL: Final = b"__redis__:invalidate"
 
 
 class CachedRead(Command):
-    """Row of the command table for a request whose reply the client may cache."""
+    """Command of a request whose reply the client may cache."""
 
     __slots__ = ("_command", "_tracked")
 
@@ -60,7 +60,7 @@ class CachedRead(Command):
 
 
 class TrackedClient(Gate):
-    """Tracking of one client. As a gate, it replaces the row of a read by a `CachedRead`."""
+    """Tracking of one client. As a gate, it replaces the command of a read by a `CachedRead`."""
 
     def __init__(self, tracking: Tracking, client: Client) -> None:
         self.tracking = tracking
@@ -88,7 +88,7 @@ class TrackedClient(Gate):
         return self._cached(command, chosen=self._chosen is not None)
 
     def in_transaction(self, command: Command, args: Args) -> Command:
-        """Return the row for a request of a transaction. CLIENT CACHING before MULTI concerns all of them."""
+        """Return the command for a queued request. CLIENT CACHING before MULTI concerns all of them."""
         if command.name == "CLIENT|CACHING":
             self._is_transaction_chosen |= args[2].upper() == (b"YES" if self.mode.opt_in else b"NO")
             return command
@@ -117,7 +117,7 @@ class TrackedClient(Gate):
         return cached
 
     def of_exec(self, command: Command, commands: Iterable[tuple[Command, Args]]) -> Command:
-        """Return the row for the EXEC of a transaction with a script. Its keys are those of plain reads."""
+        """Return the command for an EXEC that runs a script. Its keys are those of plain reads."""
         keys = keys_read((command, args) for command, args in commands if not command.runs_lua)
         cached = CachedRead(command, self)
         cached.find_keys = lambda args: keys

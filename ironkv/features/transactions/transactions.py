@@ -1,8 +1,8 @@
 """Transactions: queues the requests after MULTI, and logs them as one item at EXEC.
 
 Reads and commands of this node are answered when the item is applied, on the node that has the client. A
-transaction without writes is not logged at all; it is a single read. `docs/decisions/` explains why WATCH is
-exact.
+transaction without writes is not logged at all; it is a single read. docs/decisions/0006-transactions.md
+explains why WATCH is exact.
 """
 
 from __future__ import annotations
@@ -225,7 +225,7 @@ class Transactions(Feature):
         return NULL_ARRAY if watch.dirty else None
 
     def _command_for(self, client: Client, queue: TransactionQueue) -> Command:
-        """Return the row of EXEC for a transaction that runs as a script does."""
+        """Return the command EXEC for a transaction that runs as a script does."""
         tracked = client.state(TrackedClient) if queue.has_script else None
         return self._exec_command if tracked is None else tracked.of_exec(self._exec_command, queue.commands)
 

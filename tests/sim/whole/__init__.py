@@ -1,6 +1,6 @@
 """Simulated clusters of whole nodes in virtual time, each from one seed.
 
-These parts are real: the Raft core, driver, proposals, reads, dispatch, connections, the bytes of frames,
+These parts are real: the Raft core, driver, proposals, reads, request loop, clients, the bytes of frames,
 journal, snapshots and their transfer, recovery, compaction and the state machine. The layers below them are
 simulated:
 
