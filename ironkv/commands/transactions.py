@@ -91,7 +91,7 @@ def apply_part(db: Database, part: Args | Unlogged, now_ms: int) -> Reply:
     """
     if type(part) is not list:
         if isinstance(part, Unlogged):
-            return part.answer(db, now_ms)
+            return _answer(part, db, now_ms)
         raise Fault(f"a transaction in the log holds a {type(part).__name__}: upgrade this node")
     known = command_named(part[0])
     if known is None or known.subcommands or known.runs_on_leader:
@@ -108,3 +108,13 @@ def apply_part(db: Database, part: Args | Unlogged, now_ms: int) -> Reply:
         reply = internal_error(repr(part[0]), error)
     check_failed(part)
     return reply
+
+
+def _answer(part: Unlogged, db: Database, now_ms: int) -> Reply:
+    """Return the reply to a part that only this node has. Its failure must not skip the later writes."""
+    try:
+        return part.answer(db, now_ms)
+    except (ExpiryNotLogged, Fault):
+        raise
+    except Exception as error:
+        return internal_error("exec", error)

@@ -303,6 +303,12 @@ class Client(Sender):
         self.output_bytes += size
         return size
 
+    def close_after_replies(self) -> None:
+        """Run no further request, and close the connection once it is owed nothing."""
+        self.closing = True
+        self.schedule_flush()
+        self.clients.group.wake()
+
     def _close_instead(self) -> None:
         """Send the replies so far, and close the connection in place of the next one."""
         if not self.lost:

@@ -100,8 +100,6 @@ class RequestLoop:
             if not step(client, command, args):
                 client.put_back(args)
                 break
-            if command.route is LOCAL and not confirmed:  # it may take long, or end READONLY
-                client.is_current = False
         client.is_running = False
         if client.pending > pending:
             self._backpressure.add(client, size)
@@ -131,6 +129,7 @@ class RequestLoop:
         except Exception as error:
             reply = internal_error(command.lower_name, error)
         self._command_stats.took(client, command, args, perf_counter_ns() - began)
+        client.is_current = client.is_confirmed  # it may have taken long, or ended READONLY
         if client.lost:  # its transaction has outlived it, and nothing else would end a new state
             client.forget()
         return reply

@@ -19,7 +19,7 @@ from ironkv.commands.reply_future import WouldBlock
 from ironkv.commands.table import READ, Args, Command, find
 from ironkv.errors import CommandError, internal_error
 from ironkv.keyspace.keyspace import Database, ExpiryNotLogged
-from ironkv.replication.batch import CONFIRMING
+from ironkv.replication.batch import CONFIRMING, ReplyReceiver
 from ironkv.replication.items import Deferred
 from ironkv.replication.ticks import Ticks
 from ironkv.resp.replies import NULL_ARRAY, Reply
@@ -67,7 +67,7 @@ class Reads:
         try:
             reply = self.execute(client, command, database, args, keyspace.now_ms, self.budget)
         except ExpiryNotLogged:
-            if not self._group.leading:
+            if not self._group.leading or command.blocks:  # a deferred read cannot block
                 self.wait_for_tick(client)
                 return False
             self.defer_with_tick(
@@ -208,10 +208,10 @@ class Reads:
         if work_ns:
             self._admission.charge(client, Cost(work_ns))
 
-    def defer_with_tick(self, client: Client, args: Args, answer: Callable[[], Reply]) -> None:
+    def defer_with_tick(self, owner: ReplyReceiver, args: Args, answer: Callable[[], Reply]) -> None:
         """Answer a read on the leader that has met an expired key, once an entry has logged the expiry."""
         self._group.proposals.open_batch.ticks = True
-        self._group.defer(client, Deferred(args, answer, reads=True), behind_all=True)
+        self._group.defer(owner, Deferred(args, answer, reads=True), behind_all=True)
 
     def _run_behind_writes(self, client: Client, command: Command, args: Args) -> bool:
         index = client.db_index

@@ -97,6 +97,6 @@ class Shortcut:
 def _passes_gates(client: Client, command: Command, requests: list[Args]) -> bool:
     for gate in client.gates:
         for args in requests:
-            if gate.admit(client, command, args) is not command:
+            if gate.remembers or gate.admit(client, command, args) is not command:
                 return False
     return True

@@ -76,6 +76,8 @@ class Gate(State):
 
     blocks: ClassVar[bool] = False
     """Whether CLIENT LIST and INFO show a client that waits here as blocked."""
+    remembers: ClassVar[bool] = False
+    """Whether a request that it has seen changes its later decisions. The shortcut must not try it then."""
 
     @abstractmethod
     def admit(self, client: Client, command: Command, args: Args) -> Verdict:

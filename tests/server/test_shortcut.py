@@ -118,7 +118,7 @@ def test_shortcut_does_what_the_loop_does(
 ) -> None:
     short = outcome(make_cluster, seed)
     for name in ("run_gets", "run_writes"):
-        monkeypatch.setattr(Shortcut, name, lambda *_: False)
+        monkeypatch.setattr(Shortcut, name, lambda *_: None)
     for one, other in zip(short, outcome(make_cluster, seed), strict=True):
         assert one == other
 

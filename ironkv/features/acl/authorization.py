@@ -163,7 +163,7 @@ class Authorizer(Feature):
         self._become(client, DEFAULT_NAME, False)
         future = client.future
         if client.pending or (future is not None and not future.waits):
-            client.closing = True
+            client.close_after_replies()
         else:
             client.kill()
 

@@ -124,7 +124,7 @@ class ClientList(Feature):
         matching = [other for other in self.server.clients.by_id.values() if wanted.matches(other, client)]
         for other in matching:
             if other is client:
-                client.closing = True
+                client.close_after_replies()
             else:
                 other.kill()
         return len(matching)

@@ -140,7 +140,7 @@ class ConnectionCommands(Feature):
 
     @serves("QUIT")
     def quit_(self, client: Client, args: Args) -> Reply:
-        client.closing = True
+        client.close_after_replies()
         return OK
 
     @serves("CLIENT|ID")

@@ -157,7 +157,7 @@ class Blocking(Feature):
             self.resolve(waiter, reply)
         elif waiter.overdue is not None:
             self.resolve(waiter, waiter.overdue)
-        elif waiter.client.ending:
+        elif waiter.client.ending or waiter.client.closing:
             waiter.client.kill()
         elif not self.group.leading:
             self.resolve(waiter, CommandError(STEPPED_DOWN))

@@ -81,6 +81,10 @@ class ForwardedSession(Connection):
             self._mixed = True
         return super().answer(reply)
 
+    def answer_encoded(self, wire: bytes) -> None:
+        self._mixed |= self._refused > 0
+        super().answer_encoded(wire)
+
     def _is_refusal(self, reply: Reply) -> bool:
         """Return whether another leader may get the same request."""
         if isinstance(reply, NotAvailable):
@@ -126,7 +130,8 @@ class ForwardedSession(Connection):
 
     def end(self) -> None:
         """Close the session from the leader's side after its last reply."""
-        self.finish()
+        if not self.lost:  # else replies are missing, and an unfinished run closes the client's connection
+            self.finish()
         self.break_off()
 
     def break_off(self) -> None:

@@ -62,6 +62,8 @@ class CachedRead(Command):
 class TrackedClient(Gate):
     """Tracking of one client. As a gate, it replaces the command of a read by a `CachedRead`."""
 
+    remembers = True
+
     def __init__(self, tracking: Tracking, client: Client) -> None:
         self.tracking = tracking
         self.client = client
@@ -71,7 +73,7 @@ class TrackedClient(Gate):
         self.is_broken = False
         """Whether an invalidation was lost, because the client that receives them has disconnected."""
         self._chosen: Args | None = None
-        """Newest request, if it followed CLIENT CACHING."""
+        """Newest request that has followed CLIENT CACHING. It may pass again, even after later ones."""
         self._is_transaction_chosen = False
         """Whether CLIENT CACHING concerns the following commands of the current transaction."""
         self._commands: dict[str, CachedRead] = {}
@@ -81,11 +83,9 @@ class TrackedClient(Gate):
             return command
         if self.caching:
             self.caching, self._chosen = False, args
-        elif args is not self._chosen:
-            self._chosen = None
         if command.name == "MULTI":
-            self._is_transaction_chosen = self._chosen is not None
-        return self._cached(command, chosen=self._chosen is not None)
+            self._is_transaction_chosen = args is self._chosen
+        return self._cached(command, chosen=args is self._chosen)
 
     def in_transaction(self, command: Command, args: Args) -> Command:
         """Return the command for a queued request. CLIENT CACHING before MULTI concerns all of them."""

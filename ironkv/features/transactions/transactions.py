@@ -196,13 +196,7 @@ class Transactions(Feature):
                     client.reply(refusal)
                     return
                 decision = None
-        owner: ReplyReceiver = client
-        if _concerns_session(queue):
-            owner = receiver = FutureReceiver(client)
-            changes_users = any(command.changes_users for command, _ in queue.commands)
-            client.wait_for(
-                self.server.barriers.everywhere(receiver.future) if changes_users else receiver.future
-            )
+        owner = self._receiver(client, queue)
         if cost is None:
             run = self._scripts.on_draft(client, self._command_for(client, queue), item)
             run.spared, run.is_script = watched, queue.has_script
@@ -217,6 +211,17 @@ class Transactions(Feature):
         group.proposals.count_bytes(owner, queue.bytes)
         if cost is not None:
             self._admission.close_if_full()
+
+    def _receiver(self, client: Client, queue: TransactionQueue) -> ReplyReceiver:
+        """Return the receiver of a later reply to EXEC. Suspend a client whose session it changes."""
+        if not _concerns_session(queue):
+            return client
+        receiver = FutureReceiver(client)
+        changes_users = any(command.changes_users for command, _ in queue.commands)
+        client.wait_for(
+            self.server.barriers.everywhere(receiver.future) if changes_users else receiver.future
+        )
+        return receiver
 
     def _decide(self, watch: Watch, item: Transaction) -> Reply:
         """End a watch, and return the reply of EXEC if a watched key has changed. This is a `Decision`."""
@@ -260,7 +265,7 @@ class Transactions(Feature):
             try:
                 client.answer(answer())
             except ExpiryNotLogged:
-                reads.defer_with_tick(client, [EXEC], answer)
+                reads.defer_with_tick(self._receiver(client, queue), [EXEC], answer)
         return True
 
     def _may_read(self, client: Client, watching: Watching | None) -> bool:

@@ -111,3 +111,10 @@ def test_time_returns_seconds_and_microseconds(session: Session) -> None:
     seconds, microseconds = map(int, session.do("TIME"))
     assert 0 <= microseconds < 1_000_000
     assert 1000 * seconds + microseconds / 1000 == pytest.approx(session.node.wall_ms(), abs=1)
+
+
+@pytest.mark.parametrize("request_", ["QUIT", "CLIENT KILL USER default SKIPME no"])
+def test_connection_is_closed_even_without_a_last_reply(node: VirtualNode, request_: str) -> None:
+    client = node.client()
+    assert client.ask("CLIENT REPLY OFF", request_) == []
+    assert client.transport.closed

@@ -480,3 +480,13 @@ def test_no_element_is_lost_or_given_twice(make: Maker, seed: int) -> None:
     assert len(sure - set(given) - set(left)) <= open_ends
     states = {tuple(items(node, b"k") + items(node, b"j")) for node in cluster.nodes.values()}
     assert len(states) == 1
+
+
+def test_xread_blocks_on_a_stream_that_has_just_expired(leader: VirtualNode) -> None:
+    client = leader.client()
+    leader.driver.expires_actively = False
+    client.ask("XADD s 1-1 a 1", "PEXPIRE s 10")
+    leader.cluster.advance(20)
+    assert client.ask("XREAD BLOCK 0 STREAMS s 0") == []
+    leader.client().ask("XADD s 2-1 b 2")
+    assert client.take() == [[[b"s", [[b"2-1", [b"b", b"2"]]]]]]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from ironkv.errors import OUT_OF_MEMORY
 from ironkv.http.node_stats import forwarded
 from tests.node.virtual import Client, Cluster, Maker
 
@@ -428,3 +429,36 @@ def test_acl_deluser_of_the_own_user_replies_before_disconnecting(cluster: Clust
         assert client.ask("ACL DELUSER bob") == [1]
         assert client.transport.closed
         _admin(cluster)
+
+
+def test_connection_is_closed_if_the_former_leader_does_not_know_the_outcome(cluster: Cluster) -> None:
+    """Otherwise the client would take the reply to its next request for the missing one."""
+    client, leader = _client(cluster), cluster.leader()
+    leader.server.clients.closes_if_unknown = True
+    client.send("INCR a", "PING")
+    cluster.turn()
+    cluster.deliver("node2", "node1")
+    cluster.turn()
+    leader.proposals.in_flight.orphan(cluster.now)
+    leader.proposals.in_flight.expire(cluster.now)
+    cluster.advance(100)
+    assert client.take() == []
+    assert client.transport.aborted
+
+
+def test_error_of_a_second_hop_is_not_taken_for_a_refusal(cluster: Cluster) -> None:
+    """The former leader refuses the first request, and passes the second one on. It must run only once."""
+    client, leader = _client(cluster), cluster.leader()
+    script = "redis.call('incr','runs');return(redis.call('nope'))"
+    client.send("DEL a", f"EVAL {script} 0")
+    cluster.turn()
+    leader.driver.transfer("node3")
+    leader.group.events.transfer_changed(False)
+    cluster.deliver("node1", "node3")
+    cluster.nodes["node3"].finish()
+    leader.server.admission.no_room = OUT_OF_MEMORY  # so the script waits for the reply to DEL
+    cluster.deliver("node2", "node1")
+    cluster.deliver("node3", "node1")
+    cluster.advance(TIMEOUT_MS)
+    assert len(client.take()) == 2
+    assert client.ask("GET runs") == [b"1"]

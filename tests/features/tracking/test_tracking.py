@@ -462,3 +462,13 @@ def test_noloop_reports_fields_that_expire_with_an_own_write(node: VirtualNode) 
         found += [reply for reply in reader.ask("SET x 1") if reply == invalid(b"h")]
         node.cluster.advance(10)
     assert len(found + reader.take()) == 1
+
+
+@pytest.mark.parametrize("requests", [["GET a"], ["GET a", "GET b"]])
+def test_caching_concerns_a_get_in_the_next_chunk(node: VirtualNode, requests: list[str]) -> None:
+    client, other = tracking(node, "OPTIN"), node.client()
+    other.ask("MSET a 0 b 0")
+    client.ask("CLIENT CACHING YES")
+    client.ask(*requests)
+    other.ask("MSET a 1 b 1")
+    assert client.take() == [invalid(b"a")]

@@ -391,3 +391,38 @@ def test_exec_waiting_for_the_watch_check_fails_at_a_step_down(leader: VirtualNo
     assert cluster.leader().proposals.idle
     assert leader.proposals.idle
     assert leader.keyspace.listener is None
+
+
+# -- a transaction that changes its session, or fails on one node
+
+
+def test_later_requests_wait_for_a_select_behind_an_expired_key(leader: VirtualNode) -> None:
+    client = leader.client()
+    leader.driver.expires_actively = False
+    client.ask("SET a 1 PX 10")
+    leader.cluster.advance(20)
+    assert client.ask("MULTI", "GET a", "SELECT 1", "EXEC", "SET b 1")[-2:] == [[None, b"OK"], b"OK"]
+    assert (value(leader, b"b", 0), value(leader, b"b", 1)) == (None, b"1")
+
+
+def test_readwrite_in_a_transaction_ends_stale_reads(leader: VirtualNode) -> None:
+    cluster = leader.cluster
+    client = cluster.followers()[0].client()
+    client.ask("READONLY")
+    cluster.isolate(client.node.id)
+    leader.client().ask("SET a 1")
+    assert client.ask("MULTI", "GET a", "READWRITE", "EXEC", "GET a")[3:] == [[None, b"OK"]]
+    cluster.heal()
+    cluster.advance(100)
+    assert client.take() == [b"1"]
+
+
+def test_fault_in_a_read_skips_no_write_on_the_leader(
+    leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("ironkv.commands.costs.meter.ReadMeter.add", lambda *_: 1 // 0)
+    before, failed, after = leader.client().ask("MULTI", "SET a 1", "KEYS *", "SET b 1", "EXEC")[-1]
+    assert (before, after) == (b"OK", b"OK")
+    assert "internal error" in str(failed)
+    leader.cluster.advance(100)
+    assert [value(node, b"b") for node in leader.cluster.nodes.values()] == [b"1"] * 3
