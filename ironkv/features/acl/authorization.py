@@ -20,6 +20,7 @@ from ironkv.keyspace.users import DEFAULT_NAME, User
 from ironkv.resp.quoting import decode_text
 from ironkv.server.client import Client
 from ironkv.server.client_line import line_of
+from ironkv.server.console_client import ConsoleClient
 from ironkv.server.feature import Feature, reports
 from ironkv.server.server import Fields, Server
 from ironkv.server.states import Gate, State
@@ -123,7 +124,7 @@ class Authorizer(Feature):
     def renew_guard(self, client: Client) -> None:
         """Give a client the guard that follows from its user's current permissions."""
         user = self.accounts.user(client.user) if client.authenticated else None
-        if user is not None and user.unrestricted:
+        if _is_unrestricted(client, user):
             client.leave(Guard)
             return
         guard, permissions = client.state(Guard), None if user is None else permissions_of(user)
@@ -188,7 +189,7 @@ class Authorizer(Feature):
     def rights_of(self, client: Client) -> Permissions | None:
         """Return the current permissions for a client's scripts; None if everything is allowed."""
         user = self.accounts.user(client.user) if client.authenticated else None
-        return None if user is not None and user.unrestricted else permissions_of(user or User(client.user))
+        return None if _is_unrestricted(client, user) else permissions_of(user or User(client.user))
 
     def _on_refusal(self, client: Client, command: Command | None, args: Args, error: ReplyError) -> None:
         if type(error) is Denied:
@@ -199,6 +200,11 @@ class Authorizer(Feature):
         line, now_ms = line_of(client, self.group.cron.now_s), time.time_ns() // 1_000_000
         context = b"multi" if in_multi else b"toplevel"
         self.accounts.log.add(denial.reason, context, denial.object, denial.user, line, now_ms)
+
+
+def _is_unrestricted(client: Client, user: User | None) -> bool:
+    """Return whether a client may do everything. The console may, because it has its own token."""
+    return isinstance(client, ConsoleClient) or (user is not None and user.unrestricted)
 
 
 def _may_listen(client: Client, user: User) -> bool:
