@@ -58,7 +58,8 @@ def test_named_scenarios_exist() -> None:
 
 def quoted_names() -> Iterator[tuple[Path, str]]:
     """Yield each word in backticks in the package and the documents, with its file."""
-    files = [ROOT / "README.md", *(ROOT / "docs").rglob("*.md"), *PACKAGE.rglob("*.py")]
+    files = [file for file in ROOT.glob("*.md") if file.name != "CHANGELOG.md"]  # it names what is gone
+    files += [*(ROOT / "docs").rglob("*.md"), *PACKAGE.rglob("*.py")]
     files += [file for part in ("bench", "tools") for file in (ROOT / part).rglob("*.py")]
     for file in files:
         yield from ((file, name) for name in re.findall(r"`([\w./:]+)`", file.read_text()))
@@ -84,6 +85,7 @@ def test_named_modules_exist() -> None:
         f"{file.relative_to(ROOT)}: {name}"
         for file, name in quoted_names()
         if re.fullmatch(rf"(ironkv\.)?({PACKAGES})(\.\w+)+", name)
+        and not name.endswith(".py")
         and f"`{name}`" not in settings
         and not is_defined(name.removeprefix("ironkv."))
     ]

@@ -306,7 +306,7 @@ LIVE: Final = frozenset(
         "snapshot.rdb_format",
     }
 )
-"""Settings that CONFIG SET may change. `LiveSettings.follow` registers the functions that apply a change."""
+"""Settings that CONFIG SET may change. `LiveSettings.on_change` registers what applies a change."""
 
 
 RENAMED: Final = {

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Iterator
-from typing import Final, NamedTuple
+from typing import Final
 
 from ironkv.rdb.corrupt import Corrupt, Truncated
 from ironkv.rdb.reader import Source
@@ -19,19 +19,12 @@ _ARGUMENTS_MAX: Final = 1 << 25
 """Maximum arguments of a command, so that damaged data cannot use all memory."""
 
 
-class Part(NamedTuple):
-    """A file of an append-only directory."""
-
-    name: str
-    is_base: bool
-
-
-def parts(manifest: str) -> list[Part]:
-    """Return the current files that a manifest names, in order. Raises Corrupt.
+def parts(manifest: str) -> list[str]:
+    """Return the names of the current files in a manifest, in order. Raises Corrupt.
 
     A line is `file NAME seq NUMBER type b`, with type b for the base, i for commands, and h for old files.
     """
-    found: list[tuple[int, Part]] = []
+    found: list[tuple[int, str]] = []
     for line in manifest.splitlines():
         if not line.strip() or line.startswith("#"):
             continue
@@ -44,10 +37,10 @@ def parts(manifest: str) -> list[Part]:
         if not name or "/" in name or not number.isdigit() or kind not in ("b", "i", "h"):
             raise Corrupt(f"{line[:200]!r} is not a line of a manifest")
         if kind != "h":
-            found.append((int(number) if kind == "i" else -1, Part(name, kind == "b")))
+            found.append((int(number) if kind == "i" else -1, name))
     if not found:
         raise Corrupt("the manifest names no files")
-    return [part for _, part in sorted(found)]
+    return [name for _, name in sorted(found)]
 
 
 def commands(source: Source) -> Iterator[list[bytes]]:

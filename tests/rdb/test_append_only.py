@@ -208,4 +208,4 @@ def test_parts_are_in_order() -> None:
         "file h seq 1 type h",
     )
     text = "\n".join(lines)
-    assert [part.name for part in append_only.parts(text)] == ["a b", "a.2", "a.10"]
+    assert append_only.parts(text) == ["a b", "a.2", "a.10"]

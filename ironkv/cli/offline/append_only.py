@@ -149,6 +149,6 @@ def _parts(path: Path) -> list[Path]:
     if len(manifests) != 1:
         raise Corrupt(f"{path} must contain one manifest (*.manifest), not {len(manifests)}")
     try:
-        return [path / part.name for part in append_only.parts(manifests[0].read_text())]
+        return [path / name for name in append_only.parts(manifests[0].read_text())]
     except UnicodeDecodeError as error:
         raise Corrupt(f"{manifests[0]}: {error}") from None
