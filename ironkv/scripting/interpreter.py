@@ -147,7 +147,7 @@ class Interpreter:
         functions = self._libraries[sha]
         function = functions.get(name)
         if function is None:
-            function = functions[name] = self._sandbox[b"function_of"](sha, name)
+            function = functions[name] = self._unpolled(b"function_of", sha, name)
         return self._execute(function, name, keys, argv)
 
     def functions(self, sha: bytes, source: bytes, caller: Caller) -> list[Any]:
@@ -232,6 +232,14 @@ class Interpreter:
                 raise
             return b"", _STOPPED
 
+    def _unpolled(self, name: bytes, *args: bytes) -> object:
+        """Call a short function of the sandbox. The hook fires there too, and must not end it."""
+        caller, self._caller = self._caller, None
+        try:
+            return self._sandbox[name](*args)
+        finally:
+            self._caller = caller
+
     def _tidy(self) -> None:
         """Write the log lines of a finished run, and collect garbage if there is much."""
         self._caller = None  # nothing is left that it could end
@@ -248,7 +256,7 @@ class Interpreter:
         """Drop everything that scripts have left in the state. Libraries will be loaded again."""
         self._scripts.clear()
         self._libraries.clear()
-        self._sandbox[b"forget"]()
+        self._unpolled(b"forget")
 
     def _table(self, values: Any) -> Any:
         """Return a Lua table of a list or a dict. Strings whose hashes collide may take long."""

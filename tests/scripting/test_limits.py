@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import subprocess
 import sys
 import threading
@@ -198,3 +199,18 @@ def test_a_hostile_script_does_not_end_its_process(name: str) -> None:
     )
     assert done.returncode == 0, done.stderr[-2000:]
     assert float(done.stdout.split()[0]) < PROCESSOR_S, done.stdout
+
+
+def test_a_run_may_end_while_its_function_is_looked_up() -> None:
+    """The hook counts instructions across runs, so one of many first calls meets it in the lookup."""
+    source = b"""for i = 1, 1000 do
+        redis.register_function('f' .. i, function() for _ = 1, i % 7 do end return i end)
+    end"""
+    fresh, late = Interpreter("7.2.4"), Echo(-1)
+    for library in range(20):
+        sha = b"%d" % library
+        assert fresh.call(b"f1", sha, source, [], [], Echo(60)) == 1
+        for i in range(2, 1001):
+            with contextlib.suppress(Ended):
+                assert fresh.call(b"f%d" % i, sha, source, [], [], late) == i
+    assert late.polls
