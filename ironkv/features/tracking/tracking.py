@@ -13,7 +13,7 @@ For T1, `CachedRead` adds a key when the command reads it. This may be long afte
 Some replies are not computed from this node's state at the time of the reply: those from the leader, and
 those of scripts that write. Their keys are invalidated directly behind the reply.
 
-https://redis.io/docs/latest/develop/reference/tracked-side-caching/
+https://redis.io/docs/latest/develop/reference/client-side-caching/
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ class Tracking(Feature):
         self._table: dict[bytes, tuple[TrackedClient, ...]] = {}
         """Key -> clients that may have cached it, in any database. Clients may have left since."""
         self._items = 0
-        """Number of (key, tracked) pairs in the table."""
+        """Number of (key, client) pairs in the table."""
         self._deadlines: list[tuple[int, bytes]] = []
         """Heap of (deadline in ms, key)."""
         self._prefixes: dict[bytes, dict[TrackedClient, None]] = {}
