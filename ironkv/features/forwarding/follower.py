@@ -422,7 +422,7 @@ class Forwarding(Feature):
     def _give_up(self, forwarded: ForwardedClient) -> None:
         """End a run with an unknown outcome. Repeat it if it only reads."""
         self._end_session(forwarded)
-        if forwarded.client.is_amid_reply:
+        if forwarded.client.is_amid_reply or forwarded.held or forwarded.parts:  # only a part has arrived
             forwarded.client.kill()
             return
         logged = [writes(command) for command, _ in forwarded.commands]

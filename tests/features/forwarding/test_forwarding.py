@@ -462,3 +462,22 @@ def test_error_of_a_second_hop_is_not_taken_for_a_refusal(cluster: Cluster) -> N
     cluster.advance(TIMEOUT_MS)
     assert len(client.take()) == 2
     assert client.ask("GET runs") == [b"1"]
+
+
+def test_part_of_a_lost_transaction_never_reaches_the_client(cluster: Cluster) -> None:
+    client, follower = _client(cluster), cluster.nodes["node2"]
+    cluster.leader().client().ask("SETRANGE big 3000000 x")
+    client.send("MULTI", "SET a 1", "GET big", "CLIENT ID", "EXEC")
+    (forwarded,) = follower.features.forwarding._sessions.values()
+    for _ in range(100):
+        if forwarded.held:  # the first part waits until this node has applied the write
+            break
+        cluster.turn()
+        for name in ("node2", "node3"):
+            cluster.deliver(name, "node1")
+            cluster.nodes[name].finish()
+            cluster.deliver("node1", name, 1)
+    _break(cluster, "node1")
+    cluster.advance(2 * TIMEOUT_MS)
+    assert len(client.transport.sent) < 1000
+    assert client.transport.aborted
