@@ -10,7 +10,6 @@ import sys
 from pathlib import Path
 
 import pytest
-from ironkv.node.config_rewrite import rewrite
 
 from ironkv.cli.__main__ import main
 from ironkv.config.directives import NO_EFFECT, UNSUPPORTED
@@ -18,6 +17,7 @@ from ironkv.config.parameters import PARAMETERS
 from ironkv.config.settings import LIVE, ConfigError, Settings
 from ironkv.config.sources import load
 from ironkv.errors import CommandError
+from ironkv.features.admin.config_rewrite import rewrite
 
 DEBIAN = Path("/etc/redis/redis.conf")
 FILE = Path("redis.conf")

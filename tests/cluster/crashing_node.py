@@ -8,7 +8,7 @@ from typing import Any
 from lupa.lua51 import LuaRuntime
 
 from ironkv.__main__ import main
-from ironkv.node import crash_reporter
+from ironkv.features.scripts import crash_reporter
 from ironkv.resp.replies import Reply
 from ironkv.scripting.interpreter import Interpreter
 

@@ -14,9 +14,10 @@ import pytest
 
 from ironkv.cli.online import disk
 from ironkv.commands.admin import process_memory
+from ironkv.features.memory import huge_pages
+from ironkv.features.scripts import crash_reporter
 from ironkv.local import processes
 from ironkv.local.processes import Process
-from ironkv.node import crash_reporter, huge_pages
 from ironkv.system import process_info
 from ironkv.testing import Cluster
 from tests.cluster.limited_node import FULL_FLUSHES

@@ -276,7 +276,7 @@ def orphaned() -> tuple[Proposals, StateMachine, list[Entry], Asker]:
     some, machine, log = proposals()
     asker = Asker(0)
     some.write(asker, [[b"SET", b"a", b"1"]], 0)
-    some.propose(1, LogOf(some._machine, log, appender(log)))
+    some.propose(1, LogOf(some.in_flight._machine, log, appender(log)))
     some.orphan(100.0)
     return some, machine, log, asker
 
@@ -307,7 +307,7 @@ def test_writes_in_flight_do_not_time_out_while_the_leader_stays() -> None:
     some, _, log = proposals()
     asker = Asker(0)
     some.write(asker, [[b"SET", b"a", b"1"]], 0)
-    some.propose(1, LogOf(some._machine, log, appender(log)))
+    some.propose(1, LogOf(some.in_flight._machine, log, appender(log)))
     some.expire(1e12)
     assert asker.told == []
 
@@ -318,7 +318,7 @@ def test_large_batch_is_split_into_several_entries() -> None:
     for _ in range(3):
         some.write(asker, [[b"INCR", b"a"] for _ in range(ENTRY_COMMANDS)], 3)
         some.count_bytes(asker, 1000)
-    some.propose(1, LogOf(some._machine, log, appender(log)))
+    some.propose(1, LogOf(some.in_flight._machine, log, appender(log)))
     assert len(log) == 3
     assert all(codec.decode(entry.data)[1][0] == 3 for entry in log), "each begins in database 0"
     for entry in log:
@@ -336,7 +336,7 @@ def test_replica_reaches_the_same_state_from_the_entry_alone() -> None:
     some.defer(one, Deferred([b"GET", b"a"], lambda: None, reads=True))
     some.write(other, [[b"SET", b"a", b"2"], [b"INCR", b"a"]], 0)
     some.write(one, [[b"APPEND", b"a", b"x"]], 1)
-    some.propose(5, LogOf(some._machine, log, appender(log)))
+    some.propose(5, LogOf(some.in_flight._machine, log, appender(log)))
     some.apply(log[0], overwritten)
     replica = StateMachine()
     replica.apply(log[0])
@@ -353,7 +353,7 @@ def test_delivered_batch_releases_its_items_and_replies() -> None:
     some.write(asker, [[b"SET", b"a", bytes(1000)]], 0)
     batch = asker.batch
     assert batch is not None
-    some.propose(1, LogOf(some._machine, log, appender(log)))
+    some.propose(1, LogOf(some.in_flight._machine, log, appender(log)))
     some.apply(log[0], overwritten)
     assert (batch.items, batch.owners, batch.replies) == ([], [], [])
     assert batch.index == 1
