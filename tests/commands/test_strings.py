@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ironkv.commands.strings.strings import get_run
+from ironkv.commands.strings.strings import get_all
 from ironkv.keyspace.accesses import AccessFrequencies
 from ironkv.resp.replies import encode
 from tests.commands.local import Local
@@ -50,26 +50,23 @@ def test_runs_of_gets_reply_like_single_ones(names: list[bytes], proto: int) -> 
     local = Local(now_ms=1_000)
     for line in ("SET a 1", "SET {a}1 2", f"SET b {'x' * 3000}", "SET mortal 1 PX 100"):
         local.do(line)
-    out: list[bytes] = []
-    assert get_run(local.db, names, out, proto)
-    assert b"".join(out) == b"".join(encode(local.reply([b"GET", name]), proto) for name in names)
+    assert get_all(local.db, names, proto) == b"".join(
+        encode(local.reply([b"GET", name]), proto) for name in names
+    )
 
 
 def test_runs_of_gets_with_keys_that_may_have_expired_are_left_to_get() -> None:
     local = Local(now_ms=1_000)
     local.do("SET mortal 1 PX 100")
-    out: list[bytes] = []
     for now_ms, answered in ((1_099, True), (1_100, False)):
         local.db.keyspace.now_ms = now_ms
-        assert get_run(local.db, [b"mortal"], out, 2) is answered
+        assert (get_all(local.db, [b"mortal"], 2) is not None) is answered
 
 
 def test_runs_of_gets_with_other_types_are_left_to_get() -> None:
     local = Local()
     local.do("LPUSH a 1")
-    out: list[bytes] = []
-    assert not get_run(local.db, [b"b", b"a"], out, 2)
-    assert out == []
+    assert not get_all(local.db, [b"b", b"a"], 2)
 
 
 def test_runs_that_are_left_to_get_record_no_uses() -> None:
@@ -84,7 +81,7 @@ def test_runs_that_are_left_to_get_record_no_uses() -> None:
             noted.append(key)
 
     local.db.accesses = Noted(0)
-    assert not get_run(local.db, [b"a", b"list"], [], 2)
+    assert not get_all(local.db, [b"a", b"list"], 2)
     assert noted == []
-    assert get_run(local.db, [b"a", b"none"], [], 2)
+    assert get_all(local.db, [b"a", b"none"], 2)
     assert noted == [b"a"]

@@ -18,6 +18,7 @@ from ironkv.errors import CommandError, Fault, NotInteger, WrongType
 from ironkv.raft.configuration import Configuration
 from ironkv.raft.messages import Entry, EntryKind
 from ironkv.replication import entry_codec
+from ironkv.replication.items import Deferred, KnownReply
 from ironkv.replication.state_machine import PURGE_MAX, StateMachine
 from ironkv.resp.replies import OK, encode
 from ironkv.snapshots.slot_codec import digest_of_keyspace
@@ -34,7 +35,7 @@ def entry(index: int, stamp_ms: int, *items: str | int) -> Entry:
 
 def run(machine: StateMachine, stamp_ms: int, *items: str | int) -> list[Any]:
     program = [item if isinstance(item, int) else words(item) for item in items]
-    return machine.run(machine.applied + 1, stamp_ms, program, lambda ride: ride)
+    return machine.run(machine.applied + 1, stamp_ms, program)
 
 
 def state(machine: StateMachine) -> Any:
@@ -57,14 +58,16 @@ def test_deferred_replies_see_exactly_the_writes_before_them() -> None:
     machine = StateMachine()
     seen = []
 
-    def ride(what: str) -> str:
+    def answer() -> str:
         seen.append(machine.keyspace.database(0).string(b"a"))
-        return what
+        return f"read{len(seen)}"
 
-    program = ["ride0", words("SET a 1"), "ride1", 2, "ride2", words("SET a x"), 0, words("SET a 2"), "ride3"]
-    replies = machine.run(1, 1, program, ride)
+    read = Deferred([b"GET", b"a"], answer, reads=True)
+    replies = machine.run(
+        1, 1, [read, words("SET a 1"), read, 2, read, words("SET a x"), 0, words("SET a 2"), read]
+    )
     assert seen == [None, b"1", b"1", b"2"]
-    assert [reply for reply in replies if isinstance(reply, str)] == ["ride0", "ride1", "ride2", "ride3"]
+    assert [reply for reply in replies if isinstance(reply, str)] == ["read1", "read2", "read3", "read4"]
 
 
 def test_deferred_reply_in_the_log_is_refused() -> None:
@@ -211,7 +214,7 @@ def test_error_reply_keeps_no_other_objects_in_memory() -> None:
     gone = weakref.ref(program)
     gc.disable()
     try:
-        replies = machine.run(1, 1, program, lambda ride: ride)
+        replies = machine.run(1, 1, program)
         assert [type(reply) for reply in replies[1:]] == [NotInteger, WrongType]
         del program, replies
         assert gone() is None
@@ -319,10 +322,10 @@ def test_bulk_and_single_execution_have_equal_results(seed: int) -> None:
                 [[b"IRONKV", b"THRESHOLDS", b"list-max-listpack-size", rng.choice((b"2", b"-2"))]],
             ))  # fmt: skip
         program = [item for item in program if is_logged(item)]
-        among = [each for item in program for each in (item, "ride")]
-        one_by_one = leader.run(stamp_ms, stamp_ms, among, lambda ride: ride)
-        replies = follower.run(stamp_ms, stamp_ms, program, lambda ride: ride)
-        told = [encode(reply, 2) for reply in one_by_one if reply != "ride"]
+        among = [each for item in program for each in (item, KnownReply("deferred"))]
+        one_by_one = leader.run(stamp_ms, stamp_ms, among)
+        replies = follower.run(stamp_ms, stamp_ms, program)
+        told = [encode(reply, 2) for reply in one_by_one if reply != "deferred"]
         assert [encode(reply, 2) for reply in replies] == told
         assert digest_of_keyspace(leader.keyspace) == digest_of_keyspace(follower.keyspace)
         assert encodings(leader) == encodings(follower)

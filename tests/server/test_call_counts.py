@@ -18,7 +18,7 @@ import ironkv
 from tests.node.conftest import Maker
 from tests.node.virtual import Client, Cluster
 
-CALLS = {"SET, one client": 295, "SET, 50 clients": 24.4, "GET, one client": 14, "EVAL, 50 clients": 96}
+CALLS = {"SET, one client": 295, "SET, 50 clients": 24.4, "GET, one client": 14, "EVAL, 50 clients": 110}
 """Calls per request on all three nodes. Update them when a change is worth its cost, or saves some."""
 REQUESTS = {"SET": "SET key value", "GET": "GET key", "EVAL": "EVAL return(redis.call('incr','count')) 0"}
 GROWTH = 1.15

@@ -236,7 +236,7 @@ class ForwardedSessions(Feature):
             raise ValueError("a request must be a list of byte strings")
         if not (requests or flags & TRANSACTION):  # after WATCH, even an empty transaction goes to the leader
             raise ValueError("a run must hold a request")
-        # A node that does not lead refuses the run instead of forwarding it: there is at most one hop. The
+        # A node that does not lead refuses the run instead of forwarding it, so that none circles. The
         # requests name their user, so they must come from a member.
         if not self.group.leading or not self.group.is_member(peer) or (session is None and not flags & NEW):
             self.group.channel.send(peer, [REFUSED, number, run])
