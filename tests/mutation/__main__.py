@@ -61,8 +61,9 @@ def ask(suite: str, place: Path) -> str | None:
             return f"does not end within {seconds} s"
     if process.returncode == 0:
         return None
-    complaint = re.search(r"^(FAILED .*|ERROR .*|seed .*)$", said, re.MULTILINE)
-    return complaint.group(1)[:150] if complaint else said.strip().splitlines()[-1][:150]
+    complaint = re.search(r"^(FAILED .*|ERROR tests/.*|seed \d.*)$", said, re.MULTILINE)
+    last_line = said.strip().rpartition("\n")[2] or f"exit status {process.returncode}"
+    return (complaint.group(1) if complaint else last_line)[:150]
 
 
 def judge(plant: Plant, place: Path, *, every: bool) -> bool:

@@ -8,9 +8,9 @@ STORIES, CORE, WHOLE = "stories", "core", "whole"
 RAFT: Final = (STORIES, CORE, WHOLE)
 READS: Final = ("tests/replication/test_linearizable_reads.py", WHOLE, "tests/server/test_pipelines.py")
 WRITES: Final = (
-    WHOLE,
     "tests/replication/test_step_down_and_trimming.py",
     "tests/replication/test_proposals.py",
+    WHOLE,
 )
 CLOCK: Final = ("tests/system/test_clock.py", WHOLE)
 STATE: Final = ("tests/replication/test_state_machine.py", WHOLE, "tests/snapshots/test_capture.py")
@@ -72,7 +72,7 @@ PLANTS: Final = (
         "replication/preparation.py",
         "                writes.apply([",
         "                Application(draft, WRITE_HANDLERS, draft.now_ms).apply([",
-        (WHOLE,),
+        BATCH_ORDER,
         also=(("commands/admin/follow.py", " +ends_entry", ""),),
     ),
     # -- membership
@@ -678,7 +678,7 @@ PLANTS: Final = (
         "                at += count\n",
         "                if len(batches) > 1:\n"
         "                    owner.deliver(replies[at : at + count])\n                at += count\n",
-        WRITES,
+        (WHOLE,),
     ),
     Plant(
         "a batch is proposed twice after the log was overloaded",

@@ -43,6 +43,14 @@ def test_script_that_arrives_at_the_end_of_a_slow_one_sees_its_writes(
     assert all_equal(cluster)
 
 
+def test_script_in_the_batch_of_a_slow_one_sees_its_writes(cluster: Cluster, leader: VirtualNode) -> None:
+    client = leader.client()
+    client.raw(encode(["EVAL", LONG + INCR, "1", "n"]) + encode(["EVAL", INCR, "1", "n"]))
+    cluster.advance(500)
+    assert client.take() == [1, 2]
+    assert all_equal(cluster)
+
+
 def test_write_that_arrives_at_the_end_of_a_slow_script_gets_the_current_time(
     cluster: Cluster, leader: VirtualNode
 ) -> None:
