@@ -277,17 +277,17 @@ def orphaned() -> tuple[Proposals, StateMachine, list[Entry], Asker]:
     asker = Asker(0)
     some.write(asker, [[b"SET", b"a", b"1"]], 0)
     some.propose(1, LogOf(some.in_flight._machine, log, appender(log)))
-    some.orphan(100.0)
+    some.in_flight.orphan(100.0)
     return some, machine, log, asker
 
 
 def test_unknown_is_sent_only_at_the_deadline_of_undecided_entries() -> None:
     some, machine, log, asker = orphaned()
-    some.expire(99.0)
+    some.in_flight.expire(99.0)
     assert asker.told == []
-    some.expire(100.0)
+    some.in_flight.expire(100.0)
     assert [type(told) for told in asker.told] == [OutcomeUnknown]
-    some.apply(log[0], overwritten)  # the entry is committed after all
+    some.in_flight.apply(log[0], overwritten)  # the entry is committed after all
     assert machine.keyspace.database(0).string(b"a") == b"1"
     assert len(asker.told) == 1
     assert some.idle
@@ -296,7 +296,7 @@ def test_unknown_is_sent_only_at_the_deadline_of_undecided_entries() -> None:
 def test_overwritten_write_is_answered_as_not_done() -> None:
     some, machine, _, asker = orphaned()
     stamp_ms, others = 1, [[b"SET", b"b", b"2"]]
-    some.apply(Entry(1, 2, EntryKind.BATCH, codec.encode(stamp_ms, others)), overwritten)
+    some.in_flight.apply(Entry(1, 2, EntryKind.BATCH, codec.encode(stamp_ms, others)), overwritten)
     assert asker.told == [OVERWRITTEN]
     database = machine.keyspace.database(0)
     assert (database.string(b"a"), database.string(b"b")) == (None, b"2")
@@ -308,7 +308,7 @@ def test_writes_in_flight_do_not_time_out_while_the_leader_stays() -> None:
     asker = Asker(0)
     some.write(asker, [[b"SET", b"a", b"1"]], 0)
     some.propose(1, LogOf(some.in_flight._machine, log, appender(log)))
-    some.expire(1e12)
+    some.in_flight.expire(1e12)
     assert asker.told == []
 
 
@@ -322,11 +322,11 @@ def test_large_batch_is_split_into_several_entries() -> None:
     assert len(log) == 3
     assert all(codec.decode(entry.data)[1][0] == 3 for entry in log), "each begins in database 0"
     for entry in log:
-        some.apply(entry, overwritten)
+        some.in_flight.apply(entry, overwritten)
     assert asker.told == list(range(1, 3 * ENTRY_COMMANDS + 1))
     assert machine.keyspace.database(3).string(b"a") == b"%d" % (3 * ENTRY_COMMANDS)
     assert some.idle
-    assert some.bytes == 0
+    assert some.in_flight.bytes == 0
 
 
 def test_replica_reaches_the_same_state_from_the_entry_alone() -> None:
@@ -337,7 +337,7 @@ def test_replica_reaches_the_same_state_from_the_entry_alone() -> None:
     some.write(other, [[b"SET", b"a", b"2"], [b"INCR", b"a"]], 0)
     some.write(one, [[b"APPEND", b"a", b"x"]], 1)
     some.propose(5, LogOf(some.in_flight._machine, log, appender(log)))
-    some.apply(log[0], overwritten)
+    some.in_flight.apply(log[0], overwritten)
     replica = StateMachine()
     replica.apply(log[0])
     values = [[m.keyspace.database(n).string(b"a") for n in (0, 1)] for m in (machine, replica)]
@@ -354,6 +354,6 @@ def test_delivered_batch_releases_its_items_and_replies() -> None:
     batch = asker.batch
     assert batch is not None
     some.propose(1, LogOf(some.in_flight._machine, log, appender(log)))
-    some.apply(log[0], overwritten)
+    some.in_flight.apply(log[0], overwritten)
     assert (batch.items, batch.owners, batch.replies) == ([], [], [])
     assert batch.index == 1
