@@ -200,7 +200,7 @@ PLANTS: Final = (
         "replication/environment.py",
         "        book.set_members(core.configuration, applied)\n",
         "",
-        MEMBERS,
+        (*ORDERS, WHOLE),
     ),
     Plant(
         "a change of members is reported as done before it is committed",

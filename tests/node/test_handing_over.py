@@ -60,7 +60,7 @@ def test_writes_continue_after_a_failed_transfer(make_cluster: Maker) -> None:
     client.send("SET a 1")
     cluster.settle()
     assert client.take() == []
-    cluster.advance(1_000)
+    cluster.advance(450)  # the transfer fails after one election timeout; the pause alone would last two
     assert client.take() == [b"OK"]
     assert cluster.leader() is leader
 
