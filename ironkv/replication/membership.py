@@ -10,6 +10,7 @@ request.
 from __future__ import annotations
 
 import contextlib
+import ipaddress
 import logging
 import random
 from collections.abc import Callable, Mapping
@@ -21,7 +22,7 @@ from ironkv.commands.reply_future import ReplyFuture
 from ironkv.errors import CommandError, NotAvailable, OutcomeUnknown
 from ironkv.peers import wire
 from ironkv.raft.config import Transferring
-from ironkv.raft.configuration import Address, ChangeLater, Configuration
+from ironkv.raft.configuration import Address, ChangeLater, ChangeRefused, Configuration
 from ironkv.resp.replies import OK, Reply
 
 if TYPE_CHECKING:
@@ -318,12 +319,25 @@ def _meaning(
 
     def add(now: Configuration) -> Configuration:
         known = now.located(addresses)
+        for other, taken in known.addresses:
+            if other != node and other in now.everybody and (shared := _sockets(where) & _sockets(taken)):
+                raise ChangeRefused(f"{where.host}:{min(shared)[1]} is an address of the member {other}")
         return known.located({node: where}) if node in now.everybody else known.with_learner(node, where)
 
     def added(applied: Configuration) -> bool:
         return node in applied.everybody and {**addresses, **dict(applied.addresses)}.get(node) == where
 
     return add, added
+
+
+def _sockets(address: Address) -> set[tuple[str, int]]:
+    """Return both (host, port) of a member, in one spelling. Names are not looked up, which could block."""
+    host = address.host.lower().rstrip(".")
+    with contextlib.suppress(ValueError):
+        host = str(ipaddress.ip_address(host))
+    if host in ("localhost", "0.0.0.0"):
+        host = "127.0.0.1"
+    return {(host, address.port), (host, address.cluster_port)}
 
 
 def _error(text: str) -> Reply:

@@ -237,3 +237,17 @@ def test_standalone_node_cannot_bring_its_data_into_a_cluster(make_cluster: Make
     cluster.names += ["node2", "node3"]
     with pytest.raises(Fault, match=r"belongs to members \[\], but the settings name"):
         cluster.boot("node1")
+
+
+@pytest.mark.parametrize("node", ["node9", "node2"])
+@pytest.mark.parametrize(("ports", "taken"), [("7002 8002", 7002), ("7009 8002", 8002), ("8002 8009", 8002)])
+def test_address_of_another_member_is_refused(make_cluster: Maker, node: str, ports: str, taken: int) -> None:
+    cluster = make_cluster().boot()
+    leader = cluster.elect("node1")
+    before = leader.core.configuration
+    for asked in (leader, cluster.nodes["node2"]):
+        assert asked.client().ask(f"RAFT ADD {node} 10.0.0.1 {ports}") == [
+            f"-ERR membership cannot be changed: 10.0.0.1:{taken} is an address of the member node3"
+        ]
+    assert leader.core.configuration == before
+    assert leader.client().ask(f"RAFT ADD {node} 10.0.0.2 {ports}") == [b"OK"]
