@@ -54,6 +54,11 @@ def _number_size(number: int) -> int:
     return _SMALL if 0 <= number <= 127 else number_size(signed(number))
 
 
+def _bytes_of(strings: list[bytes]) -> int:
+    """Return the memory of the strings in a list, with their headers."""
+    return 48 * len(strings) + sum(map(len, strings))
+
+
 class _WordSizes(dict[bytes, int]):
     """Bytes of recent words in a listpack. Field names and many values repeat from entry to entry."""
 
@@ -83,6 +88,9 @@ FRESH_MAX: Final = 500
 """Maximum entries of a stream that are not packed."""
 FRESH_PART: Final = 16
 """Only one entry of this number may be unpacked, because it takes several times the memory."""
+_BLOCK_BYTES: Final = 500
+_FRESH_BYTES: Final = 150
+"""Memory of a block and of an entry that is not packed, without their strings."""
 
 KEEP_REFERENCES: Final = b"KEEPREF"
 DELETE_REFERENCES: Final = b"DELREF"
@@ -287,6 +295,15 @@ class Entries:
         """Return an upper bound of the bytes of all entries, with their field names."""
         fresh = sum(sum(map(len, words)) + len(words) for _, words in self._fresh)
         return fresh + sum(block.size + len(block) * sum(map(len, block.fields)) for block in self._blocks)
+
+    def footprint(self, samples: int) -> int:
+        """Estimate the memory in bytes from about `samples` blocks, evenly spread; 0 takes all."""
+        blocks, fresh = self._blocks, self._fresh
+        step = max(1, len(blocks) // samples) if samples else 1
+        seen = [blocks[at] for at in range(len(blocks) - 1, -1, -step)]
+        size = sum(_BLOCK_BYTES + _bytes_of(block.fields) + _bytes_of(block.packed) for block in seen)
+        size = size * len(blocks) // max(len(seen), 1) + 16 * self._length
+        return size + sum(_FRESH_BYTES + _bytes_of(words) for _, words in fresh)
 
     def count_near(self, first: Id, last: Id) -> int:
         """Return an upper bound of the number of entries from id `first` to `last`."""

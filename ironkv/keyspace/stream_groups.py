@@ -20,6 +20,10 @@ UNKNOWN: Final = -1
 """Value for an unknown number of entries that a group has read."""
 NEVER: Final = -1
 """Value for the time of an event that has not happened yet."""
+PENDING_BYTES: Final = 300
+"""Memory for a pending entry."""
+GROUP_BYTES: Final = 2_500
+"""Memory for a group or a consumer."""
 
 
 Held: TypeAlias = tuple[Id, bytes, int, int]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import islice
 from sys import getsizeof
 from typing import Final
 
@@ -11,6 +12,8 @@ from ironkv.commands.table import SECOND, Args, Route, command
 from ironkv.errors import SyntaxFault
 from ironkv.keyspace.field_expiry import LiveFields
 from ironkv.keyspace.keyspace import Database
+from ironkv.keyspace.stream_groups import GROUP_BYTES, PENDING_BYTES
+from ironkv.keyspace.streams import Stream
 from ironkv.keyspace.value_types import type_of
 from ironkv.keyspace.values import Value
 from ironkv.resp.replies import Reply
@@ -70,6 +73,8 @@ def footprint(value: Value, samples: int) -> int:
     """Estimate the bytes of a value from the first 2 * `samples` items of its pieces; 0 takes all."""
     if type(value) is bytes:
         return getsizeof(value)
+    if type(value) is Stream:
+        return _stream_footprint(value, samples)
     total, seen, count = 0, 0, 0
     for piece in value.pieces(samples or 4096):
         count += len(piece)
@@ -80,6 +85,14 @@ def footprint(value: Value, samples: int) -> int:
             break
     items = max(len(value) * type_of(value).items_each, count)
     return getsizeof(value) + (total * items // seen if seen else 0)
+
+
+def _stream_footprint(stream: Stream, samples: int) -> int:
+    """Estimate the bytes of a stream from `samples` blocks and groups; 0 takes all."""
+    groups = [*islice(stream.groups.values(), samples or None)]
+    held = sum(GROUP_BYTES * (1 + len(each.consumers)) + PENDING_BYTES * len(each.pending) for each in groups)
+    of_groups = held * len(stream.groups) // len(groups) if groups else 0
+    return getsizeof(stream) + stream.entries.footprint(samples) + of_groups
 
 
 @command("MEMORY|MALLOC-STATS", 2, Route.LOCAL, "+text_reply")

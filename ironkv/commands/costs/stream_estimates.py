@@ -16,15 +16,13 @@ from ironkv.commands.streams.stream_ids import parse_id, parse_start, parse_stop
 from ironkv.commands.streams.stream_reads import parse_read
 from ironkv.commands.table import Args, cost_of, find, growth_of
 from ironkv.keyspace.stream_blocks import ACKNOWLEDGED, DELETE_REFERENCES, ID_MAX, Id
+from ironkv.keyspace.stream_groups import GROUP_BYTES, PENDING_BYTES
 from ironkv.keyspace.streams import Stream
 
 ENTRY_NS: Final = 4_000
 """Work for an entry in a reply, without its fields and values."""
 PENDING_NS: Final = 4_000
-PENDING_BYTES: Final = 300
-"""Work and memory for a pending entry."""
-GROUP_BYTES: Final = 2_500
-"""Memory for a group or a consumer."""
+"""Work for a pending entry."""
 FEW: Final = 1_000
 """Number of entries up to which all of them count, because finding the range would cost more."""
 
