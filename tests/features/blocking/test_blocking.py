@@ -490,3 +490,17 @@ def test_xread_blocks_on_a_stream_that_has_just_expired(leader: VirtualNode) -> 
     assert client.ask("XREAD BLOCK 0 STREAMS s 0") == []
     leader.client().ask("XADD s 2-1 b 2")
     assert client.take() == [[[b"s", [[b"2-1", [b"b", b"2"]]]]]]
+
+
+def test_attempt_for_a_draft_is_cancelled_when_its_client_leaves(
+    leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    writer, reader = leader.client(), leader.client()
+    writer.ask("XGROUP CREATE s g $ MKSTREAM", "XADD s 1-1 a b")
+    with monkeypatch.context() as patch:
+        patch.setattr(leader.server.admission, "estimate", lambda commands: None)  # only a draft can tell
+        reader.send("XREADGROUP GROUP g c BLOCK 0 STREAMS s >")
+    assert leader.proposals.open_batch.unprepared == 1
+    reader.vanish()
+    assert writer.ask("INCR n", "XPENDING s g") == [1, [0, None, None, None]]
+    assert leader.proposals.idle

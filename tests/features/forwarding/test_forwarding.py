@@ -481,3 +481,19 @@ def test_part_of_a_lost_transaction_never_reaches_the_client(cluster: Cluster) -
     cluster.advance(2 * TIMEOUT_MS)
     assert len(client.transport.sent) < 1000
     assert client.transport.aborted
+
+
+@pytest.mark.parametrize(
+    ("mode", "reply"), [("TIMEOUT", None), ("ERROR", "-UNBLOCKED client unblocked via CLIENT UNBLOCK")]
+)
+def test_unblock_ends_a_command_that_waits_for_a_leader(
+    cluster: Cluster, mode: str, reply: str | None
+) -> None:
+    _break(cluster, "node1")
+    client = _client(cluster)
+    assert client.ask("BLPOP list 0") == []
+    assert _client(cluster).ask(f"CLIENT UNBLOCK {client.connection.id} {mode}") == [1]
+    assert client.take() == [reply]
+    cluster.advance(2_000)
+    assert cluster.leader().client().ask("RPUSH list a", "LLEN list") == [1, 1]
+    assert client.take() == []
