@@ -92,7 +92,7 @@ class Features:
         self.scripts = scripts = Scripts(server, activity, authorizer, pubsub, self.monitors)
         self.crash_reports = CrashReports(server, activity)
         self.transactions = transactions = Transactions(server, authorizer, scripts)
-        self.blocking = Blocking(server, authorizer)
+        self.blocking = Blocking(server, authorizer, self.client_memory)
         self.waits = Waits(server)
         self.migration = RedisImporter(server, scripts, pubsub)
         self.connection = ConnectionCommands(server, authorizer)

@@ -368,6 +368,30 @@ def append(out: list[bytes], reply: Reply, proto: int) -> None:
         raise TypeError(f"no RESP encoding for {type(reply).__name__}")
 
 
+def size_of(reply: Reply) -> int:
+    """Return the approximate bytes of a reply: those of its strings, and 8 for each element."""
+    if type(reply) is bytes:
+        return len(reply)
+    size, left = 0, [reply]
+    while left:
+        each = left.pop()
+        if type(each) is bytes:
+            size += len(each)
+        elif isinstance(each, (list, tuple)):
+            size += 8 * len(each)
+            if len(each) >= MANY and {*map(type, each)} == _ONLY_BYTES:
+                size += sum(map(len, each))
+            else:
+                left += each
+        elif isinstance(each, dict):
+            left += [*each], [*each.values()]
+        elif isinstance(each, (Status, Verbatim, BigNumber)):
+            size += len(each.text)
+        elif isinstance(each, ReplyError):
+            size += len(str(each))
+    return size
+
+
 def encode(reply: Reply, proto: int = 2) -> bytes:
     """Return the encoding of one reply."""
     out: list[bytes] = []

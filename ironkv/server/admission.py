@@ -39,6 +39,8 @@ ENTRY_WORK_NS: Final = 100_000_000
 """Estimated work at which a batch is closed, and at which a client's next costly request waits for it."""
 TRIALS_MAX: Final = 16
 """Number of a client's requests with an unknown cost at which its next costly request waits for them."""
+REPLY_BYTE_NS: Final = 8
+"""Work that a byte of a deferred reply counts as, so that a batch holds some 12 MB of them at most."""
 CREDIT_MAX: Final = 32 << 20
 """Maximum bytes that are admitted between two measurements of the memory."""
 RESERVED_MIN: Final = 8 << 20
@@ -251,7 +253,7 @@ class Admission:
             return 0
         sizes = Sizes(self._keyspace.database(index), ENTRY_WORK_NS, self._in_flight())
         cost = cost_of_state(command, sizes, args)
-        return max(cost.work, cost.scratch)
+        return max(cost.work, REPLY_BYTE_NS * cost.scratch)
 
     def charge(self, owner: ReplyReceiver, cost: Cost, *, may_close: bool = True) -> None:
         """Charge the newest batch of `owner`, which a request with this cost has just joined."""

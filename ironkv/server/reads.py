@@ -19,11 +19,12 @@ from ironkv.commands.reply_future import WouldBlock
 from ironkv.commands.table import READ, Args, Command, find
 from ironkv.errors import CommandError, internal_error
 from ironkv.keyspace.keyspace import Database, ExpiryNotLogged
+from ironkv.keyspace.slots import slot_of
 from ironkv.replication.batch import CONFIRMING, ReplyReceiver
 from ironkv.replication.items import Deferred
 from ironkv.replication.ticks import Ticks
-from ironkv.resp.replies import NULL_ARRAY, Reply
-from ironkv.server.admission import Admission
+from ironkv.resp.replies import LARGE, NULL_ARRAY, Reply
+from ironkv.server.admission import REPLY_BYTE_NS, Admission
 from ironkv.server.budget import Budget
 from ironkv.server.client import Client
 from ironkv.server.clients import Clients
@@ -31,8 +32,10 @@ from ironkv.server.clients import Clients
 DEFER_BEHIND_MAX: Final = 256
 """Maximum number of owed replies behind which a read is deferred. Beyond, the read waits.
 
-All deferred replies of a batch are computed at once, whatever the size of their values.
+All deferred replies of a batch are computed at once, whether or not their client reads.
 """
+WEIGHED_FROM: Final = 16
+"""Number of owed replies from which a deferred GET is charged with the size of its value."""
 
 
 class Reads:
@@ -216,6 +219,9 @@ class Reads:
     def _run_behind_writes(self, client: Client, command: Command, args: Args) -> bool:
         index = client.db_index
         work = 0 if command.cost is None else self._admission.work_of_deferred(command, args, index)
+        if client.pending >= WEIGHED_FROM and command.name == "GET":
+            value = self._keyspace.database(index).values[slot_of(args[1])].get(args[1])
+            work = REPLY_BYTE_NS * len(value) if type(value) is bytes and len(value) > LARGE else 0
         if not self.may_defer(client, work):
             return False
         self.defer(client, args, partial(self._deferred, client, command, args, index), work)

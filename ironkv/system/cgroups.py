@@ -14,7 +14,7 @@ The rest is for snapshots, client buffers, journal pages, and the gaps that dele
 data.
 """
 CLIENTS_SHARE: Final = 0.125
-"""Share of a container's memory, or of a limited address space, that the buffers of clients may take."""
+"""Share of a container's memory, or of a process's limit, that the buffers of clients may take."""
 CLIENTS_SHARE_OF_MACHINE: Final = 0.25
 _FILES: Final = {
     "": ("sys/fs/cgroup", "memory.max"),
@@ -54,8 +54,25 @@ def default_maxmemory() -> int:
 
 
 def default_maxmemory_clients() -> int:
-    """Return the bytes that the buffers of all clients may take while `limits.maxmemory_clients` is 0."""
-    machine = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    space = resource.getrlimit(resource.RLIMIT_AS)[0]
-    limits = [limit for limit in (memory_limit(), space) if limit and limit != resource.RLIM_INFINITY]
-    return int(min([machine * CLIENTS_SHARE_OF_MACHINE, *(limit * CLIENTS_SHARE for limit in limits)]))
+    """Return the bytes that the machine and the container leave to the buffers of all clients."""
+    of_machine = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") * CLIENTS_SHARE_OF_MACHINE
+    limit = memory_limit()
+    return int(min(of_machine, limit * CLIENTS_SHARE) if limit else of_machine)
+
+
+def clients_share_of_process() -> int | None:
+    """Return the bytes that `ulimit -d` and `ulimit -v` leave to those buffers, or None without a limit."""
+    data, space = (resource.getrlimit(each)[0] for each in (resource.RLIMIT_DATA, resource.RLIMIT_AS))
+    limits = [] if data == resource.RLIM_INFINITY else [data]
+    if space != resource.RLIM_INFINITY:
+        limits.append(space - _mapped_bytes())
+    return max(int(min(limits) * CLIENTS_SHARE), 1 << 20) if limits else None
+
+
+def _mapped_bytes() -> int:
+    """Return the address space that cannot hold data, 0 if it is unknown. LMDB's maps take a terabyte."""
+    try:
+        pages = Path("/proc/self/statm").read_text().split()
+    except OSError:
+        return 0
+    return (int(pages[0]) - int(pages[5])) * resource.getpagesize()

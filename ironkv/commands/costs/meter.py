@@ -14,7 +14,7 @@ from ironkv.commands.costs.model import REPLACED, UNKNOWN, WORD_BYTES, WORD_NS, 
 from ironkv.commands.table import Args, Command
 from ironkv.errors import CommandError
 from ironkv.keyspace.keyspace import Database
-from ironkv.resp.replies import SHORT, Reply
+from ironkv.resp.replies import SHORT, Reply, size_of
 
 DELETING_NS: Final = 10_000_000_000
 """Work that the deletes of one request may always take, whatever the limit for writes is."""
@@ -23,10 +23,11 @@ HELD_FREE: Final = 8 << 20
 
 
 class Limits(Struct):
-    """Limits of the work of one request, in nanoseconds."""
+    """Limits of one request: its work in nanoseconds, and the replies to the reads of a transaction."""
 
     write_ns: int = UNKNOWN
     read_ns: int = UNKNOWN
+    reply_bytes: int = UNKNOWN
 
 
 class TooCostly(CommandError):
@@ -66,19 +67,31 @@ def check_local(work_ns: int, limit_ms: int) -> None:
 class ReadMeter:
     """Sum of the reads of one transaction."""
 
-    __slots__ = ("_counted", "_limits", "_spent_ns")
+    __slots__ = ("_counted", "_held", "_held_bytes", "_limits", "_spent_ns")
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
         self._spent_ns = 0
         self._counted: dict[object, int] = {}
         """Nanoseconds by read. A transaction begins again if it meets an expired key."""
+        self._held_bytes = 0
+        self._held: dict[object, int] = {}
+        """Bytes of the reply by read. All of them stay in memory until the transaction ends."""
 
     def add(self, read: object, command: Command, db: Database, args: Args) -> None:
-        """Add a read before it runs. Raises TooCostly."""
+        """Add a read before it runs. Raises TooCostly, and CommandError if the replies are too large."""
         self._spent_ns -= self._counted.pop(read, 0)
+        self._held_bytes -= self._held.pop(read, 0)
+        if self._held_bytes > max(self._limits.reply_bytes, HELD_FREE):
+            raise CommandError("OOM the replies of this transaction exceed maxmemory-clients: split it")
         self._counted[read] = work = check_read(self._limits, command, db, args, self._spent_ns)
         self._spent_ns += work
+
+    def hold(self, read: object, reply: Reply) -> None:
+        """Add the reply to a read of `add`."""
+        if (size := size_of(reply)) >= SHORT:
+            self._held[read] = size
+            self._held_bytes += size
 
 
 class WriteMeter(Struct):
@@ -162,6 +175,8 @@ class WriteMeter(Struct):
             if type(each) is bytes and len(each) >= SHORT and id(each) not in self.held:
                 self.held[id(each)] = each
                 self.held_bytes += len(each)
+            elif type(each) not in (bytes, int):
+                self.held_bytes += size_of(each)
         if self.held_bytes > max(before, HELD_FREE):
             total = Cost(0, self.memory, self.held_bytes - HELD_FREE)
             if not self.fits(total, self.promised):

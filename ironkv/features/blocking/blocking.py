@@ -9,7 +9,8 @@ the command is retried as another item of the log:
     afterwards   When the listener reports any other change of one of the keys.
 
 A client has at most one attempt in progress, so it can receive only one element. XREAD does not write. It is
-a deferred reply, or is answered from the state once the entries are there.
+a deferred reply, or is answered from the state once the entries are there. Readers of a large stream entry
+are served in portions (`pacing`).
 """
 
 from __future__ import annotations
@@ -21,18 +22,20 @@ from typing import Final
 
 from ironkv.commands.blocking import wait_ms
 from ironkv.commands.costs.meter import TooCostly
-from ironkv.commands.costs.model import FREE, Cost
+from ironkv.commands.costs.model import FREE, UNKNOWN, Cost, Sizes, cost_of_state
 from ironkv.commands.reply_future import WouldBlock
 from ironkv.commands.streams.stream_reads import parse_read
 from ironkv.commands.table import READ, WRITE, Args, Command, Filled, Key, command_named
 from ironkv.errors import CommandError, NoRoom, NotAvailable, ReplyError, WrongType
 from ironkv.features.acl.authorization import Authorizer
+from ironkv.features.blocking.pacing import SHORT_PATIENCE_MS, Pacing
 from ironkv.features.blocking.waiter import Waiter
+from ironkv.features.limits.client_memory import ClientMemory
 from ironkv.keyspace.keyspace import Database
 from ironkv.keyspace.slots import slot_of
 from ironkv.keyspace.streams import Stream
 from ironkv.replication.items import Deferred
-from ironkv.resp.replies import NULL_ARRAY, Reply
+from ironkv.resp.replies import NULL_ARRAY, Reply, size_of
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports
 from ironkv.server.server import Fields, Server
@@ -52,13 +55,16 @@ ATTEMPTS_MAX: Final = 1_000
 class Blocking(Feature):
     """Blocked clients, by key."""
 
-    def __init__(self, server: Server, authorizer: Authorizer) -> None:
+    def __init__(self, server: Server, authorizer: Authorizer, memory: ClientMemory) -> None:
         super().__init__(server)
         self._authorizer = authorizer
+        self._pacing = Pacing(memory)
         self.queues: dict[Key, dict[Waiter, None]] = {}
         """Waiters by key. A key without waiters is not in it."""
         self.ready: dict[Key, None] = {}
         """Changed keys that have waiters, in the order of the changes."""
+        self._postponed: set[Key] = set()
+        """Those of them whose readers wait for the next portion."""
         self.route(
             partial(server.writes.run, instead=self._begin), lambda each: each.blocks and each.route is WRITE
         )
@@ -132,10 +138,14 @@ class Blocking(Feature):
             group.submit_item(waiter, waiter.item, waiter.database)
 
     def _read_in_batch(self, waiter: Waiter) -> Reply:
+        if self._pacing.holds_back(waiter) and waiter.overdue is None:
+            return None
         try:
-            return waiter.read(self.keyspace, self.server.admission.limits)
+            found = waiter.read(self.keyspace, self.server.admission.limits)
         except CommandError as error:
             return error.with_traceback(None)
+        self._pacing.add(waiter, size_of(found))
+        return found
 
     # -- replies of attempts
 
@@ -226,7 +236,13 @@ class Blocking(Feature):
             waiter.timer = self.group.scheduler.call_later(delay_ms / 1000, lambda: self._time_is_up(waiter))
 
     def _time_is_up(self, waiter: Waiter) -> None:
-        if not waiter.future.done:
+        if waiter.future.done:
+            return
+        if any((waiter.database, key) in self._postponed for key in waiter.keys):  # its entry came in time
+            waiter.timer = self.group.scheduler.call_later(
+                SHORT_PATIENCE_MS / 1000, lambda: self._time_is_up(waiter)
+            )
+        else:
             waiter.interrupt(NULL_ARRAY)
 
     def leave(self, waiter: Waiter) -> None:
@@ -254,6 +270,7 @@ class Blocking(Feature):
             self.group.events.submitted.unsubscribe(self._retry_blocked)
             self.server.clients.flushing.unsubscribe(self._serve)
             self.ready.clear()
+            self._postponed.clear()
 
     # -- XREADGROUP with CLAIM, which also waits for pending entries to become idle
 
@@ -321,6 +338,7 @@ class Blocking(Feature):
         if not self.ready:
             return
         ready, self.ready = self.ready, {}
+        self._postponed.clear()
         if not self.group.leading:
             return
         for index, key in ready:
@@ -328,13 +346,17 @@ class Blocking(Feature):
             for waiter in list(self.queues.get((index, key), ()))[:ATTEMPTS_MAX]:
                 if waiter.pending:
                     continue
-                available = self._available(waiter, key)
-                if waiter.reading is not None:
+                if waiter.type_name == b"stream" and self._pacing.holds_back(waiter):
+                    self.ready[index, key] = None
+                    self._postponed.add((index, key))
+                elif waiter.reading is not None:
                     self._read(waiter)
                 elif waiter.type_name == b"stream":
                     if self._has_news(waiter, key) and not self._denied(waiter):
+                        sizes = Sizes(self.keyspace.database(index), UNKNOWN)
+                        self._pacing.add(waiter, cost_of_state(waiter.command, sizes, waiter.args).scratch)
                         self._attempt(waiter)
-                elif available:
+                elif available := self._available(waiter, key):
                     left = available if left is None else left
                     if left > 0 and not self._denied(waiter):
                         left -= self._first_filled(waiter) == key
@@ -367,6 +389,7 @@ class Blocking(Feature):
         except TooCostly as error:
             found = error
         if found is not None and not self._denied(waiter):
+            self._pacing.add(waiter, size_of(found))
             self.resolve(waiter, found)
 
     def _retry_blocked(self, commands: Sequence[Args | int], index: int) -> None:
@@ -377,6 +400,7 @@ class Blocking(Feature):
             (db_key, maximum) = pending.popleft()
             queue = list(self.queues.get(db_key, ()))[:ATTEMPTS_MAX]
             tried = next((waiter for waiter in queue if waiter.pending), None)
+            size = 0
             for waiter in queue:
                 if maximum <= 0:
                     break
@@ -386,7 +410,12 @@ class Blocking(Feature):
                     break  # if that attempt finds nothing, `_serve` tries this waiter
                 if waiter.type_name != b"stream":
                     maximum -= 1
+                elif self._pacing.holds_back(waiter) or db_key in self._postponed:
+                    continue  # `_serve` tries it, and knows the size of all that is new
                 self._attempt(waiter, follows=True)
+                if waiter.command.name == "XREADGROUP" and not waiter.future.idle:
+                    size = size or size_of(commands)
+                    self._pacing.add(waiter, size)
                 if waiter.command.moves_element:
                     onward = waiter.database, waiter.args[2]
                     if onward in self.queues:

@@ -163,7 +163,7 @@ class _SessionTransport:
         return None
 
     def get_write_buffer_size(self) -> int:
-        return self._session.unread
+        return self._session.unread if self._session.run else 0  # the end of a run is not acknowledged
 
     def pause_reading(self) -> None:
         """Do nothing: the next run arrives only after the current one."""

@@ -13,7 +13,7 @@ from typing import Final
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports
 from ironkv.server.server import Fields, Server
-from ironkv.system.cgroups import default_maxmemory_clients
+from ironkv.system.cgroups import clients_share_of_process, default_maxmemory_clients
 
 log = logging.getLogger(__name__)
 
@@ -30,7 +30,9 @@ class ClientMemory(Feature):
     def __init__(self, server: Server) -> None:
         super().__init__(server)
         self._clients = server.clients
-        self._maximum = self._traffic = 0
+        self.maximum = 0
+        """Bytes that the buffers of all clients may take."""
+        self._default = self._traffic = 0
         self.evicted = 0
         """Number of clients that were closed for this limit."""
         self._clients.buffers_grown.subscribe(self._check)
@@ -43,8 +45,16 @@ class ClientMemory(Feature):
 
     def _limit_buffers(self) -> None:
         """Apply the limit from the next `sample` on."""
-        self._maximum = self.settings.limits.maxmemory_clients or default_maxmemory_clients()
+        self._default = default_maxmemory_clients()
+        self._renew_maximum()
         self._clients.free_bytes = -1
+
+    def _renew_maximum(self) -> None:
+        """Follow the limits of the process, which `prlimit` may change at any time."""
+        given = self.settings.limits.maxmemory_clients
+        maximum = given or min(self._default, clients_share_of_process() or self._default)
+        self._clients.free_bytes += maximum - self.maximum
+        self.maximum = self.server.admission.limits.reply_bytes = maximum
 
     def _limit_requests(self) -> None:
         limits = self.settings.limits
@@ -52,12 +62,17 @@ class ClientMemory(Feature):
             client.parser.set_limits(limits.proto_max_bulk_len, limits.client_query_buffer_limit)
 
     def _check(self) -> None:
-        evicted, used = evict(self._clients.all, self._maximum)
+        self.reduce_to(self.maximum)
+
+    def reduce_to(self, size: int) -> None:
+        """Close the clients with the largest buffers, until all buffers need at most `size` bytes."""
+        evicted, used = evict(self._clients.all, size)
         self.evicted += evicted
-        self._clients.free_bytes = max(self._maximum - used, self._maximum // SLACK)
+        self._clients.free_bytes = max(self.maximum - used, self.maximum // SLACK)
 
     def sample(self) -> None:
         """Count all traffic since the last call. Small requests and replies do not call `Clients.grew`."""
+        self._renew_maximum()
         statistics = self.server.statistics
         before, self._traffic = self._traffic, PARSED_FACTOR * statistics.bytes_in + statistics.bytes_out
         self._clients.grew(abs(self._traffic - before))  # CONFIG RESETSTAT lowers the counters

@@ -30,13 +30,14 @@ from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.monitor import Monitors
 from ironkv.features.pubsub import PubSub
 from ironkv.features.scripts.busy import BusyScript
+from ironkv.features.scripts.window import NOTED_BYTES, Window
 from ironkv.features.tracking.tracked_client import CachedRead
 from ironkv.keyspace import encoding_limits
 from ironkv.keyspace.draft import Draft
 from ironkv.keyspace.keyspace import Database, ExpiryNotLogged
 from ironkv.replication.item_keys import named_keys
 from ironkv.replication.items import Later, NeedsState, Outcome, Prepared, Transaction
-from ironkv.resp.replies import Reply
+from ironkv.resp.replies import Reply, size_of
 from ironkv.server import budget
 from ironkv.server.admission import Shortage
 from ironkv.server.budget import Budget
@@ -95,10 +96,7 @@ class Result(Prepared):
         """Reply of the script; `Later.NEXT_ENTRY` if it has lacked memory."""
         self.context = context
         self.ns = ns
-        if type(value) is bytes:
-            self.reply_bytes = len(value)
-        elif type(value) is list:
-            self.reply_bytes = sum([len(each) if type(each) is bytes else 8 for each in value])
+        self.reply_bytes = 0 if type(value) is int else size_of(value)
 
     @property
     def request(self) -> Args:
@@ -283,6 +281,8 @@ class Runner:
         context, run, reply = result.context, result.run, result.value
         if self._calls.commands:
             self._calls.publish()
+        if result.reply_bytes > NOTED_BYTES and (window := run.client.state(Window)) is not None:
+            window.note(result.reply_bytes)
         usage, stats = run.command.usage, self._server.command_stats
         usage.took(result.ns)
         usage.failed += isinstance(reply, ReplyError)

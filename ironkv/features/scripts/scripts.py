@@ -20,6 +20,7 @@ from ironkv.features.monitor import Monitors
 from ironkv.features.pubsub import PubSub
 from ironkv.features.scripts.busy import BusyScript
 from ironkv.features.scripts.runner import Result, Run, Runner, TakesLong
+from ironkv.features.scripts.window import FIRST, Window
 from ironkv.keyspace.draft import Draft
 from ironkv.keyspace.keyspace import ExpiryNotLogged
 from ironkv.replication.items import Later, Transaction
@@ -86,6 +87,10 @@ class Scripts(Feature):
         if not client.pending and needs_no_log(self.keyspace, command, args) and self.group.has_lease():
             client.is_current = True
             return self._run_read_only(client, command, args)
+        if client.pending:
+            window = client.state(Window) or (client.enter(Window()) if client.pending >= FIRST else None)
+            if window is not None and not window.admits():
+                return False
         return self.server.writes.run(client, command, args)
 
     def _run_read_only(self, client: Client, command: Command, args: Args) -> bool:

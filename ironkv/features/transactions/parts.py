@@ -52,7 +52,7 @@ class LocalCommand(Unlogged):
 
 
 class Read(Unlogged):
-    """Read. `meter` adds up the work of all reads of its transaction."""
+    """Read. `meter` adds up the work and the replies of all reads of its transaction."""
 
     __slots__ = ("_client", "_meter", "_server", "args", "command")
 
@@ -65,14 +65,18 @@ class Read(Unlogged):
         self.command, self.args = command, args
 
     def answer(self, db: Database, now_ms: int, context: Context | None = None) -> Reply:
-        command = self.command
+        command, reads = self.command, self._server.reads
         try:
-            if command.cost is not None:
-                self._meter.add(self, command, db, self.args)
+            if command.cost is None and not command.runs_lua:  # its reply is short, or a part of the data
+                return reads.execute(self._client, command, db, self.args, now_ms)
+            self._meter.add(self, command, db, self.args)
             if command.runs_lua:
-                return command.handler(db, self.args, now_ms, context)
-            return self._server.reads.execute(self._client, command, db, self.args, now_ms)
+                reply = command.handler(db, self.args, now_ms, context)
+            else:
+                reply = reads.execute(self._client, command, db, self.args, now_ms)
         except CommandError as error:
             return error.with_traceback(None)
         except WouldBlock:
             return NULL_ARRAY
+        self._meter.hold(self, reply)
+        return reply

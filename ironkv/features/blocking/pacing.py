@@ -1,0 +1,77 @@
+"""Pacing: hands a large stream entry to its waiting readers in portions.
+
+Each reader gets its own copy. All copies at once could exhaust the memory, and `maxmemory-clients` would then
+close clients that had no chance to read. So the next readers are served when earlier ones have read.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ironkv.features.blocking.waiter import Waiter
+from ironkv.features.limits.client_memory import ClientMemory
+
+SMALL: Final = 4 << 10
+"""Bytes up to which a reply is not counted."""
+PORTION_MAX: Final = 64 << 20
+PORTIONS: Final = 4
+"""Number of portions that fit into `maxmemory-clients`."""
+CHECK_MS: Final = 5
+PATIENCE_MS: Final = 3_000
+"""Time after which the next portion follows, although the readers of this one have not finished."""
+SHORT_PATIENCE_MS: Final = 250
+"""The same, once that has happened, until a reader finishes. Many readers may have stopped together."""
+
+
+class Pacing:
+    """Large replies to blocked readers, from their attempt until their clients have read them."""
+
+    def __init__(self, memory: ClientMemory) -> None:
+        self._memory = memory
+        self._group = memory.group
+        self._unread: dict[Waiter, int] = {}
+        """Approximate bytes of the reply, by reader."""
+        self._bytes = 0
+        """Their sum."""
+        self._keys: set[bytes] = set()
+        """Streams of these readers. Readers of other streams need not wait."""
+        self._added_ms = 0.0
+        """Steady time of the newest reply."""
+        self._patience_ms = PATIENCE_MS
+
+    def holds_back(self, waiter: Waiter) -> bool:
+        """Return whether a reader must wait for the next portion. The group is woken when that begins."""
+        return bool(self._keys) and self._is_full and not self._keys.isdisjoint(waiter.keys)
+
+    @property
+    def _is_full(self) -> bool:
+        return self._bytes >= min(self._memory.maximum // PORTIONS, PORTION_MAX)
+
+    def add(self, waiter: Waiter, size: int) -> None:
+        """Count a reply of about `size` bytes, which may still be in a batch."""
+        if size <= SMALL:
+            return
+        if not self._unread:
+            self._group.scheduler.run_later(CHECK_MS, self._check)
+        self._bytes += size - self._unread.get(waiter, 0)
+        self._unread[waiter] = size
+        self._keys.update(waiter.keys)
+        self._added_ms = self._group.scheduler.steady_ms()
+
+    def _check(self) -> None:
+        was_full, now_ms = self._is_full, self._group.scheduler.steady_ms()
+        for waiter in [each for each in self._unread if not (each.pending or each.client.buffer_sizes()[1])]:
+            del self._unread[waiter]
+            if not waiter.client.lost:
+                self._patience_ms = PATIENCE_MS
+        if self._unread and now_ms >= self._added_ms + self._patience_ms:
+            self._unread.clear()
+            if was_full:  # later, the largest buffers would be those of clients that have only begun to read
+                self._memory.reduce_to(self._memory.maximum // 2)
+                self._patience_ms = SHORT_PATIENCE_MS
+        self._bytes = sum(self._unread.values())
+        self._keys = {key for waiter in self._unread for key in waiter.keys}
+        if self._unread:
+            self._group.scheduler.run_later(CHECK_MS, self._check)
+        if was_full:
+            self._group.wake()
