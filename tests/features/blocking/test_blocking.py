@@ -36,8 +36,9 @@ def make(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Maker]:
 
 
 @pytest.fixture
-def leader(make: Maker) -> VirtualNode:
-    cluster: Cluster = make().boot()
+def leader(make_cluster: Maker) -> VirtualNode:
+    """Return the leader of a cluster that ends with its test. Each node maps a terabyte, of 128 at most."""
+    cluster: Cluster = make_cluster().boot()
     return cluster.elect()
 
 
@@ -425,14 +426,14 @@ def served(client: Client) -> list[bytes]:
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_no_element_is_lost_or_given_twice(make: Maker, seed: int) -> None:
+def test_no_element_is_lost_or_given_twice(make_cluster: Maker, seed: int) -> None:
     """Leaders crash and step down while clients push and block.
 
     Each acknowledged element reaches one client or stays in its list. Otherwise it was popped for a client
     whose reply is UNKNOWN or whose node crashed.
     """
     chance = random.Random(seed)
-    cluster: Cluster = make().boot()
+    cluster: Cluster = make_cluster().boot()
     cluster.elect()
     pushers: list[tuple[Client, bytes]] = []
     poppers: list[Client] = []
