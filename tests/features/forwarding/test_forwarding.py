@@ -386,9 +386,12 @@ def _step(cluster: Cluster) -> bool:
     )
 
 
-def test_leader_checks_permissions_that_a_lagging_node_has_missed(cluster: Cluster) -> None:
+@pytest.mark.parametrize("has_session", [True, False])
+def test_leader_checks_permissions_that_a_lagging_node_has_missed(
+    cluster: Cluster, has_session: bool
+) -> None:
     admin, bob = _admin(cluster), _client(cluster)
-    assert bob.ask("AUTH bob pw", "SET a 1") == [b"OK", b"OK"]
+    assert bob.ask("AUTH bob pw") == (bob if has_session else admin).ask("SET a 1") == [b"OK"]
     real, cluster.nodes["node2"].driver.received = (
         cluster.nodes["node2"].driver.received,
         lambda messages, now: None,
