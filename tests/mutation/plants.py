@@ -735,7 +735,7 @@ PLANTS: Final = (
         "node/hand_over.py",
         "lambda: not pause.is_transferring and group",
         "lambda: group",
-        ("tests/cluster/test_rolling_restart.py",),
+        ("tests/node/test_handing_over.py",),
     ),
     Plant(
         "all requests of a large chunk are in flight at once",
