@@ -48,9 +48,7 @@ def test_unknown_form_of_an_effect_makes_the_state_suspect(effect: list[Any]) ->
 
 def test_client_error_does_not_stop_the_node() -> None:
     machine = StateMachine()
-    replies = machine.run(
-        1, 1, [SET, [b"LPUSH", b"a", b"x"], [b"EXEC", 0, [[b"INCR", b"a"]]]], lambda ride: ride
-    )
+    replies = machine.run(1, 1, [SET, [b"LPUSH", b"a", b"x"], [b"EXEC", 0, [[b"INCR", b"a"]]]])
     assert machine.failures == 1
     assert "not an integer" in str(replies[2])
 

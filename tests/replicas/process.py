@@ -32,7 +32,7 @@ class Replica:
         """Return [digest of the state, [reply on the wire, …]]."""
         machine = self.machine
         stamp_ms, items = entry_codec.decode(data)
-        replies = machine.run(machine.applied + 1, stamp_ms, items, _refuse)
+        replies = machine.run(machine.applied + 1, stamp_ms, items)
         return [self.digest(), [encode(reply, 2) for reply in replies]]
 
     def digest(self) -> bytes:
@@ -71,10 +71,6 @@ class Replica:
         self.machine.keyspace.adopt(new)
         self.machine.applied = applied
         return "loaded"
-
-
-def _refuse(item: Any) -> Any:
-    raise AssertionError(f"no entry holds {item!r}")
 
 
 def main() -> None:

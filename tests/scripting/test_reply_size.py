@@ -17,7 +17,7 @@ REPEATED = "local s, t = string.rep('x', 2^21), {} for i = 1, %d do t[i] = %s en
         REPEATED % (1_000, "s", "t"),
         REPEATED % (1_000, "s", "{map = t}"),
         REPEATED % (1_000, "{verbatim_string = {format = 'txt', string = s}}", "t"),
-        "local t = {string.rep('x', 1000)} for i = 1, 40 do t = {t, t} end return t",
+        "local t = {string.rep('x', 20000)} for i = 1, 40 do t = {t, t} end return t",
     ],
     ids=["array", "map", "verbatim", "nested"],
 )

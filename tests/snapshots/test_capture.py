@@ -58,9 +58,7 @@ class Replica:
         except CommandError:
             return []
         command = [row.wire_name, *args[1:]]
-        replies = self.machine.run(
-            self.machine.applied + 1, self.stamp_ms, [database, command], lambda ride: None
-        )
+        replies = self.machine.run(self.machine.applied + 1, self.stamp_ms, [database, command])
         return [str(each) if isinstance(each, CommandError) else each for each in replies]
 
     def digest(self) -> bytes:
