@@ -14,7 +14,7 @@ from ironkv.commands.scripting.fcall import needs_no_log
 from ironkv.commands.scripting.function_libraries import ENGINE
 from ironkv.commands.scripting.redis_call import ScriptActivity
 from ironkv.commands.table import READ, WRITE, Args, Command
-from ironkv.errors import MACHINE_IS_FULL, CommandError, ReplyError
+from ironkv.errors import CommandError, ReplyError
 from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.monitor import Monitors
 from ironkv.features.pubsub import PubSub
@@ -34,6 +34,7 @@ NO_DEBUGGER: Final = (
     "ERR the script was not run, because SCRIPT DEBUG is not supported. Send SCRIPT DEBUG NO to run scripts "
     "without a debugger"
 )
+_NO_ROOM: Final = "OOM this machine has too little free memory for the replies of this transaction: split it"
 _UNKILLABLE: Final = (
     "UNKILLABLE Sorry the script already executed write commands against the dataset. You can either wait "
     "the script termination or kill the server in a hard way using the SHUTDOWN NOSAVE command."
@@ -108,6 +109,8 @@ class Scripts(Feature):
         The state must be current for it, and on a follower its time must be logged.
         """
         run, keyspace, index = self.on_draft(client, command, original), self.keyspace, client.db_index
+        if type(original) is Transaction:  # its replies need room, which a follower has not measured yet
+            self.server.admission.before_run()
         try:
             result = self.runner.run_on_loop(
                 run, keyspace.database(index), keyspace.now_ms, self.server.reads.budget
@@ -180,4 +183,4 @@ class Scripts(Feature):
 
 def _reply_to_read(result: Result) -> Reply:
     """Return the reply of a read-only run. Only the replies of a transaction can make it lack memory."""
-    return MACHINE_IS_FULL if result.value is Later.NEXT_ENTRY else result.reply(None)
+    return CommandError(_NO_ROOM) if result.value is Later.NEXT_ENTRY else result.reply(None)

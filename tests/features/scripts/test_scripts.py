@@ -15,6 +15,7 @@ from ironkv.commands.scripting import redis_call
 from ironkv.commands.scripting.effects import EFFECTS
 from ironkv.commands.table import TABLE
 from ironkv.errors import Fault
+from ironkv.features.memory import machine_memory
 from ironkv.raft.messages import Entry, EntryKind
 from ironkv.replication import entry_codec
 from ironkv.replication.state_machine import StateMachine
@@ -428,6 +429,20 @@ def test_follower_runs_a_long_readonly_script(cluster: Cluster, leader: VirtualN
     cluster.advance(200)
     assert client.take() == [b"1"]
     assert client.ask("GET a") == [b"2"]
+
+
+@pytest.mark.parametrize(("free", "is_answered"), [(1 << 30, True), (1 << 20, False)])
+def test_follower_measures_its_memory_for_the_replies_of_a_transaction(
+    cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, free: int, is_answered: bool
+) -> None:
+    leader.client().ask("SETRANGE a 10000000 x")
+    cluster.advance(200)
+    monkeypatch.setattr(machine_memory, "available_bytes", lambda unused: free)
+    client = cluster.followers()[0].client()
+    client.ask("MULTI", "GET a")
+    assert run(client, "return 1", command="EVAL_RO") == b"QUEUED"
+    (reply,) = client.ask("EXEC")
+    assert reply[1] == 1 if is_answered else reply.startswith("-OOM this machine")
 
 
 # -- one run at a time
