@@ -99,11 +99,11 @@ def test_pages_are_returned_after_large_deletes() -> None:
 
 
 def fill(client: Client) -> None:
-    """Write until memory is full."""
+    """Write until memory is full. A refusal has the memory measured again, so a later write may still fit."""
     for low in range(0, 100_000, 250):
         replies = client.pipeline([["SET", f"key:{n}", f"{TEXT}{n}" * 12] for n in range(low, low + 250)])
-        if any(isinstance(reply, ErrorReply) for reply in replies):
-            assert "OOM" in str(replies[-1])
+        if errors := [reply for reply in replies if isinstance(reply, ErrorReply)]:
+            assert all("OOM" in str(error) for error in errors)
             return
     raise AssertionError("there is no limit")
 

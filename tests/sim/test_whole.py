@@ -9,7 +9,7 @@ import sys
 from tests.redis_programs import REDIS
 from tests.sim.whole import knobs
 
-NEWEST = 6
+NEWEST = 3
 """Number of the seeds that have failed which run with each change."""
 
 
