@@ -192,10 +192,14 @@ class Admission:
 
     def refusal_for_room(self, command: Command) -> NotAvailable | None:
         """Return the error for a command while the disk or the memory is full, or None."""
-        if self.no_room is None or not command.adds_data:
-            return None
-        self.memory.recheck()
-        return self.no_room if command.is_refused_for(self.no_room) else None
+        no_room = self.confirmed_no_room() if command.adds_data else None
+        return no_room if command.is_refused_for(no_room) else None
+
+    def confirmed_no_room(self) -> NotAvailable | None:
+        """Return `no_room` after checking that it still holds. There may be keys to evict again."""
+        if self.no_room is not None:
+            self.memory.recheck()
+        return self.no_room
 
     def complaint(self, command: Command, args: Args) -> CommandError | None:
         """Return the error in the arguments of a write, or None."""

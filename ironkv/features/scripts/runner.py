@@ -235,7 +235,7 @@ class Runner:
     def _context(self, run: Run, poll: Callable[[], None], calls: CallStats) -> Context:
         admission = self._admission
         context = Context(self._activity, calls, poll, perf_counter() + redis_call.POLL_S)
-        context.no_room, context.env, context.client = admission.no_room, self, run.client
+        context.no_room, context.env, context.client = admission.confirmed_no_room(), self, run.client
         context.meter = WriteMeter(
             admission.limits, admission.fits, run.shortage.promised if run.shortage else 0
         )

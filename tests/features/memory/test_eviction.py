@@ -254,6 +254,22 @@ def test_only_volatile_keys_are_evicted_then_writes_are_refused(
     assert client.ask("SET a 1") == [b"OK"], "there are volatile keys again"
 
 
+def test_script_is_not_refused_once_there_are_keys_to_evict_again(
+    cluster: Cluster, leader: VirtualNode, gauge: Gauge
+) -> None:
+    limit(cluster, "volatile-lru")
+    client = leader.client()
+    fill(client, 2 * KEYS)
+    cluster.advance(1_000)
+    assert client.ask("SET a 1") == [OOM]
+    client.ask(*[f"EXPIRE k{n} 1000" for n in range(200)])
+    leader.server.admission.no_room = None  # so that only the measurement for the run finds the memory full
+    leader.server.admission.forget()
+    client.raw(encode([b"EVAL", b"return redis.call('set', 'a', 1)", b"0"]))
+    cluster.settle()
+    assert client.take() == [b"OK"]
+
+
 def test_volatile_key_stays_if_a_script_makes_it_permanent_meanwhile(
     cluster: Cluster, leader: VirtualNode, gauge: Gauge
 ) -> None:
