@@ -224,6 +224,9 @@ class Grammar:
                 del words[place : place + 1]
             case 3:
                 words[0] = chance.choice((words[0].lower(), words[0].title(), b"NO" + words[0]))
+        for at in range(first + 1, len(words)):  # a stray EX must not turn a small number into a short time
+            if words[at - 1] == b"EX" and words[at].isdigit() and 0 < int(words[at]) < LONG_S:
+                words[at] = self._word("s")
         return Odd(words)
 
     def _fill(self, template: Template, *, odd: bool) -> Args:
