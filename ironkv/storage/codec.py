@@ -30,7 +30,7 @@ HARD_WITH_WAL: Final = 4
 Older versions cannot read that file. They refuse this format, so that they do not lose these records.
 """
 HARD_WITH_UNSTAMPED_WAL: Final = 3
-"""The same for a write-ahead log of the format before (`wal_format.read_unstamped`). It is only read.
+"""Format of a journal whose write-ahead log has no stamps (`wal_format.read_unstamped`). It is only read.
 
 A node of commit 63d25b5 that was killed leaves this format, and its directory must still start.
 """

@@ -150,7 +150,7 @@ _OLD_BYTES_MIN: Final = 1 << 20
 
 
 def read_unstamped(data: bytes, identity: int, checkpoint: int) -> Contents:
-    """Return what a file of the format before holds beyond a checkpoint.
+    """Return what a file of the previous format holds beyond a checkpoint.
 
     It has no header and no stamps. Its records are "KWAL" | crc u32 | id u64 | number u64 | length u32 |
     payload, and begin on pages.
