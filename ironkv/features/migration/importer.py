@@ -188,8 +188,8 @@ class RedisImporter(Feature, ReplyReceiver):
     def _log(self, session: Session, token: bytes, received: Received, arrived_s: float) -> bool:
         """Log a part. Return False if it must wait, or if the session has ended."""
         admission = self.server.admission
-        if admission.no_room is not None:
-            self._end(session, str(admission.no_room))
+        if (no_room := admission.confirmed_no_room()) is not None:
+            self._end(session, str(no_room))
             return False
         values = received.values
         if received.has_code:
