@@ -14,7 +14,7 @@ metadata:
   labels:
     app.kubernetes.io/name: ironkv
     app.kubernetes.io/instance: ironkv
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
   # Helm keeps the backups when it deletes the release.
 spec:
   accessModes: [ReadWriteOnce]
@@ -28,7 +28,7 @@ metadata:
   labels:
     app.kubernetes.io/name: ironkv
     app.kubernetes.io/instance: ironkv
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
 spec:
   schedule: "17 3 * * *"
   concurrencyPolicy: Forbid
@@ -52,7 +52,7 @@ spec:
             seccompProfile: {type: RuntimeDefault}
           containers:
             - name: backup
-              image: registry.example/ironkv:0.2.0
+              image: registry.example/ironkv:0.3.0
               imagePullPolicy: IfNotPresent
               env:
                 - name: IRONKV_PASSWORD
@@ -88,7 +88,7 @@ metadata:
   labels:
     app.kubernetes.io/name: ironkv
     app.kubernetes.io/instance: ironkv
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
 data:
   ironkv-0.toml: |
     # Settings of pod ironkv-0, which gets its name from IRONKV_NODE_ID.
@@ -222,7 +222,7 @@ metadata:
   labels:
     app.kubernetes.io/name: ironkv
     app.kubernetes.io/instance: ironkv
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
 spec:
   podSelector:
     matchLabels:
@@ -247,7 +247,7 @@ metadata:
   labels:
     app.kubernetes.io/name: ironkv
     app.kubernetes.io/instance: ironkv
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
 spec:
   maxUnavailable: 1
   selector:
@@ -263,7 +263,7 @@ metadata:
   labels:
     app.kubernetes.io/name: ironkv
     app.kubernetes.io/instance: ironkv
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
 spec:
   type: ClusterIP
   selector:
@@ -281,7 +281,7 @@ metadata:
   labels:
     app.kubernetes.io/name: ironkv
     app.kubernetes.io/instance: ironkv
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     ironkv/scrape: "true"
 spec:
   clusterIP: None
@@ -302,7 +302,7 @@ metadata:
   labels:
     app.kubernetes.io/name: ironkv
     app.kubernetes.io/instance: ironkv
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
 spec:
   serviceName: ironkv-nodes
   replicas: 3
@@ -320,7 +320,7 @@ spec:
       labels:
         app.kubernetes.io/name: ironkv
         app.kubernetes.io/instance: ironkv
-        app.kubernetes.io/version: "0.2.0"
+        app.kubernetes.io/version: "0.3.0"
       annotations:
         # Without the list of nodes: new nodes need no restart of the others.
         checksum/config: 6a66cba8de0c975b48bd71200dc6759b18e2e9600ba02c9e027b37575285028d
@@ -346,7 +346,7 @@ spec:
                   app.kubernetes.io/instance: ironkv
       containers:
         - name: ironkv
-          image: registry.example/ironkv:0.2.0
+          image: registry.example/ironkv:0.3.0
           imagePullPolicy: IfNotPresent
           args: ["--config", "/etc/ironkv/nodes/$(IRONKV_NODE_ID).toml"]
           env:

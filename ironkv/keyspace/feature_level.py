@@ -14,7 +14,9 @@ LOWEST: Final = 1
 """Level of a state that does not contain one."""
 AS_REDIS_8: Final = 2
 """Level from which writes accept the arguments of Redis 8, and have its effects. Level 1 followed Redis 7."""
-LEVEL = 2
+SESSIONS: Final = 3
+"""Level from which the state has sessions, so that a request can be sent again (`keyspace.sessions`)."""
+LEVEL = 3
 """The highest level that this version supports. CONTRIBUTING.md says when to raise it."""
 
 
