@@ -25,7 +25,7 @@ from typing import Any, BinaryIO, Final
 from ironkv.errors import Fault
 from ironkv.raft.configuration import ALONE, Configuration, addresses_of
 from ironkv.storage.disk_space import NETWORK, filesystem
-from ironkv.storage.flush import flush, sync_directory
+from ironkv.storage.flush import flush, sync_directory, sync_own_name
 
 log = logging.getLogger(__name__)
 
@@ -170,7 +170,7 @@ def write_identity(path: Path, node: str, cluster: str, first: Configuration, in
         whole["addresses"] = {name: list(where) for name, where in first.addresses}
     with replacing(path / "identity") as out:
         out.write(json.dumps(whole).encode() + b"\n")
-    sync_directory(path.absolute().parent)
+    sync_own_name(path)
 
 
 def first_of(identity: Mapping[str, Any]) -> Configuration:

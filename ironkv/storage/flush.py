@@ -38,6 +38,16 @@ def sync_directory(path: Path) -> None:
         os.close(handle)
 
 
+def sync_own_name(directory: Path) -> None:
+    """Make the name of a directory durable, which this process may have created. Raises OSError.
+
+    It has created nothing in a parent that it cannot change, such as that of a mount point in a container.
+    """
+    parent = directory.absolute().parent
+    if os.access(parent, os.W_OK, effective_ids=True):
+        sync_directory(parent)
+
+
 def flush_drive(path: Path) -> None:
     """Complete a write with O_DSYNC to the file `path`. Only macOS has work left. Raises OSError."""
     if FULL_FSYNC is not None:

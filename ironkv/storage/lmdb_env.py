@@ -16,7 +16,7 @@ from pathlib import Path
 
 import lmdb
 
-from ironkv.storage.flush import sync_directory
+from ironkv.storage.flush import sync_directory, sync_own_name
 
 
 def open_env(path: Path, map_size: int, tables: tuple[bytes, ...], *, readonly: bool) -> lmdb.Environment:
@@ -47,4 +47,4 @@ def _make(path: Path, map_size: int, tables: tuple[bytes, ...]) -> None:
     (path / "lock.mdb").unlink(missing_ok=True)  # left over from a deleted data file
     os.rename(temporary, path)
     sync_directory(path.parent)
-    sync_directory(path.parent.parent)
+    sync_own_name(path.parent)

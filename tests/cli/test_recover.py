@@ -81,7 +81,7 @@ def test_possibly_committed_entries_are_kept(tmp_path: Path, capsys: pytest.Capt
     assert main(["recover", *words, "--yes"]) == 0
     capsys.readouterr()
     assert main(["recover", *words, "--yes"]) == 1, "what is there is not touched"
-    assert "already exists" in capsys.readouterr().err
+    assert "is not empty" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(("typed", "status"), [("c2\n", 0), ("yes\n", 1), ("", 1)])

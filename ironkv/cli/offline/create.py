@@ -3,6 +3,8 @@
 The snapshot and the journal are written first, then read again and compared. The identity file comes last.
 Nodes and tools reject a directory without one. So an unfinished directory, left by a crash or a full disk, is
 never taken for an empty node.
+
+Nothing is written outside the directories, because each may be a mount point with a read-only parent.
 """
 
 from __future__ import annotations
@@ -11,10 +13,9 @@ import contextlib
 import os
 import secrets
 import shutil
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import Final
 
 import lmdb
@@ -37,12 +38,16 @@ BATCH: Final = 32
 """Snapshot chunks in one transaction."""
 PARTS: Final = ("identity", "journal.mark", "journal", "snapshots")
 """Files and folders with a node's data."""
+SCRATCH: Final = "create.new"
+"""Folder for temporary files in the first directory. The next run removes one that a crash has left."""
+NOT_DATA: Final = ("lost+found", SCRATCH)
+"""Names that an empty directory may contain. A new ext4 volume has the first."""
 
 
 def must_be_empty(nodes: dict[str, Path]) -> None:
     """Raise FileExistsError if a directory is not empty."""
     for path in nodes.values():
-        if path.exists() and any(path.iterdir()):
+        if path.exists() and any(each.name not in NOT_DATA for each in path.iterdir()):
             unfinished = "" if (path / "identity").exists() else " (unfinished? remove it)"
             raise FileExistsError(f"{path} is not empty{unfinished}")
 
@@ -52,11 +57,26 @@ def founders(nodes: dict[str, Path]) -> Configuration:
     return Configuration(frozenset(nodes)) if len(nodes) > 1 else ALONE
 
 
-def parent_of(nodes: dict[str, Path]) -> Path:
-    """Return the directory for temporary files: the parent of the first data directory, made if missing."""
-    parent = next(iter(nodes.values())).absolute().parent
-    parent.mkdir(parents=True, exist_ok=True)
-    return parent
+@contextlib.contextmanager
+def scratch_in(nodes: dict[str, Path]) -> Iterator[Path]:
+    """Provide an empty folder for temporary files in the first data directory. Raises OSError."""
+    home = next(iter(nodes.values()))
+    existed, scratch = home.exists(), home / SCRATCH
+    scratch.mkdir(parents=True, exist_ok=True)
+    try:
+        held = locked(scratch, make=False)
+    except BlockingIOError:
+        raise FileExistsError(f"{home} is being written by another process") from None
+    try:
+        shutil.rmtree(scratch / "files", ignore_errors=True)
+        (scratch / "files").mkdir()
+        yield scratch / "files"
+    finally:
+        shutil.rmtree(scratch, ignore_errors=True)
+        release(held)
+        if not existed:
+            with contextlib.suppress(OSError):
+                home.rmdir()  # succeeds only after a failure, which leaves it empty
 
 
 def build(
@@ -78,8 +98,8 @@ def build(
     for path in shared:
         if taken := [part for part in PARTS if os.path.lexists(path / part)]:
             raise FileExistsError(f"{path} already holds data of a node: {', '.join(taken)}")
-    with TemporaryDirectory(prefix="ironkv-", dir=shared[0] if shared else parent_of(nodes)) as scratch:
-        source = Path(scratch) / "snapshots"
+    with scratch_in(nodes) as scratch:
+        source = scratch / "snapshots"
         manifest = write_snapshot(source, machine, term, report)
         lay_out(nodes, cluster, members, source, manifest, report)
     return manifest

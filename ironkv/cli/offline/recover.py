@@ -7,7 +7,7 @@ from pathlib import Path
 
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, WrongUsage
-from ironkv.cli.offline.create import build
+from ironkv.cli.offline.create import build, must_be_empty
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.output import as_json, line
 from ironkv.raft.configuration import Configuration
@@ -56,8 +56,7 @@ def run(options: argparse.Namespace) -> int:
     if options.json and not (options.yes or options.dry_run):
         raise WrongUsage("--json cannot ask for confirmation: add --yes or --dry-run")
     into: Path = options.into
-    if into.exists():
-        raise FileExistsError(f"{into} already exists")
+    must_be_empty({"": into})
     node = OfflineNode(options.directory, accept_loss=options.accept_loss)
     with node:
         name, old = str(node.identity["node"]), node.identity.get("cluster")

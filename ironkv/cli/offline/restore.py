@@ -8,13 +8,12 @@ from collections.abc import Mapping
 from dataclasses import replace
 from datetime import datetime
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import Final
 
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.offline.backup_file import Reader, opened
-from ironkv.cli.offline.create import founders, lay_out, must_be_empty, parent_of, write_snapshot
+from ironkv.cli.offline.create import founders, lay_out, must_be_empty, scratch_in, write_snapshot
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.output import Report, as_json, counted, line
 from ironkv.raft.messages import Entry, EntryKind
@@ -75,13 +74,11 @@ def run(options: argparse.Namespace) -> int:
                 f"the backup is of a cluster named {options.cluster!r} too, and its nodes could join: choose "
                 "another name (or --same-name if the old cluster is gone)"
             )
-        with TemporaryDirectory(prefix="ironkv-restore-", dir=parent_of(nodes)) as scratch:
-            source = Path(scratch) / "snapshots"
+        with scratch_in(nodes) as scratch:
+            source = scratch / "snapshots"
             manifest = _unpack(reader, source, report)
             if options.journal:
-                manifest, source = _replay_journal(
-                    source, manifest, header.cluster, options, Path(scratch), report
-                )
+                manifest, source = _replay_journal(source, manifest, header.cluster, options, scratch, report)
             lay_out(nodes, options.cluster, founders(nodes), source, manifest, report)
     if options.json:
         directories = {name: str(path) for name, path in nodes.items()}
