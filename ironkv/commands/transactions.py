@@ -28,6 +28,11 @@ class Unlogged:
     needs_state = False
     """Whether its reply depends on its position in the transaction."""
 
+    @property
+    def publication(self) -> Args | None:
+        """Its request if it is a PUBLISH or SPUBLISH, which a run may log after all."""
+        return None
+
     @abstractmethod
     def answer(self, db: Database, now_ms: int, context: Context | None = None) -> Reply:
         """Return its reply at this point of the transaction. A read may raise ExpiryNotLogged.

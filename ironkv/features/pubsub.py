@@ -5,7 +5,8 @@ of the loop turn (`Clients.flush`), so that a subscriber gets all messages of a 
 published here are sent to the other nodes at the same moment.
 
 Messages are not part of the replicated state. Subscribers on all nodes receive them at most once, and no node
-keeps them. So these commands are LOCAL, and work without a leader.
+keeps them. So these commands are LOCAL, and work without a leader. Only a request that may be sent again puts
+its messages into the log (`effects.MESSAGE`), so that they are published exactly once.
 https://redis.io/docs/latest/develop/interact/pubsub/
 """
 
@@ -106,6 +107,7 @@ class PubSub(Feature):
         self.audience_changed: Event[[]] = Event()
         """`heard` has changed."""
         self.group.events.published.subscribe(self.arrived)
+        self.keyspace.on_message = self._on_logged
         self.route(self._run_publish, lambda command: command.publishes)
 
     # -- subscribing
@@ -249,6 +251,11 @@ class PubSub(Feature):
                 self._deliver_to_shard(channel, message, None)
             else:
                 self.deliver(channel, message)
+
+    def _on_logged(self, is_shard: bool, channel: bytes, message: bytes) -> None:
+        """Deliver a message of the entry that is being applied. Every node does this for its own clients."""
+        if self.keyspace.applied_index > self.group.replayed:
+            self.arrived([(is_shard, channel, message)])
 
     def deliver(self, channel: bytes, message: bytes, publisher: Client | None = None) -> int:
         """Deliver to this node's subscribers of the channel, then to those of each matching pattern."""

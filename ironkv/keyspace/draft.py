@@ -204,7 +204,7 @@ class Draft(Keyspace):
         self.feature_level, self.outdated_members = below.feature_level, below.outdated_members
         self.users = below.users.copy()
         self.applying = self.for_others = self.scripted = False
-        self.before_write = self.listener = self.on_users = self.before_replace = None
+        self.before_write = self.listener = self.on_message = self.on_users = self.before_replace = None
 
     def close(self) -> None:
         """Free the copies at once. The draft must not be used any more.

@@ -572,6 +572,7 @@ class Keyspace:
         "migration",
         "misses",
         "now_ms",
+        "on_message",
         "on_users",
         "outdated_members",
         "pending_free",
@@ -647,6 +648,8 @@ class Keyspace:
         """Returns whether `listener` needs the events of one of these keys of a database."""
         self.listener: Callable[[Database, bytes, bytes], None] | None = None
         """Called with (database, event, key) after a change."""
+        self.on_message: Callable[[bool, bytes, bytes], None] | None = None
+        """Called for a published message in the log: (whether to a shard channel, channel, message)."""
         self.on_users: Callable[[], None] | None = None
         """Called when users have changed."""
         self.before_replace: Callable[[Database, Database | None], None] | None = None

@@ -32,6 +32,8 @@ LIBRARIES: Final = b"LIBRARIES"
 FEATURE_LEVEL: Final = b"FEATURE-LEVEL"
 EVICT: Final = b"EVICT"
 EVICT_VOLATILE: Final = b"EVICT-VOLATILE"
+MESSAGE: Final = b"MESSAGE"
+"""Name of a published message. Only runs of sessions log one, so it needs `feature_level.SESSIONS`."""
 EVICTIONS: Final = (EVICT, EVICT_VOLATILE)
 
 
@@ -94,6 +96,8 @@ def as_redis_commands(items: list[Any]) -> Iterator[Any]:
             pass
         elif each[0] in EVICTIONS:
             yield [b"DEL", *each[1:]]
+        elif each[0] == MESSAGE:
+            yield [b"SPUBLISH" if each[1] else b"PUBLISH", *each[2:]]
         elif each[0] in REDIS_FORMS:
             yield from as_redis_commands(REDIS_FORMS[each[0]](each))
         elif each[0] == b"SPOP":
@@ -150,6 +154,13 @@ def _evict_volatile(db: Database, item: list[Any], now_ms: int) -> Reply:
     return _evict(db, [EVICT, *(key for key in item[1:] if db.deadline(key) is not None)], now_ms)
 
 
+def _deliver(db: Database, item: list[Any], now_ms: int) -> Reply:
+    """Apply [MESSAGE, whether to a shard channel, channel, message]. The state does not change."""
+    if db.keyspace.on_message is not None:
+        db.keyspace.on_message(bool(item[1]), item[2], item[3])
+    return OK
+
+
 REDIS_FORMS: Final[dict[bytes, Callable[[list[Any]], list[Any]]]] = {}
 """Functions that return the effects within an effect of another module, by its name."""
 HANDLERS: Final[dict[bytes, Handler]] = {
@@ -158,4 +169,5 @@ HANDLERS: Final[dict[bytes, Handler]] = {
     FEATURE_LEVEL: _raise_feature_level,
     EVICT: _evict,
     EVICT_VOLATILE: _evict_volatile,
+    MESSAGE: _deliver,
 }

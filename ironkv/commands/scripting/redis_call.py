@@ -22,7 +22,7 @@ from ironkv.commands.costs.meter import TooCostly, WriteMeter, check_read
 from ironkv.commands.costs.model import Cost, Sizes, cost_of_state
 from ironkv.commands.reply_future import WouldBlock
 from ironkv.commands.scripting.call_stats import CallStats
-from ironkv.commands.scripting.effects import EFFECTS
+from ironkv.commands.scripting.effects import EFFECTS, MESSAGE
 from ironkv.commands.table import READ, TABLE, WRITE, Args, Command, command_named, find
 from ironkv.errors import CommandError, NotAvailable
 from ironkv.keyspace.keyspace import Database
@@ -154,8 +154,11 @@ class Context(Struct):
     """Estimated bytes of these in the log, and of `messages`."""
     database: int = -1
     """Index of the database of the last effect."""
+    logs_messages: bool = False
+    """Whether published messages are effects, which every node delivers when it applies them."""
+    has_logged_message: bool = False
     messages: list[tuple[bool, bytes, bytes]] = field(default_factory=list)
-    """Messages that the script published: (whether to a shard channel, channel, message)."""
+    """Messages to publish after the commit instead: (whether to a shard channel, channel, message)."""
     errors: list[CommandError] = field(default_factory=list)
     """Errors of failed commands for INFO errorstats, at most `ERRORS_MAX`."""
 
@@ -165,6 +168,18 @@ class Context(Struct):
             self.database = database
             self.effects.append(database)
         self.effects.append(command)
+
+    def publish(self, database: int, args: Args) -> int:
+        """Record the message of a PUBLISH or SPUBLISH, and return the number of its receivers."""
+        sharded = args[0].upper() == b"SPUBLISH"
+        if self.logs_messages:
+            self.has_logged_message = True
+            self.changed(database, [MESSAGE, int(sharded), args[1], args[2]])
+        else:
+            self.size += len(args[1]) + len(args[2]) + COMMAND_BYTES
+            self.check_size()
+            self.messages.append((sharded, args[1], args[2]))
+        return 0 if self.env is None else self.env.subscribers(sharded, args[1])
 
     def check_size(self) -> None:
         """Raise Abandoned if the effects are too large.
@@ -474,12 +489,7 @@ def _time(calls: ScriptCalls, args: Args) -> Reply:
 
 
 def _publish(calls: ScriptCalls, args: Args) -> Reply:
-    """Return the number of subscribers on this node. The message is sent with the script's reply."""
-    run, sharded = calls._context, args[0].upper() == b"SPUBLISH"
-    run.size += len(args[1]) + len(args[2]) + COMMAND_BYTES
-    run.check_size()
-    run.messages.append((sharded, args[1], args[2]))
-    return 0 if run.env is None else run.env.subscribers(sharded, args[1])
+    return calls._context.publish(calls.db.index, args)
 
 
 def _wait(calls: ScriptCalls, args: Args) -> Reply:

@@ -61,7 +61,9 @@ class Run(NeedsState):
         self._runner = runner
         self.client = client
         self.command = command
-        self.is_script = command.runs_lua or command.runs_on_leader or type(original) is Transaction
+        self.is_script = (
+            command.runs_lua or command.runs_on_leader or command.publishes or type(original) is Transaction
+        )
         """Whether its effects are logged. Otherwise the run only tries it, and it is logged as it is."""
         self.takes_long = False
         """Whether it has taken too long on the event loop before, and so must run in a thread."""
@@ -172,6 +174,8 @@ class Runner:
             return Later.NEXT_ENTRY
         if result.encoded and result.context.meter is not None:
             self._admission.after_run(result.context.meter.memory)
+        if result.context.has_logged_message:  # subscribers on the followers wait for the commit
+            self._group.driver.core.announce_next_commit()
         return result if result.is_void or result.run.is_script else result.run.original
 
     def run_in_thread(self, run: Run, draft: Draft, database: int, done: Callable[[Result], None]) -> None:
@@ -334,6 +338,8 @@ def _run_command(context: Context, command: Command, db: Database, args: Args, n
     try:
         if command.runs_lua or command.runs_on_leader:
             return command.handler(db, args, now_ms, context)
+        if command.publishes:
+            return context.publish(db.index, args)
         return carry_out_write(context, command, db, args, now_ms)
     except CommandError as error:  # any other exception voids the run
         return error.with_traceback(None)
@@ -349,6 +355,10 @@ def _run_part(context: Context, db: Database, part: Args | Unlogged, now_ms: int
         reply = _run_command(context, find(part), db, part, now_ms)
     elif part.needs_state:
         reply = part.answer(db, now_ms, context)
+    elif context.logs_messages and (args := part.publication) is not None:
+        context.calls.commands.append(find(args))
+        context.calls.seconds.append(0.0)
+        reply = context.publish(db.index, args)
     else:
         return part
     assert context.meter is not None

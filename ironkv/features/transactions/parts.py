@@ -42,6 +42,10 @@ class LocalCommand(Unlogged):
         if command.name == "SSUBSCRIBE":  # Redis allows SUBSCRIBE here, but not SSUBSCRIBE
             self._reply = (CommandError("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client"),)
 
+    @property
+    def publication(self) -> Args | None:
+        return self._args if self._command.publishes else None
+
     def answer(self, db: Database, now_ms: int, context: Context | None = None) -> Reply:
         if self._reply is None:
             self._client.in_exec = True

@@ -1,0 +1,83 @@
+"""Messages in the log: every node delivers them to its own subscribers when it applies their entry."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from ironkv.client.connection import encode
+from ironkv.commands.scripting.effects import MESSAGE, as_redis_commands
+from ironkv.commands.scripting.redis_call import Context
+from ironkv.commands.table import find
+from ironkv.features.scripts.runner import Runner
+from tests.node.virtual import Client, Cluster, Maker
+
+SCRIPT = ["EVAL", "return redis.call('publish', 'c', 'm')", "0"]
+HEARD = [b"message", b"c", b"m"]
+
+
+@pytest.fixture
+def cluster(make_cluster: Maker, monkeypatch: pytest.MonkeyPatch) -> Cluster:
+    """Return a cluster in which every run logs its messages."""
+    plain = Runner._context
+
+    def logging(*args: Any) -> Context:
+        context = plain(*args)
+        context.logs_messages = True
+        return context
+
+    monkeypatch.setattr(Runner, "_context", logging)
+    cluster = make_cluster().boot()
+    cluster.elect("node1")
+    return cluster
+
+
+def subscribers(cluster: Cluster, request: str = "SUBSCRIBE c") -> list[Client]:
+    clients = [node.client() for node in cluster.nodes.values()]
+    for client in clients:
+        client.ask(request)
+    return clients
+
+
+def test_message_of_a_script_waits_for_the_commit_and_arrives_once(cluster: Cluster) -> None:
+    clients, publisher = subscribers(cluster), cluster.leader().client()
+    cluster.isolate("node1")
+    publisher.raw(encode(SCRIPT) * 2)  # the first is also applied to the draft of the second
+    cluster.settle()
+    assert [client.take() for client in clients] == [[], [], []]
+    cluster.heal()
+    cluster.settle()
+    assert [client.take() for client in clients] == [[HEARD, HEARD]] * 3
+
+
+def test_transaction_keeps_the_order_of_its_messages(cluster: Cluster) -> None:
+    clients, publisher = subscribers(cluster), cluster.leader().client()
+    publisher.raw(b"".join(map(encode, [["MULTI"], ["publish", "c", "first"], SCRIPT, ["EXEC"]])))
+    cluster.settle()
+    assert [client.take() for client in clients] == [[[b"message", b"c", b"first"], HEARD]] * 3
+
+
+def test_bare_request_on_a_draft(cluster: Cluster) -> None:
+    clients, leader = subscribers(cluster, "SSUBSCRIBE c"), cluster.leader()
+    publisher, args = leader.client(), [b"SPUBLISH", b"c", b"m"]
+    run = leader.features.scripts.on_draft(publisher.connection, find(args), args)
+    leader.group.submit_item(publisher.connection, run)
+    cluster.settle()
+    assert [client.take() for client in clients] == [[[b"smessage", b"c", b"m"]]] * 3
+    assert publisher.take()[0] >= 1
+
+
+def test_restarted_node_does_not_deliver_again(cluster: Cluster) -> None:
+    cluster.leader().client().raw(encode(SCRIPT))
+    cluster.settle().crash("node2")
+    cluster.isolate("node2")
+    late = cluster.boot("node2").nodes["node2"].client().send("SUBSCRIBE c")
+    cluster.heal()
+    cluster.advance(1000)
+    assert late.take() == [[b"subscribe", b"c", 1]]
+
+
+def test_offline_tools_show_the_request() -> None:
+    effects = [0, [MESSAGE, 0, b"c", b"m"], [MESSAGE, 1, b"c", b"m"]]
+    assert [*as_redis_commands(effects)] == [0, [b"PUBLISH", b"c", b"m"], [b"SPUBLISH", b"c", b"m"]]
