@@ -127,7 +127,7 @@ class Deferred(Item):
 
 
 class KnownReply(Deferred):
-    """Reply that is known already, and only waits for its turn."""
+    """Reply that is known already, and only waits for its turn. Its `request` is empty: no log shows it."""
 
     __slots__ = ("_reply",)
 

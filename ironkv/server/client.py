@@ -339,8 +339,9 @@ class Client(Sender):
         elif count < replies.MANY or self.replies != "on" or not replies.append_repeated(self.out, settled):
             for position, reply in enumerate(settled):
                 if size := self.answer(reply):
-                    if size >= clients.command_stats.large_reply:
-                        args = clients.group.proposals.in_flight.delivered_request(position)
+                    if size >= clients.command_stats.large_reply and (
+                        args := clients.group.proposals.in_flight.delivered_request(position)
+                    ):
                         clients.command_stats.note_large_reply(self, args, size)
                     clients.grew(size)  # these requests have already run, so only this limits their replies
         if self._own_pushes:

@@ -57,6 +57,14 @@ def test_large_replies_of_writes_are_recorded(make_cluster: Maker) -> None:
     assert all(3_000 <= entry[2] < 3_050 for entry in logged)
 
 
+@pytest.mark.parametrize("name", ["ECHO", "PING"])
+def test_large_reply_of_a_local_command_may_wait_behind_a_write(make_cluster: Maker, name: str) -> None:
+    client = make_cluster(1).boot().elect().client()
+    value = "x" * LARGE
+    assert client.ask("SET a 1", f"{name} {value}") == [b"OK", value.encode()]
+    assert client.ask("COMMANDLOG LEN large-reply") == [0]
+
+
 def test_type_slow_is_the_slow_log(make_cluster: Maker) -> None:
     client = make_cluster().boot().elect().client()
     client.ask("CONFIG SET slowlog-log-slower-than 0", "SET a 1", "CONFIG SET slowlog-log-slower-than -1")
