@@ -24,7 +24,7 @@ import hiredis
 from ironkv.client.connection import encode
 from ironkv.raft.messages import Entry
 from tests.commands.wire import ErrorReply
-from tests.serial.grammar import DATABASES, KEYS, Args, Soon
+from tests.serial.grammar import DATABASES, Args, Soon
 from tests.serial.matching import Logged, match
 from tests.serial.migration import Migration
 from tests.serial.operations import LIBRARY, SCRIPT, Kind, Operation, Outcome, Session, shown
@@ -222,7 +222,7 @@ class Replay:
             watcher = self._watchers[operation] = self._connect()
             watcher.ask(operation.args, database=session.database)
         elif operation.kind is Kind.WRITE:
-            keys = [word for word in operation.args[1:] if word in KEYS or word.startswith(b"~")]
+            keys = dict.fromkeys(operation.args[1:])  # an odd command may use any word as a key
             redis.send([[b"FLUSHDB"]], SCRATCH, session.proto)
             copies = ([b"COPY", key, key, b"DB", b"%d" % SCRATCH] for key in keys)
             redis.send(copies, session.database, session.proto)

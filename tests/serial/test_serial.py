@@ -47,6 +47,12 @@ def test_the_log_decides_about_an_unknown_write(redis: Path) -> None:
     judge(redis, [], ("SET s1 a", UNKNOWN), ("GET s1", None))
 
 
+def test_a_write_without_an_entry_may_depend_on_a_key_that_an_odd_command_has_made(redis: Path) -> None:
+    judge(redis, ["SET x a"], ("SET x a", b"OK"), ("SET x b NX", None))
+    with pytest.raises(Violation, match="would not have answered"):
+        judge(redis, ["SET x a"], ("SET x a", b"OK"), ("SET x b XX", None))
+
+
 @pytest.mark.parametrize(
     ("complaint", "log", "history"),
     [

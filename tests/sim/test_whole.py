@@ -5,9 +5,15 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+from collections.abc import Iterator
+
+import pytest
 
 from tests.redis_programs import REDIS
-from tests.sim.whole import knobs
+from tests.sim.whole import knobs, scenes, seeds, troubles
+from tests.sim.whole.bystanders import AS_GUEST
+from tests.sim.whole.callers import Caller, Request
+from tests.sim.whole.cluster import Cluster, place
 
 NEWEST = 3
 """Number of the seeds that have failed which run with each change."""
@@ -42,3 +48,47 @@ def test_a_seed_always_gives_the_same_run() -> None:
     seed = "1012"  # it has scenes with tight limits, forwarding and eviction
     mark = simulate("--replay", seed, hash_seed="1").split()[-1]
     assert f"mark {mark}" in simulate("--first", seed, "--seeds", "1", hash_seed="2")
+
+
+@pytest.fixture
+def calm() -> Iterator[Cluster]:
+    """Yield a simulated cluster with a leader, and without clients or troubles."""
+    with place() as path:
+        cluster = Cluster(min(seeds.PLAIN), path)
+        cluster.weather = troubles.CALM
+        with cluster._applied():
+            for name in cluster.founders:
+                cluster.computers[name].start()
+            cluster.world.run_until(1500)
+            yield cluster
+
+
+def test_a_paused_node_accepts_a_connection_before_it_reads_from_it(calm: Cluster) -> None:
+    (leader,), caller, request = calm.leaders(), Caller(calm, "a caller"), Request([[b"PING"]], None)
+    assert leader.process is not None
+    reads = leader.process.late_reads = []
+    leader.pause()
+    leader.do(lambda: [read() for read in reads])  # as the end of a script's thread does
+    caller.connect(leader)
+    caller.send([request])
+    leader.resume()
+    calm.world.run_until(1600)
+    assert request.replies == [b"PONG"]
+
+
+@pytest.mark.parametrize(
+    "scene",
+    [
+        f"C: {AS_GUEST} | C: FLUSHALL",
+        f"C: ACL SETUSER guest on >secret +@all -flushall | | | | C: {AS_GUEST} | D: CLIENT KILL USER guest "
+        "| | C: FLUSHALL",
+    ],
+    ids=["AUTH fails", "the connection ends"],
+)
+def test_a_scene_sends_the_steps_of_the_guest_as_no_other_user(calm: Cluster, scene: str) -> None:
+    stage = scenes.Stage(calm, 0)
+    stage._steps, stage._pause_ms = scene.split("|"), 40
+    stage._begin = lambda: None  # type: ignore[method-assign]
+    stage.go_on()
+    calm.world.run_until(2500)
+    assert not any(b"FLUSHALL" in entry.data for entry in calm.checks.entries)

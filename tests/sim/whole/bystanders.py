@@ -23,7 +23,11 @@ if TYPE_CHECKING:
 BYSTANDERS: Final = 3
 _CALL: Final = 'EVAL "return redis.call(unpack(ARGV))" 0'
 _USER: Final = "ACL SETUSER guest reset on >secret ~own:* %R~s* &news +@all -flushall -flushdb -swapdb"
-_GUEST: Final = f"{_USER} | AUTH guest secret"
+AS_GUEST: Final = "ECHO auth; AUTH guest secret"
+"""The ECHO tells the reply to AUTH from a late one to the step before."""
+_GUEST: Final = f"{_USER} | {AS_GUEST}"
+_CONFINING: Final = {AS_GUEST: b"auth\r\n+OK\r\n", "SELECT 5": b"+OK\r\n"}
+"""Steps that keep the following ones from the keys of the other clients, with the replies that confirm it."""
 
 SETTINGS: Final = (
     "busy-reply-threshold 3", "notify-keyspace-events KEA", "notify-keyspace-events Kgxmn",
@@ -133,10 +137,23 @@ class Actor(Caller):
         self.last_number = "0"
         """Reply to the last CLIENT ID."""
         self._asks_id = False
+        self._must_hear = b""
+        self._is_confined = False
+
+    @property
+    def has_escaped(self) -> bool:
+        """Whether it lacks the user or the database of its episode, and could write other clients' keys."""
+        return self._is_confined and (self.computer is None or not self._heard.endswith(self._must_hear))
+
+    def hang_up(self) -> None:
+        super().hang_up()
+        self._is_confined = False
 
     def play(self, step: str) -> None:
         """Send the pipeline of a step, without waiting for the replies to the last one."""
         self._heard, self._asks_id = b"", "CLIENT ID" in step
+        self._must_hear = _CONFINING.get(step.strip(), b"")
+        self._is_confined |= bool(self._must_hear)
         if self.computer is not None:
             self.cluster.tell(f"{self.name} → {self.computer.name} {step}")
             if (data := b"".join(map(self._do, _requests(step)))) and self._transport is not None:
@@ -204,21 +221,16 @@ class Bystander(Actor):
         self._episodes = WITHOUT_KEYS + (() if clients.workload.migrates else WITH_KEYS)
         self._pause_ms = chance.choice((25, 60, 150))
         self._steps: list[str] = []
-        self._must_hear: bytes | None = None
 
     def go_on(self) -> None:
         """Send the next pipeline of an episode, without waiting for the replies to the last one."""
         cluster, chance = self.cluster, self._chance
-        if self._must_hear is not None and self._heard != self._must_hear:
-            self._steps = []  # it would write among the keys of the other clients
-        if not self._steps or self.computer is None:
+        if not self._steps or self.computer is None or self.has_escaped:
             self.hang_up()
             if cluster.world.now > cluster.calm_from + 1500:
                 return
             self.connect(chance.choice([*cluster.leaders(), chance.choice([*cluster.computers.values()])]))
             episode = chance.choice(self._episodes)
             self._steps = ["SELECT 5"] * (episode in WITH_KEYS) + episode.split("|")
-        step = self._steps.pop(0)
-        self._must_hear = b"+OK\r\n" if step.strip() in ("AUTH guest secret", "SELECT 5") else None
-        self.play(step)
+        self.play(self._steps.pop(0))
         cluster.world.after(chance.expovariate(1 / self._pause_ms), self.go_on)

@@ -29,12 +29,17 @@ class Wire(Transport):
         self._caller, self._computer = caller, computer
         self._requests: deque[bytes] = deque()
         """Chunks that the node has not read yet. An empty one is the end of the stream."""
-        self._is_lost = False
+        self._is_accepted = self._is_lost = False
+
+    def accept(self) -> None:
+        """Tell the node of the connection. It reads nothing from it before."""
+        self._is_accepted = True
+        self.protocol.connection_made(self)
 
     def send(self, data: bytes) -> None:
         self._requests.append(data)
         process = self._computer.process
-        if process is not None and process.late_reads is not None:
+        if self._is_accepted and process is not None and process.late_reads is not None:
             process.late_reads.append(self._read)
         else:
             self._computer.do(self._read)
@@ -127,7 +132,7 @@ class Caller:
         connection = Connection(computer.process.server)
         transport = self._transport
         transport.protocol, transport.peer = connection, (self.host, 5555)
-        computer.do(lambda: connection.connection_made(transport))  # type: ignore[arg-type]
+        computer.do(transport.accept)
 
     def send(self, requests: list[Request]) -> None:
         computer, transport, world = self.computer, self._transport, self.cluster.world

@@ -220,6 +220,8 @@ class Stage:
     def go_on(self) -> None:
         """Play the steps up to the next pause, without waiting for replies."""
         cluster, chance = self._cluster, self._chance
+        if any(actor.has_escaped for actor in self._actors.values()):
+            self._steps = []
         if not self._steps:
             for actor in self._actors.values():
                 actor.hang_up()
