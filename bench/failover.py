@@ -15,7 +15,7 @@ from typing import NamedTuple
 from ironkv.client.connection import Client, ErrorReply
 from ironkv.testing import Cluster, Node, NodeSet, wait_for
 
-_HINT = re.compile(r" at \S+:(\d+)$")
+_HINT = re.compile(r" at \S+:(\d+)(?: |$)")
 
 
 class Acknowledged(NamedTuple):
@@ -90,7 +90,8 @@ class Tries(NamedTuple):
 def measure(parent: Path, tries: Tries, log: Callable[[str], None]) -> Pauses:
     """Measure all kinds of failover on one cluster. All nodes have caught up before the next try."""
     pauses = Pauses()
-    with Cluster(3, parent=parent) as cluster:
+    # With `reject`, the node that acknowledges a write is the leader.
+    with Cluster(3, parent=parent, settings={"server": {"on_follower_write": "reject"}}) as cluster:
         for what, end, found, count in (
             ("leader killed:      next write after", _kill, pauses.killed, tries.kills),
             ("leader stopped:     writes paused   ", _ask_to_go, pauses.asked_to_go, tries.stops),

@@ -23,7 +23,7 @@ from ironkv.local.nodes import Node
 
 # Errors that guarantee that nothing was done, so the same write may be sent again.
 NOTHING_DONE = frozenset({"NOTLEADER", "CLUSTERDOWN", "TRYAGAIN", "LOADING"})
-_HINT = re.compile(r" at (\S+):(\d+)$")
+_HINT = re.compile(r" at (\S+):(\d+)(?: |$)")
 _CHUNK = 500
 
 

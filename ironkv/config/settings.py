@@ -95,7 +95,7 @@ class ServerSection(Struct):
     unixsocketperm: Annotated[
         str, Meta(pattern=r"^0*[0-7]{1,3}$", description='an octal mode in a string, such as "770"')
     ] = "0"
-    on_follower_write: Literal["reject", "readonly", "redirect", "forward"] = "reject"
+    on_follower_write: Literal["reject", "readonly", "redirect", "forward"] = "forward"
     on_unknown_outcome: Literal["error", "close"] = "error"
     requirepass: str = ""
     protected_mode: bool = True
@@ -168,6 +168,7 @@ class RaftSection(Struct):
     heartbeat_ms: Annotated[int, Meta(ge=5, le=10_000)] = 50
     election_timeout_ms: Annotated[int, Meta(ge=20, le=60_000)] = 300
     reads: Literal["auto", "lease", "read_index", "stale"] = "auto"
+    priority: Annotated[int, Meta(ge=0, le=1_000)] = 0
 
 
 class LimitsSection(Struct):
@@ -256,6 +257,7 @@ LIVE: Final = frozenset(
     {
         "server.requirepass",
         "server.protected_mode",
+        "raft.priority",
         "limits.acllog_max_len",
         "limits.tracking_table_max_keys",
         "limits.rate_limit_address_commands",

@@ -49,6 +49,7 @@ class Settings:
     """Ids of the cluster's initial members; empty for a standalone node."""
     has_secret: bool = False
     """True if the file sets the cluster's secret or its file."""
+    priority: int = 0
 
     @classmethod
     def read(cls, path: Path) -> Settings:
@@ -74,6 +75,7 @@ class Settings:
             tls=tls if tls.get("port") == port else None,
             members=tuple(member.get("id", "") for member in members),
             has_secret=bool(cluster.get("secret") or cluster.get("secret_file")),
+            priority=document.get("raft", {}).get("priority", 0),
         )
 
 

@@ -48,6 +48,7 @@ from ironkv.features.transactions.transactions import Transactions
 from ironkv.features.wait import Waits
 from ironkv.replication.comparison import ReplicaComparison
 from ironkv.replication.feature_level import FeatureLevel
+from ironkv.replication.priority import Priority
 from ironkv.server.loading import Loading
 from ironkv.server.server import Server
 
@@ -74,6 +75,7 @@ class Features:
         """Build the features. `stop` makes the node stop in good order."""
         self.feature_level = FeatureLevel(server.group)
         self.comparison = ReplicaComparison(server.group)
+        self.priority = Priority(server.group)
         self.info = Info(server)
         self.memory = Memory(server)
         self.rate_limits = RateLimits(server)

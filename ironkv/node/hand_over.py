@@ -25,6 +25,7 @@ REDIRECT_S: Final = 0.1
 
 async def hand_over(group: Group, features: Features) -> None:
     """Hand over. The node accepts no new clients any more."""
+    features.priority.leave()
     group.end_hold(group.redirects.not_leader())
     driver, forwarded, pause = group.driver, features.forwarded, features.pause
     forwarded.leave()

@@ -13,5 +13,6 @@ Reading order
     in_flight, application    from a committed entry to its replies; `state_machine` holds the keyspace
     read_index, ticks, barriers   reads that must wait
     recovery, persistence     the start of a node, and snapshots
+    priority                  the preferred leader
     membership, comparison    changes of the members, and replicas that differ
 """

@@ -126,6 +126,9 @@ class Environment:
     def hold_writes(self, held: bool) -> None:
         self._events.transfer_changed(held)
 
+    def transfer_ordered(self, target: str | None) -> None:
+        self._events.transfer_ordered(target)
+
     def role_changed(self) -> None:
         group = self._group
         core, group.leading = group.driver.core, group.driver.leading

@@ -47,6 +47,8 @@ class GroupEvents:
         """A term has ended in which this node led. It may already lead in a later one."""
         self.transfer_changed: Event[[bool]] = Event()
         """A leadership transfer begins (True), or the next leader is known (False). Writes must wait."""
+        self.transfer_ordered: Event[[str | None]] = Event()
+        """This leader has accepted an operator's transfer: to the named node, or to any other."""
         self.serving_changed: Event[[]] = Event()
         """`Group.is_serving` may have changed. This can happen while an entry is being applied."""
         self.state_suspect: Event[[]] = Event()

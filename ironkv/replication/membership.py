@@ -58,6 +58,9 @@ class MembershipEnv(Protocol):
     def end_hold(self) -> None:
         """Ask that script to end."""
 
+    def transfer_ordered(self, target: str | None) -> None:
+        """Report that this leader has accepted an operator's transfer."""
+
 
 class Transport(Protocol):
     """What membership changes need of the connections between nodes."""
@@ -125,6 +128,11 @@ class Membership:
             self._pass_on(arguments, respond)
         return at_once[0] if at_once else future
 
+    @property
+    def is_busy(self) -> bool:
+        """Whether this leader is carrying out a request."""
+        return bool(self._requests)
+
     # -- from and to other nodes
 
     def _pass_on(
@@ -187,6 +195,7 @@ class Membership:
         if force:
             words.pop()
         if words and self._is_me(words[0]):
+            self._env.transfer_ordered(words[0].decode())
             respond("")
             return
         if force:
@@ -195,10 +204,12 @@ class Membership:
             respond("BUSY a script is running. RAFT TRANSFER [id] FORCE ends it and discards its effects")
             return
         try:
-            self._driver.transfer(words[0].decode() if words else None)
+            target = words[0].decode() if words else None
+            self._driver.transfer(target)
         except (NotAvailable, UnicodeDecodeError) as error:
             respond(str(error))
         else:
+            self._env.transfer_ordered(target)
             respond("")
 
     def _is_me(self, node: bytes) -> bool:

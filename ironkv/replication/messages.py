@@ -15,6 +15,8 @@ practically unique for the life of the cluster. `run` numbers the runs of reques
         CLOSE    session              The client has disconnected.
         LEFT     0                    Reply to LEAVING: no more requests follow.
         TICK     time_ms              Asks for an entry with this timestamp or a later one (`ticks`).
+        OFFER    priority, applied    The sender would lead; with priority 0, it would not (`priority`).
+        CHOSEN   term                 An operator has named the leader of this term (`priority`).
     between any two nodes (`barriers`; `session` is the number of the barrier)
         APPLY    session              Asks for APPLIED once all that is committed now is applied.
         APPLIED  session
@@ -47,6 +49,8 @@ DONE: Final = 11
 REFUSED: Final = 12
 CLOSED: Final = 13
 LEAVING: Final = 14
+OFFER: Final = 32
+CHOSEN: Final = 33
 TO_LEADER: Final = (RUN, ACK, UNWATCH, EOF, UNBLOCK, CLOSE, LEFT)
 FROM_LEADER: Final = (PART, DONE, REFUSED, CLOSED, LEAVING)
 

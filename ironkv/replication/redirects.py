@@ -7,13 +7,15 @@ by `-REDIRECT`, and operators by `-NOTLEADER`. After each of these errors, the r
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from ironkv.errors import NotAvailable
 
 if TYPE_CHECKING:
     from ironkv.config.settings import Settings
     from ironkv.replication.address_book import AddressBook
+
+ADVICE: Final = " (with server.on_follower_write = forward, every node takes writes)"
 
 
 class Redirects:
@@ -51,7 +53,8 @@ class Redirects:
             return NotAvailable(f"REDIRECT {host}:{port}")
         if self._settings.server.on_follower_write == "readonly":
             return NotAvailable("READONLY You can't write against a read only replica.")
-        return NotAvailable(f"NOTLEADER not leader: the leader is {leader} at {host}:{port}")
+        advice = "" if self._settings.forwards else ADVICE
+        return NotAvailable(f"NOTLEADER not leader: the leader is {leader} at {host}:{port}{advice}")
 
     def write_lost(self) -> NotAvailable:
         """Return the error for a write that was accepted but certainly not executed.

@@ -1,8 +1,9 @@
-"""Follower behaviour: it refuses writes, names the leader and serves no stale reads."""
+"""Follower behaviour: with `reject` it refuses writes and names the leader. It serves no stale reads."""
 
 from __future__ import annotations
 
 import threading
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -10,7 +11,14 @@ import pytest
 from ironkv.client.connection import Client
 from ironkv.local.nodes import FOLLOWER, LEADER
 from ironkv.testing import Cluster, wait_for
-from tests.cluster.conftest import CALM
+from tests.cluster.conftest import CALM, VERY_CALM
+
+
+@pytest.fixture(scope="module")
+def shared_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    settings = {**VERY_CALM, "server": {"on_follower_write": "reject"}}
+    with Cluster(parent=tmp_path_factory.mktemp("rejecting"), settings=settings) as running:
+        yield running
 
 
 def test_three_nodes_elect_one_leader(shared_cluster: Cluster) -> None:
@@ -21,7 +29,8 @@ def test_three_nodes_elect_one_leader(shared_cluster: Cluster) -> None:
 
 def test_follower_refuses_writes_and_names_the_leader(shared_cluster: Cluster) -> None:
     leader = shared_cluster.wait_for_leader()
-    wanted = f"-NOTLEADER not leader: the leader is {leader.id} at {leader.address}\r\n".encode()
+    advice = "(with server.on_follower_write = forward, every node takes writes)"
+    wanted = f"-NOTLEADER not leader: the leader is {leader.id} at {leader.address} {advice}\r\n".encode()
     for follower in shared_cluster.followers(leader):
         with follower.connect() as client:
             client.send(("SET", "refused", "x"))

@@ -147,6 +147,33 @@ def test_start_status_test_logs_and_stop_work(script: Script) -> None:
     assert script.run("stop").returncode == 0, "nothing to stop is no error"
 
 
+def test_preferred_node_leads_after_start_and_forward_overrides_the_files(tmp_path: Path) -> None:
+    script = Script(Cluster(parent=tmp_path, settings={**CALM, "server": {"on_follower_write": "reject"}}))
+    first, second, _ = script.nodes
+    config = first.settings.config
+    config.write_text(config.read_text().replace("[raft]", "[raft]\npriority = 1"))
+
+    def write_on_second() -> str:
+        with second.connect() as client:
+            return str(client.pipeline([("SET", "a", 1)])[0])
+
+    try:
+        assert "write to node1" in script.run("start").stdout
+        assert write_on_second().startswith("NOTLEADER")
+        assert "write to node1" in script.run("start", "--forward").stdout
+        assert write_on_second() == "OK"
+        first.kill()
+        second.kill()
+        assert "write to node1" in script.run("start").stdout
+        assert write_on_second() == "OK", "as on the node that still runs"
+        script.cluster.kill_all()
+        script.run("start", second.id)
+        with second.connect() as client:
+            assert client.call("CONFIG", "GET", "server.on_follower_write")[1] == b"reject"
+    finally:
+        script.cluster.close()
+
+
 def test_restart_keeps_the_data(script: Script) -> None:
     assert script.run("start").returncode == 0
     pids = script.pids()
@@ -301,7 +328,7 @@ def test_commands_work_with_a_tls_only_client_port(tmp_path: Path) -> None:
         script.run("stop")
 
 
-@pytest.mark.parametrize("mode", ["forward", "redirect", "readonly"])
+@pytest.mark.parametrize("mode", ["reject", "redirect", "readonly"])
 def test_checks_pass_in_every_on_follower_write_mode(tmp_path: Path, mode: str) -> None:
     settings = {**CALM, "server": {"on_follower_write": mode}}
     with Cluster(parent=tmp_path, settings=settings) as cluster:

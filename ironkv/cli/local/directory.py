@@ -23,6 +23,7 @@ from ironkv.system.process_info import port_holder
 VARIABLE: Final = "IRONKV_START_DIR"
 DEFAULT: Final = Path("ironkv-cluster")
 SECRET_FILE: Final = "IRONKV_CLUSTER_SECRET_FILE"
+MODE: Final = "IRONKV_SERVER_ON_FOLLOWER_WRITE"
 HOST: Final = "127.0.0.1"
 PORT_MAX: Final = 65535
 
@@ -50,6 +51,11 @@ class ClusterDirectory:
     def files(self) -> list[Path]:
         return sorted((self.path / "config").glob("node*.toml"))
 
+    @property
+    def forward_mark(self) -> Path:
+        """File that `start --forward` leaves, so that a node that is started later forwards, too."""
+        return self.path / "data" / "forward"
+
     def create(self, port: int, count: int) -> None:
         """Write the files of `count` nodes, with the client ports `port`, `port` + 2 and so on.
 
@@ -71,7 +77,6 @@ class ClusterDirectory:
         for name, client_port, _ in members:
             http_ports[name] = _http_port(client_port, [*ports, *http_ports.values()])
         settings: Sections = {
-            "server": {"on_follower_write": "forward"},  # so that the first write works on any of the ports
             "cluster": {"name": "ironkv"},
             "http": {"enabled": True},
         }
@@ -91,7 +96,14 @@ class ClusterDirectory:
         command = (str(installed),) if installed.exists() else (sys.executable, "-m", "ironkv")
         cluster = NodeSet([Node(_settings(file), self.path, command=command) for file in files])
         share_secret(cluster, make=False)
+        self.share_mode(cluster)
         return cluster
+
+    def share_mode(self, cluster: NodeSet) -> None:
+        """Pass `--forward` to the nodes in their environment, which overrides their files."""
+        if self.forward_mark.exists():
+            for node in cluster.nodes:
+                node.environment = {**(node.environment or os.environ), MODE: "forward"}
 
     @contextlib.contextmanager
     def locked(self) -> Iterator[None]:
@@ -123,6 +135,8 @@ def _settings(file: Path) -> Settings:
     ports = settings.port, settings.cluster_port, settings.http_port or 1
     if not all(type(each) is int and 1 <= each <= PORT_MAX for each in ports):
         raise WrongUsage(f"{file}: a port must be an integer from 1 to {PORT_MAX}")
+    if type(settings.priority) is not int:
+        raise WrongUsage(f"{file}: raft.priority must be an integer")
     return settings
 
 

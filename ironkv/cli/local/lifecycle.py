@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import sys
 import time
@@ -11,13 +12,16 @@ from ironkv import exit_status
 from ironkv.cli.failure import Refused
 from ironkv.cli.local.directory import ClusterDirectory, share_secret
 from ironkv.cli.local.status import leader_elsewhere, loading_nodes, wrong_password
-from ironkv.local.cluster import NodeSet
+from ironkv.client.connection import ErrorReply
+from ironkv.local.cluster import NeverHappened, NodeSet, wait_for
 from ironkv.local.nodes import Node
 from ironkv.local.processes import port_is_free
 from ironkv.system.process_info import port_holder
 
 START_TIMEOUT = 60.0
 """Seconds for which `start` waits for a leader. They begin again while a node loads its state."""
+TRANSFER_TIMEOUT = 20.0
+"""Seconds for which `start` then waits until the preferred node leads."""
 REPORT_INTERVAL = 2.0
 """Seconds between two reports on nodes that load their state."""
 PASSWORD_TIMEOUT = 1.0
@@ -39,6 +43,7 @@ def start(directory: ClusterDirectory, cluster: NodeSet, wanted: Sequence[Node])
         if os.environ.pop(name, None) is not None:
             print(f"· ignoring {name}: it cannot apply to all nodes")
     share_secret(cluster, make=True)
+    directory.share_mode(cluster)
     command = directory.command("start {id}")
     for node in absent:
         node.environment = {"IRONKV_NODE_START_COMMAND": command, **(node.environment or os.environ)}
@@ -47,10 +52,39 @@ def start(directory: ClusterDirectory, cluster: NodeSet, wanted: Sequence[Node])
     if not wait_for_leader(cluster, absent):
         # No exception: the status table that follows shows what is missing, and so does the exit status.
         print(f"✗ no leader within {START_TIMEOUT:g} s: see `{directory.command('logs')}`", file=sys.stderr)
+    else:
+        _make_preferred_lead(cluster, absent)
     first = absent[0].settings
     if first.http_port is not None and first.tls is None:
         host = f"[{first.host}]" if ":" in first.host else first.host
         print(f"· the console is at http://{host}:{first.http_port}/")
+
+
+def _make_preferred_lead(cluster: NodeSet, started: Sequence[Node]) -> None:
+    """Transfer the leadership to the node with the highest priority, if it is among the started ones.
+
+    The leader would do so by itself, but only after that node has been stable for a while.
+    """
+    preferred = max(cluster.nodes, key=lambda node: node.settings.priority)
+    if preferred not in started:
+        return
+
+    def leads() -> bool:
+        leader = cluster.leader()
+        if leader is None:
+            return False
+        with contextlib.suppress(OSError, ErrorReply), leader.connect() as client:
+            if leader.settings.priority == preferred.settings.priority:
+                return True
+            client.call("RAFT", "TRANSFER", preferred.id)
+        return False
+
+    has_majority = 2 * sum(node.process() is not None for node in cluster.nodes) > len(cluster.nodes)
+    if preferred.settings.priority and has_majority:
+        try:
+            wait_for(leads, f"{preferred.id} leads", TRANSFER_TIMEOUT)
+        except NeverHappened:
+            print(f"· {preferred.id} is the preferred leader, and takes over once it is up to date")
 
 
 def _check_ports(nodes: Sequence[Node]) -> None:

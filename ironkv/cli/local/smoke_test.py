@@ -92,7 +92,8 @@ def answer_of_follower(follower: Client, key: str, leader: Node) -> str:
     found = follower.call("CONFIG", "GET", "server.on_follower_write")
     mode = found[1] if isinstance(found, list) and len(found) == 2 else found
     answers = {
-        b"reject": f"NOTLEADER not leader: the leader is {leader.id} at {leader.address}",
+        b"reject": f"NOTLEADER not leader: the leader is {leader.id} at {leader.address}"
+        " (with server.on_follower_write = forward, every node takes writes)",
         b"redirect": f"MOVED {slot_of(key.encode())} {leader.address}",
         b"readonly": "READONLY You can't write against a read only replica.",
         b"forward": "OK",

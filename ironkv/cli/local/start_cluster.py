@@ -56,7 +56,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     starting.epilog = (
         "If the directory holds no cluster, this creates one. Its nodes have the client ports PORT, PORT+2 "
         "and so on, and use the port after each among themselves. Their HTTP ports are 2000 higher. "
-        "Followers forward writes to the leader."
+        "Followers forward writes to the leader. If a started node has the highest raft.priority, the "
+        "command returns when that node leads."
     )
     starting.add_argument(
         "-p", "--port", type=arguments.port, help=f"first client port of a new cluster (default: {PORT})"
@@ -64,6 +65,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     starting.add_argument(
         "--nodes", type=arguments.integer(1, 9), metavar="N", help=f"size of a new cluster (default: {NODES})"
     )
+    starting.add_argument(
+        "--forward", action="store_true",
+        help="let all nodes forward writes whatever their files say, until the cluster is stopped",
+    )  # fmt: skip
     for each in (stopping, restarting):
         each.add_argument(
             "--timeout", type=arguments.seconds, default=GRACE_S, metavar="SECONDS",
@@ -106,7 +111,17 @@ def _start(options: argparse.Namespace) -> int:
             f"{directory.path} holds a cluster with --port {port} --nodes {count}: choose another --dir"
         )
     with _changing(directory, options):
-        lifecycle.start(directory, cluster, _chosen(cluster, options.ids))
+        running = [node.id for node in cluster.nodes if node.process() is not None]
+        names = [node.id for node in _chosen(cluster, options.ids)]
+        if not options.forward:
+            if not running:
+                directory.forward_mark.unlink(missing_ok=True)
+        elif not directory.forward_mark.exists():  # the mode is read at start, and must be the same on all
+            lifecycle.stop([cluster[name] for name in running], GRACE_S)
+            directory.forward_mark.touch()
+            names += running
+        cluster = directory.open()
+        lifecycle.start(directory, cluster, _chosen(cluster, names))
     return status.show(cluster, as_json=options.json)
 
 

@@ -45,7 +45,7 @@ UNKNOWN: Final = "UNKNOWN"
 TEMPORARY: Final = b"ironkv-import:"
 """Prefix of a large key until all its parts are there."""
 _is_there = re.compile(r"Library '\w+' already exists").search
-_leader_in = re.compile(r"(?:the leader is (\S+) at|^MOVED \d+) (\S+):(\d+)$").search
+_leader_in = re.compile(r"(?:the leader is (\S+) at|^MOVED \d+) (\S+):(\d+)(?: |$)").search
 
 Command = list[bytes]
 

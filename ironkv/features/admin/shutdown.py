@@ -67,7 +67,9 @@ class Shutdown(Feature):
             raise CommandError("ERR FAILOVER is not valid when server is a replica.")
         if is_transferring(self.group):
             raise CommandError("ERR FAILOVER already in progress.")
-        self.group.driver.transfer(None if host is None else self._follower_at(host, port))
+        target = None if host is None else self._follower_at(host, port)
+        self.group.driver.transfer(target)
+        self.group.events.transfer_ordered(target)
         return OK
 
     def _follower_at(self, host: str, port: int) -> str:

@@ -147,6 +147,12 @@ class Cluster:
 
         No seed that ever failed is one of these.
         """
+        ranking = self.knobs.chance("priorities")
+        has_priorities = seed not in seeds.PLAIN and ranking.random() < 0.2
+        self.priorities = {name: ranking.randrange(3) * has_priorities for name in self.names}
+        """`raft.priority` during the storm. The checks after it need a leader that stays."""
+        if has_priorities:
+            self.knobs.constants.setdefault("replication.priority.STABLE_MS", 1.0)
         self.streams = Streams(self)
         self.checks = Checks(self)
         self.computers = {name: Computer(self, name) for name in self.names}
@@ -191,6 +197,7 @@ class Cluster:
                 "heartbeat_ms": HEARTBEAT_MS,
                 "election_timeout_ms": TIMEOUT_MS,
                 "reads": self.reads,
+                "priority": self.priorities[name] * self.stormy,
             },
             "snapshot": {
                 "trailing_log_entries": self.keep_entries,
@@ -497,6 +504,8 @@ class Cluster:
                 computer.dead = not wanted and (not computer.life or self.chance.random() < 0.5)
             if computer.process is None:
                 computer.start()
+            else:
+                computer.process.settings.raft.priority = 0
             computer.resume()
         if self.changing:
             self.world.after(FILE_MS, self._start_by_file)

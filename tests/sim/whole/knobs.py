@@ -42,6 +42,8 @@ CONSTANTS: Final[Table] = {
     "replication.driver.WRITTEN_LATER_MAX": (1, 3),
     "replication.driver.WRITTEN_LATER_BYTES": (1, 300),
     "peers.probes.LEADER_LIMIT_S": (0.2, 0.7),
+    "replication.priority.STABLE_MS": (200.0, 700.0),
+    "replication.priority.FORGIVEN_MS": (300.0,),
     "replication.raft_core.APPLY_BYTES": (1, 200),
     "commands.bulk.RUN_MIN": (2, 3),
     "commands.bulk.WORDS_MAX": (3, 5),
