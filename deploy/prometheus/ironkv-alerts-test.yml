@@ -103,3 +103,27 @@ tests:
       - {series: 'ironkv_connections_rejected_total{job="ironkv", instance="a"}', values: "3x100"}
     promql_expr_test:
       - {expr: count(ALERTS), eval_time: 12m, exp_samples: []}
+
+  - name: a certificate of 90 days is overdue, one of a day is not, and new files are refused
+    interval: 1m
+    input_series:
+      - {series: 'ironkv_tls_expiry_timestamp_seconds{instance="a", of="certificate"}', values: "865000x10"}
+      - {series: 'ironkv_tls_lifetime_seconds{instance="a", of="certificate"}', values: "7776000x10"}
+      - {series: 'ironkv_tls_expiry_timestamp_seconds{instance="b", of="certificate"}', values: "30000x10"}
+      - {series: 'ironkv_tls_lifetime_seconds{instance="b", of="certificate"}', values: "86400x10"}
+      - {series: 'ironkv_tls_reload_failed{instance="a"}', values: "1x10"}
+    alert_rule_test:
+      - eval_time: 400s
+        alertname: IronKVCertificateExpires
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, of: certificate}
+            exp_annotations:
+              summary: "a: its certificate expires in 10d 0h 10m 0s"
+              description: From then on, new connections fail. Replace the files; the node loads them by itself.
+      - eval_time: 400s
+        alertname: IronKVCertificateRefused
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations:
+              summary: a refuses its new TLS files and keeps the old certificate
+              description: The node may not start with these files. The log and `ironkv doctor` say why.

@@ -89,3 +89,16 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has refused {{ $value | humanize }} clients"
           description: "maxclients is reached."
+      - alert: IronKVCertificateExpires
+        expr: ironkv_tls_expiry_timestamp_seconds - time() < clamp_max(ironkv_tls_lifetime_seconds / 5, 14 * 86400)
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: its {{ $labels.of }} expires in {{ $value | humanizeDuration }}"
+          description: "From then on, new connections fail. Replace the files; the node loads them by itself."
+      - alert: IronKVCertificateRefused
+        expr: ironkv_tls_reload_failed == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} refuses its new TLS files and keeps the old certificate"
+          description: "The node may not start with these files. The log and `ironkv doctor` say why."

@@ -63,6 +63,9 @@ Name = Annotated[
         description="1 to 64 letters, digits, `.`, `_` or `-`, beginning with a letter or digit",
     ),
 ]
+Secret = Annotated[
+    str, Meta(pattern=r"^(.{16,1024})?$", description="empty or a string of 16 to 1024 characters")
+]
 EvictionPolicy = Literal[
     "volatile-lru",
     "volatile-lfu",
@@ -76,6 +79,11 @@ EvictionPolicy = Literal[
     "noeviction",
 ]
 _DATABASE_POLICY: Final = r"([0-9]|1[0-5]) +((allkeys|volatile)-(lru|lrm|lfu|random)|volatile-ttl|noeviction)"
+
+
+def _accepted(current: str, previous: str) -> tuple[str, ...]:
+    """Return the values of a secret that are valid. The previous one counts only beside a current one."""
+    return tuple(dict.fromkeys(filter(None, (current, previous)))) if current else ()
 
 
 # -- sections
@@ -98,6 +106,7 @@ class ServerSection(Struct):
     on_follower_write: Literal["reject", "readonly", "redirect", "forward"] = "forward"
     on_unknown_outcome: Literal["error", "close"] = "error"
     requirepass: str = ""
+    previous_requirepass: str = ""
     protected_mode: bool = True
     timeout: Natural = 0
     tcp_keepalive: Natural = 300
@@ -114,6 +123,11 @@ class ServerSection(Struct):
     def host(self) -> str:
         """First address of `bind`: the node's own, unless cluster.nodes has one."""
         return bind_addresses(self.bind)[0].host
+
+    @property
+    def passwords(self) -> tuple[str, ...]:
+        """Passwords of the default user in these settings, the current one first."""
+        return _accepted(self.requirepass, self.previous_requirepass)
 
 
 class Member(Struct, kw_only=True):
@@ -135,11 +149,9 @@ class ClusterSection(Struct):
     enabled: bool = False
     name: Name = "ironkv"
     port: Port = 6380
-    secret: Annotated[
-        str,
-        Meta(pattern=r"^(.{16,1024})?$", description="empty or a string of 16 to 1024 characters"),
-    ] = ""
+    secret: Secret = ""
     secret_file: str = ""
+    previous_secret: Secret = ""
     allow_insecure: bool = False
     compare_every_s: Natural = 300
     nodes: Annotated[list[Member], Meta(description="one [[cluster.nodes]] table per node")] = []
@@ -244,7 +256,13 @@ class HttpSection(Struct):
     bind: Text = "127.0.0.1"
     port: PortOrZero = 6379 + HTTP_ABOVE
     token: str = ""
+    previous_token: str = ""
     tls: bool = False
+
+    @property
+    def tokens(self) -> tuple[str, ...]:
+        """Tokens that requests may contain, the current one first."""
+        return _accepted(self.token, self.previous_token)
 
 
 class LogSection(Struct):
@@ -364,6 +382,11 @@ class Settings(Struct, dict=True):
     def forwards(self) -> bool:
         """True if followers forward writes to the leader."""
         return self.cluster.enabled and self.server.on_follower_write == "forward"
+
+    @property
+    def uses_tls(self) -> bool:
+        """True if a port of the node uses the files of `tls`."""
+        return bool(self.tls.port or self.tls.cluster or (self.http.enabled and self.http.tls))
 
     def value(self, key: str) -> Any:
         """Return the value of the setting `section.key`."""

@@ -38,7 +38,9 @@ WORDS: Final = {
 
 DEFAULT: Final = "default"
 """Source of values that were not set."""
-SECRETS: Final = frozenset({"cluster.secret", "http.token", "server.requirepass"})
+PREVIOUS_SECRETS: Final = ("cluster.previous_secret", "http.previous_token", "server.previous_requirepass")
+"""Settings that keep an old secret valid during a rotation."""
+SECRETS: Final = frozenset({"cluster.secret", "http.token", "server.requirepass", *PREVIOUS_SECRETS})
 """Settings whose values do not appear in messages."""
 
 

@@ -6,6 +6,7 @@ import statistics
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
+from ironkv.diagnosis import credential_checks
 from ironkv.diagnosis.findings import SINCE, Finding, fine, trouble, warning
 from ironkv.diagnosis.node_status import NodeStatus, leader_of, refused_scripts, remark
 from ironkv.diagnosis.units import size
@@ -21,11 +22,6 @@ SHARED: Final = {
     "cluster.compare_every_s": "Replicas cannot compare their data",
 }
 """Settings that must be the same on all nodes, and what follows from a difference."""
-SECRETS: Final = (
-    ("cluster.secret", "host_cluster_secret", "Nodes with different secrets do not connect"),
-    ("http.token", "host_http_token", "The console cannot ask nodes with another token"),
-)
-"""Secrets that must be the same on all nodes: setting, INFO field, and what follows from a difference."""
 CLOCKS_S: Final = 1.0
 """Maximum difference between clocks in seconds. Synchronized clocks differ by milliseconds."""
 NEAR: Final = 0.9
@@ -41,7 +37,7 @@ def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
     yield from _state(there)
     yield from _versions(there)
     yield from _settings(there)
-    yield from _secrets(there)
+    yield from credential_checks.judge(there)
     yield from _leases(there)
     yield from _memory_limits(there)
     yield from _clocks(there)
@@ -176,20 +172,6 @@ def _settings(there: Sequence[NodeStatus]) -> Iterator[Finding]:
         if len({*values.values()}) > 1:
             yield warning(
                 "settings", f"{name} differs: {_shown(values)}. {result}. Set the same value on all nodes"
-            )
-
-
-def _secrets(there: Sequence[NodeStatus]) -> Iterator[Finding]:
-    """Compare secrets by their fingerprints."""
-    for name, field, result in SECRETS:
-        marks = {node.id: mark for node in there if (mark := node.info.get(field))}
-        if len({*marks.values()}) > 1:
-            groups = [
-                ", ".join(node for node in marks if marks[node] == mark) for mark in sorted({*marks.values()})
-            ]
-            yield trouble(
-                "secrets",
-                f"{name} is not the same on {' and on '.join(groups)}. {result}. Set the same on all nodes",
             )
 
 

@@ -29,7 +29,7 @@ def auth_middleware(settings: HttpSection, source: NodeApi) -> Middleware:
     Without a token, remote callers see metrics and status only. Local callers do so too, once Redis clients
     need a password or lack a permission. So HTTP never shows data that the Redis port would refuse.
     """
-    token = settings.token.encode()
+    headers = [b"Bearer " + token.encode() for token in settings.tokens]
     exposed = not is_loopback(settings.bind)
 
     @web.middleware
@@ -37,9 +37,9 @@ def auth_middleware(settings: HttpSection, source: NodeApi) -> Middleware:
         path = request.path
         if path in PROBES or path in TABS or path.startswith(PAGE):
             return await handler(request)
-        if token:
+        if headers:
             given = request.headers.get("Authorization", "").encode("utf-8", "surrogateescape")
-            if not hmac.compare_digest(given, b"Bearer " + token):
+            if not any(hmac.compare_digest(given, each) for each in headers):
                 raise web.HTTPUnauthorized(
                     text="this request needs the token from the setting http.token\n",
                     headers={"WWW-Authenticate": 'Bearer realm="ironkv"'},

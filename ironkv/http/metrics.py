@@ -99,6 +99,27 @@ def _node(stats: Stats) -> Iterator[Metric]:
     yield _gauge("memory_used_bytes", "Private memory, which maxmemory limits.", memory["used"])
     yield _gauge("memory_limit_bytes", "maxmemory; 0 means no limit.", memory["limit"])
     yield _gauge("memory_peak_bytes", "Peak of the private memory.", memory["peak"])
+    if stats["tls"]:
+        yield from _tls(stats["tls"])
+
+
+def _tls(tls: Stats) -> Iterator[Metric]:
+    validity = tls["validity"].items()
+    yield _labelled(
+        GaugeMetricFamily,
+        "tls_expiry_timestamp_seconds",
+        "Unix time at which the certificate in use, or its authority, expires.",
+        "of",
+        {name: each["not_after"] for name, each in validity},
+    )
+    yield _labelled(
+        GaugeMetricFamily,
+        "tls_lifetime_seconds",
+        "Length of the period in which the certificate in use, or its authority, is valid.",
+        "of",
+        {name: each["not_after"] - each["not_before"] for name, each in validity},
+    )
+    yield _gauge("tls_reload_failed", "1 while changed TLS files are invalid and unused.", bool(tls["error"]))
 
 
 def _raft(stats: Stats) -> Iterator[Metric]:

@@ -60,6 +60,7 @@ def collect_stats(node: Node) -> dict[str, Any]:
         "journal": {**group.persistence.journal.view(), "loading": group.loading},
         "snapshot": _snapshot(node),
         "migration": _migration(node),
+        "tls": _tls(node),
         "histograms": _histograms(node),
     }  # fmt: skip
 
@@ -206,6 +207,14 @@ def _migration(node: Node) -> dict[str, Any] | None:
         "source": state.address, "phase": phase, "keys": state.keys, "error": state.error,
         **(progress._asdict() if progress else {}),
     }  # fmt: skip
+
+
+def _tls(node: Node) -> dict[str, Any] | None:
+    """Return the validity of the certificates in use, and why newer files are not; None without TLS."""
+    if not node.settings.uses_tls:
+        return None
+    validity = {name: each._asdict() for name, each in node.certificates.validity.items()}
+    return {"validity": validity, "error": node.certificates.error}
 
 
 def _histograms(node: Node) -> dict[str, dict[str, Any]]:

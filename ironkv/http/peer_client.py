@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import os
 import ssl
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 import aiohttp
@@ -25,16 +25,23 @@ class _Question(NamedTuple):
 class PeerClient:
     """HTTP client: asks other nodes with this node's token, which all nodes share."""
 
-    def __init__(self, token: str, authority: str | None = None) -> None:
+    def __init__(self, tokens: Sequence[str], authority: str | None = None) -> None:
         """Prepare the client.
 
         `authority` is the CA file for TLS, "" for the system's CA files, or None for plain HTTP.
         """
-        self._headers = {"Authorization": f"Bearer {token}"} if token else {}
-        self._context = None if authority is None else ssl.create_default_context(cafile=authority or None)
+        self._tokens = tokens
+        """The current token, and the previous one for nodes that do not know the current one yet."""
+        self._context: ssl.SSLContext | None = None
+        if authority is not None:
+            self.trust(authority)
         self._session: aiohttp.ClientSession | None = None
         self._certified: dict[str, str] = {}
         """Certificate name that last matched, by node id."""
+
+    def trust(self, authority: str) -> None:
+        """Load the CA file for new connections. Raises OSError."""
+        self._context = ssl.create_default_context(cafile=authority or None)
 
     async def close(self) -> None:
         if self._session is not None:
@@ -81,7 +88,7 @@ class PeerClient:
         raise refused
 
     async def _get(
-        self, question: _Question, host: str, port: int, name: str | None = None
+        self, question: _Question, host: str, port: int, name: str | None = None, attempt: int = 0
     ) -> Mapping[str, Any]:
         if self._session is None:
             self._session = aiohttp.ClientSession(trust_env=False, auto_decompress=False)
@@ -92,11 +99,13 @@ class PeerClient:
             f"{scheme}://{where}:{port}{question.path}",
             json=question.body,
             timeout=question.timeout,
-            headers=self._headers,
+            headers={"Authorization": f"Bearer {self._tokens[attempt]}"} if self._tokens else {},
             allow_redirects=False,
             ssl=self._context or True,
             server_hostname=name,
         ) as answer:
+            if answer.status == 401 and attempt + 1 < len(self._tokens):
+                return await self._get(question, host, port, name, attempt + 1)
             if answer.status != 200:
                 return {"error": f"its HTTP port returned status {answer.status}"}
             body = await answer.content.read(PEER_BYTES)

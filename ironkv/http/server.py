@@ -74,8 +74,8 @@ class HttpServer:
         """Connections with a request in progress."""
         self._context = context
         self._port: Port | None = None
-        peers = PeerClient(settings.token, authority) if context is not None else PeerClient(settings.token)
-        self._console = Console(settings, source, self._ask, peers)
+        self._peers = PeerClient(settings.tokens, None if context is None else authority)
+        self._console = Console(settings, source, self._ask, self._peers)
         self._stats: dict[str, Any] = {}
         self._taken_at = 0.0
         self._taking: asyncio.Task[dict[str, Any]] | None = None
@@ -95,8 +95,9 @@ class HttpServer:
             self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join(1.0)
 
-    def renew(self, context: ssl.SSLContext) -> None:
-        """Use another TLS context for new connections. Any thread may call this."""
+    def renew(self, context: ssl.SSLContext, authority: str) -> None:
+        """Use another TLS context and CA file for new connections. Raises OSError. Any thread may call it."""
+        self._peers.trust(authority)
         self._context = context
         if self._port is not None:
             asyncio.run_coroutine_threadsafe(self._port.renew(context), self._loop)

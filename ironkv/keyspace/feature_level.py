@@ -16,6 +16,8 @@ AS_REDIS_8: Final = 2
 """Level from which writes accept the arguments of Redis 8, and have its effects. Level 1 followed Redis 7."""
 SESSIONS: Final = 3
 """Level from which the state has sessions, so that a request can be sent again (`keyspace.sessions`)."""
+RESEALING: Final = 3
+"""Level from which the log can replace the sealed password of a migration."""
 LEVEL = 3
 """The highest level that this version supports. CONTRIBUTING.md says when to raise it."""
 

@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import logging
 import time
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from ironkv.client.access import Access
-from ironkv.client.connection import ErrorReply, ProtocolFault, mapped, maps
+from ironkv.client.access import Access, Unreachable
+from ironkv.client.connection import Client, ErrorReply, ProtocolFault, mapped, maps
 from ironkv.errors import Fault
 from ironkv.raft.configuration import Address, Configuration
 from ironkv.system import tls
@@ -60,7 +61,7 @@ def join(settings: Settings) -> Configuration:
     """Have this node added as a learner. Raises OSError if a retry may succeed, else Fault."""
     me = next(node for node in settings.cluster.nodes if node.id == settings.node.id)
     try:
-        with _access(settings).connect(timeout=ANSWER_S) as client:
+        with _connect(settings) as client:
             name = mapped(client.call("RAFT", "STATUS"))["cluster"]
             if name != settings.cluster.name:
                 raise Fault(f"that node belongs to cluster {name!r}, this one to {settings.cluster.name!r}")
@@ -99,6 +100,17 @@ def parse_members(members: list[dict[str, Any]]) -> Configuration:
     addresses = {each["id"]: Address(each["host"], each["port"], each["cluster_port"]) for each in members}
     voters = frozenset(each["id"] for each in members if each["vote"] != "learner")
     return Configuration(voters).located(addresses)
+
+
+def _connect(settings: Settings) -> Client:
+    """Connect to the member. During a rotation it may know only the previous password."""
+    access = _access(settings)
+    try:
+        return access.connect(timeout=ANSWER_S)
+    except Unreachable as error:
+        if not (isinstance(error.__context__, ErrorReply) and (previous := settings.server.passwords[1:])):
+            raise
+    return replace(access, password=previous[0]).connect(timeout=ANSWER_S)
 
 
 def _access(settings: Settings) -> Access:

@@ -66,6 +66,7 @@ class Node:
         self.features = Features(self.server, script_activity or ScriptActivity(), self.stop)
         self._listener = Listener(self.server)
         self._ports = Ports(self.server)
+        self.certificates = self._ports.certificates
         self._cpu_timer = CpuTimer(self._send_busy_heartbeat)
 
     def _send_busy_heartbeat(self) -> None:
@@ -125,6 +126,8 @@ class Node:
         await self._ports.open_client_ports(self._listener)
         with naming_port("http.port", self.settings.http.bind, self.settings.http.port):
             self._ports.http = self._open_http(self, self._ports.of_http())
+        if self.settings.uses_tls:
+            self.certificates.watch()
         log.info("%s listens on %s, recovering its state", self.settings.node.id, self._ports.addresses)
         sd_notify("STATUS=Recovering its state")
         if not await recover(self.group, self._stopping.is_set, lambda text: sd_notify(f"STATUS={text}")):
@@ -152,6 +155,7 @@ class Node:
         self._ports.stop_accepting()
         self._listener.close_clients()
         self._cpu_timer.stop()
+        self.certificates.close()
         self.features.migration.close()
         await self.group.links.close()
         if self._ports.http is not None:

@@ -19,12 +19,13 @@ from ironkv.errors import CommandError, Fault
 from ironkv.peers.secret import SECRET_MIN
 from ironkv.server.listener import Listener
 from ironkv.system import tls
+from ironkv.system.certificates import Certificates
 from ironkv.system.process_info import port_holder
 
 if TYPE_CHECKING:
     from ironkv.config.settings import ClusterSection
     from ironkv.peers.links import Links
-    from ironkv.server.server import Server
+    from ironkv.server.server import Fields, Server
 
 log = logging.getLogger(__name__)
 
@@ -95,14 +96,14 @@ def listen_unix(path: str, mode: int) -> socket.socket:
 class HttpPort(Protocol):
     """HTTP server of this node."""
 
-    def renew(self, context: ssl.SSLContext) -> None:
-        """Use another TLS context for new connections."""
+    def renew(self, context: ssl.SSLContext, authority: str) -> None:
+        """Use another TLS context and CA file for new connections. Raises OSError."""
 
     def stop(self) -> None: ...
 
 
 class Ports:
-    """Ports of a node. SIGHUP and CONFIG SET reload their certificates."""
+    """Ports of a node. Changed files, SIGHUP and CONFIG SET reload their certificates."""
 
     def __init__(self, server: Server) -> None:
         self._settings = server.settings
@@ -115,7 +116,10 @@ class Ports:
         self._links: Links | None = None
         self.http: HttpPort | None = None
         self._renewing: set[asyncio.Task[None]] = set()
-        server.live_settings.on_change(self.reload_certificates, *CERTIFICATES)
+        section = self._settings.tls
+        self.certificates = Certificates(lambda: section.files, self._install, mutual=section.cluster)
+        server.live_settings.on_change(self._on_setting, *CERTIFICATES)
+        server.info.setdefault("host", []).append(self._report)
 
     async def open_cluster_port(self, links: Links) -> None:
         """Open the port for other nodes. Raises OSError or Fault."""
@@ -217,21 +221,35 @@ class Ports:
 
     # -- new certificates
 
-    def _on_hangup(self) -> None:
+    def _on_setting(self) -> None:
         try:
-            self.reload_certificates()
-        except CommandError as error:
-            log.error("SIGHUP: keeping the old certificates: %s", str(error).partition(" - ")[2])
+            if self._settings.uses_tls:
+                self.certificates.reload()
+        except tls.TlsError as error:
+            raise CommandError(f"ERR CONFIG SET failed - {error}") from None
 
-    def reload_certificates(self) -> None:
-        """Reload the files, for new connections only. Raises CommandError; the old ones then stay in use."""
+    def _on_hangup(self) -> None:
+        if self._settings.uses_tls:
+            self.certificates.error = ""  # so that the log answers each signal
+            self.certificates.try_reload()
+
+    def _report(self) -> Fields:
+        """Yield the fields of INFO on the certificates in use."""
+        if self._settings.uses_tls:
+            for name, validity in self.certificates.validity.items():
+                yield f"host_tls_{name}_not_before", validity.not_before
+                yield f"host_tls_{name}_not_after", validity.not_after
+            yield "host_tls_reload_error", " ".join(self.certificates.error.split())
+
+    def _install(self) -> None:
+        """Use new contexts for new connections. Raises TlsError, and then changes none."""
         try:
             client, (accepting, dialling) = self._of_clients(), self._of_nodes()
             of_http = self.of_http()
-        except Fault as fault:
-            raise CommandError(f"ERR CONFIG SET failed - {fault}") from None
-        if self.http is not None and of_http is not None:
-            self.http.renew(of_http)
+            if self.http is not None and of_http is not None:
+                self.http.renew(of_http, self._settings.tls.ca_cert_file)
+        except (Fault, OSError) as error:
+            raise tls.TlsError(str(error)) from None
         task = asyncio.get_running_loop().create_task(self._renew(client, accepting, dialling))
         self._renewing.add(task)
         task.add_done_callback(self._renewing.discard)
@@ -246,5 +264,3 @@ class Ports:
             await self._encrypted.renew(client)
         if self._links is not None and accepting is not None:
             await self._links.renew(accepting, dialling)
-        if client is not None or accepting is not None:
-            log.info("certificates reloaded for new connections")

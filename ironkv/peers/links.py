@@ -87,6 +87,7 @@ class Links:
         leads: Callable[[], int] = lambda: 0,
         incarnation: int = 0,
         secret: bytes = b"",
+        previous_secret: bytes = b"",
         allow_insecure: bool = False,
         feature_level: int = 0,
     ) -> None:
@@ -100,6 +101,9 @@ class Links:
         """Addresses of former founders, which must learn that the cluster exists."""
         self.frame_max = frame_max
         self.incarnation, self.secret, self.feature_level = incarnation, secret, feature_level
+        self.previous_secret = previous_secret
+        self.proved: dict[str, bytes] = {}
+        """Newest secret that each peer shares with this node, according to its last handshake."""
         self.cluster_id = 0
         """Id of this node's cluster, as the applied log names it."""
         self.feature_levels: dict[str, int] = {}
@@ -145,6 +149,11 @@ class Links:
         self.dialling_tls = dialling
         await self._port.renew(accepting)
 
+    @property
+    def secrets(self) -> list[bytes]:
+        """Secrets that this node accepts, the current one first."""
+        return [each for each in (self.secret, self.previous_secret) if each] if self.secret else []
+
     def own_hello(self) -> wire.Hello:
         """Return a hello for one new connection."""
         return wire.Hello(
@@ -167,7 +176,7 @@ class Links:
             if self.allow_insecure and not theirs.nonce:
                 return sock
             check_nonce(self.secret, mine, theirs)
-            sock.sendall(wire.proof(proof(self.secret, dialled=True, dialler=mine, acceptor=theirs)))
+            sock.sendall(wire.proof(proof(self.secrets, dialled=True, dialler=mine, acceptor=theirs)))
         return sock
 
     def dial(self) -> None:
@@ -550,14 +559,15 @@ class _Link(asyncio.Protocol):
 
     def _prove(self) -> None:
         assert self.theirs is not None
-        self.transport.write(wire.proof(proof(self.links.secret, **self._sides(self.dialled))))
+        self.transport.write(wire.proof(proof(self.links.secrets, **self._sides(self.dialled))))
 
     def _proven(self, digest: bytes) -> None:
         links = self.links
         if self.theirs is None or self.peer or not links.secret:
             raise wire.WireError("an unexpected proof")
         if not links.allow_insecure:
-            check_proof(links.secret, digest, **self._sides(not self.dialled))
+            sides = self._sides(not self.dialled)
+            links.proved[self.theirs.node] = check_proof(links.secrets, digest, **sides)
         if not self.dialled:
             self._prove()
         self._admit(self.theirs)

@@ -5,6 +5,8 @@
     dialler → acceptor   proof: an HMAC of both hellos, keyed with the secret
     acceptor → dialler   proof in the other role
 
+During a rotation a node has two secrets. It sends a proof for each, and one that matches is enough.
+
 Both proofs cover both numbers, so a proof cannot be replayed. They also cover the roles, so a proof cannot be
 sent back to its author. All later frames are neither encrypted nor signed. Use TLS on a network that others
 can write to.
@@ -14,6 +16,7 @@ from __future__ import annotations
 
 import hmac
 import secrets
+from collections.abc import Sequence
 from typing import Final, TypedDict
 
 from ironkv.message_pack import pack
@@ -22,6 +25,9 @@ from ironkv.peers.wire import Hello, WireError
 NONCE_SIZE: Final = 16
 SECRET_MIN: Final = 16
 """Minimum bytes of a secret. An eavesdropper on a handshake can try out secrets offline."""
+PROOF_SIZE: Final = 32
+TWO_PROOFS_LEVEL: Final = 3
+"""Feature level from which a node understands two proofs in one frame."""
 
 
 class Sides(TypedDict):
@@ -40,8 +46,17 @@ def nonce(secret: bytes) -> bytes:
     return secrets.token_bytes(NONCE_SIZE) if secret else b""
 
 
-def proof(secret: bytes, *, dialled: bool, dialler: Hello, acceptor: Hello) -> bytes:
-    """Return the proof of the side that dialled, or of the other one."""
+def proof(known: Sequence[bytes], *, dialled: bool, dialler: Hello, acceptor: Hello) -> bytes:
+    """Return the proof of the side that dialled, or of the other one. `known` has the current secret first.
+
+    A peer of an older version has not been restarted for the rotation, so it gets the previous secret.
+    """
+    if (acceptor if dialled else dialler).feature_level < TWO_PROOFS_LEVEL:
+        known = known[-1:]
+    return b"".join(_digest(secret, dialled, dialler, acceptor) for secret in known)
+
+
+def _digest(secret: bytes, dialled: bool, dialler: Hello, acceptor: Hello) -> bytes:
     message = pack((b"ironkv peer", dialled, tuple(dialler), tuple(acceptor)))
     return hmac.digest(secret, message, "sha256")
 
@@ -56,7 +71,12 @@ def check_nonce(secret: bytes, mine: Hello, theirs: Hello) -> None:
         raise WireError("its hello has an invalid or a copied nonce")
 
 
-def check_proof(secret: bytes, given: bytes, *, dialled: bool, dialler: Hello, acceptor: Hello) -> None:
-    """Raise WireError if the proof was made with another secret."""
-    if not hmac.compare_digest(given, proof(secret, dialled=dialled, dialler=dialler, acceptor=acceptor)):
-        raise WireError("its cluster.secret differs from that of this node")
+def check_proof(
+    known: Sequence[bytes], given: bytes, *, dialled: bool, dialler: Hello, acceptor: Hello
+) -> bytes:
+    """Return the first secret of `known` that the other side has proved. Raises WireError without one."""
+    for secret in known:
+        expected = _digest(secret, dialled, dialler, acceptor)
+        if any(hmac.compare_digest(each, expected) for each in (given[:PROOF_SIZE], given[PROOF_SIZE:])):
+            return secret
+    raise WireError("its cluster.secret differs from that of this node")

@@ -13,7 +13,7 @@
             [2, term]                              busy heartbeat: the term that the sender leads, or 0; the
                                                    accepting side answers it with its own (peers.probes)
             [4, what, …]                           snapshot part (snapshots.transfer)
-            [6, digest]                            proof of the cluster's secret (peers.secret)
+            [6, digest]                            proofs of the cluster's secrets (peers.secret)
             [5, [shard, channel, message], …]      published by the sender's clients; `shard` a boolean
             [7, number, argument, …]               membership request to the leader (replication.membership)
             [8, number, error]                     reply to it; "" after success

@@ -117,6 +117,7 @@ class Group:
             leads=lambda: self.driver.core.term if self.leading else 0,
             incarnation=self.persistence.directory.incarnation,
             secret=secret,
+            previous_secret=settings.cluster.previous_secret.strip().encode("utf-8", "surrogateescape"),
             allow_insecure=settings.cluster.allow_insecure,
             feature_level=feature_level.LEVEL,
         )

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from ironkv.cli.online import disk
-from ironkv.diagnosis import cluster_checks, host_checks
+from ironkv.diagnosis import cluster_checks, credential_checks, host_checks
 from ironkv.diagnosis.findings import Finding, Level
 from ironkv.diagnosis.node_status import NodeStatus
 
@@ -213,3 +213,32 @@ def test_disk_latency_is_measured(tmp_path: Path) -> None:
     shared = Path("/dev/shm")
     if shared.is_dir():
         assert any(f.level is Level.TROUBLE and "in memory" in f.text for f in disk.judge(shared))
+
+
+@pytest.mark.parametrize(
+    ("lifetime_days", "left_days", "level", "text"),
+    [
+        (90, 30, Level.FINE, "the next one expires in 30 days"),
+        (90, 10, Level.WARNING, "node2: its certificate expires in 10 days"),
+        (1, 0.5, Level.FINE, "the next one expires in 12 hours"),
+        (90, -3, Level.TROUBLE, "node2: its certificate expired 3 days ago"),
+    ],
+)
+def test_expiry_of_certificates(lifetime_days: int, left_days: float, level: Level, text: str) -> None:
+    end = int(10**9 + left_days * 86_400)
+    nodes = cluster(
+        host_clock_usec=str(10**15),
+        host_tls_certificate_not_before=str(end - lifetime_days * 86_400),
+        host_tls_certificate_not_after=str(end),
+    )
+    (found,) = credential_checks.judge(nodes)
+    assert (found.level, found.text[: len(text)]) == (level, text)
+
+
+def test_rotation_is_a_reminder_and_no_difference() -> None:
+    rotating = cluster(
+        host_cluster_secret="ffff", host_previous_cluster_secret="1a2b",
+        host_previous_settings="cluster.previous_secret",
+    )  # fmt: skip
+    (found,) = credential_checks.judge(rotating)
+    assert "node2 still accepts cluster.previous_secret" in found.text

@@ -18,6 +18,8 @@ from tests.http.conftest import TOKEN, get
 DEPLOY = Path(__file__).resolve().parents[2] / "deploy"
 RULES = DEPLOY / "prometheus" / "ironkv-alerts.yml"
 MONITORING = DEPLOY.parent / "docs" / "guides" / "monitoring.md"
+METRICS = DEPLOY.parent / "docs" / "reference" / "metrics.md"
+"""Generated list, which also has the metrics of optional features."""
 prometheus = pytest.mark.skipif(
     shutil.which("promtool") is None and not os.environ.get("CI"),
     reason="needs prometheus (apt install prometheus)",
@@ -37,7 +39,7 @@ def test_every_metric_of_dashboard_and_alerts_exists(watched: Cluster) -> None:
     expressions = " ".join(target["expr"] for panel in dashboard["panels"] for target in panel["targets"])
     assert named(expressions)
     assert named(expressions) <= told
-    assert named(" ".join(re.findall(r"expr: (.*)", RULES.read_text()))) <= told
+    assert named(" ".join(re.findall(r"expr: (.*)", RULES.read_text()))) <= told | named(METRICS.read_text())
 
 
 def test_every_alert_is_documented() -> None:

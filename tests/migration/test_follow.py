@@ -176,10 +176,10 @@ def test_the_log_holds_a_sealed_password(replica: Replica) -> None:
     state = slot_codec.reread(replica.keyspace).migration
     assert state is not None
     assert state.is_sealed
-    password = sealed_password.unseal(state.password, secret)
+    password = sealed_password.unseal(state.password, [b"a newer secret", secret])
     assert (state.tls, state.user, password) == (True, "me", "source-password")
     with pytest.raises(ValueError, match="has changed"):
-        sealed_password.unseal(state.password, b"another secret")
+        sealed_password.unseal(state.password, [b"another secret"])
 
 
 def test_secrets_are_not_shown() -> None:

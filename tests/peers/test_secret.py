@@ -20,11 +20,15 @@ SECRET = b"correct horse battery staple"
 
 
 @asynccontextmanager
-async def two(one: bytes, other: bytes, *, allow_insecure: bool = False) -> AsyncIterator[tuple[End, End]]:
+async def two(
+    one: bytes, other: bytes, *, allow_insecure: bool = False, level: int = 3
+) -> AsyncIterator[tuple[End, End]]:
+    """Start two nodes. `|` separates a node's secret from its previous one. `level` is that of the second."""
     ports = dict(zip("ab", free_ports(2), strict=True))
     ends = End("a", ports), End("b", ports)
     for end, secret in zip(ends, (one, other), strict=True):
-        end.links.secret, end.links.allow_insecure = secret, allow_insecure
+        end.links.secret, _, end.links.previous_secret = secret.partition(b"|")
+        end.links.allow_insecure, end.links.feature_level = allow_insecure, 3 if end is ends[0] else level
         await end.start()
     try:
         yield ends
@@ -49,6 +53,7 @@ def test_nodes_with_the_same_secret_connect() -> None:
     ("one", "other", "complaint"),
     [
         (SECRET, SECRET + b"!", "its cluster.secret differs"),
+        (b"new|old", b"third|fourth", "its cluster.secret differs"),
         (SECRET, b"", "it has no cluster.secret, this node has one"),
         (b"", SECRET, "it has a cluster.secret, this node has none"),
     ],
@@ -68,6 +73,28 @@ def test_nodes_with_different_secrets_do_not_connect(
     run(test)
     lines = [record.getMessage() for record in caplog.records]
     assert all(lines.count(line) <= 2 for line in lines), "once on each side"
+
+
+@pytest.mark.parametrize(
+    ("other", "level", "shared"),
+    [(b"old", 3, b"old"), (b"new|old", 3, b"new"), (b"new", 3, b"new"), (b"old", 2, b"old")],
+)
+def test_node_with_two_secrets_connects_in_each_step_of_a_rotation(
+    other: bytes, level: int, shared: bytes
+) -> None:
+    async def test() -> None:
+        async with two(b"new|old", other, level=level) as (a, b):
+            await until(lambda: a.ups and b.ups, "both are connected")
+            assert a.links.proved == {"b": shared}
+
+    run(test)
+
+
+def test_older_version_gets_one_proof() -> None:
+    a, b = (wire.Hello(wire.VERSION, "c", "n", 1, nonce(SECRET), level) for level in (3, 2))
+    assert proof([b"new", b"old"], dialled=True, dialler=a, acceptor=b) == proof(
+        [b"old"], dialled=True, dialler=a, acceptor=b
+    )
 
 
 @pytest.mark.parametrize("one", [SECRET, b""])
@@ -97,11 +124,11 @@ def test_a_proof_is_valid_for_one_connection_and_one_side() -> None:
         return wire.Hello(wire.VERSION, "c", node, 1, nonce(SECRET))
 
     a, b, later = hello("a"), hello("b"), hello("b")
-    given = proof(SECRET, dialled=True, dialler=a, acceptor=b)
-    check_proof(SECRET, given, dialled=True, dialler=a, acceptor=b)
+    given = proof([SECRET], dialled=True, dialler=a, acceptor=b)
+    check_proof([SECRET], given, dialled=True, dialler=a, acceptor=b)
     for dialled, dialler, acceptor in ((False, a, b), (True, b, a), (True, a, later), (False, b, a)):
         with pytest.raises(wire.WireError):
-            check_proof(SECRET, given, dialled=dialled, dialler=dialler, acceptor=acceptor)
+            check_proof([SECRET], given, dialled=dialled, dialler=dialler, acceptor=acceptor)
     with pytest.raises(wire.WireError):
         check_nonce(SECRET, a, a._replace(node="b"))
 

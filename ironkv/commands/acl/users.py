@@ -70,11 +70,11 @@ class AclLog:
 
 
 class Accounts:
-    """Users as this node sees them. `requirepass` returns the current value of that setting."""
+    """Users as this node sees them. `configured` returns the passwords in the settings, newest first."""
 
-    def __init__(self, keyspace: Keyspace, requirepass: Callable[[], str]) -> None:
+    def __init__(self, keyspace: Keyspace, configured: Callable[[], tuple[str, ...]]) -> None:
         self._keyspace = keyspace
-        self._requirepass = requirepass
+        self._configured = configured
         self.log = AclLog()
         self._plain_password = ""
 
@@ -85,7 +85,7 @@ class Accounts:
     def password_shown(self) -> str:
         """Return the default user's password if this node knows its plain text, else an empty string."""
         user = self.user(DEFAULT_NAME)
-        for password in (self._plain_password, self._requirepass()):
+        for password in (self._plain_password, *self._configured()[:1]):
             if password and user is not None and _hash(password) in user.passwords:
                 return password
         return ""
@@ -96,9 +96,8 @@ class Accounts:
         if name != DEFAULT_NAME:
             return user
         user = user or DEFAULT_USER
-        password = self._requirepass()
-        if user.nopass and password:
-            user = replace(user, nopass=False, passwords=(_hash(password),))
+        if user.nopass and (passwords := self._configured()):
+            user = replace(user, nopass=False, passwords=tuple(map(_hash, passwords)))
         return user
 
     def everyone(self) -> list[User]:
@@ -129,15 +128,15 @@ class Accounts:
         return any(hmac.compare_digest(given, known) for known in user.passwords)
 
     def is_setting(self, password: bytes) -> bool:
-        """Return whether a password is the `requirepass` of this node's settings."""
-        setting = self._requirepass()
-        return bool(setting) and hmac.compare_digest(hashed(password), _hash(setting))
+        """Return whether a password is one of this node's settings."""
+        return any(hmac.compare_digest(hashed(password), _hash(each)) for each in self._configured())
 
     @property
     def setting_counts(self) -> bool:
-        """Whether `requirepass` is a password of the default user."""
+        """Whether the passwords in the settings are those of the default user."""
         user = self.user(DEFAULT_NAME)
-        return user is not None and user.enabled and _hash(self._requirepass()) in user.passwords
+        hashes = {_hash(each) for each in self._configured()}
+        return user is not None and user.enabled and bool(hashes) and hashes.issubset(user.passwords)
 
 
 def _hash(password: str) -> bytes:

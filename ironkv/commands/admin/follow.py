@@ -56,6 +56,8 @@ class Kind(IntEnum):
     """[token, replid]: the stream continues under another replication id."""
     STOP = 5
     """[number, reason]: the migration cannot continue."""
+    RESEAL = 6
+    """[number, old password, new password]: the password is sealed with a new cluster secret."""
 
 
 class Following(NamedTuple):
@@ -202,7 +204,7 @@ def apply_source(db: Database, item: list[Any], now_ms: int) -> Reply:
     current = keyspace.migration
     if current is None or current.phase is Phase.STOPPED:
         return OK
-    if fence == (current.number if kind in (Kind.BEGIN, Kind.STOP) else current.token):
+    if fence == (current.number if kind in (Kind.BEGIN, Kind.STOP, Kind.RESEAL) else current.token):
         try:
             _APPLY[kind](keyspace, current, now_ms, *values)
         except Corrupt as error:
@@ -285,6 +287,11 @@ def _rename(keyspace: Keyspace, current: Migration, now_ms: int, replid: bytes) 
     keyspace.migration = replace(current, replid=replid.decode())
 
 
+def _reseal(keyspace: Keyspace, current: Migration, now_ms: int, old: bytes, new: bytes) -> None:
+    if current.password == old.decode():  # an operator may have given another password meanwhile
+        keyspace.migration = replace(current, password=new.decode())
+
+
 def _stop(keyspace: Keyspace, current: Migration, now_ms: int, reason: bytes) -> None:
     keyspace.migration = replace(current, phase=Phase.STOPPED, error=reason.decode())
 
@@ -296,6 +303,7 @@ _APPLY: Final[dict[int, Callable[..., None]]] = {
     Kind.COMMANDS: _run,
     Kind.RENAME: _rename,
     Kind.STOP: _stop,
+    Kind.RESEAL: _reseal,
 }
 
 

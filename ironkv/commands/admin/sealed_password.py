@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import hashlib
 import hmac
+from collections.abc import Iterable
 from operator import xor
 from typing import Final
 
@@ -24,14 +25,15 @@ def seal(password: bytes, secret: bytes) -> bytes:
     return (tag + _encrypted(password, tag, secret)).hex().encode()
 
 
-def unseal(sealed: str, secret: bytes) -> str:
-    """Return the password. Raises ValueError if it was sealed with another secret."""
+def unseal(sealed: str, secrets: Iterable[bytes]) -> str:
+    """Return the password. Raises ValueError if it was sealed with none of these secrets."""
     data = bytes.fromhex(sealed)
     tag = data[:_TAG_SIZE]
-    password = _encrypted(data[_TAG_SIZE:], tag, secret)
-    if not hmac.compare_digest(tag, _tag(password, secret)):
-        raise ValueError("cluster.secret has changed")
-    return password.decode()
+    for secret in secrets:
+        password = _encrypted(data[_TAG_SIZE:], tag, secret)
+        if hmac.compare_digest(tag, _tag(password, secret)):
+            return password.decode()
+    raise ValueError("cluster.secret has changed")
 
 
 def _tag(password: bytes, secret: bytes) -> bytes:

@@ -76,7 +76,7 @@ class Authorizer(Feature):
 
     def __init__(self, server: Server) -> None:
         super().__init__(server)
-        self.accounts = Accounts(self.keyspace, lambda: self.settings.server.requirepass)
+        self.accounts = Accounts(self.keyspace, lambda: self.settings.server.passwords)
         self.keyspace.on_users = self._users_changed
         self._is_loading = self.group.loading
         server.clients.connected.subscribe(self._reset_user)

@@ -19,6 +19,7 @@ from ironkv.commands.command_info import listed
 from ironkv.commands.costs.meter import check_local
 from ironkv.commands.patterns import compile_ns
 from ironkv.commands.table import Args, every
+from ironkv.config.validation import PREVIOUS_SECRETS
 from ironkv.features.admin.host_info import fingerprint, host_info
 from ironkv.resp.quoting import decode_text
 from ironkv.resp.replies import Reply, Verbatim
@@ -193,6 +194,11 @@ class Info(Feature):
             "disk_reserve": group.persistence.disk.space.reserve,
             "cluster_secret": fingerprint(group.links.secret),
             "http_token": fingerprint(settings.http.token.encode("utf-8", "surrogateescape")),
+            "previous_cluster_secret": fingerprint(group.links.previous_secret),
+            "previous_http_token": fingerprint(
+                settings.http.previous_token.encode("utf-8", "surrogateescape")
+            ),
+            "previous_settings": ",".join(name for name in PREVIOUS_SECRETS if settings.value(name)),
         }
         for name, value in facts.items():
             yield f"host_{name}", value

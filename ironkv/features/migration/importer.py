@@ -78,6 +78,9 @@ class RedisImporter(Feature, ReplyReceiver):
         """Monotonic time at which the last session had its newest data."""
         self.route(self._run_follow, lambda command: command.name == "IRONKV|FOLLOW")
         self.group.cron.every(STORAGE_INTERVAL_S, self.check)
+        self._resealing = ReplyReceiver()
+        if self.group.links.previous_secret:
+            self.group.cron.every(STORAGE_INTERVAL_S, self.reseal)
 
     def _run_follow(self, client: Client, command: Command, args: Args) -> bool:
         """Run IRONKV FOLLOW. Its password is sealed before the request is logged or forwarded."""
@@ -117,7 +120,7 @@ class RedisImporter(Feature, ReplyReceiver):
             try:
                 state = replace(
                     state,
-                    password=sealed_password.unseal(state.password, group.links.secret),
+                    password=sealed_password.unseal(state.password, group.links.secrets),
                     is_sealed=False,
                 )
             except ValueError as error:
@@ -131,6 +134,22 @@ class RedisImporter(Feature, ReplyReceiver):
             threading.Thread(target=session.run, name="migration", daemon=True).start()
         except RuntimeError as error:  # the system has no thread left
             self._end(session, str(error))
+
+    def reseal(self) -> None:
+        """Seal the password with the new cluster secret, once every node that may lead next can open that."""
+        group, links, state = self.group, self.group.links, self.keyspace.migration
+        if not group.leading or state is None or not state.is_sealed or self._resealing.pending:
+            return
+        if state.phase is Phase.STOPPED or self.keyspace.feature_level < feature_level.RESEALING:
+            return
+        if any(links.proved.get(peer, links.secret) != links.secret for peer in group.reachable()):
+            return
+        with contextlib.suppress(ValueError):  # it is not sealed with the previous secret
+            password = sealed_password.unseal(state.password, [links.previous_secret])
+            old, new = state.password.encode(), sealed_password.seal(password.encode(), links.secret)
+            if new != old:
+                effect = [SOURCE, int(Kind.RESEAL), state.number, old, new]
+                group.submit_item(self._resealing, Effects([effect]))
 
     def _end(self, session: Session, why: str) -> None:
         session.close()

@@ -184,6 +184,7 @@ class _Reporter:
         """Yield the links to the other members, if there are any."""
         if (cluster := self._activity.cluster()) is None:
             return
+        secret, previous, *_ = *map(bytes.fromhex, cluster.secrets), b"", b""
         links = Links(
             cluster.name,
             self._node_id,
@@ -191,7 +192,8 @@ class _Reporter:
             0,
             LinkEvents(),
             incarnation=cluster.incarnation,
-            secret=bytes.fromhex(cluster.secret),
+            secret=secret,
+            previous_secret=previous,
         )
         try:
             if cluster.tls:

@@ -91,7 +91,7 @@ class CrashReports(Feature):
         links, section = self.group.links, self.settings.tls
         files = section.files if section.cluster else None
         description = ClusterAccess(
-            links.cluster, links.incarnation, links.secret.hex(), {**links.peers}, files
+            links.cluster, links.incarnation, [each.hex() for each in links.secrets], {**links.peers}, files
         )
         if links.peers and description != self._described:
             self._activity.describe_cluster(description)

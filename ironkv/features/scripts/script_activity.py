@@ -50,8 +50,8 @@ class ClusterAccess(NamedTuple):
 
     name: str
     incarnation: int
-    secret: str
-    """The cluster's secret in hexadecimal."""
+    secrets: list[str]
+    """The cluster's secrets in hexadecimal, the current one first."""
     peers: dict[str, tuple[str, int]]
     tls: Files | None
 
@@ -120,9 +120,9 @@ class ScriptActivity:
         """Return the last description from `describe_cluster`; None for a node without peers."""
         if not (size := self._words[SIZE]):
             return None
-        name, incarnation, secret, peers, files = json.loads(self.memory[CLUSTER_AT : CLUSTER_AT + size])
+        name, incarnation, secrets, peers, files = json.loads(self.memory[CLUSTER_AT : CLUSTER_AT + size])
         addresses = {peer: (host, port) for peer, (host, port) in peers.items()}
-        return ClusterAccess(name, incarnation, secret, addresses, Files(*files) if files else None)
+        return ClusterAccess(name, incarnation, secrets, addresses, Files(*files) if files else None)
 
 
 class _Stack(ctypes.Structure):

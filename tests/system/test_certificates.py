@@ -1,0 +1,112 @@
+"""Certificates: changed files are loaded, invalid ones are not, and the expiry is known."""
+
+from __future__ import annotations
+
+import time
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trustme
+
+from ironkv.system import certificates, tls
+from ironkv.system.certificates import Certificates
+
+
+class MountedSecret:
+    """TLS files as Kubernetes mounts them: links into a folder whose link is swapped."""
+
+    def __init__(self, path: Path) -> None:
+        self.path, self._version = path, 0
+        path.mkdir(exist_ok=True)
+        for name in ("tls.crt", "tls.key", "ca.crt"):
+            (path / name).symlink_to(f"..data/{name}")
+        self.files = tls.Files(*(str(path / name) for name in ("tls.crt", "tls.key", "ca.crt")))
+
+    def renew(self, issuer: trustme.CA, *trusted: trustme.CA, **options: Any) -> int:
+        """Replace all files at once, and return the expiry of the new certificate."""
+        self._version += 1
+        folder = self.path / f"..{self._version}"
+        folder.mkdir()
+        end = datetime.now(UTC).replace(microsecond=0) + timedelta(days=90, seconds=self._version)
+        options = {"not_after": end, **options}
+        made = issuer.issue_cert("127.0.0.1", **options)
+        (folder / "tls.crt").write_bytes(b"".join(each.bytes() for each in made.cert_chain_pems))
+        (folder / "tls.key").write_bytes(made.private_key_pem.bytes())
+        (folder / "tls.key").chmod(0o600)
+        (folder / "ca.crt").write_bytes(b"".join(each.cert_pem.bytes() for each in trusted or [issuer]))
+        (self.path / "..new").symlink_to(folder.name)
+        (self.path / "..new").replace(self.path / "..data")
+        return int(options["not_after"].timestamp())
+
+
+class Watched:
+    """A server that counts the contexts that it gets."""
+
+    def __init__(self, path: Path) -> None:
+        self.authority, self.secret, self.installed = trustme.CA(), MountedSecret(path), 0
+        self.first = self.secret.renew(self.authority)
+        self.certificates = Certificates(lambda: self.secret.files, self._install, mutual=True)
+
+    def _install(self) -> None:
+        tls.server_context(self.secret.files)
+        self.installed += 1
+
+    def expiry_after(self, checks: int) -> int:
+        for _ in range(checks):
+            self.certificates.check()
+        return self.certificates.validity["certificate"].not_after
+
+
+def test_files_behind_swapped_links_are_loaded_once_they_rest(tmp_path: Path) -> None:
+    server = Watched(tmp_path)
+    assert (server.expiry_after(3), server.installed) == (server.first, 0)
+    second = server.secret.renew(server.authority)
+    assert server.expiry_after(1) == server.first
+    assert (server.expiry_after(30), server.installed) == (second, 1)
+
+
+@pytest.mark.parametrize(
+    ("fault", "reason"),
+    [
+        ("empty", "contains no certificate"), ("garbled", "cannot be read"), ("missing", "No such file"),
+        ("other key", "tls.key_file"), ("expired", "is only valid from"), ("untrusted", "lacks the issuer"),
+    ],
+)  # fmt: skip
+def test_invalid_files_keep_the_old_certificate(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, fault: str, reason: str
+) -> None:
+    server = Watched(tmp_path)
+    secret, authority = server.secret, server.authority
+    if fault == "expired":
+        secret.renew(authority, not_after=datetime.now(UTC) - timedelta(days=1))
+    elif fault == "untrusted":
+        secret.renew(trustme.CA(), authority)
+    elif fault == "missing":
+        (tmp_path / "..data" / "tls.crt").unlink()
+    elif fault == "other key":
+        (tmp_path / "tls.key").write_bytes(authority.private_key_pem.bytes())
+    else:
+        garbled = "-----BEGIN CERTIFICATE-----\nMIIB\n-----END CERTIFICATE-----\n"
+        (tmp_path / "tls.crt").write_text(garbled if fault == "garbled" else "")
+    assert (server.expiry_after(30), server.installed) == (server.first, 0)
+    assert reason in server.certificates.error
+    assert caplog.text.count("keeping the old certificates") == 1
+    assert secret.renew(authority) == server.expiry_after(2)
+    assert not server.certificates.error
+
+
+def test_certificate_is_loaded_once_it_becomes_valid(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    server, later = Watched(tmp_path), time.time() + 120
+    second = server.secret.renew(server.authority, not_before=datetime.now(UTC) + timedelta(minutes=1))
+    assert server.expiry_after(2) == server.first
+    monkeypatch.setattr(certificates.time, "time", lambda: later)
+    assert server.expiry_after(certificates.RETRY_CHECKS) == second
+
+
+def test_authority_is_found_behind_an_intermediate_certificate(tmp_path: Path) -> None:
+    server = Watched(tmp_path)
+    second = server.secret.renew(server.authority.create_child_ca(), trustme.CA(), server.authority)
+    assert server.expiry_after(2) == second
+    assert server.certificates.validity["authority"].not_after == datetime(3000, 1, 1, tzinfo=UTC).timestamp()
