@@ -57,14 +57,13 @@ class ReusablePacker:
     process ends.
     """
 
-    __slots__ = ("_default", "_packer")
+    __slots__ = ("_packer",)
 
-    def __init__(self, default: Callable[[Any], Any] | None = None) -> None:
-        self._default = default
+    def __init__(self) -> None:
         self._begin()
 
     def _begin(self) -> None:
-        self._packer = msgpack.Packer(default=self._default, autoreset=False)
+        self._packer = msgpack.Packer(autoreset=False)
 
     def pack(self, whole: object) -> bytes:
         packer = self._packer

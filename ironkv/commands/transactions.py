@@ -73,6 +73,8 @@ def execute(
             db = db.keyspace.database(part)
         else:
             replies.append(run(db, part, now_ms))
+            if db.keyspace.packing_due:
+                db.keyspace.pack_oldest()
     return replies
 
 

@@ -11,6 +11,7 @@ Reading order
     expiry, field_expiry  when keys and fields of hashes expire
     values, value_types   what every type of value offers, and the table of types
     hashes, lists, sets, zsets, streams   the types; `encoding_limits` decides on their encodings
+    packing               small collections as strings of bytes, while they are not in use
     draft, overlay        a private view on which a script runs
     accesses, victims     which keys are evicted first; this is not replicated
     users, libraries, migration, feature_level   the state outside the databases

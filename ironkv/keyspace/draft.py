@@ -7,7 +7,8 @@ effect that is not committed. Losing the leadership needs no undo.
 Invariants
     D1  the keyspace below is never changed through a draft: a slot's dicts are copied before their first
         change, and a structure is forked before a write can access it
-    D2  the keyspace below does not change while a draft of it is in use
+    D2  the keyspace below does not change while a draft of it is in use; only the forms of its values may
+        (P1), and a structure that is packed meanwhile stays as it is for its forks
 
 A thread may therefore run a script on a draft while the event loop reads the keyspace.
 """
@@ -16,6 +17,7 @@ from __future__ import annotations
 
 import random
 from binascii import crc_hqx
+from collections import OrderedDict
 from collections.abc import Iterator
 from typing import Any, ClassVar, cast
 
@@ -24,6 +26,7 @@ from ironkv.keyspace.field_expiry import Deadlines, ExpiringHash, LiveFields
 from ironkv.keyspace.keyspace import DATABASES, Database, Keyspace
 from ironkv.keyspace.libraries import Libraries
 from ironkv.keyspace.overlay import layered
+from ironkv.keyspace.packing import PackedValue
 from ironkv.keyspace.slots import BRACE, SLOTS, slot_of
 from ironkv.keyspace.values import Value
 
@@ -99,7 +102,7 @@ class DraftDatabase(Database):
         self._shares_slots = below.accesses is None and not below.field_deadlines.by_name
         """Whether unchanged slots are those below, and have neither records of uses nor field deadlines."""
 
-    def find(self, key: bytes) -> Value | None:
+    def find(self, key: bytes, as_stored: bool = False) -> Value | None:
         """Return the live value of `key`, or None. Scripts use few keys many times, so forks are cached.
 
         The time of a draft is fixed. So a fork stays live for as long as its slot holds it.
@@ -113,10 +116,10 @@ class DraftDatabase(Database):
             found = below.values[slot].get(key)
             if found is None:
                 return None
-            if not below.deadlines[slot]:
-                is_shared = self.keyspace.applying and type(found) is not bytes
+            if not below.deadlines[slot] and type(found) is not PackedValue:
+                is_shared = self.keyspace.applying and type(found) is not bytes and not as_stored
                 return self.own(slot, key, found) if is_shared else found
-        return Database.find(self, key)
+        return Database.find(self, key, as_stored)
 
     def forget_accesses(self, slot: int, key: bytes) -> None:
         """Do nothing: the key exists until the effects are applied."""
@@ -144,7 +147,7 @@ class DraftDatabase(Database):
             self.touch(slot)
         stored = value.stored if type(value) is LiveFields else value
         if id(stored) not in forked:
-            value = value.fork()
+            value = super().own(slot, key, value) if type(value) is PackedValue else value.fork()
             stored = value.stored if type(value) is LiveFields else value
             forked[id(stored)] = stored
             values = self.values[slot]
@@ -152,6 +155,16 @@ class DraftDatabase(Database):
             if type(stored) is not ExpiringHash and self.accesses is None:
                 self._owned[key] = values, stored
         return value
+
+    def pack(self, key: bytes) -> None:
+        """Pack a value in a slot that the draft has copied, so that a long script does not fill memory."""
+        slot = slot_of(key)
+        if self.write_seen[slot]:
+            value = self.values[slot].get(key)
+            super().pack(key)
+            if self.values[slot].get(key) is not value:
+                self.keyspace.forked.pop(id(value), None)
+                self._owned.pop(key, None)
 
     def log_as(self, command: list[bytes]) -> None:
         self.keyspace.logged_form = command
@@ -191,6 +204,7 @@ class Draft(Keyspace):
         self.changes = self.clears = self.expired = self.expired_fields = self.evicted = self.swept = 0
         self.hits = self.misses = 0
         self.pending_free = []
+        self.unpacked, self.packing_due = OrderedDict(), False
         self.databases = [None] * DATABASES
         self.scripts = below.scripts
         self.evaluated = below.evaluated

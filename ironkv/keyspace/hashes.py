@@ -36,12 +36,10 @@ class Hash:
     @classmethod
     def rebuilt(cls, encoding: bytes, pairs: Iterable[Pair]) -> Self:
         """Build a hash with this encoding and these pairs, in this order."""
-        new = cls(indexed=encoding == b"hashtable")
-        new._table.update(pairs)
-        if new._names is not None:
-            new._names += new._table
-            new._values += new._table.values()
-            new._table = index(new._names)
+        new = cls()
+        new._table = dict(pairs)
+        if encoding == b"hashtable":
+            new._index()
         return new
 
     def encoding(self) -> bytes:
@@ -60,7 +58,9 @@ class Hash:
         """Yield lists of about `maximum` pairs: field, value, field, value, and so on."""
         names = self._names
         if names is None:
-            yield [part for pair in self._table.items() for part in pair]
+            piece = [b""] * (2 * len(self._table))
+            piece[::2], piece[1::2] = self._table, self._table.values()
+            yield piece
             return
         for at in range(0, len(names), maximum):
             piece = [b""] * (2 * len(part := names[at : at + maximum]))
@@ -69,7 +69,8 @@ class Hash:
 
     @classmethod
     def from_pieces(cls, encoding: bytes, items: list[bytes]) -> Self:
-        return cls.rebuilt(encoding, zip(items[::2], items[1::2], strict=True))
+        words = iter(items)
+        return cls.rebuilt(encoding, zip(words, words, strict=True))
 
     # -- reading
 

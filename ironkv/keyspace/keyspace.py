@@ -12,7 +12,8 @@ expire, but the expiry must be logged before a client sees it. Otherwise the key
 leader.
 
 A string is plain `bytes` in its slot's dict, so GET is a lookup and a type check. Other types are objects of
-their own classes (`values.Structure`). Nothing here depends on the order of Python's string hashing.
+their own classes (`values.Structure`), or are packed while they are small and not in use (`packing`). Nothing
+here depends on the order of Python's string hashing.
 
 Two hooks report changes. While they are unset, they cost next to nothing:
 
@@ -36,6 +37,7 @@ from __future__ import annotations
 import random
 from binascii import crc_hqx
 from bisect import bisect_right
+from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import accumulate, compress, islice
 from typing import ClassVar, Final
@@ -48,6 +50,7 @@ from ironkv.keyspace.feature_level import LOWEST
 from ironkv.keyspace.field_expiry import NEVER, Deadlines, ExpiringHash, LiveFields
 from ironkv.keyspace.libraries import Libraries
 from ironkv.keyspace.migration import NO_EXPIRY_MS, Migration
+from ironkv.keyspace.packing import PACKED_AT_ONCE, UNPACKED_MAX, PackedValue, packed, shared_copy
 from ironkv.keyspace.random_access import random_index
 from ironkv.keyspace.slots import BRACE, SLOTS, slot_of
 from ironkv.keyspace.users import User
@@ -124,8 +127,12 @@ class Database:
 
     # -- reading
 
-    def find(self, key: bytes) -> Value | None:
-        """Return the live value of `key`, or None, without changes. Raises ExpiryNotLogged (reads only)."""
+    def find(self, key: bytes, as_stored: bool = False) -> Value | None:
+        """Return the live value of `key`, or None, without changes. Raises ExpiryNotLogged (reads only).
+
+        A write may change the structure that it has found, until its handler returns. With `as_stored`, the
+        value may be packed and must not be changed; that suffices for its type, encoding and length.
+        """
         slot = slot_of(key) if BRACE in key else crc_hqx(key, 0) & 0x3FFF
         value, keyspace = self.values[slot].get(key), self.keyspace
         deadlines = self.deadlines[slot]
@@ -141,20 +148,36 @@ class Database:
             self.accesses.note(slot, key)
         if not keyspace.applying:
             keyspace.hits += 1
-        elif type(value) is not bytes and (self.is_draft or not self.write_seen[slot]):
+            if type(value) is PackedValue and not as_stored:
+                return shared_copy(value)
+        elif type(value) is bytes or as_stored:
+            return value
+        elif type(value) is PackedValue or self.is_draft or not self.write_seen[slot]:
             return self.own(slot, key, value)
         return value
 
     def own(self, slot: int, key: bytes, value: Value) -> Value:
         """Return a structure that a write may change, in place of the one that it has found."""
-        self.touch(slot)
+        if not self.write_seen[slot]:
+            self.touch(slot)
+        if type(value) is PackedValue:
+            value = self.values[slot][key] = value.unpacked()
+            self.keyspace.pack_later(self.index, key)
         return value
 
+    def pack(self, key: bytes) -> None:
+        """Pack the value of a key if it is a small collection. No handler may be running (P2)."""
+        values = self.values[slot_of(key)]
+        if key in values:
+            values[key] = packed(values[key])
+
     def peek(self, key: bytes) -> Value | None:
-        """Return what `find` returns, but do not record a use of the key."""
+        """Return what `find` returns with `as_stored`, but do not record a use of the key."""
+        if self.accesses is None:
+            return self.find(key, True)
         accesses, self.accesses = self.accesses, None
         try:
-            return self.find(key)
+            return self.find(key, True)
         finally:
             self.accesses = accesses
 
@@ -169,7 +192,7 @@ class Database:
 
     def string(self, key: bytes) -> bytes | None:
         """Return the live string at `key`, or None. Raises WrongType, ExpiryNotLogged."""
-        value = self.find(key)
+        value = self.find(key, True)
         if value is None or type(value) is bytes:
             return value
         raise WrongType
@@ -269,6 +292,7 @@ class Database:
                 self.publish_overwrite(key, values[key], value)
         if type(value) is not bytes:
             value = self.list_fields(key, value)
+            self.keyspace.pack_later(self.index, key)
         values[key] = value
         if self.accesses is not None:
             self.accesses.note(slot, key)
@@ -475,7 +499,7 @@ class Database:
         All replicas must purge an expired key at the same entry.
         """
         slot = slot_of(key)
-        self.values[slot][key] = value
+        self.values[slot][key] = value if type(value) is bytes else packed(value)
         if deadline_ms is not None:
             deadlines = self.deadlines[slot]
             if deadlines is None:
@@ -575,6 +599,7 @@ class Keyspace:
         "on_message",
         "on_users",
         "outdated_members",
+        "packing_due",
         "pending_free",
         "refused_scripts",
         "reported_scripts",
@@ -582,6 +607,7 @@ class Keyspace:
         "scripts",
         "stamp_ms",
         "swept",
+        "unpacked",
         "users",
     )
 
@@ -608,6 +634,10 @@ class Keyspace:
         """Keys of cleared databases freed by `sweep` since this process started (a statistic, not state)."""
         self.pending_free: list[tuple[list[dict[bytes, Value]], list[dict[bytes, int] | None]]] = []
         """Values and deadlines of cleared databases, by slot: memory still to be freed (not state)."""
+        self.unpacked: OrderedDict[tuple[int, bytes], None] = OrderedDict()
+        """(database, key) of the structures that writes have unpacked or created, oldest first (no state)."""
+        self.packing_due = False
+        """Whether they are too many. Each loop over commands then calls `pack_oldest` between two of them."""
         self.make_accesses: Callable[[int], AccessTimes | AccessFrequencies | None] = _no_accesses
         """Returns the records of uses for a new database with this number (see `Database.accesses`)."""
         self.databases: list[Database | None] = [None] * DATABASES
@@ -746,6 +776,8 @@ class Keyspace:
         first.changed = bytearray(changed.to_bytes(SLOTS))
         second.changed = first.changed[:]
         first.values, second.values = second.values, first.values
+        moved = {one: other, other: one}
+        self.unpacked = OrderedDict.fromkeys((moved.get(index, index), key) for index, key in self.unpacked)
         first.write_seen, second.write_seen = second.write_seen, first.write_seen
         first.deadlines, second.deadlines = second.deadlines, first.deadlines
         first.expiry_index, second.expiry_index = second.expiry_index, first.expiry_index
@@ -821,6 +853,19 @@ class Keyspace:
                 maximum -= database.purge(maximum)
                 if maximum <= 0:
                     return
+
+    def pack_later(self, index: int, key: bytes) -> None:
+        """Note that a key of database `index` has become a structure."""
+        self.unpacked[index, key] = None
+        if len(self.unpacked) > UNPACKED_MAX:
+            self.packing_due = True
+
+    def pack_oldest(self) -> None:
+        """Pack some of the keys that writes have unpacked or created. No handler may be running (P2)."""
+        unpacked, self.packing_due = self.unpacked, False
+        for _ in range(min(len(unpacked), max(PACKED_AT_ONCE, len(unpacked) - UNPACKED_MAX))):
+            (index, key), _ = unpacked.popitem(last=False)
+            self.database(index).pack(key)
 
     def free_later(self, cleared: Database) -> None:
         """Leave a cleared database's memory to `sweep` if it is large or a snapshot still reads it."""

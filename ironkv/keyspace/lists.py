@@ -4,7 +4,8 @@ Invariants between two commands
     L1  no block is empty, except the only block of an empty list
     L2  no block has more than 2 * BLOCK elements
     L3  `_positions` is None or matches the sizes of the blocks
-    L4  `_size` is None or the bytes that Redis's listpack would need; it is known if the list is a listpack
+    L4  `_size` is None or the bytes that Redis's listpack would need; if it is None for a listpack, they are
+        at most `_size_max`
 
 The encoding that Redis 7.2 would report depends on the list's history, so it is part of the state. A
 `listpack` of up to 8 KB (list-max-listpack-size) becomes a `quicklist`. The quicklist becomes a listpack
@@ -30,6 +31,9 @@ LISTPACK_FRAME: Final = 7
 """Bytes of a listpack without elements."""
 SIZED_MAX: Final = 4096
 """Maximum elements of a quicklist with a tracked size. The size of a longer one is computed when needed."""
+
+ENTRY_FRAME_MAX: Final = 9
+"""Maximum bytes that an element of a listpack needs in addition to its own."""
 
 _NINE: Final = ord("9")
 _NUMBER_SIZES: Final = (2,) * 8 + (3,) * 5 + (4,) * 3 + (5,) * 8 + (6,) * 8 + (10,) * 33
@@ -63,7 +67,7 @@ def _total(items: Iterable[bytes]) -> int:
 class List:
     """A list. It is never empty while it is in a database (K3). Indexes start at 0 and must exist."""
 
-    __slots__ = ("_blocks", "_is_quicklist", "_length", "_positions", "_size")
+    __slots__ = ("_blocks", "_is_quicklist", "_length", "_positions", "_size", "_size_max")
 
     type_name: ClassVar[bytes] = b"list"
 
@@ -72,7 +76,9 @@ class List:
         self._length = 0
         self._positions: FenwickTree | None = None
         self._is_quicklist = False
-        self._size: int | None = LISTPACK_FRAME
+        self._size: int | None = None
+        self._size_max = LISTPACK_FRAME
+        """Upper bound of `_size`, which is much cheaper. It suffices for most short lists."""
 
     @classmethod
     def rebuilt(cls, encoding: bytes, items: Sequence[bytes]) -> Self:
@@ -80,8 +86,8 @@ class List:
         new = cls()
         new._is_quicklist = encoding == b"quicklist"
         new._fill(items)
-        new._size = None
-        new._learn_size()
+        if not new._is_quicklist:
+            new._size_max += sum(map(len, items)) + ENTRY_FRAME_MAX * len(items)
         return new
 
     @classmethod
@@ -117,7 +123,7 @@ class List:
         new = self.__class__.__new__(self.__class__)
         new._blocks = blocks
         new._length, new._size, new._is_quicklist = self._length, self._size, self._is_quicklist
-        new._positions = None
+        new._size_max, new._positions = self._size_max, None
         return new
 
     def pieces(self, maximum: int) -> Iterator[list[bytes]]:
@@ -125,6 +131,9 @@ class List:
 
         The blocks must not show: they differ between replicas, which compare digests of these pieces.
         """
+        if 0 < self._length <= maximum and len(self._blocks) == 1:
+            yield self._blocks[0][:]
+            return
         elements = iter(self)
         while piece := list(islice(elements, maximum)):
             yield piece
@@ -134,7 +143,10 @@ class List:
         return cls.rebuilt(encoding, items)
 
     def _fill(self, items: Sequence[bytes]) -> None:
-        self._blocks = [list(items[at : at + BLOCK]) for at in range(0, len(items), BLOCK)] or [[]]
+        if len(items) <= BLOCK:
+            self._blocks = [list(items)]
+        else:
+            self._blocks = [list(items[at : at + BLOCK]) for at in range(0, len(items), BLOCK)]
         self._length = len(items)
         self._positions = None
 
@@ -273,10 +285,14 @@ class List:
     def _prepare_for(self, items: Sequence[bytes]) -> None:
         """Convert to a quicklist if a listpack might be too small (listTypeTryConversionAppend)."""
         if not self._is_quicklist:
-            assert self._size is not None, "L4: the size of a listpack is known"
             size, count = encoding_limits.active.list_bounds
             added = len(items[0]) if len(items) == 1 else sum(map(len, items))
-            self._is_quicklist = self._size + added > size or self._length + len(items) > count
+            if self._size is None:
+                self._size_max += added + ENTRY_FRAME_MAX * len(items)
+                if self._size_max > size:
+                    self._size = LISTPACK_FRAME + _total(self)
+            is_too_large = self._size is not None and self._size + added > size
+            self._is_quicklist = is_too_large or self._length + len(items) > count
 
     def _has_grown(self, block: int, items: Sequence[bytes]) -> None:
         """Count added elements. All are in block `block`, unless blocks were added."""
@@ -392,11 +408,6 @@ class List:
         if self._size is not None:
             self._size -= _total(items)
         self._follow_size()
-
-    def _learn_size(self) -> None:
-        """Compute the size of a listpack if it is unknown."""
-        if self._size is None and not self._is_quicklist:
-            self._size = LISTPACK_FRAME + _total(self)
 
     def _follow_size(self) -> None:
         """Convert back to a listpack if the list is small enough."""

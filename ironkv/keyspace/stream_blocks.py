@@ -2,9 +2,9 @@
 
 So `MAXLEN ~` removes the same entries as in Redis. For that, a block knows its size as a listpack, and how
 many entries it ever received. An id is one number of 128 bits: milliseconds in the upper half, a sequence
-number in the lower. A block stores the halves in two arrays, and packs the values of each entry. It stores
-field names once, as long as they equal those of its first entry. An entry with a short field and value takes
-about 80 bytes.
+number in the lower. A block stores the halves in two arrays of the narrowest type that holds them, and the
+packed values of all entries in one string of bytes. It stores field names once, as long as they equal those
+of its first entry. An entry with two short values takes about 30 bytes.
 
 Invariants between two commands
     B1  ids ascend, within a block and from block to block; `_keys` are the keys of the blocks
@@ -17,15 +17,17 @@ from __future__ import annotations
 
 from array import array
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import accumulate
 from operator import itemgetter
+from sys import getsizeof
 from typing import Any, Final, NamedTuple, Self, TypeAlias
 
 from ironkv.keyspace import encoding_limits
 from ironkv.keyspace.feature_level import AS_REDIS_8
 from ironkv.keyspace.lists import entry_size, number_size
 from ironkv.keyspace.overlay import first_of, layered_blocks, layered_list
-from ironkv.message_pack import pack, small_packer, unpack
+from ironkv.message_pack import pack, small_packer, unpack_trusted
 
 Id: TypeAlias = int
 Entry: TypeAlias = tuple[Id, list[bytes]]
@@ -59,6 +61,13 @@ def _bytes_of(strings: list[bytes]) -> int:
     return 48 * len(strings) + sum(map(len, strings))
 
 
+def _narrow(numbers: Iterable[int]) -> array[int]:
+    """Return an array of the narrowest type that holds these unsigned 64-bit numbers."""
+    held = list(numbers)
+    bits = max(held, default=0).bit_length()
+    return array("B" if bits <= 8 else "H" if bits <= 16 else "I" if bits <= 32 else "Q", held)
+
+
 class _WordSizes(dict[bytes, int]):
     """Bytes of recent words in a listpack. Field names and many values repeat from entry to entry."""
 
@@ -88,9 +97,9 @@ FRESH_MAX: Final = 500
 """Maximum entries of a stream that are not packed."""
 FRESH_PART: Final = 16
 """Only one entry of this number may be unpacked, because it takes several times the memory."""
-_BLOCK_BYTES: Final = 500
+_BLOCK_BYTES: Final = 300
 _FRESH_BYTES: Final = 150
-"""Memory of a block and of an entry that is not packed, without their strings."""
+"""Memory of a block and of an entry that is not packed, without their strings and arrays."""
 
 KEEP_REFERENCES: Final = b"KEEPREF"
 DELETE_REFERENCES: Final = b"DELREF"
@@ -123,7 +132,10 @@ class Cut(NamedTuple):
 class Block:
     """Some consecutive entries."""
 
-    __slots__ = ("fields", "key", "ms", "packed", "sequences", "size", "taken", "top")
+    __slots__ = (
+        "base_ms", "data", "fields", "key", "later_ms", "lengths", "sequences", "size", "starts", "taken",
+        "top",
+    )  # fmt: skip
 
     def __init__(self, key: Id, fields: list[bytes]) -> None:
         self.key = key
@@ -135,49 +147,69 @@ class Block:
         self.taken = 0
         """Entries that were added, including deleted ones."""
         self.size = _FRAME + 3 * _SMALL + _number_size(len(fields)) + sum(map(_size_of, fields))
-        self.ms = array("Q")
-        self.sequences = array("Q")
-        self.packed: list[bytes] = []
-        """Values of each entry; or None, field, value, field, value … if its field names differ."""
+        self.data = bytearray()
+        """Packed values of each entry; or None, field, value, field, value … if its field names differ.
+
+        Those of a deleted entry stay until the block is removed, as in Redis.
+        """
+        self.base_ms = 0
+        """At most the milliseconds of each entry. After XSETID, those of `key` may be higher."""
+        self.later_ms, self.sequences, self.starts, self.lengths = (array("B") for _ in range(4))
+        """By entry: its milliseconds after `base_ms`, its sequence number, and its place in `data`."""
 
     def __len__(self) -> int:
-        return len(self.packed)
+        return len(self.starts)
 
     def copy(self) -> Self:
         new = self.__class__.__new__(self.__class__)
         new.key, new.fields, new.top, new.taken, new.size = (
             self.key, self.fields, self.top, self.taken, self.size
         )  # fmt: skip
-        new.ms, new.sequences, new.packed = self.ms[:], self.sequences[:], self.packed[:]
+        new.data, new.later_ms, new.sequences = self.data[:], self.later_ms[:], self.sequences[:]
+        new.base_ms, new.starts, new.lengths = self.base_ms, self.starts[:], self.lengths[:]
         return new
+
+    def packed(self) -> list[bytes]:
+        """Return the packed values of each entry."""
+        data = bytes(self.data)
+        return [data[start : start + length] for start, length in zip(self.starts, self.lengths, strict=True)]
 
     def parts(self) -> tuple[Any, ...]:
         """Return the contents as 64-bit numbers, bytes, and lists of these."""
         ids = (self.key >> 64, self.key & HALF_MAX, self.top >> 64, self.top & HALF_MAX)
-        lists = (self.fields, list(self.ms), list(self.sequences), list(self.packed))
-        return (*ids, self.taken, self.size, *lists)
+        ms = [self.base_ms + each for each in self.later_ms]
+        return (*ids, self.taken, self.size, self.fields, ms, list(self.sequences), self.packed())
 
     @classmethod
     def from_parts(cls, *parts: Any) -> Self:
         key_ms, key_sequence, top_ms, top_sequence, taken, size, fields, ms, sequences, packed = parts
         new = cls(id_of(key_ms, key_sequence), fields)
         new.top, new.taken, new.size = id_of(top_ms, top_sequence), taken, size
-        new.ms, new.sequences, new.packed = array("Q", ms), array("Q", sequences), packed
+        new.base_ms = min(ms, default=0)
+        new.later_ms, new.sequences = _narrow([each - new.base_ms for each in ms]), _narrow(sequences)
+        new.data, new.lengths = bytearray().join(packed), _narrow(map(len, packed))
+        new.starts = _narrow(accumulate(new.lengths, initial=0))[:-1]
         return new
 
+    def footprint(self) -> int:
+        """Estimate the memory in bytes."""
+        arrays = self.data, self.later_ms, self.sequences, self.starts, self.lengths
+        return _BLOCK_BYTES + _bytes_of(self.fields) + sum(map(getsizeof, arrays))
+
     def id_at(self, index: int) -> Id:
-        return self.ms[index] << 64 | self.sequences[index]
+        return (self.base_ms + self.later_ms[index]) << 64 | self.sequences[index]
 
     def position_of(self, id_: Id) -> int:
         """Return the position of the first entry with an id of at least `id_`."""
-        ms = id_ >> 64
-        low = bisect_left(self.ms, ms)
-        if low == len(self.ms) or self.ms[low] != ms:
+        all_ms, ms = self.later_ms, (id_ >> 64) - self.base_ms
+        low = bisect_left(all_ms, ms)
+        if low == len(all_ms) or all_ms[low] != ms:
             return low
-        return bisect_left(self.sequences, id_ & HALF_MAX, low, bisect_right(self.ms, ms, low))
+        return bisect_left(self.sequences, id_ & HALF_MAX, low, bisect_right(all_ms, ms, low))
 
     def entry(self, index: int) -> Entry:
-        values: list[Any] = unpack(self.packed[index])
+        start = self.starts[index]
+        values: list[Any] = unpack_trusted(self.data[start : start + self.lengths[index]])
         if values[0] is None:
             del values[0]
             return self.id_at(index), values
@@ -190,8 +222,6 @@ class Block:
         self.top = id_
         self.taken += 1
         ms, sequence = id_ >> 64, id_ & HALF_MAX
-        self.ms.append(ms)
-        self.sequences.append(sequence)
         later_ms, further = ms - (self.key >> 64), sequence - (self.key & HALF_MAX)
         size = _SMALL if later_ms <= 127 else _number_size(later_ms)
         size += _SMALL if 0 <= further <= 127 else _number_size(further)
@@ -205,11 +235,26 @@ class Block:
             size += 3 * _SMALL if count < 124 else _SMALL + _number_size(count // 2) + _number_size(4 + count)
         size = sum(map(_size_of, words), size)
         self.size += size
-        self.packed.append(_pack(stored) if size <= _PACKED_MAX else pack(stored))
+        packed = _pack(stored) if size <= _PACKED_MAX else pack(stored)
+        count, start = len(self.starts), len(self.data)
+        self.data += packed
+        if not count:
+            self.base_ms = ms
+        try:
+            self.later_ms.append(ms - self.base_ms)
+            self.sequences.append(sequence)
+            self.starts.append(start)
+            self.lengths.append(len(packed))
+        except OverflowError:  # an array needs a wider type
+            self.later_ms = _narrow([*self.later_ms[:count], ms - self.base_ms])
+            self.sequences = _narrow([*self.sequences[:count], sequence])
+            self.starts = _narrow([*self.starts[:count], start])
+            self.lengths = _narrow([*self.lengths[:count], len(packed)])
 
     def drop(self, start: int, stop: int) -> None:
         """Delete the entries from position `start` to before `stop`."""
-        del self.ms[start:stop], self.sequences[start:stop], self.packed[start:stop]
+        del self.later_ms[start:stop], self.sequences[start:stop]
+        del self.starts[start:stop], self.lengths[start:stop]
 
 
 class Entries:
@@ -242,8 +287,8 @@ class Entries:
         new._length = sum(map(len, blocks))
         for block in filter(None, blocks):
             # The header of an array in MessagePack grows with its length.
-            new.words_max = max(new.words_max, 2 * len(unpack(max(block.packed))))
-            new.bytes_max = max(new.bytes_max, max(map(len, block.packed)) + sum(map(len, block.fields)))
+            new.words_max = max(new.words_max, 2 * len(unpack_trusted(max(block.packed()))))
+            new.bytes_max = max(new.bytes_max, max(block.lengths) + sum(map(len, block.fields)))
         return new
 
     def copy(self) -> Self:
@@ -301,8 +346,7 @@ class Entries:
         blocks, fresh = self._blocks, self._fresh
         step = max(1, len(blocks) // samples) if samples else 1
         seen = [blocks[at] for at in range(len(blocks) - 1, -1, -step)]
-        size = sum(_BLOCK_BYTES + _bytes_of(block.fields) + _bytes_of(block.packed) for block in seen)
-        size = size * len(blocks) // max(len(seen), 1) + 16 * self._length
+        size = sum(map(Block.footprint, seen)) * len(blocks) // max(len(seen), 1)
         return size + sum(_FRESH_BYTES + _bytes_of(words) for _, words in fresh)
 
     def count_near(self, first: Id, last: Id) -> int:
@@ -312,7 +356,7 @@ class Entries:
 
     def first(self) -> Id:
         """Return the lowest id, or 0 without entries."""
-        packed = next((block.id_at(0) for block in self._blocks[:2] if block.packed), 0)
+        packed = next((block.id_at(0) for block in self._blocks[:2] if block.starts), 0)
         return packed or (self._fresh[0][0] if self._fresh else 0)
 
     def last(self) -> Id:
@@ -403,7 +447,7 @@ class Entries:
         number, index = found
         self._blocks[number].drop(index, index + 1)
         self._length -= 1
-        if not self._blocks[number].packed:
+        if not self._blocks[number]:
             del self._blocks[number], self._keys[number]
         return True
 
@@ -436,7 +480,7 @@ class Entries:
         """Remove entries from the front, in the same steps as Redis. Return how many were removed."""
         if cut.maximum is not None:  # most trims remove nothing
             excess = self._length - cut.maximum
-            if excess <= 0 or (cut.roughly and excess < len(first_of(self._blocks).packed)):
+            if excess <= 0 or (cut.roughly and excess < len(first_of(self._blocks).starts)):
                 return 0
         if self._fresh and self._reaches_last_block(cut):
             self._pack()

@@ -99,7 +99,7 @@ def type_of(value: Value) -> ValueType:
     return STRING if type(value) is bytes else VALUE_TYPES[value.type_name]
 
 
-def stored_name(value: Structure) -> bytes:
+def stored_name(value: Value) -> bytes:
     """Return the name for the layout of a value's pieces: that of its type, or `EXPIRING`."""
     return EXPIRING if type(value) is ExpiringHash and value.has_deadlines() else value.type_name
 

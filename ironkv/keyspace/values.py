@@ -1,7 +1,8 @@
 """Values: the interface that the generic key commands need from every type.
 
 A string is plain `bytes`. Every other type is a class that implements `Structure`. So TYPE, SCAN TYPE, OBJECT
-ENCODING and COPY work without knowing the class. `value_types` lists the types.
+ENCODING and COPY work without knowing the class. `value_types` lists the types. In a slot, a small
+structure may be packed (`packing`).
 """
 
 from __future__ import annotations
@@ -56,7 +57,7 @@ class Structure(Protocol):
 
 
 Value: TypeAlias = Any
-"""Bytes for a string, else a Structure. Never None.
+"""Bytes for a string, else a Structure; in a slot also a `PackedValue`. Never None.
 
 The alias is `Any`, so that a check of `type(value) is bytes` narrows it.
 """

@@ -20,6 +20,7 @@ import random
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator
+from itertools import chain
 from operator import itemgetter
 from typing import Any, ClassVar, Final, NamedTuple, Self
 
@@ -90,19 +91,7 @@ class SortedSet:
     @classmethod
     def rebuilt(cls, encoding: bytes, scored: Iterable[Scored]) -> Self:
         """Build a sorted set with this encoding and these members. Their names keep this order."""
-        new = cls()
-        new._is_skiplist = encoding == b"skiplist"
-        pairs = list(scored)
-        new._names = [member for member, _ in pairs]
-        new._positions = index(new._names)
-        new._scores = array("d", [score for _, score in pairs])
-        order = sorted((score, member) for member, score in pairs)
-        for at in range(0, len(order), BLOCK):
-            part = order[at : at + BLOCK]
-            new._blocks.append([member for _, member in part])
-            new._block_scores.append(array("d", [score for score, _ in part]))
-            new._tops.append(part[-1])
-        return new
+        return cls.from_pieces(encoding, [*chain.from_iterable(scored)])
 
     @classmethod
     def of(cls, scored: Iterable[Scored]) -> Self:
@@ -147,7 +136,23 @@ class SortedSet:
 
     @classmethod
     def from_pieces(cls, encoding: bytes, items: list[Any]) -> Self:
-        return cls.rebuilt(encoding, zip(items[::2], items[1::2], strict=True))
+        new = cls()
+        new._is_skiplist = encoding == b"skiplist"
+        members, scores = items[::2], items[1::2]
+        new._names, new._positions, new._scores = members, index(members), array("d", scores)
+        order = [*range(len(members))]
+        if len(set(scores)) < len(scores):
+            order.sort(key=members.__getitem__)
+        order.sort(key=scores.__getitem__)
+        if len(order) > 1:  # with one position, `itemgetter` returns no tuple
+            pick = itemgetter(*order)
+            members, scores = pick(members), pick(scores)
+        for at in range(0, len(order), BLOCK):
+            block, block_scores = list(members[at : at + BLOCK]), array("d", scores[at : at + BLOCK])
+            new._blocks.append(block)
+            new._block_scores.append(block_scores)
+            new._tops.append((block_scores[-1], block[-1]))
+        return new
 
     # -- reading
 

@@ -68,6 +68,8 @@ class Writes:
             except Exception:  # the migration stops there, and reports it, when the part is applied
                 break
             draft.applying = False
+            if draft.packing_due:
+                draft.pack_oldest()
         return True
 
 

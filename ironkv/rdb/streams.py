@@ -48,7 +48,7 @@ _DELETED, _SAME_FIELDS = 1, 2
 
 def write(stream: Stream, kind: int) -> bytes:
     """Encode a stream without its type number `kind`, which must be WITH_COUNTERS or WITH_ACTIVE."""
-    blocks = [block for block in stream.entries.blocks if block.packed]
+    blocks = [*filter(None, stream.entries.blocks)]
     parts = [length(len(blocks))]
     for block in blocks:
         parts += string(block.key.to_bytes(16, "big")), string(_listpack_of(block))
@@ -156,7 +156,7 @@ def _blocks(source: Source) -> list[Block]:
         if block.key <= top:
             raise Corrupt("the blocks of a stream are not in ascending order")
         top = block.top
-        if block.packed or not blocks:
+        if block or not blocks:
             blocks.append(block)
     return blocks
 

@@ -76,6 +76,8 @@ class Application:
                             append(item.reply(result))
                     except Exception as error:
                         append(self._failed(write, error))
+                    if keyspace.packing_due:
+                        keyspace.pack_oldest()
         finally:
             keyspace.applying, encoding_limits.active = False, encoding_limits.DEFAULT
 
@@ -99,6 +101,8 @@ class Application:
             raise self._fault(error) from error
         finally:
             keyspace.listener = listener
+        if keyspace.packing_due:
+            keyspace.pack_oldest()
         return True
 
     def _failed(self, item: object, error: Exception) -> Reply:

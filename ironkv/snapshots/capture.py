@@ -12,6 +12,7 @@ from itertools import compress
 from typing import Any
 
 from ironkv.keyspace.keyspace import Keyspace
+from ironkv.keyspace.packing import PackedValue
 from ironkv.keyspace.slots import SLOTS
 from ironkv.keyspace.values import Value
 from ironkv.snapshots.slot_codec import GROUP_SLOTS, GROUPS, encode_globals, encode_slot, slots_of
@@ -68,8 +69,8 @@ class Capture:
         elif self._todo[index][slot]:
             self._todo[index][slot] = 0
             deadlines = self._deadlines[index][slot]
-            if set(map(type, values.values())) <= {bytes}:
-                # Strings are immutable, so a shallow copy of the dicts is enough. It takes very little time.
+            if set(map(type, values.values())) <= {bytes, PackedValue}:
+                # These are immutable, so a shallow copy of the dicts is enough. It takes very little time.
                 copied = None if deadlines is None else deadlines.copy()
                 self._early[place] = encode_slot(values.copy(), copied)
             else:

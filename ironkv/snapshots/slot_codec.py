@@ -10,9 +10,9 @@ A slot's image has one or more parts. Each is a msgpack array of at most about `
 
 The type is that of the TYPE command, or that of a hash with field deadlines (`value_types.stored_name`).
 
-An image is canonical: replicas with the same slot produce the same bytes. Keys are in the slot's own order,
-which is part of the state (K4). An image contains no wall-clock time and no random numbers. The state outside
-the slots has an image of its own (`encode_globals`).
+An image is canonical: replicas with the same slot produce the same bytes, whether a value is packed or not
+(P1). Keys are in the slot's own order, which is part of the state (K4). An image contains no wall-clock time
+and no random numbers. The state outside the slots has an image of its own (`encode_globals`).
 """
 
 from __future__ import annotations
@@ -29,11 +29,12 @@ from ironkv.keyspace.field_expiry import ExpiringHash
 from ironkv.keyspace.keyspace import Database, Keyspace
 from ironkv.keyspace.libraries import Libraries, Library
 from ironkv.keyspace.migration import Migration
+from ironkv.keyspace.packing import PackedValue, from_encoded, packed
 from ironkv.keyspace.slots import SLOTS
 from ironkv.keyspace.users import User
 from ironkv.keyspace.value_types import STRUCTURES, stored_name
 from ironkv.keyspace.values import Structure, Value
-from ironkv.message_pack import ReusablePacker, UnpackError, unpack
+from ironkv.message_pack import Mismatch, Packed, ReusablePacker, UnpackError, unpack, unpacker_of
 
 PART_BYTES: Final = 256 << 10
 PIECE_ITEMS: Final = 4_096
@@ -53,15 +54,12 @@ Values = dict[bytes, Value]
 Deadlines = dict[bytes, int] | None
 
 
-def _plain(value: Structure) -> tuple[bytes, bytes, list[Any]]:
-    return (
-        stored_name(value),
-        value.encoding(),
-        [item for piece in value.pieces(PIECE_ITEMS) for item in piece],
-    )
-
-
-_pack = ReusablePacker(_plain).pack
+_pack = ReusablePacker().pack
+_WHOLE_HEAD: Final = _pack((_WHOLE, None, None, None))[:2]
+_unpack_whole: Final = unpacker_of(
+    tuple[int, list[bytes], list[bytes | tuple[bytes, bytes, Packed]], list[int]]
+)
+"""Decodes a part with complete keys, but leaves the items of each value encoded."""
 
 
 # -- encoding
@@ -89,31 +87,38 @@ def _placed(keys: list[bytes], deadlines: Deadlines) -> list[int]:
 
 def _long_image(values: Values, deadlines: dict[bytes, int]) -> Iterator[bytes]:
     keys: list[bytes] = []
+    held: list[Any] = []
     size = 0
     for key, value in values.items():
-        weight = _weight(value)
+        plain, weight = _plain(value)
         if keys and (weight is None or size + weight > PART_BYTES):
-            yield _pack((_WHOLE, keys, [values[each] for each in keys], _placed(keys, deadlines)))
-            keys, size = [], 0
+            yield _pack((_WHOLE, keys, held, _placed(keys, deadlines)))
+            keys, held, size = [], [], 0
         if weight is None:
-            yield from _in_pieces(key, value, deadlines.get(key))
+            whole = value.unpacked() if type(value) is PackedValue else value
+            yield from _in_pieces(key, whole, deadlines.get(key))
         else:
             keys.append(key)
+            held.append(plain)
             size += len(key) + weight
     if keys:
-        yield _pack((_WHOLE, keys, [values[each] for each in keys], _placed(keys, deadlines)))
+        yield _pack((_WHOLE, keys, held, _placed(keys, deadlines)))
 
 
-def _weight(value: Value) -> int | None:
-    """Return the approximate bytes of a value, or None if it is too large for one part."""
+def _plain(value: Value) -> tuple[Any, int | None]:
+    """Return a value as a part holds it, and its approximate bytes; None for both if it is too large."""
     if type(value) is bytes:
-        return len(value) + ITEM_BYTES if len(value) <= PART_BYTES else None
+        return (value, len(value) + ITEM_BYTES) if len(value) <= PART_BYTES else (None, None)
     if len(value) > PIECE_ITEMS:
-        return None
+        return None, None
+    items: list[Any] = []
     weight = 0
-    for piece in value.pieces(PIECE_ITEMS):
-        weight += ITEM_BYTES * len(piece) + sum(len(item) for item in piece if type(item) is bytes)
-    return weight if weight <= PART_BYTES else None
+    for piece in [value.items()] if type(value) is PackedValue else value.pieces(PIECE_ITEMS):
+        weight += ITEM_BYTES * len(piece) + sum([len(item) for item in piece if type(item) is bytes])
+        if weight > PART_BYTES:
+            return None, None
+        items += piece
+    return (stored_name(value), value.encoding(), items), weight
 
 
 def _in_pieces(key: bytes, value: Value, deadline_ms: int | None) -> Iterator[bytes]:
@@ -147,7 +152,7 @@ def decode_slot(database: Database, slot: int, image: Iterable[bytes]) -> None:
     unfinished: _Unfinished | None = None
     try:
         for part in image:
-            kind, *rest = _unpack(part)
+            kind, *rest = _unpack_whole(part) if part.startswith(_WHOLE_HEAD) else _unpack(part)
             if kind == _PIECE and unfinished is not None:
                 unfinished.add(*rest)
                 continue
@@ -162,26 +167,31 @@ def decode_slot(database: Database, slot: int, image: Iterable[bytes]) -> None:
                 raise Fault(f"an image of slot {slot} has a part of unknown kind {kind!r}")
         if unfinished is not None:
             unfinished.restore(database)
-    except (ValueError, TypeError, LookupError, UnpackError) as error:
+    except (ValueError, TypeError, LookupError, RecursionError, UnpackError, Mismatch) as error:
         raise Fault(f"an image of slot {slot} cannot be read: {error!r}") from error
 
 
-def _unpack(part: bytes) -> Any:
+def _unpack(part: bytes | Packed) -> Any:
     return unpack(part, max_bin_len=_LONGEST, max_array_len=_LONGEST, max_map_len=0, max_ext_len=0)
 
 
 def _load_whole(
     database: Database, slot: int, keys: list[bytes], values: list[Any], placed: list[int]
 ) -> None:
-    if list in set(map(type, values)):
-        values = [_rebuilt(*value) if type(value) is list else value for value in values]
-        for key, value in zip(keys, values, strict=True):
-            if type(value) is ExpiringHash:
+    if tuple in set(map(type, values)):
+        values = [each if type(each) is bytes else _loaded(*each) for each in values]
+        if ExpiringHash in set(map(type, values)):
+            for key, value in zip(keys, values, strict=True):
                 database.list_fields(key, value)
     database.values[slot].update(zip(keys, values, strict=True))
     if placed:
         for place, deadline_ms in zip(placed[::2], placed[1::2], strict=True):
             database.restore(keys[place], values[place], deadline_ms)
+
+
+def _loaded(kind: bytes, encoding: bytes, items: Packed) -> Value:
+    value = from_encoded(kind, encoding, items)
+    return packed(_rebuilt(kind, encoding, _unpack(items))) if value is None else value
 
 
 def _rebuilt(kind: bytes, encoding: bytes, items: list[Any]) -> Structure:

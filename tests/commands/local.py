@@ -39,7 +39,7 @@ class Local:
     def __init__(self, now_ms: int | None = None) -> None:
         self.keyspace = Keyspace()
         self.keyspace.feature_level = feature_level.LEVEL
-        self.index = 0
+        self.index = self.writes = 0
         self.now_ms = now_ms
         """Clock in milliseconds. None means the real clock."""
 
@@ -88,6 +88,7 @@ class Local:
 
     def _apply(self, row: Command, args: list[bytes]) -> Reply:
         before = list(args)
+        self.keyspace.applying = True
         try:
             return self._handler(row)(self.db, args, self.keyspace.stamp_ms)
         except CommandError as error:
@@ -96,6 +97,14 @@ class Local:
             raise
         finally:
             assert args == before, "a handler must not change what was logged"
+            self.keyspace.applying = False
+            self.pack()
+
+    def pack(self) -> None:
+        """Pack small collections after two writes of three, so that commands meet both forms."""
+        self.writes += 1
+        if self.writes % 3:
+            self.keyspace.pack_oldest()
 
 
 def _select(local: Local, args: list[bytes]) -> Reply:

@@ -6,12 +6,13 @@
 from __future__ import annotations
 
 import os
+from unittest import mock
 
-from hypothesis import HealthCheck, given, note, settings
+from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from tests.commands.compare import agree, answer, written_out
-from tests.commands.local import Local
+from ironkv.keyspace import packing
+from tests.commands.differential import answers_agree
 from tests.commands.oracle import Oracle
 from tests.commands.strategies import SEQUENCES
 from tests.commands.strategies.common import Args
@@ -24,20 +25,9 @@ EXAMPLES = int(os.environ.get("IRONKV_EXAMPLES", "500"))
     deadline=None,
     suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large],
 )
-@given(sequence=SEQUENCES, proto=st.sampled_from([2, 3]))
-def test_random_commands_reply_as_in_redis(oracle: Oracle, sequence: list[Args], proto: int) -> None:
-    local = Local()
-
-    def ask_redis(args: list[bytes]) -> bytes:
-        return oracle.ask(args, proto)
-
-    def ask_ironkv(args: list[bytes]) -> bytes:
-        return local.ask(args, proto)
-
-    ask_redis([b"FLUSHALL"])
-    ask_redis([b"SELECT", b"0"])
-    for place, words in enumerate(sequence):
-        args = written_out(words, place)
-        theirs, ours = answer(ask_redis, args), answer(ask_ironkv, args)
-        note(f"{args} -> {theirs!r}")
-        assert agree(args, ours, theirs), f"{args}\n  Redis   {theirs!r}\n  IronKV  {ours!r}"
+@given(sequence=SEQUENCES, proto=st.sampled_from([2, 3]), packed=st.sampled_from([128, 1, 3]))
+def test_random_commands_reply_as_in_redis(
+    oracle: Oracle, sequence: list[Args], proto: int, packed: int
+) -> None:
+    with mock.patch.multiple(packing, ELEMENTS_MAX=packed, SCORED_MAX=packed):
+        answers_agree(oracle, sequence, proto)

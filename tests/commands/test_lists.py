@@ -61,7 +61,7 @@ def check_invariants(value: List) -> None:
         ], "L3"
     size = lists.LISTPACK_FRAME + sum(map(lists.entry_size, value))
     assert value._size in (None, size), "L4"
-    assert value._size is not None or value.encoding() == b"quicklist", "L4"
+    assert value._size is not None or value.encoding() == b"quicklist" or size <= value._size_max, "L4"
 
 
 changes = st.one_of(

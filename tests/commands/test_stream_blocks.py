@@ -52,14 +52,14 @@ def check_invariants(entries: Entries) -> None:
     ids = [id_ for id_, _ in entries.between(0, ID_MAX)]
     assert ids == sorted(set(ids)), "B1"
     assert list(entries.keys) == [block.key for block in blocks], "B1"
-    assert all(block.packed for block in blocks[1:]), "B2"
+    assert all(blocks[1:]), "B2"
     assert all(block.top < following for block, following in zip(blocks, entries.keys[1:], strict=False)), (
         "B3"
     )
     for block in blocks:
         held = [block.id_at(place) for place in range(len(block))]
         assert sorted([block.key, *held, block.top]) == [block.key, *held, block.top], "B3"
-        assert len(block.ms) == len(block.sequences) == len(block.packed) <= block.taken
+        assert len(block.later_ms) == len(block.sequences) == len(block.packed()) <= block.taken
 
 
 @settings(max_examples=EXAMPLES, deadline=None)
@@ -245,7 +245,7 @@ def test_snapshot_parts_of_a_stream_have_a_bounded_size() -> None:
 
 def _million() -> Entries:
     """Return a million entries, in ten thousand blocks that share their values."""
-    packed = _block(0).packed
+    packed = _block(0).packed()
     return Entries.of_blocks(
         [
             Block.from_parts(n, 0, n, 99, 100, 900, [b"f"], [n] * 100, range(100), packed[:])
@@ -292,7 +292,7 @@ def _counted(method: Callable[[Block, int], Any], calls: Counter[str]) -> Callab
     return counted
 
 
-def test_an_entry_takes_about_a_hundred_bytes() -> None:
+def test_an_entry_takes_about_forty_bytes() -> None:
     local = Local(now_ms=1_000)
     local.do("XLEN a")  # creates the database
     tracemalloc.start()
@@ -302,7 +302,22 @@ def test_an_entry_takes_about_a_hundred_bytes() -> None:
         taken, _ = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    assert taken / 5_000 < 120
+    assert taken / 5_000 < 60
+
+
+def test_an_emptied_block_takes_ids_below_its_key() -> None:
+    local = Local(now_ms=1_000)
+    for line in (
+        "XADD s 10-0 f a", "XADD s 20-0 f b", "XDEL s 20-0", "XTRIM s MINID 15",
+        "XSETID s 30-0 MAXDELETEDID 1-0", "XSETID s 2-0", "XADD s 3-0 f c", "XADD s 70000-300 f d",
+    ):  # fmt: skip
+        assert not isinstance(local.do(line), Exception), line
+    for keyspace in (local.keyspace, slot_codec.reread(local.keyspace)):
+        entries = keyspace.database(0).find(b"s").entries
+        assert [*entries.between(0, ID_MAX)] == [
+            (id_of(3, 0), [b"f", b"c"]),
+            (id_of(70000, 300), [b"f", b"d"]),
+        ]
 
 
 def test_approximate_trims_are_limited_as_in_redis(oracle: Oracle, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -17,6 +17,7 @@ from ironkv.errors import CommandError
 from ironkv.keyspace.draft import Draft
 from ironkv.keyspace.field_expiry import ExpiringHash
 from ironkv.keyspace.keyspace import Database, Keyspace
+from ironkv.keyspace.packing import readable
 from tests.commands.compare import written_out
 from tests.commands.local import Local
 from tests.commands.strategies import ALL, GROUPS, hash_fields
@@ -46,6 +47,7 @@ def contents(keyspace: Keyspace) -> dict[tuple[int, bytes], Any]:
                         value = database.find(key)  # without the fields that have expired
                         if value is None:
                             continue
+                    value = readable(value)
                     held = value if type(value) is bytes else [[*piece] for piece in value.pieces(1 << 20)]
                     found[database.index, key] = held, deadlines.get(key)
     return found

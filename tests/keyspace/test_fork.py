@@ -22,6 +22,7 @@ from ironkv.keyspace.hashes import Hash
 from ironkv.keyspace.keyspace import Keyspace
 from ironkv.keyspace.lists import List
 from ironkv.keyspace.overlay import OverlayDict, OverlayList, layered
+from ironkv.keyspace.packing import readable
 from ironkv.keyspace.sets import HASHTABLE, INTSET, LISTPACK, Set
 from ironkv.keyspace.stream_blocks import ACKNOWLEDGED, DELETE_REFERENCES, Cut
 from ironkv.keyspace.stream_groups import Group
@@ -446,7 +447,7 @@ def derived(original: Local, *, forked: bool) -> Local:
                 target.values[slot] = mine = layered(values) if forked else values.copy()
                 for key, value in values.items():
                     if type(value) is not bytes:
-                        mine[key] = value.fork() if forked else value.copy()
+                        mine[key] = readable(value).fork() if forked else readable(value).copy()
                 deadlines = database.deadlines[slot]
                 if deadlines is not None:
                     target.deadlines[slot] = layered(deadlines) if forked else deadlines.copy()

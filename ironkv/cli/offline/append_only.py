@@ -139,6 +139,8 @@ class AppendOnlyReading:
         except CommandError as error:
             raise CommandError(f"{row.name} cannot be imported: {error}") from None
         keyspace.applying = False
+        if keyspace.packing_due:
+            keyspace.pack_oldest()
 
 
 def _parts(path: Path) -> list[Path]:

@@ -12,6 +12,7 @@ from ironkv.commands.table import SECOND, Args, Route, command
 from ironkv.errors import SyntaxFault
 from ironkv.keyspace.field_expiry import LiveFields
 from ironkv.keyspace.keyspace import Database
+from ironkv.keyspace.packing import PackedValue, packed
 from ironkv.keyspace.stream_groups import GROUP_BYTES, PENDING_BYTES
 from ironkv.keyspace.streams import Stream
 from ironkv.keyspace.value_types import type_of
@@ -70,8 +71,12 @@ def memory_usage(db: Database, args: Args, now_ms: int) -> Reply:
 
 
 def footprint(value: Value, samples: int) -> int:
-    """Estimate the bytes of a value from the first 2 * `samples` items of its pieces; 0 takes all."""
-    if type(value) is bytes:
+    """Estimate the bytes of a value from the first 2 * `samples` items of its pieces; 0 takes all.
+
+    A small collection counts as packed, which it is a moment after its last write.
+    """
+    value = packed(value)
+    if type(value) is bytes or type(value) is PackedValue:
         return getsizeof(value)
     if type(value) is Stream:
         return _stream_footprint(value, samples)

@@ -134,7 +134,7 @@ class WriteMeter(Struct):
         keys = command.key_args(args)[command.grown_keys]
         if command.grows is None or len(keys) != 1:
             return command.handler(db, args, now_ms)
-        value, index = Sizes(db, 0).value, (db.index, keys[0])
+        value, index = Sizes(db, 0).stored, (db.index, keys[0])
         old = value(keys[0])
         reply = command.handler(db, args, now_ms)
         if value(keys[0]) is not old:
@@ -154,7 +154,7 @@ class WriteMeter(Struct):
         for key in keys:
             if command.grows is not None:  # RENAME or LMOVE, for example
                 self.stored.pop((db.index, key), None)
-            elif Sizes(db, 0).value(key) is None:
+            elif Sizes(db, 0).stored(key) is None:
                 self.freed += self.stored.pop((db.index, key), 0)
 
     def add_requests(self, requests: list[tuple[Command, Args]], size: int) -> None:

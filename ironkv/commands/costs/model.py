@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 from msgspec import Struct
 
 from ironkv.errors import CommandError
+from ironkv.keyspace.packing import readable
 from ironkv.keyspace.slots import slot_of
 from ironkv.keyspace.streams import Stream
 from ironkv.keyspace.value_types import type_of
@@ -104,6 +105,10 @@ class Sizes:
 
     def value(self, key: bytes) -> Value | None:
         """Return the present value of a key, also an expired one."""
+        return readable(self.stored(key))
+
+    def stored(self, key: bytes) -> Value | None:
+        """Return the same as it is stored, which may be packed."""
         return self.db.values[slot_of(key)].get(key)
 
     def growth(self, key: bytes) -> Growth:
@@ -117,12 +122,12 @@ class Sizes:
 
     def length(self, key: bytes) -> int:
         """Return the bytes of a string."""
-        value, growth = self.value(key), self.growth(key)
+        value, growth = self.stored(key), self.growth(key)
         return max(len(value) if type(value) is bytes else 0, growth.reach) + growth.bytes
 
     def count(self, key: bytes) -> int:
         """Return the number of elements of a collection."""
-        value = self.value(key)
+        value = self.stored(key)
         return (0 if value is None or type(value) is bytes else len(value)) + self.growth(key).elements
 
     def weight(self, key: bytes) -> int:

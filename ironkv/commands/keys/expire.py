@@ -65,7 +65,7 @@ def parse_pexpireat(args: Args) -> tuple[Expiry, set[bytes]]:
 
 def _expire(db: Database, key: bytes, expiry: Expiry, conditions: set[bytes], now_ms: int) -> int:
     deadline_ms = expiry.at(now_ms)
-    if db.find(key) is None or (conditions and not allows(conditions, db.deadline(key), deadline_ms)):
+    if db.find(key, True) is None or (conditions and not allows(conditions, db.deadline(key), deadline_ms)):
         return 0
     if db.is_draft:
         db.log_as([b"PEXPIREAT", key, b"%d" % deadline_ms])

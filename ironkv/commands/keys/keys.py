@@ -45,10 +45,9 @@ def unlink(db: Database, args: Args, now_ms: int) -> Reply:
 @command("EXISTS", -2, Route.READ, "readonly fast @keyspace +heavy", keys=ALL_KEYS, key_flags="RO")
 def exists(db: Database, args: Args, now_ms: int) -> Reply:
     """Count the keys that exist: EXISTS key [key ...]. A key that is given twice counts twice."""
-    find = db.find if db.accesses is None else db.peek
     if len(args) == 2:
-        return 0 if find(args[1]) is None else 1
-    return len(args) - 1 - [find(key) for key in args[1:]].count(None)
+        return 0 if db.peek(args[1]) is None else 1
+    return len(args) - 1 - [db.peek(key) for key in args[1:]].count(None)
 
 
 @command("TOUCH", -2, Route.READ, "readonly fast @keyspace +heavy", keys=ALL_KEYS, key_flags="RO")

@@ -93,7 +93,7 @@ def scan(db: Database, args: Args, now_ms: int) -> Reply:
         found = list(filter(matches, found))
     names = list(filter(db.lives, found))
     if wanted is not None:
-        names = [key for key in names if type_name(db.find(key)) == wanted]
+        names = [key for key in names if type_name(db.find(key, True)) == wanted]
     return [b"%d" % following, names]
 
 

@@ -67,6 +67,8 @@ def apply_effects(db: Database, item: list[Any], now_ms: int) -> Reply:
             failed += 1
             if failed == 1:
                 log.error("entry %d: the effect %r has failed: %r", keyspace.applied_index, each[0], error)
+        if keyspace.packing_due:
+            keyspace.pack_oldest()
     if failed:
         raise EffectsFailed(failed)
     return OK

@@ -417,6 +417,8 @@ def carry_out_write(run: Context, command: Command, db: Database, args: Args, no
         draft.applying = False
     if meter is not None and meter.stored:
         meter.release(command, db, args)
+    if draft.packing_due:
+        draft.pack_oldest()
     if draft.changes != before or not command.counts_changes:
         run.changed(db.index, draft.logged_form or args)
     return reply

@@ -12,6 +12,7 @@ from ironkv.commands.patterns import matcher
 from ironkv.commands.strings import long_double
 from ironkv.commands.table import Args
 from ironkv.errors import CommandError, ReplyError
+from ironkv.keyspace.packing import readable
 from ironkv.keyspace.values import encoding
 from ironkv.rdb.payload import dump
 from ironkv.resp.quoting import decode_text
@@ -127,7 +128,7 @@ class Debug(Feature):
             raise CommandError("ERR no such key")
         return Status(
             b"Value at:%#x refcount:1 encoding:%b serializedlength:%d lru:0 lru_seconds_idle:0"
-            % (id(value), encoding(value), len(dump(value)))
+            % (id(value), encoding(value), len(dump(readable(value))))
         )
 
     def _digest(self, client: Client, args: Args) -> Reply:

@@ -14,6 +14,7 @@ from ironkv.features.memory.eviction import SETTINGS, Eviction
 from ironkv.features.memory.huge_pages import HugePages
 from ironkv.features.memory.lazy_free import LazyFree
 from ironkv.features.memory.room import RoomForWrites
+from ironkv.keyspace.packing import shared_copy
 from ironkv.replication.group import STORAGE_INTERVAL_S
 from ironkv.resp.replies import OK, Reply, Verbatim
 from ironkv.server.admission import Room
@@ -56,6 +57,8 @@ class Memory(Feature):
         group.events.role_changed.subscribe(self.check)
         server.live_settings.apply_and_watch(self._configure, *SETTINGS)
         cron.every(0.0, LazyFree(self.keyspace, group.scheduler).check)
+        cron.every(0.0, self.keyspace.pack_oldest)
+        cron.every(1.0, shared_copy.cache_clear)
         cron.every(0.0, self.eviction.advance)
         cron.every(STORAGE_INTERVAL_S, self.eviction.check)
         cron.every(STORAGE_INTERVAL_S, self.renew_refusal)

@@ -14,6 +14,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from ironkv.client.connection import encode
+from ironkv.keyspace.packing import readable
 from ironkv.keyspace.slots import slot_of
 from tests.commands.oracle import Oracle, running_oracle
 from tests.node.beside_redis import Beside
@@ -44,7 +45,7 @@ def leader(make_cluster: Maker) -> VirtualNode:
 
 def items(node: VirtualNode, key: bytes, index: int = 0) -> list[bytes]:
     value = node.keyspace.database(index).values[slot_of(key)].get(key)
-    return [] if value is None else list(value)
+    return [] if value is None else list(readable(value))
 
 
 # -- compared with Redis, step by step
