@@ -29,6 +29,13 @@ groups:
         annotations:
           summary: "{{ $labels.peer }} lacks {{ $value | humanize }} entries"
           description: "It counts for no majority until it has caught up."
+      - alert: IronKVStandbyLags
+        expr: ironkv_standby_lag_seconds > 30
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "the standby {{ $labels.instance }} is {{ $value | humanizeDuration }} behind"
+          description: "These writes would be lost with the first region."
       - alert: IronKVWritesRefused
         expr: ironkv_writes_refused == 1 or ironkv_journal_waits == 1
         labels: {severity: critical}

@@ -363,13 +363,13 @@ declare("ASKING", 1, "fast @connection")
 container(
     "RAFT",
     """
-ADD <id> <host> <port> <cluster-port>
+ADD <id> <host> <port> <cluster-port> [STANDBY]
     Add a node to the cluster, or change the address of a member. A new node is a learner
-    until it has caught up, and then a voter.
+    until it has caught up, and then a voter. A standby stays a learner.
 MEMBERS
     Return the members of the cluster as this node sees them.
 PROMOTE <id>
-    Make a learner a voter now.
+    Make a learner or a standby a voter now.
 REMOVE <id>
     Remove a node from the cluster.
 SNAPSHOT
@@ -384,7 +384,7 @@ TRANSFER [<id>] [FORCE]
 declare("RAFT|STATUS", 2, "admin noscript loading stale allow_busy +reports_roles +harmless")
 declare("RAFT|MEMBERS", 2, "admin noscript loading stale allow_busy +reports_roles +harmless")
 declare("RAFT|TRANSFER", -2, "admin noscript stale allow_busy")
-declare("RAFT|ADD", 6, "admin noscript no_multi stale")
+declare("RAFT|ADD", -6, "admin noscript no_multi stale")
 declare("RAFT|PROMOTE", 3, "admin noscript no_multi stale")
 declare("RAFT|REMOVE", 3, "admin noscript no_multi stale")
 declare("RAFT|SNAPSHOT", 2, "admin noscript no_async_loading no_multi")

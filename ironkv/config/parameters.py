@@ -253,6 +253,7 @@ READ_AT_START: Final = (
     "cluster.compare_every_s",
     "cluster.name",
     "cluster.join",
+    "cluster.standby",
     "cluster.port",
     "journal.map_size",
     "log.format",

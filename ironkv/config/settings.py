@@ -159,6 +159,7 @@ class ClusterSection(Struct):
         str,
         Meta(pattern=r"^(.+:[0-9]{1,5})?$", description="HOST:PORT, the client address of a cluster member"),
     ] = ""
+    standby: bool = False
 
 
 class TlsSection(Struct):
@@ -461,6 +462,8 @@ def _misfits(settings: Settings) -> Iterator[tuple[Path, str]]:
     if me is None:
         yield ("node", "id"), f"an id from cluster.nodes: {either(list(members))}"
         return
+    if cluster.standby and not cluster.join:
+        yield ("cluster", "standby"), "false without cluster.join: a standby joins a running cluster"
     if settings.server.port != me.port:
         yield ("server", "port"), f"{me.port}, the port of {me.id} in cluster.nodes"
     if cluster.port != me.cluster_port:

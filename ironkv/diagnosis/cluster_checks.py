@@ -25,6 +25,7 @@ SHARED: Final = {
 CLOCKS_S: Final = 1.0
 """Maximum difference between clocks in seconds. Synchronized clocks differ by milliseconds."""
 NEAR: Final = 0.9
+STANDBY_LAG_S: Final = 30.0
 
 
 def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
@@ -35,6 +36,7 @@ def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
     yield from _leader(up, loading=len(there) > len(up))
     yield from _links(up)
     yield from _state(there)
+    yield from _standbys(up)
     yield from _versions(there)
     yield from _settings(there)
     yield from credential_checks.judge(there)
@@ -54,7 +56,9 @@ def _reach(nodes: Sequence[NodeStatus], up: Sequence[NodeStatus]) -> Iterator[Fi
         if node.why
     }
     hidden = [name for name, views in seen.items() if any(view["online"] for view in views)]
-    learners = {each["id"] for node in up for each in node.members if each.get("vote") == "learner"}
+    learners = {
+        each["id"] for node in up for each in node.members if each.get("vote") in ("learner", "standby")
+    }
     voters = {node.id for node in nodes} - learners
     result = _result(len(voters), len(voters & {*hidden, *(node.id for node in up)}))
     for node in nodes:
@@ -65,7 +69,7 @@ def _reach(nodes: Sequence[NodeStatus], up: Sequence[NodeStatus]) -> Iterator[Fi
         elif node.why:
             since = max(view.get("offline_since") or 0 for view in seen[node.id]) or None
             when = f" since {SINCE}" if since else ""
-            follows = "It has no vote yet, so writes do not need it" if node.id in learners else result
+            follows = "It has no vote, so writes do not need it" if node.id in learners else result
             yield trouble("nodes", f"{node.id} is down{when}. {follows}. {_how_to_start(node, up)}", since)
     if len(nodes) == 1:
         yield warning(
@@ -145,6 +149,18 @@ def _state(there: Sequence[NodeStatus]) -> Iterator[Finding]:
             yield warning("state", f"{node.id}: {what}")
         elif what and not what.startswith("does not reach"):
             yield trouble("state", f"{node.id}: {what}")
+
+
+def _standbys(up: Sequence[NodeStatus]) -> Iterator[Finding]:
+    for node in up:
+        lag_s = node.number("raft_standby_lag_ms") / 1000
+        if lag_s > STANDBY_LAG_S:
+            yield warning(
+                "standby",
+                f"{node.id} may lack the writes of the last {lag_s:,.0f} s. Check its link to the leader",
+            )
+        elif lag_s >= 0:
+            yield fine("standby", f"{node.id} is at most {lag_s:.1f} s behind")
 
 
 def _versions(there: Sequence[NodeStatus]) -> Iterator[Finding]:

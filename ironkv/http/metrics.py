@@ -144,6 +144,9 @@ def _raft(stats: Stats) -> Iterator[Metric]:
         "raft_proposals_refused_total", "Write batches that were refused.", raft["proposals_refused"]
     )
     yield _gauge("raft_proposals_bytes", "Bytes of writes queued or in flight.", raft["in_flight_bytes"])
+    if raft["standby_lag_ms"] is not None:
+        what = "Age of the oldest acknowledged write that this node may lack (standby only)."
+        yield _gauge("standby_lag_seconds", what, raft["standby_lag_ms"] / 1000)
     others = [each for each in stats["nodes"] if each["id"] != stats["id"]]
     online = {each["id"]: each["online"] for each in others}
     yield _labelled(

@@ -18,6 +18,8 @@ SESSIONS: Final = 3
 """Level from which the state has sessions, so that a request can be sent again (`keyspace.sessions`)."""
 RESEALING: Final = 3
 """Level from which the log can replace the sealed password of a migration."""
+STANDBYS: Final = 3
+"""Level from which a configuration can name standbys (`raft.configuration`)."""
 LEVEL = 3
 """The highest level that this version supports. CONTRIBUTING.md says when to raise it."""
 

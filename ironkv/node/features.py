@@ -25,6 +25,7 @@ from ironkv.features.cluster.cluster import ClusterCommands
 from ironkv.features.cluster.raft import RaftCommands
 from ironkv.features.cluster.roles import Roles
 from ironkv.features.cluster.sentinel import Sentinel
+from ironkv.features.cluster.standby import Standby
 from ironkv.features.forwarding.follower import Forwarding
 from ironkv.features.forwarding.leader import ForwardedSessions
 from ironkv.features.hot_keys import HotKeys
@@ -107,6 +108,7 @@ class Features:
         self.sync = Sync(server)
         self.shutdown = Shutdown(server, scripts, stop)
         self.roles = Roles(server)
+        self.standby = Standby(server)
         self.cluster = ClusterCommands(server)
         self.raft = RaftCommands(server)
         self.sentinel = Sentinel(server)

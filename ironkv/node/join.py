@@ -67,7 +67,8 @@ def join(settings: Settings) -> Configuration:
                 raise Fault(f"that node belongs to cluster {name!r}, this one to {settings.cluster.name!r}")
             announced = me.announce_host or me.host, me.announce_port or me.port
             check_duplicate_id(me.id, {(me.host, me.port), announced}, maps(client.call("RAFT", "MEMBERS")))
-            client.call("RAFT", "ADD", me.id, me.host, me.port, me.cluster_port)
+            standby = ["STANDBY"] if settings.cluster.standby else []
+            client.call("RAFT", "ADD", me.id, me.host, me.port, me.cluster_port, *standby)
             members = maps(client.call("RAFT", "MEMBERS"))
     except (OSError, ErrorReply, ProtocolFault, tls.TlsError, KeyError, Fault) as error:
         kind = OSError if _may_pass(error) else Fault
@@ -98,7 +99,7 @@ def check_duplicate_id(me: str, mine: set[tuple[str, int]], members: list[dict[s
 def parse_members(members: list[dict[str, Any]]) -> Configuration:
     """Return the configuration that a reply to RAFT MEMBERS describes."""
     addresses = {each["id"]: Address(each["host"], each["port"], each["cluster_port"]) for each in members}
-    voters = frozenset(each["id"] for each in members if each["vote"] != "learner")
+    voters = frozenset(each["id"] for each in members if each["vote"] in ("voter", "leaving"))
     return Configuration(voters).located(addresses)
 
 

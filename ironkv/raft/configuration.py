@@ -59,6 +59,8 @@ class Configuration:
     """
     cluster_id: int = 0
     """Number that distinguishes this cluster from others of the same name; 0 if it has none yet."""
+    standbys: frozenset[str] = frozenset()
+    """Learners that only an operator promotes."""
 
     @property
     def joint(self) -> bool:
@@ -85,6 +87,11 @@ class Configuration:
         wanted = replace(self, learners=self.learners | {node})
         return wanted if address is None else wanted.located({node: address})
 
+    def as_standby(self, node: str) -> Configuration:
+        if node not in self.learners:
+            raise ChangeRefused(f"{node} is a voter: remove it before it joins as a standby")
+        return replace(self, standbys=self.standbys | {node})
+
     def located(self, addresses: Mapping[str, Address]) -> Configuration:
         """Return this configuration with `addresses` added or replaced."""
         merged = {**dict(self.addresses), **addresses}
@@ -93,14 +100,24 @@ class Configuration:
     def promoted(self, node: str) -> Configuration:
         if node not in self.learners:
             raise ChangeRefused(f"{node} is not a learner")
-        return replace(self, voters=self.voters | {node}, learners=self.learners - {node})
+        return replace(
+            self,
+            voters=self.voters | {node},
+            learners=self.learners - {node},
+            standbys=self.standbys - {node},
+        )
 
     def without(self, node: str) -> Configuration:
         if node not in self.everybody:
             raise ChangeRefused(f"{node} is not a member")
         if self.voters == {node}:
             raise ChangeRefused(f"{node} is the last voter")
-        return replace(self, voters=self.voters - {node}, learners=self.learners - {node})
+        return replace(
+            self,
+            voters=self.voters - {node},
+            learners=self.learners - {node},
+            standbys=self.standbys - {node},
+        )
 
     # -- transition (§6)
 
@@ -134,6 +151,8 @@ class Configuration:
             shape["incarnations"] = dict(self.incarnations)
         if self.cluster_id:
             shape["cluster_id"] = self.cluster_id
+        if self.standbys:
+            shape["standbys"] = sorted(self.standbys)
         return json.dumps(shape, sort_keys=True, separators=(",", ":")).encode()
 
     @classmethod
@@ -149,6 +168,7 @@ class Configuration:
                 addresses_of(shape["addresses"]),
                 tuple(sorted((str(node), int(number)) for node, number in incarnations.items())),
                 int(shape.get("cluster_id", 0)),
+                frozenset(map(str, shape.get("standbys", ()))),
             )
             if unknown := sorted(shape.keys() - _FIELDS):
                 raise Fault(

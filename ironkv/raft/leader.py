@@ -247,13 +247,15 @@ class Leader:
             self._outbox.append(TimeoutNow(self._me, successor, self.term, horizon))
 
     def _consider_promotion(self, peer: str, progress: Progress, now: float) -> None:
-        """Promote a learner once it has caught up.
+        """Promote a learner once it has caught up, unless it is a standby.
 
         It has caught up when it receives the entries that are new since the last check in less than an
         election timeout (thesis §4.2.1).
         """
         current = self._members.current
-        if peer not in current.learners or progress.recovering_since or not self._config.promote_learners:
+        if peer not in current.learners or peer in current.standbys:
+            return
+        if progress.recovering_since or not self._config.promote_learners:
             return
         if (
             self._changing

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 from ironkv.commands.cluster.raft import check_request
 from ironkv.commands.reply_future import ReplyFuture
 from ironkv.errors import CommandError, NotAvailable, OutcomeUnknown
+from ironkv.keyspace import feature_level
 from ironkv.peers import wire
 from ironkv.raft.config import Transferring
 from ironkv.raft.configuration import Address, ChangeLater, ChangeRefused, Configuration
@@ -109,7 +110,7 @@ class Membership:
         self._number = random.SystemRandom().getrandbits(62)
 
     def request(self, arguments: list[bytes]) -> Reply | ReplyFuture:
-        """Carry out ADD id host port cluster_port, PROMOTE id, REMOVE id or TRANSFER [id].
+        """Carry out ADD id host port cluster_port [STANDBY], PROMOTE id, REMOVE id or TRANSFER [id].
 
         Return OK or an error, or a future for it.
         """
@@ -185,6 +186,9 @@ class Membership:
     def _request(self, arguments: list[bytes], respond: Callable[[str], None]) -> None:
         if arguments[0] == b"TRANSFER":
             self._transfer(arguments, respond)
+            return
+        if _wants_standby(arguments) and self._driver.machine.keyspace.feature_level < feature_level.STANDBYS:
+            respond(f"ERR a standby needs feature level {feature_level.STANDBYS}: upgrade all members first")
             return
         self._requests.append(_Request(arguments, respond, self._env.steady_ms() + TIMEOUT_MS))
         self.poll()
@@ -310,6 +314,10 @@ class Membership:
         return True
 
 
+def _wants_standby(arguments: list[bytes]) -> bool:
+    return arguments[0] == b"ADD" and len(arguments) > 5
+
+
 def _meaning(
     arguments: list[bytes], addresses: Mapping[str, Address]
 ) -> tuple[Wanted, Callable[[Configuration], bool]]:
@@ -333,10 +341,12 @@ def _meaning(
         for other, taken in known.addresses:
             if other != node and other in now.everybody and (shared := _sockets(where) & _sockets(taken)):
                 raise ChangeRefused(f"{where.host}:{min(shared)[1]} is an address of the member {other}")
-        return known.located({node: where}) if node in now.everybody else known.with_learner(node, where)
+        wanted = known.located({node: where}) if node in now.everybody else known.with_learner(node, where)
+        return wanted.as_standby(node) if _wants_standby(arguments) else wanted
 
     def added(applied: Configuration) -> bool:
-        return node in applied.everybody and {**addresses, **dict(applied.addresses)}.get(node) == where
+        members = applied.standbys if _wants_standby(arguments) else applied.everybody
+        return node in members and {**addresses, **dict(applied.addresses)}.get(node) == where
 
     return add, added
 

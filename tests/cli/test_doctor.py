@@ -186,7 +186,7 @@ def test_writes_do_not_need_a_learner() -> None:
     members.append({"id": "node4", "online": 0, "vote": "learner", "offline_since": 1_700_000_000})
     nodes = [replace(node, members=members) for node in cluster()]
     (lost,) = wrong([*nodes, NodeStatus("node4", "127.0.0.1", 6385, why="Connection refused")])
-    assert "node4 is down since {since}. It has no vote yet, so writes do not need it. Start" in lost.text
+    assert "node4 is down since {since}. It has no vote, so writes do not need it. Start" in lost.text
 
 
 def test_loading_node_is_a_warning_with_its_progress() -> None:

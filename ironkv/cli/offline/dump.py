@@ -346,7 +346,10 @@ def _overview(node: OfflineNode, machine: StateMachine, options: argparse.Namesp
 def _members(configuration: Configuration) -> str:
     """Return the members as text, with learners and leaving members marked."""
     leaving = configuration.outgoing - configuration.voters
-    shown = [*sorted(configuration.voters), *(f"{each} (learner)" for each in sorted(configuration.learners))]
+    kinds = dict.fromkeys(configuration.learners, "learner") | dict.fromkeys(
+        configuration.standbys, "standby"
+    )
+    shown = [*sorted(configuration.voters), *(f"{each} ({kinds[each]})" for each in sorted(kinds))]
     return ", ".join([*shown, *(f"{each} (leaving)" for each in sorted(leaving))]) or "alone"
 
 

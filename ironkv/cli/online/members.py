@@ -29,7 +29,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     changes = parser.add_subparsers(title="changes", metavar="CHANGE", parser_class=arguments.Parser)
     adding = add_command(changes, "add", "Add a node, which votes once it has caught up", add)
     removing = add_command(changes, "remove", "Remove a node from the cluster at once", remove)
-    promoting = add_command(changes, "promote", "Make a learner a voter", promote)
+    promoting = add_command(changes, "promote", "Make a learner or a standby a voter", promote)
     transferring = add_command(
         changes, "transfer", "Transfer leadership and wait for the new leader", transfer
     )
@@ -40,6 +40,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     adding.add_argument(
         "cluster_port", type=arguments.port, metavar="CLUSTER_PORT", help="its port for the other nodes"
     )
+    adding.add_argument("--standby", action="store_true", help="keep it without a vote until it is promoted")
     removing.add_argument("-y", "--yes", action="store_true", help="do not ask for confirmation")
     transferring.add_argument(
         "id",
@@ -59,7 +60,11 @@ def run(options: argparse.Namespace) -> int:
     leader = leader_of(nodes)
     members = (leader or next(node for node in nodes if not node.why)).members
     loading = {node.id: progress for node in nodes if (progress := progress_of(node.info))}
-    shown = [{**each, "loading": loading.get(str(each["id"]))} for each in members]
+    lags = {node.id: lag for node in nodes if (lag := node.number("raft_standby_lag_ms")) >= 0}
+    shown = [
+        {**each, "loading": loading.get(str(each["id"])), "standby_lag_ms": lags.get(str(each["id"]))}
+        for each in members
+    ]
     if options.json:
         output.as_json(shown)
     else:
@@ -74,10 +79,12 @@ def _table(members: Sequence[Mapping[str, Any]]) -> Any:
     table.title = None
     for each in members:
         heard = "" if each["lag_ms"] is None else f"{int(each['lag_ms']):,} ms ago"
+        lag_ms = each["standby_lag_ms"]
+        online = "online" if lag_ms is None else f"{lag_ms / 1000:,.1f} s behind"
         table.add_row(
             escape(str(each["id"])), escape(f"{each['host']}:{each['port']}"),
             str(each["cluster_port"]), str(each["vote"]), str(each["role"]),
-            each["loading"] or ("online" if each["online"] else "[red]offline[/red]"),
+            each["loading"] or (online if each["online"] else "[red]offline[/red]"),
             "" if each["match"] is None else f"{int(each['match']):,}", heard,
         )  # fmt: skip
     return table
@@ -91,10 +98,10 @@ def add(options: argparse.Namespace) -> int:
         shared = {each["port"], each["cluster_port"]} & {options.node_port, options.cluster_port}
         if shared and each["online"] and each["host"] == options.node_host and each["id"] != options.id:
             raise Refused(f"{each['host']}:{min(shared)} is the address of {each['id']}, which is running")
-    call_leader(
-        access(options), "RAFT", "ADD", options.id, options.node_host, options.node_port, options.cluster_port
-    )
-    text = f"{options.id} is a member now. A new member votes once it has caught up"
+    words = [options.id, options.node_host, options.node_port, options.cluster_port]
+    call_leader(access(options), "RAFT", "ADD", *words, *["STANDBY"] * options.standby)
+    what = "a standby now" if options.standby else "a member now. A new member votes once it has caught up"
+    text = f"{options.id} is {what}"
     output.result(options, text, added=options.id)
     return 0
 

@@ -7,11 +7,11 @@ from typing import Final
 
 from ironkv.commands.arguments import integer
 from ironkv.commands.table import Args
-from ironkv.errors import CommandError
+from ironkv.errors import CommandError, SyntaxFault
 
 NAME: Final = rb"[A-Za-z0-9][A-Za-z0-9._-]{0,63}"
 HOST_MAX: Final = 255
-REQUESTS: Final = {b"ADD": (5, 5), b"PROMOTE": (2, 2), b"REMOVE": (2, 2), b"TRANSFER": (1, 3)}
+REQUESTS: Final = {b"ADD": (5, 6), b"PROMOTE": (2, 2), b"REMOVE": (2, 2), b"TRANSFER": (1, 3)}
 """Membership requests, with their minimum and maximum number of words."""
 
 
@@ -22,6 +22,8 @@ def check_request(words: Args) -> None:
         raise CommandError("ERR this version does not know this membership request")
     if words[0] == b"ADD":
         _check_address(words[1:])
+        if words[5:] and words[5].upper() != b"STANDBY":
+            raise SyntaxFault
 
 
 def _check_address(words: Args) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from ironkv.commands.cluster.raft import check_request
 from ironkv.commands.reply_future import ReplyFuture
 from ironkv.commands.table import Args
-from ironkv.errors import CommandError
+from ironkv.errors import CommandError, SyntaxFault
 from ironkv.features.cluster.status import Member, is_transferring, raft_status
 from ironkv.replication.group import Group
 from ironkv.resp.replies import Reply
@@ -56,14 +56,16 @@ class RaftCommands(Feature):
 
     @serves("RAFT|ADD")
     def add(self, client: Client, args: Args) -> Reply:
-        """RAFT ADD id host port cluster_port: reply OK once the node is a learner, or has the new address."""
+        """RAFT ADD id host port cluster_port [STANDBY]: reply OK once it is a member at this address."""
+        if len(args) > 7:
+            raise SyntaxFault
         return change_members(self.group, args[1:])
 
     @serves("RAFT|PROMOTE")
     def promote(self, client: Client, args: Args) -> Reply:
         """RAFT PROMOTE id: reply OK once the node is a voter.
 
-        The leader promotes learners automatically once they have caught up.
+        The leader promotes learners automatically once they have caught up, but not standbys.
         """
         return change_members(self.group, args[1:])
 
@@ -96,7 +98,7 @@ def _described(member: Member) -> Reply:
 def change_members(group: Group, words: Args) -> Reply | ReplyFuture:
     """Request a membership change, and reply OK once it is done. Raises CommandError and NotAvailable.
 
-    `words` is ADD id host port cluster_port, PROMOTE id, REMOVE id, or TRANSFER [id] [FORCE].
+    `words` is ADD id host port cluster_port [STANDBY], PROMOTE id, REMOVE id, or TRANSFER [id] [FORCE].
     """
     if not group.settings.cluster.enabled:
         raise CommandError("ERR this node is not part of a cluster")

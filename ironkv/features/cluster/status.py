@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from ironkv.raft.configuration import Configuration
 from ironkv.replication.group import Group
 from ironkv.system import clock
 
@@ -16,7 +17,7 @@ class Member(NamedTuple):
     port: int
     cluster_port: int
     vote: str
-    """`voter`, `learner`, or `leaving` during a change of voters."""
+    """`voter`, `learner`, `standby`, or `leaving` during a change of voters."""
     role: str
     match: int | None
     """Index of the newest log entry that it is known to have."""
@@ -103,11 +104,17 @@ def _configured_member(group: Group, name: str) -> Member:
     return Member(name, host, port, book.cluster_port(name), "voter", "follower", None, None, is_me, None)
 
 
+def _vote(rules: Configuration, name: str) -> str:
+    if name in rules.learners:
+        return "standby" if name in rules.standbys else "learner"
+    return "voter" if name in rules.voters else "leaving"
+
+
 def _member(group: Group, name: str) -> Member:
     core, is_me = group.driver.core, name == group.settings.node.id
     follower, rules = core.followers.get(name), core.configuration
     return _configured_member(group, name)._replace(
-        vote="learner" if name in rules.learners else "voter" if name in rules.voters else "leaving",
+        vote=_vote(rules, name),
         role=core.role.name.lower() if is_me else "leader" if name == core.leader else "follower",
         match=core.last_index if is_me else follower.match if follower else None,
         lag_ms=int(clock.boot_ms() - follower.heard) if follower else None,

@@ -17,6 +17,7 @@ const CHANGES = {
 };
 
 const changeMembers = (what, given) => change(`/api/members/${what}?${new URLSearchParams(given)}`, undefined, CHANGE_MS);
+const votes = (node) => !["learner", "standby"].includes(node.vote);
 const nameOf = (node) => [dot(node.colour), make("b", {}, node.id)];
 
 function button(what, { id }) {
@@ -38,11 +39,11 @@ function addNode() {
 }
 
 function drawMembers({ nodes, mayChange }) {
-  const voters = nodes.filter((node) => node.vote !== "learner").length;
+  const voters = nodes.filter(votes).length;
   update(byId("quorum"), `a write needs ${Math.floor(voters / 2) + 1} of ${counted(voters, "voter")}`, mayChange ? "" : "; changes need the setting http.token");
   byId("add").hidden = !mayChange;
   const actions = (node) => make("span", { class: "actions" },
-    node.vote === "learner" ? button("promote", node) : node.role === "follower" && button("transfer", node), nodes.length > 1 && button("remove", node));
+    !votes(node) ? button("promote", node) : node.role === "follower" && button("transfer", node), nodes.length > 1 && button("remove", node));
   fill(byId("members"),
     [["Node"], ["Role"], ["Vote"], ["Address"], ["Cluster port", "number"], ["Term", "number"], ["Applied", "number"], ["Lag", "number"], ["Version"], ["", "rest"]],
     nodes.map((node) => [

@@ -63,7 +63,7 @@ class Operator(Caller):
             cluster.computers[name].dead = False
             cluster.start_later(cluster.computers[name], 20)  # the node asks to join by itself
         if what == "ADD":
-            return added(cluster, name)
+            return added(cluster, name) + [b"STANDBY"] * (chance.random() < 0.25)
         return (
             [what.encode()]
             if what == "TRANSFER" and chance.random() < 0.3
@@ -150,6 +150,8 @@ def added(cluster: Cluster, name: str) -> list[bytes]:
 
 def step(before: Configuration, after: Configuration) -> bool:
     """Return whether one committed configuration may follow another (§6)."""
+    if not after.standbys <= after.learners:
+        return False
     if before.joint:
         return not after.joint and after.voters == before.voters
     return after.outgoing == (before.voters if after.voters != before.voters else frozenset())

@@ -1,0 +1,58 @@
+"""Standby: measures how far a member that stays a learner is behind the cluster.
+
+The standby runs ReadIndex rounds, one after the other. When one ends, its state has every write that was
+acknowledged before the round began. So the age of that beginning is an upper bound of the lag. It needs no
+common clock, and it keeps growing while the leader is out of reach.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ironkv.server.feature import Feature, reports
+from ironkv.server.server import Fields, Server
+
+ASK_EVERY_S: Final = 0.25
+
+
+class Standby(Feature):
+    """Lag of this node, while it is a standby."""
+
+    def __init__(self, server: Server) -> None:
+        super().__init__(server)
+        self._is_asking = False
+        self._current_ms: float | None = None
+        """Steady time in ms at which the last successful round began."""
+        self.group.cron.every(ASK_EVERY_S, self._ask)
+
+    @property
+    def is_active(self) -> bool:
+        return (
+            not self.group.loading and self.settings.node.id in self.group.driver.core.configuration.standbys
+        )
+
+    @property
+    def lag_ms(self) -> int | None:
+        """Age of the oldest acknowledged write that this node may lack; None if it is not a standby."""
+        if not self.is_active:
+            return None
+        if self._current_ms is None:  # it has not reached a leader since its start
+            return max(self.group.clock_us() // 1000 - self.keyspace.stamp_ms, 0)
+        return int(self.group.scheduler.steady_ms() - self._current_ms)
+
+    def _ask(self) -> None:
+        if self._is_asking or not self.is_active:
+            return
+        self._is_asking, began_ms = True, self.group.scheduler.steady_ms()
+
+        def ended(is_current: bool) -> None:
+            self._is_asking = False
+            if is_current:
+                self._current_ms = began_ms
+
+        self.group.confirm(ended)
+
+    @reports("raft")
+    def _report(self) -> Fields:
+        if (lag_ms := self.lag_ms) is not None:
+            yield "raft_standby_lag_ms", lag_ms
