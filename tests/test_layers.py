@@ -28,9 +28,9 @@ MAY_IMPORT: dict[str, set[str]] = {
     },
     "raft": {"errors"},
     "resp": {"errors"},
-    "keyspace": {"errors", "message_pack", "resp.replies"},
+    "keyspace": {"errors", "message_pack", "resp.doubles"},
     "rdb": {"errors", "keyspace"},
-    "scripting": {"errors", "message_pack", "resp.replies"},
+    "scripting": {"errors", "message_pack", "resp.doubles", "resp.replies"},
     "commands": {
         "config.parameters", "errors", "histogram", "keyspace", "message_pack", "rdb", "resp", "scripting",
     },

@@ -5,7 +5,9 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from math import isinf
-from typing import Final, NamedTuple
+from typing import Final
+
+from msgspec import Struct
 
 from ironkv.errors import CommandError, NotInteger, SyntaxFault
 from ironkv.keyspace.keyspace import DATABASES
@@ -27,7 +29,7 @@ FLOAT_TEXT_MAX: Final = 5 * 1024 - 1
 
 PLAIN_INTEGER_MAX: Final = 18
 """Maximum digits that always fit into 64 bits."""
-PLAIN_FLOAT_MAX: Final = 17
+PLAIN_FLOAT_MAX: Final = 300
 """Maximum bytes of a float without sign and exponent that can neither overflow nor underflow."""
 SMALL_INTEGERS: Final = {b"%d" % number: number for number in range(-1, 33)}
 """Most counts, increments and indexes, by their text."""
@@ -45,9 +47,12 @@ def integer(text: bytes) -> int:
 
     Blanks, `+` and leading zeros are not accepted. Raises NotInteger.
     """
-    if len(text) <= 2 and text in SMALL_INTEGERS:
+    size = len(text)
+    if size <= 2 and text in SMALL_INTEGERS:
         return SMALL_INTEGERS[text]
-    if len(text) > PLAIN_INTEGER_MAX + 2:  # INCR must not examine a long string
+    if size <= PLAIN_INTEGER_MAX and text.isdigit() and text[0] != 0x30:
+        return int(text)
+    if size > PLAIN_INTEGER_MAX + 2:  # INCR must not examine a long string
         raise NotInteger
     digits = text if text.isdigit() else text[1:] if text[:1] == b"-" else b""
     if digits.isdigit() and (digits[0] != 0x30 or text == b"0"):
@@ -167,7 +172,7 @@ def check_string_size(size: int) -> None:
         raise CommandError("ERR string exceeds maximum allowed size (proto-max-bulk-len)")
 
 
-class Expiry(NamedTuple):
+class Expiry(Struct, frozen=True, gc=False):
     """An expiry time as the client sent it, in milliseconds."""
 
     amount_ms: int

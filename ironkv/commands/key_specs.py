@@ -14,7 +14,8 @@ specifications, divided by `;`. Each has three parts, as in `2 keynum 0 1 1: RO 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
+from functools import cache, lru_cache
 from typing import NamedTuple
 
 from ironkv.commands.table import Args, Command
@@ -34,10 +35,9 @@ class KeySpec(NamedTuple):
     def positions(self, args: Args) -> Iterator[int]:
         """Return the indexes of these keys in `args`. Raises ValueError or IndexError for malformed ones."""
         begin = self._begin(args)
-        kind, *numbers = self.find.split()
-        if begin is None or kind == "?":
+        if begin is None or self.find == "?":
             return iter(())
-        first, second, step = map(int, numbers)
+        kind, first, second, step = _extent(self.find)
         if kind == "keynum":
             count = int(args[begin + first])
             begin += second
@@ -54,8 +54,11 @@ class KeySpec(NamedTuple):
         word, at, start = self.begin.partition("@")
         if not at:
             return int(word) if word != "?" else None
-        found = (index + 1 for index in range(int(start), len(args)) if args[index].upper() == word.encode())
-        return next(found, None)
+        wanted = word.encode()
+        for index in range(int(start), len(args)):
+            if args[index].upper() == wanted:
+                return index + 1
+        return None
 
     def described(self, note: str = "") -> dict[bytes, Reply]:
         """Return the specification in the form of COMMAND INFO."""
@@ -86,12 +89,19 @@ class KeySpec(NamedTuple):
         return {b"type": b"unknown" if kind == "?" else kind.encode(), b"spec": spec}
 
 
+@cache
+def _extent(text: str) -> tuple[str, int, int, int]:
+    kind, first, second, third = text.split()
+    return kind, int(first), int(second), int(third)
+
+
 def statuses(words: Iterable[str]) -> Members:
     """Return words as a set of simple strings."""
     return Members(Status(word.encode()) for word in words)
 
 
-def key_specs(command: Command) -> list[KeySpec]:
+@lru_cache(1024)
+def key_specs(command: Command) -> Sequence[KeySpec]:
     """Return the key specifications of a command."""
     texts = command.key_specs.split("; ") if command.key_specs else _regular(command)
     return [_parse(text) for text in texts]
@@ -119,7 +129,10 @@ def keys_and_uses(command: Command, args: Args) -> list[tuple[bytes, tuple[str, 
         ]
         # Only the command's own parser finds some keys, such as SORT's STORE. The last specification gives
         # their flags. Such a key may already be among `found` for another use (SORT a STORE a).
-        further = Counter(command.key_args(args)) - Counter(key for key, _ in found)
+        keys, specified = command.key_args(args), [key for key, _ in found]
+        if keys == specified:
+            return found
+        further = Counter(keys) - Counter(specified)
         return found + [(key, specs[-1].flags) for key in further.elements()]
     except (CommandError, ValueError, IndexError):
         return []

@@ -138,6 +138,7 @@ class Command(Traits):
         "grown_keys",
         "grows",
         "handler",
+        "has_one_key",
         "is_checked",
         "is_simple",
         "key_bytes",
@@ -204,6 +205,8 @@ class Command(Traits):
         self.usage = Usage()
         """Statistics of this node since its start or the last CONFIG RESETSTAT."""
         self.keys = keys
+        self.has_one_key = keys == ONE_KEY and find_keys is None
+        """Whether its first argument is its only key."""
         self.check = check
         self.find_keys = find_keys
         """Finds the keys of commands that (first, last, step) cannot describe."""

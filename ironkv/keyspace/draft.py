@@ -23,7 +23,7 @@ from typing import Any, ClassVar, cast
 
 from ironkv.keyspace.expiry import ExpiryIndex
 from ironkv.keyspace.field_expiry import Deadlines, ExpiringHash, LiveFields
-from ironkv.keyspace.keyspace import DATABASES, Database, Keyspace
+from ironkv.keyspace.keyspace import DATABASES, EVERY_KEY, Database, Keyspace
 from ironkv.keyspace.libraries import Libraries
 from ironkv.keyspace.overlay import layered
 from ironkv.keyspace.packing import PackedValue
@@ -218,6 +218,7 @@ class Draft(Keyspace):
         self.feature_level, self.outdated_members = below.feature_level, below.outdated_members
         self.users = below.users.copy()
         self.applying = self.for_others = self.scripted = False
+        self.heard = EVERY_KEY
         self.before_write = self.listener = self.on_message = self.on_users = self.before_replace = None
 
     def close(self) -> None:

@@ -9,9 +9,13 @@ same.
 from __future__ import annotations
 
 import math
+import sys
+from array import array
+from collections.abc import Sequence
+from functools import lru_cache
 from math import isfinite, nan, pi, sqrt
 from types import ModuleType
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 
 from ironkv.keyspace import portable_math
 
@@ -23,6 +27,7 @@ LATITUDE_MAX: Final = 85.05112878
 """Latitude at which the projection of web maps ends."""
 
 _RADIAN: Final = pi / 180.0
+_DIAMETER_M: Final = 2.0 * EARTH_RADIUS_M
 _MASK64: Final = 2**64 - 1
 _LONGITUDES: Final = 0xAAAAAAAAAAAAAAAA
 _LATITUDES: Final = 0x5555555555555555
@@ -42,6 +47,10 @@ class Point(NamedTuple):
 
     longitude: float
     latitude: float
+
+
+Place: TypeAlias = tuple[float, float]
+"""A `Point`, or a plain pair of its numbers, which takes less time to make."""
 
 
 class Area(NamedTuple):
@@ -124,6 +133,37 @@ def point_of(score: float) -> Point:
     )
 
 
+def places_of(scores: Sequence[float]) -> list[Place]:
+    """Return `point_of` for each score of a `Cell`. Their bits are gathered together, in one integer."""
+    bits = int.from_bytes(array("Q", map(int, scores)), sys.byteorder)
+    latitudes, longitudes = bits, bits >> 1
+    for shift, mask in _repeated_masks(len(scores)):
+        latitudes = (latitudes | latitudes >> shift) & mask
+        longitudes = (longitudes | longitudes >> shift) & mask
+    return [
+        *zip(
+            _centers(longitudes, len(scores), LONGITUDE_MAX),
+            _centers(latitudes, len(scores), LATITUDE_MAX),
+            strict=True,
+        )
+    ]
+
+
+@lru_cache(64)
+def _repeated_masks(count: int) -> list[tuple[int, int]]:
+    return [(shift, int.from_bytes(mask.to_bytes(8) * count)) for shift, mask in _GATHERING]
+
+
+def _centers(numbers: int, count: int, maximum: float) -> list[float]:
+    """Return the degrees in the middle of `count` finest cells, whose numbers have 64 bits each."""
+    size, width = float(1 << STEPS), maximum - -maximum
+    centers = [
+        ((number / size * width - maximum) + ((number + 1) / size * width - maximum)) / 2
+        for number in array("Q", numbers.to_bytes(8 * count, sys.byteorder))
+    ]
+    return centers if max(centers, default=0) <= maximum else [min(each, maximum) for each in centers]
+
+
 def _unsigned(score: float) -> int:
     """Convert a double to 64 bits, as x86 processors do."""
     if -(2.0**63) <= score < 2.0**64:
@@ -148,17 +188,27 @@ def _latitude_distance(one: float, other: float) -> float:
     return EARTH_RADIUS_M * abs(other * _RADIAN - one * _RADIAN)
 
 
-def distance(one: Point, other: Point, by: ModuleType = math) -> float:
-    """Return the distance along the surface of a sphere, in metres (haversine)."""
-    sin, cos = by.sin, by.cos
-    v = sin((other.longitude * _RADIAN - one.longitude * _RADIAN) / 2)
-    if v == 0.0:
-        return _latitude_distance(one.latitude, other.latitude)
-    south, north = one.latitude * _RADIAN, other.latitude * _RADIAN
-    u = sin((north - south) / 2)
-    part = u * u + cos(south) * cos(north) * v * v
-    reached: float = by.asin(min(1.0, sqrt(part)))
-    return 2.0 * EARTH_RADIUS_M * reached
+def distance(one: Place, other: Place, by: ModuleType = math) -> float:
+    """Return the distance along the surface of a sphere, in metres."""
+    return distances(one, [other], by)[0]
+
+
+def distances(center: Place, places: Sequence[Place], by: ModuleType = math) -> list[float]:
+    """Return the distance of each place from the center (haversine)."""
+    sin, cos, asin = by.sin, by.cos, by.asin
+    west, south = center[0] * _RADIAN, center[1] * _RADIAN
+    parallel = cos(south)
+    found = []
+    for longitude, latitude in places:
+        north = latitude * _RADIAN
+        v = sin((longitude * _RADIAN - west) / 2)
+        if v == 0.0:
+            found.append(EARTH_RADIUS_M * abs(north - south))
+        else:
+            u = sin((north - south) / 2)
+            chord = sqrt(u * u + parallel * cos(north) * v * v)
+            found.append(_DIAMETER_M * asin(chord if chord < 1.0 else 1.0))
+    return found
 
 
 def _wider(metres: float) -> float:
@@ -188,10 +238,10 @@ class Circle(NamedTuple):
         """The circle enlarged by more than any error of a distance."""
         return Circle(_wider(self.radius))
 
-    def distance_within(self, center: Point, point: Point, by: ModuleType = math) -> float | None:
-        """Return the distance of a point in metres, or None if it is outside."""
-        metres = distance(center, point, by)
-        return None if metres > self.radius else metres
+    def within(self, center: Point, places: Sequence[Place], by: ModuleType = math) -> dict[int, float]:
+        """Return the distances in metres of the places that are inside, by their index."""
+        radius = self.radius
+        return {at: metres for at, metres in enumerate(distances(center, places, by)) if metres <= radius}
 
 
 class Box(NamedTuple):
@@ -210,13 +260,16 @@ class Box(NamedTuple):
         """The box enlarged by more than any error of a distance."""
         return Box(_wider(self.half_width), _wider(self.half_height))
 
-    def distance_within(self, center: Point, point: Point, by: ModuleType = math) -> float | None:
-        """Return the distance of a point in metres, or None if it is outside."""
-        if _latitude_distance(point.latitude, center.latitude) > self.half_height:
-            return None
-        if distance(point, Point(center.longitude, point.latitude), by) > self.half_width:
-            return None
-        return distance(center, point, by)
+    def within(self, center: Point, places: Sequence[Place], by: ModuleType = math) -> dict[int, float]:
+        """Return the distances in metres of the places that are inside, by their index."""
+        (half_width, half_height), (longitude, latitude) = self, center
+        inside = [
+            at
+            for at, place in enumerate(places)
+            if _latitude_distance(place[1], latitude) <= half_height
+            and distances(place, ((longitude, place[1]),), by)[0] <= half_width
+        ]
+        return dict(zip(inside, distances(center, [places[at] for at in inside], by), strict=True))
 
 
 Shape = Circle | Box
@@ -225,7 +278,8 @@ _AROUND: Final = ((0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-
 """Directions of the neighbours, in search order."""
 
 
-def covering(shape: Shape, center: Point) -> list[Cell]:
+@lru_cache(16)  # the estimate of a search needs them, and then the search
+def covering(shape: Shape, center: Point) -> Sequence[Cell]:
     """Return cells that together cover a shape: the center's own cell first, each cell once."""
     bounds = _bounds(shape, center)
     step = _step_for(shape.reach, center.latitude)

@@ -20,13 +20,12 @@ are compared by their bytes. The estimate is that of Otmar Ertl, https://arxiv.o
 from __future__ import annotations
 
 import re
-from bisect import bisect_right
 from collections.abc import Iterator
-from functools import cache
-from itertools import accumulate
+from functools import cache, lru_cache
 from math import floor, inf, sqrt
 from struct import iter_unpack
 from typing import Final
+from zlib import adler32
 
 from ironkv.errors import CommandError
 
@@ -57,6 +56,23 @@ _MULTIPLIER: Final = 0xC6A4A7935BD1E995
 EMPTY: Final = MAGIC + bytes((SPARSE,)) + bytes(11) + b"\x7f\xff"
 
 _runs_of = re.compile(rb"[\x40-\x7f].?|[^\x40-\x7f]", re.DOTALL).findall
+_long_runs_of = re.compile(rb"[\x40-\x7f].", re.DOTALL).findall
+_not_zero = re.compile(rb"[^\0]").finditer
+_LONG_STARTS: Final = bytes(range(0x40, 0x80))
+_LENGTHS: Final = bytes(
+    (byte & 3) + 1 if byte >= 0x80 else byte + 1 if byte < 0x40 else 0 for byte in range(256)
+)
+"""Registers of a run of one byte; 0 for the first byte of a long run."""
+_VALUES: Final = bytes((byte >> 2 & 31) + 1 if byte >= 0x80 else 0 for byte in range(256))
+"""Value of a run, by its first byte."""
+_SHORT_RUNS: Final = {bytes((byte,)): bytes((_VALUES[byte],)) * _LENGTHS[byte] for byte in range(256)}
+"""Registers of each run of one byte."""
+_LEAP_MIN: Final = 12
+_LEAP_MAX: Final = 1_000
+"""Bytes of runs that are skipped at once. Their lengths must add up to less than the modulus of Adler-32."""
+_JOINED: Final = 5
+"""Positions at which Redis tries to merge runs after a change."""
+_HIGH_BITS: Final = int.from_bytes(b"\x80" * REGISTERS)
 
 _LOW: Final = bytes(byte & 63 for byte in range(256))
 _SHIFTED: Final = {
@@ -135,13 +151,10 @@ class Dense:
 
 
 class Sparse:
-    """The runs of a sparse HyperLogLog while they are changed."""
+    """The runs of a sparse HyperLogLog while they are changed. Only those around a register are decoded."""
 
     def __init__(self, body: bytes) -> None:
-        self._runs: list[bytes] = _runs_of(body)
-        self._ends = list(accumulate(map(_length, self._runs)))
-        """The index after the last register of each run."""
-        self._size = len(body)
+        self._body = body
 
     def raise_to(self, index: int, value: int, sparse_max: int) -> bool | None:
         """Raise a register to at least `value`, and return whether it was lower.
@@ -151,44 +164,76 @@ class Sparse:
         """
         if value > _VALUE_MAX:
             return None
-        position = bisect_right(self._ends, index)
-        if position == len(self._runs):
-            raise Corrupt
-        run = self._runs[position]
-        if _is_long(run) and len(run) == 1:
-            raise Corrupt
-        if _value(run) >= value:
+        body = self._body
+        start, stop, before, after = _locate(body, index)
+        old = _VALUES[body[start]]
+        if old >= value:
             return False
-        first, end = self._ends[position - 1] if position else 0, self._ends[position]
-        cut = [_run(_value(run), index - first), _run(value, 1), _run(_value(run), end - index - 1)]
-        ends = [index, index + 1, end]
-        parts = [(part, until) for part, until in zip(cut, ends, strict=True) if part]
-        growth = sum(len(part) for part, _ in parts) - len(run)
-        if growth > 0 and self._size + growth > sparse_max:
+        cut = _run(old, before) + _run(value, 1) + _run(old, after)
+        growth = len(cut) - (stop - start)
+        if growth > 0 and len(body) + growth > sparse_max:
             return None
-        self._size += growth
-        self._runs[position : position + 1] = [part for part, _ in parts]
-        self._ends[position : position + 1] = [until for _, until in parts]
-        self._join(max(position - 1, 0))
+        previous = _run_start(body, start - 1) if start else 0
+        end = stop + 2 * _JOINED + 2
+        self._body = body[:previous] + _joined(body[previous:start] + cut + body[stop:end]) + body[end:]
         return True
 
-    def _join(self, position: int) -> None:
-        """Merge adjacent runs of the same value. Like Redis, check five positions only."""
-        runs = self._runs
-        for _ in range(5):
-            if position + 1 >= len(runs):
-                return
-            value, following = _value(runs[position]), runs[position + 1]
-            both = _length(runs[position]) + _length(following)
-            if value and value == _value(following) and both <= _VALUES_MAX:
-                runs[position : position + 2] = [_run(value, both)]
-                del self._ends[position]
-                self._size -= 1
-            else:
-                position += 1
-
     def encoded(self) -> bytes:
-        return b"".join(self._runs)
+        return self._body
+
+
+def _locate(body: bytes, index: int) -> tuple[int, int, int, int]:
+    """Find the run with a register -> (its start, its stop, its registers before and after that one).
+
+    Registers are spread evenly, so a few leaps lead close to it. Raises Corrupt.
+    """
+    start, leap = 0, len(body) * index // REGISTERS
+    while (leap := min(leap * 15 // 16 - 4, _LEAP_MAX, len(body) - start)) >= _LEAP_MIN:
+        runs = body[start : _run_start(body, start + leap)]
+        # The lower half of Adler-32 is the sum of the bytes, and ten times as fast as `sum`.
+        skipped = (adler32(runs.translate(_LENGTHS), 0) & 0xFFFF) + sum(map(_surplus, _long_runs_of(runs)))
+        if skipped <= index:
+            start, index = start + len(runs), index - skipped
+        leap = len(runs) * index // skipped
+    try:
+        while True:
+            length, stop = _LENGTHS[body[start]], start + 1
+            if not length:
+                length, stop = ((body[start] & 0x3F) << 8 | body[stop]) + 1, stop + 1
+            if index < length:
+                return start, stop, index, length - index - 1
+            start, index = stop, index - length
+    except IndexError:
+        raise Corrupt from None
+
+
+def _run_start(body: bytes, position: int) -> int:
+    """Return the start of the run with this byte. Bytes that could begin a long run form pairs."""
+    return position - (position - len(body[:position].rstrip(_LONG_STARTS)) & 1)
+
+
+@cache
+def _surplus(run: bytes) -> int:
+    """Return the registers of a long run, without those that `_LENGTHS` gives for its second byte."""
+    return _length(run) - _LENGTHS[run[1]]
+
+
+def _joined(runs: bytes) -> bytes:
+    """Merge adjacent runs of the same value among the first ones, as Redis does."""
+    position = 0
+    for _ in range(_JOINED):
+        if position + 1 >= len(runs):
+            break
+        one, other = runs[position], runs[position + 1]
+        if (
+            one >= 0x80
+            and one >> 2 == other >> 2
+            and (both := _LENGTHS[one] + _LENGTHS[other]) <= _VALUES_MAX
+        ):
+            runs = runs[:position] + _run(_VALUES[one], both) + runs[position + 2 :]
+        else:
+            position += 1 if _LENGTHS[one] else 2
+    return runs
 
 
 @cache
@@ -205,10 +250,7 @@ def _is_long(run: bytes) -> bool:
     return 0x40 <= run[0] < 0x80
 
 
-def _value(run: bytes) -> int:
-    return (run[0] >> 2 & 31) + 1 if run[0] >= 0x80 else 0
-
-
+@cache
 def _run(value: int, length: int) -> bytes:
     """Encode a run, or return no bytes for no registers."""
     if not length:
@@ -244,6 +286,18 @@ class HyperLogLog:
         """Add an element, and return whether a register changed. Raises Corrupt."""
         return self.raise_to(*register_of(element))
 
+    def merge(self, values: bytes) -> None:
+        """Raise all registers to these values, none of which is lower than its register. Raises Corrupt."""
+        if isinstance(self._registers, Sparse):
+            present = _spread(self._registers.encoded())
+            higher = (int.from_bytes(values) ^ int.from_bytes(present)).to_bytes(REGISTERS)
+            for match in _not_zero(higher):
+                self.raise_to(match.start(), values[match.start()])
+                if self._header[4] == DENSE:
+                    break
+        if isinstance(self._registers, Dense):
+            self._registers = Dense(_packed(values))
+
     def become_dense(self) -> None:
         """Convert to the dense format. Raises Corrupt."""
         if isinstance(self._registers, Sparse):
@@ -271,7 +325,7 @@ def runs_described(value: bytes) -> Iterator[bytes]:
     These are `z:12`, `Z:16000` and `v:value,length`.
     """
     for run in _runs_of(value[HEADER:]):
-        length, held = _length(run), _value(run)
+        length, held = _length(run), _VALUES[run[0]]
         if held:
             yield b"v:%d,%d" % (held, length)
         else:
@@ -280,14 +334,16 @@ def runs_described(value: bytes) -> Iterator[bytes]:
 
 def greater(one: bytes, other: bytes) -> bytes:
     """Return the higher value of each register."""
-    return bytes(map(max, one, other))
+    first, second = int.from_bytes(one), int.from_bytes(other)
+    is_first = ((first | _HIGH_BITS) - second) & _HIGH_BITS  # in each byte: whether it needed no borrow
+    return (second ^ (first ^ second) & (is_first - (is_first >> 7))).to_bytes(REGISTERS)
 
 
 def _spread(body: bytes) -> bytes:
-    found = b"".join(bytes((_value(run),)) * _length(run) for run in _runs_of(body))
-    if len(found) != REGISTERS:
+    runs = _runs_of(body)
+    if sum(map(_length, runs)) != REGISTERS:
         raise Corrupt
-    return found
+    return b"".join([_SHORT_RUNS.get(run) or bytes(_length(run)) for run in runs])
 
 
 def _unpacked(packed: bytes) -> bytes:
@@ -322,6 +378,12 @@ def cardinality(value: bytes) -> int:
     """Return the approximate number of elements that were added. Raises Corrupt."""
     if not value[HEADER - 1] & _STALE:
         return int.from_bytes(value[8:HEADER], "little")
+    return _recent_cardinality(value) if len(value) <= DENSE_SIZE else estimate(registers(value))
+
+
+@lru_cache(128)
+def _recent_cardinality(value: bytes) -> int:
+    """Count a HyperLogLog. Redis keeps the result in the string, which a read cannot do here."""
     return estimate(registers(value))
 
 
@@ -333,10 +395,15 @@ def with_cardinality(value: bytes, count: int) -> bytes:
 def estimate(values: bytes) -> int:
     """Estimate the number of elements from the registers. Raises Corrupt."""
     size = float(REGISTERS)
-    total = size * _tau((size - values.count(_RUN_MAX)) / size)
+    counts = []
+    for value in range(_RUN_MAX + 1):  # few registers are left after the first values
+        rest = values.translate(None, bytes((value,))) if value in values else values
+        counts.append(len(values) - len(rest))
+        values = rest
+    total = size * _tau((size - counts[_RUN_MAX]) / size)
     for value in range(_RUN_MAX - 1, 0, -1):
-        total = (total + values.count(value)) * 0.5
-    total += size * _sigma(values.count(0) / size)
+        total = (total + counts[value]) * 0.5
+    total += size * _sigma(counts[0] / size)
     if not total:  # values that no hash produces
         raise Corrupt
     return floor(_ALPHA * size * size / total + 0.5)

@@ -38,7 +38,7 @@ import random
 from binascii import crc_hqx
 from bisect import bisect_right
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator
 from itertools import accumulate, compress, islice
 from typing import ClassVar, Final
 
@@ -73,6 +73,14 @@ SWEEP_SLOTS: Final = 128
 
 class ExpiryNotLogged(Exception):
     """A read met an expired key, but the expiry is not logged yet: log a tick, then read again."""
+
+
+class _EveryKey:
+    def __contains__(self, key: object) -> bool:
+        return True
+
+
+EVERY_KEY: Final = _EveryKey()
 
 
 def _no_accesses(index: int) -> None:
@@ -256,9 +264,10 @@ class Database:
 
         https://redis.io/docs/latest/develop/use/keyspace-notifications/
         """
-        self.keyspace.changes += 1
-        if self.keyspace.listener is not None:
-            self.publish_event(event, key)
+        keyspace = self.keyspace
+        keyspace.changes += 1
+        if keyspace.listener is not None and (self.index, key) in keyspace.heard:
+            keyspace.listener(self, event, key)
 
     def publish_event(self, event: bytes, key: bytes) -> None:
         """Report an event to the listener without counting it, such as a side effect or an expiry."""
@@ -285,7 +294,7 @@ class Database:
         was_dead = False
         if deadlines and key in deadlines:
             was_dead = self._end_deadline(key, deadlines)
-        if self.keyspace.listener is not None:
+        if self.keyspace.listener is not None and (self.index, key) in self.keyspace.heard:
             if as_new or was_dead or key not in values or self._has_expired(values[key]):
                 self.publish_event(b"new", key)
             else:
@@ -300,7 +309,7 @@ class Database:
     def set_until(self, key: bytes, value: bytes, deadline_ms: int) -> None:
         """Do what `set` and `set_deadline` do for a string, in fewer steps.
 
-        The deadline must not have passed, and the keyspace must have no listener.
+        The deadline must not have passed, and no listener may need the events of the key.
         """
         slot = slot_of(key) if BRACE in key else crc_hqx(key, 0) & 0x3FFF
         if not self.write_seen[slot]:
@@ -411,16 +420,18 @@ class Database:
         if deadline_ms <= self.keyspace.stamp_ms:
             self.remove(key)
             return
-        slot = slot_of(key)
+        slot = slot_of(key) if BRACE in key else crc_hqx(key, 0) & 0x3FFF
         if not self.write_seen[slot]:
             self.touch(slot)
         deadlines = self.deadlines[slot]
         if deadlines is None:
             deadlines = self.deadlines[slot] = {}
-        elif key in deadlines:
-            self.expiry_index.discard(key, deadlines[key])
-        deadlines[key] = deadline_ms
-        self.expiry_index.add(key, deadline_ms)
+        before_ms, deadlines[key] = deadlines.get(key), deadline_ms
+        if before_ms is None:
+            self.expiry_index.add(key, deadline_ms)
+        elif before_ms >> BUCKET_BITS != deadline_ms >> BUCKET_BITS:  # else the index has the key already
+            self.expiry_index.discard(key, before_ms)
+            self.expiry_index.add(key, deadline_ms)
 
     def clear_deadline(self, key: bytes) -> bool:
         """Remove the deadline of a live key and return whether it had one."""
@@ -587,8 +598,8 @@ class Keyspace:
         "expired_fields",
         "feature_level",
         "for_others",
+        "heard",
         "hits",
-        "is_heard",
         "libraries",
         "listener",
         "logged_form",
@@ -674,8 +685,8 @@ class Keyspace:
         """Command to log for a script's current write (`Database.log_as`); None for the request itself."""
         self.before_write: Callable[[dict[bytes, Value]], None] | None = None
         """Called with a slot's values before they or their deadlines change (see the module's docstring)."""
-        self.is_heard: Callable[[int, Sequence[bytes]], bool] = lambda index, keys: True
-        """Returns whether `listener` needs the events of one of these keys of a database."""
+        self.heard: Container[tuple[int, bytes]] = EVERY_KEY
+        """The (database index, key) whose events `listener` needs. It may also get others."""
         self.listener: Callable[[Database, bytes, bytes], None] | None = None
         """Called with (database, event, key) after a change."""
         self.on_message: Callable[[bool, bytes, bytes], None] | None = None

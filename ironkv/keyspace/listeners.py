@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from itertools import repeat
+from collections.abc import Callable, Container
 from typing import TypeAlias
 
-from ironkv.keyspace.keyspace import Database, Keyspace
+from ironkv.keyspace.keyspace import EVERY_KEY, Database, Keyspace
 
 Listener: TypeAlias = Callable[[Database, bytes, bytes], None]
 """Called with (database, event, key) after a change."""
+Keys: TypeAlias = Container[tuple[int, bytes]]
+"""Keys, each with the index of its database."""
 
 
 class Listeners:
@@ -17,10 +18,9 @@ class Listeners:
 
     def __init__(self, keyspace: Keyspace) -> None:
         self._keyspace = keyspace
-        self._listeners: dict[Listener, Mapping[tuple[int, bytes], object] | None] = {}
-        keyspace.is_heard = self._is_heard
+        self._listeners: dict[Listener, Keys] = {}
 
-    def add(self, listener: Listener, keys: Mapping[tuple[int, bytes], object] | None = None) -> None:
+    def add(self, listener: Listener, keys: Keys = EVERY_KEY) -> None:
         """Add a listener. It receives each event once, however often it was added.
 
         If it cares only for the (database index, key) that are in `keys` at the time, it may miss others.
@@ -29,18 +29,14 @@ class Listeners:
             self._listeners[listener] = keys
             self._connect()
 
-    def _is_heard(self, index: int, names: Sequence[bytes]) -> bool:
-        return any(
-            keys is None or not keys.keys().isdisjoint(zip(repeat(index), names))
-            for keys in self._listeners.values()
-        )
-
     def remove(self, listener: Listener) -> None:
         if listener in self._listeners:
             del self._listeners[listener]
             self._connect()
 
     def _connect(self) -> None:
+        wanted = [*self._listeners.values()]
+        self._keyspace.heard = wanted[0] if len(wanted) == 1 else _AnyOf(wanted) if wanted else EVERY_KEY
         match [*self._listeners]:
             case []:
                 self._keyspace.listener = None
@@ -48,6 +44,19 @@ class Listeners:
                 self._keyspace.listener = listener
             case listeners:
                 self._keyspace.listener = _all_of(tuple(listeners))
+
+
+class _AnyOf:
+    """Union of keys that may still change."""
+
+    def __init__(self, parts: list[Keys]) -> None:
+        self._parts = parts
+
+    def __contains__(self, key: object) -> bool:
+        for part in self._parts:  # noqa: SIM110 (`any` takes three times as long)
+            if key in part:
+                return True
+        return False
 
 
 def _all_of(listeners: tuple[Listener, ...]) -> Listener:

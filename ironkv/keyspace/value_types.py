@@ -18,7 +18,7 @@ from ironkv.keyspace.sets import Set
 from ironkv.keyspace.streams import Stream
 from ironkv.keyspace.values import Structure, Value, unshared
 from ironkv.keyspace.zsets import SortedSet
-from ironkv.resp.replies import format_float
+from ironkv.resp.doubles import format_float
 
 
 def _nothing(value: Value) -> Iterable[bytes]:

@@ -196,11 +196,6 @@ class SortedSet:
             )
         return found
 
-    def each_scored(self, start: int, stop: int) -> Iterator[Scored]:
-        """Yield the members of a range with their scores one by one, for callers that may stop early."""
-        for block, first, end in self._parts(start, stop):
-            yield from zip(self._blocks[block][first:end], self._block_scores[block][first:end], strict=True)
-
     def scan(self, cursor: int, maximum: int) -> tuple[int, list[Scored]]:
         """Return the next cursor and the next members. A small set returns all members at once, in order."""
         if not self._is_skiplist:

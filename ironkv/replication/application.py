@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping, Sequence
+from itertools import repeat
 from typing import Any, Final, cast
 
 from ironkv.commands.admin.follow import read_only
@@ -90,7 +91,7 @@ class Application:
                 keys = [args[1] for args in calls]
             else:
                 keys = [key for args in calls for key in command.key_args(args)]
-            if keyspace.is_heard(database.index, keys):
+            if any(map(keyspace.heard.__contains__, zip(repeat(database.index), keys))):
                 return False
         keyspace.listener = None
         try:

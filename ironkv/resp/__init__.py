@@ -3,6 +3,6 @@
 The package is pure. The parser returns the same requests however the bytes are divided into chunks, and
 limits what a client can make it hold. Replies are plain Python values until they are encoded.
 
-Read `parser` (requests) and `replies` first. `inline` splits requests that are typed as a line, `spans`
-splits encoded replies, and `quoting` makes bytes readable in messages.
+Read `parser` (requests) and `replies` first. `doubles` formats numbers, `inline` splits requests that are
+typed as a line, `spans` splits encoded replies, and `quoting` makes bytes readable in messages.
 """

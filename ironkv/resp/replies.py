@@ -30,6 +30,7 @@ from itertools import chain
 from typing import Any, Final, TypeAlias
 
 from ironkv.errors import ReplyError
+from ironkv.resp.doubles import format_float, format_floats
 
 Reply: TypeAlias = Any
 """One of the types in the table above.
@@ -134,52 +135,17 @@ BULK_HEADS: Final = [b"$%d\r\n" % n for n in range(SHORT)]
 """Headers of short bulk strings. A list lookup takes half the time of formatting."""
 SMALL_INTS: Final = [b":%d\r\n" % n for n in range(SHORT)]
 _BEHIND_ANOTHER: Final = [CRLF + head for head in BULK_HEADS]
+_FORMATS: Final = [head + b"%b\r\n" for head in BULK_HEADS]
+"""Formats of short bulk strings, by length. They are joined, so that one `%` encodes many strings."""
 MANY: Final = 4
 """Minimum number of values for which it pays to check if all have one type."""
 _PIECE: Final = 256
 """Strings that are joined at once, because a large reply is sent piece by piece."""
+_ONLY_LISTS: Final = {list}
+_ONLY_FLOATS: Final = {float}
 _ONLY_BYTES: Final = {bytes}
 _ONLY_INTS: Final = {int}
 _ARRAY_HEADS: Final = [b"*%d\r\n" % n for n in range(SHORT)]
-
-
-EXACT_INTEGERS: Final = 2.0**62
-"""Largest absolute value of a double that is formatted as an integer if it is whole."""
-
-
-def format_float(value: float) -> bytes:
-    """Format a double as Redis 7.2 does (d2string): the shortest text that reads back the same."""
-    if value != value:
-        return b"nan"
-    if value in (float("inf"), float("-inf")):
-        return b"inf" if value > 0 else b"-inf"
-    if value == 0:
-        return b"-0" if str(value)[0] == "-" else b"0"
-    if -EXACT_INTEGERS <= value <= EXACT_INTEGERS and value == int(value):
-        return b"%d" % int(value)
-    sign = b"-" if value < 0 else b""
-    return sign + _shortest(abs(value))
-
-
-def _shortest(value: float) -> bytes:
-    """Format a positive double with Python's digits and the point of Redis's fpconv (emit_digits).
-
-    Redis's Grisu2 misses the shortest digits for one in two hundred random doubles. Both texts read back the
-    same.
-    """
-    mantissa, _, power = repr(value).partition("e")
-    whole, _, part = mantissa.partition(".")
-    padded = (whole + part).rstrip("0")
-    digits = padded.lstrip("0")
-    exponent = int(power or 0) + len(whole) - len(padded)  # exponent of the last digit
-    point = len(digits) + exponent  # digits before the point; if negative, zeros after it
-    if exponent >= 0 and abs(point - 1) < len(digits) + 7:
-        text = digits + "0" * exponent
-    elif exponent < 0 and (exponent > -7 or abs(point - 1) < 4):
-        text = f"{digits[:point]}.{digits[point:]}" if point > 0 else f"0.{'0' * -point}{digits}"
-    else:
-        text = f"{digits[0]}.{digits[1:]}".rstrip(".") + f"e{point - 1:+d}"
-    return text.encode()
 
 
 def _bulk(out: list[bytes], value: bytes, _proto: int) -> None:
@@ -212,42 +178,73 @@ def append_repeated(out: list[bytes], items: Sequence[Reply]) -> bool:
 
     The encoding is the same in RESP2 and RESP3. This takes a third of the time of appending them one by one.
     """
+    if len(items) > _PIECE:
+        return _append_in_pieces(out, items)
+    first = items[0]
+    if type(first) is int:
+        if {*map(type, items)} != _ONLY_INTS:
+            return False
+        out.append(b":%d\r\n" * len(items) % (*items,))
+        return True
+    if type(first) is not bytes:
+        return False
+    try:  # `len` or `%b` fails for every other type of reply
+        size = len(first)
+        if len(items[-1]) == size and [*map(len, items)].count(size) == len(items):
+            out.append(BULK_HEADS[size] + _BEHIND_ANOTHER[size].join(items) + CRLF)
+        else:
+            out.append(b"".join([_FORMATS[len(item)] for item in items]) % (*items,))
+    except (TypeError, IndexError):
+        return False
+    return True
+
+
+def _append_in_pieces(out: list[bytes], items: Sequence[Reply]) -> bool:
     kinds = {*map(type, items)}
-    if kinds == _ONLY_INTS:
-        for at in range(0, len(items), _PIECE):
-            piece = items[at : at + _PIECE]
-            out.append(b":%d\r\n" * len(piece) % (*piece,))
-        return True
-    if kinds != _ONLY_BYTES:
-        return False
-    if len(items) > _PIECE and sum(map(len, items)) > LONG * len(items):
-        return False  # too much data to copy
-    sizes = {*map(len, items)}
-    if len(sizes) == 1 and (size := sizes.pop()) < SHORT:
-        between = _BEHIND_ANOTHER[size]
-        for at in range(0, len(items), _PIECE):
-            out.append(between[2:] + between.join(items[at : at + _PIECE]) + CRLF)
-        return True
-    try:
-        heads = [*map(_BEHIND_ANOTHER.__getitem__, map(len, items))]
-    except IndexError:
-        return False
+    if kinds != _ONLY_INTS and (kinds != _ONLY_BYTES or sum(map(len, items)) > LONG * len(items)):
+        return False  # long strings are not copied
     for at in range(0, len(items), _PIECE):
-        piece = items[at : at + _PIECE]
-        parts = [b""] * (2 * len(piece))
-        parts[::2] = heads[at : at + _PIECE]
-        parts[1::2] = piece
-        parts[0] = parts[0][2:]
-        parts.append(CRLF)
-        out.append(b"".join(parts))
+        _items(out, items[at : at + _PIECE], 2)
+    return True
+
+
+def _append_entries(out: list[bytes], items: Sequence[Reply]) -> bool:
+    """Append values of the form [string, [string, ...]], such as stream entries. Return False for others.
+
+    All strings must be short. This takes a third of the time of appending them one by one.
+    """
+    if {*map(type, items)} != _ONLY_LISTS:
+        return False
+    format_of = _FORMATS.__getitem__
+    try:
+        names, lists = zip(*items, strict=True)
+        if {*map(type, lists)} != _ONLY_LISTS:
+            return False
+        if len(items) > _PIECE and sum(map(len, chain.from_iterable(lists))) > SHORT * len(items):
+            return False  # too much data to copy
+        out += [
+            b"".join(
+                [b"*2\r\n", format_of(len(name)), _ARRAY_HEADS[len(words)], *map(format_of, map(len, words))]
+            )
+            % (name, *words)
+            for name, words in zip(names, lists, strict=True)
+        ]
+    except (TypeError, IndexError, ValueError):
+        return False
     return True
 
 
 def _items(out: list[bytes], items: Sequence[Reply], proto: int) -> None:
-    if len(items) >= MANY and append_repeated(out, items):
+    if len(items) >= MANY and (_append_entries if type(items[0]) is list else append_repeated)(out, items):
         return
     for item in items:
-        append(out, item, proto)
+        kind = type(item)
+        if kind is bytes and len(item) < SHORT:
+            out += BULK_HEADS[len(item)], item, CRLF
+        elif kind is int:
+            out.append(b":%d\r\n" % item)
+        else:
+            ENCODERS.get(kind, append)(out, item, proto)
 
 
 def _array(out: list[bytes], value: Sequence[Reply], proto: int) -> None:
@@ -262,8 +259,18 @@ def _members(out: list[bytes], value: Members, proto: int) -> None:
 
 
 def _pairs(out: list[bytes], value: Pairs, proto: int) -> None:
+    flat = [*chain.from_iterable(value)]
+    has_scores = {*map(type, flat[1::2])} == _ONLY_FLOATS
+    if has_scores:
+        flat[1::2] = format_floats(flat[1::2])
     if proto == 2:
-        _array(out, list(chain.from_iterable(value)), proto)
+        _array(out, flat, proto)
+    elif has_scores and {*map(type, flat[::2])} == _ONLY_BYTES and max(map(len, flat)) <= LONG:
+        out.append(b"*%d\r\n" % len(value))
+        for at in range(0, len(flat), _PIECE):
+            piece = flat[at : at + _PIECE]
+            formats = b",%b\r\n*2\r\n".join([_FORMATS[len(member)] for member in piece[::2]])
+            out.append((b"*2\r\n" + formats + b",%b\r\n") % (*piece,))
     else:
         _array(out, value, proto)
 
@@ -283,9 +290,9 @@ def _push(out: list[bytes], value: Push, proto: int) -> None:
 
 def _map(out: list[bytes], value: dict[Reply, Reply], proto: int) -> None:
     out.append(b"*%d\r\n" % (2 * len(value)) if proto == 2 else b"%%%d\r\n" % len(value))
-    for key, item in value.items():
-        append(out, key, proto)
-        append(out, item, proto)
+    flat: list[Reply] = [None] * (2 * len(value))
+    flat[::2], flat[1::2] = value, value.values()
+    _items(out, flat, proto)
 
 
 def _float(out: list[bytes], value: float, proto: int) -> None:

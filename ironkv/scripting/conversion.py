@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from ironkv.errors import CommandError, ReplyError
 from ironkv.message_pack import unpack
+from ironkv.resp.doubles import format_float
 from ironkv.resp.replies import (
     BigNumber,
     Digits,
@@ -22,7 +23,6 @@ from ironkv.resp.replies import (
     Reply,
     Status,
     Verbatim,
-    format_float,
 )
 
 EXACT: Final = 2**53

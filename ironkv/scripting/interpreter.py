@@ -24,7 +24,8 @@ from typing import Any, Final, Protocol
 from lupa import lua51
 
 from ironkv.errors import CommandError, ReplyError
-from ironkv.resp.replies import OK, Reply, format_float
+from ironkv.resp.doubles import format_float
+from ironkv.resp.replies import OK, Reply
 from ironkv.scripting.conversion import ToLua, error_of, read_written, room_for, short_array
 
 log = logging.getLogger(__name__)

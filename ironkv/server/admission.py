@@ -21,7 +21,7 @@ from typing import Final, NamedTuple, Protocol
 from ironkv.commands.costs.meter import DELETING_NS, Limits, TooCostly
 from ironkv.commands.costs.model import FREE, WORD_BYTES, Cost, Growths, Sizes, cost_of_request, cost_of_state
 from ironkv.commands.scripting.effects import EVICTIONS
-from ironkv.commands.table import WRITE, Args, Command, find
+from ironkv.commands.table import WRITE, Args, Command, command_named, find
 from ironkv.errors import (
     MACHINE_IS_FULL,
     OUT_OF_MEMORY,
@@ -31,9 +31,9 @@ from ironkv.errors import (
     ReplyError,
     internal_error,
 )
-from ironkv.replication.batch import Batch, ReplyReceiver
+from ironkv.replication.batch import ReplyReceiver
 from ironkv.replication.group import Group
-from ironkv.replication.items import BatchItem, Effects, commands_of
+from ironkv.replication.items import BatchItem, Deferred, Effects, commands_of
 
 ENTRY_WORK_NS: Final = 100_000_000
 """Estimated work at which a batch is closed, and at which a client's next costly request waits for it."""
@@ -216,15 +216,25 @@ class Admission:
 
         Return the error if they are certainly too costly, and None if they must run on a draft.
         """
-        total, unlimited_ns, is_exact = FREE, 0, True
+        work = memory = scratch = unlimited_ns = 0
         copies = 0  # a reply may hold each copy of a string until the whole entry is applied
-        own, earlier = Growths(), None
-        for command, args, index in commands:
-            if command.route is WRITE:
-                total += cost_of_request(command, args)
+        limit_ns, is_exact = self.limits.write_ns, True
+        earlier: list[Growths] = []
+        known = 0  # the commands before this position are in the last of `earlier`
+        for position, (command, args, index) in enumerate(commands):
+            if command.adds_data:
+                cost = cost_of_request(command, args)
+                work, memory, scratch = work + cost.work, memory + cost.memory, max(scratch, cost.scratch)
             if command.cost is not None and (command.costs_when is None or command.costs_when(args)):
-                earlier = earlier or [*self._in_flight(), own]
-                sizes = Sizes(self._keyspace.database(index), self.limits.write_ns, earlier)
+                if not earlier:
+                    earlier = self._in_flight()
+                    if len(commands) > 1:
+                        earlier.append(Growths())
+                for write, its_args, _ in commands[known:position]:
+                    if write.route is WRITE:
+                        earlier[-1].add(write, its_args)
+                known = position
+                sizes = Sizes(self._keyspace.database(index), limit_ns, earlier)
                 cost = cost_of_state(command, sizes, args)
                 copies += cost.scratch
                 if command.route is not WRITE:  # it is checked when it runs
@@ -234,22 +244,24 @@ class Admission:
                 elif cost.memory and self._proposals.open_batch.unprepared:
                     return None  # the batch may be split, and only a run is charged in the right part then
                 else:
-                    total, is_exact = total + cost, is_exact and sizes.is_exact
-            if total.work > self.limits.write_ns:
-                return TooCostly("write", total.work, self.limits.write_ns) if is_exact else None
-            if len(commands) > 1 and command.route is WRITE:
-                own.add(command, args)
-        if len(commands) > 1 and unlimited_ns > max(self.limits.write_ns, DELETING_NS):
-            return None
+                    work, memory, scratch = work + cost.work, memory + cost.memory, max(scratch, cost.scratch)
+                    is_exact = is_exact and sizes.is_exact
+            if work > limit_ns:
+                return TooCostly("write", work, limit_ns) if is_exact else None
         if len(commands) > 1:
-            total += Cost(0, 0, copies)
-        if total.memory + total.scratch > self.credit:
+            if unlimited_ns > limit_ns and unlimited_ns > DELETING_NS:
+                return None
+            scratch = max(scratch, copies)
+        if memory + scratch > self.credit:
+            total = Cost(work, memory, scratch)
             if self.credit < self._granted or not (self._is_fresh and self.fits(total)):
                 self._measure()
             if not self.fits(total):
                 return None
-        # A byte of the copies counts as a nanosecond, so that they also close the batch.
-        return total + Cost(min(max(unlimited_ns, copies - total.work), ENTRY_WORK_NS))
+        if unlimited_ns or copies:
+            # A byte of the copies counts as a nanosecond, so that they also close the batch.
+            work += min(max(unlimited_ns, copies - work), ENTRY_WORK_NS)
+        return Cost(work, memory, scratch)
 
     def work_of_deferred(self, command: Command, args: Args, index: int) -> int:
         """Return the nanoseconds that a read may take behind the writes in flight."""
@@ -283,13 +295,29 @@ class Admission:
         if not owner.pending:
             return False
         # The newest batch is not enough: a cheap request behind a costly one begins another.
-        batches = [batch for batch in self._proposals.unresolved() if batch.work]
-        if work_ns + sum(batch.work for batch in batches) < ENTRY_WORK_NS:
+        batches, total_ns = self._proposals.unresolved(), work_ns
+        for batch in batches:
+            total_ns += batch.work
+        if total_ns < ENTRY_WORK_NS:
             return False
-        return work_ns + sum(batch.work for batch in batches if owner in batch.owners) >= ENTRY_WORK_NS
+        own_ns = sum(batch.work for batch in batches if batch.work and owner in batch.owners)
+        return work_ns + own_ns >= ENTRY_WORK_NS
 
     def _in_flight(self) -> list[Growths]:
-        return [_growths_of(batch) for batch in self._proposals.unresolved() if batch.items]
+        """Return what each batch may add. Each item is examined once, and only if an estimate asks."""
+        found = []
+        for batch in self._proposals.unresolved():
+            if batch.items:
+                growths = batch.growths = batch.growths or Growths()
+                for item in batch.items[batch.examined :]:
+                    if type(item) is list:
+                        command = command_named(item[0])
+                        growths.add(find(item) if command is None or command.subcommands else command, item)
+                    elif not isinstance(item, Deferred):
+                        _add(growths, item)
+                batch.examined = len(batch.items)
+                found.append(growths)
+        return found
 
     # -- when it runs on a draft
 
@@ -320,16 +348,6 @@ class Admission:
         for batch in self._proposals.closed[:1]:  # none if this node has lost leadership meanwhile
             batch.memory += memory
         self.credit -= memory
-
-
-def _growths_of(batch: Batch) -> Growths:
-    """Return what the items of a batch may add. Each item is examined once, and only if an estimate asks."""
-    if batch.growths is None:
-        batch.growths = Growths()
-    for item in batch.items[batch.examined :]:
-        _add(batch.growths, item)
-    batch.examined = len(batch.items)
-    return batch.growths
 
 
 def _add(growths: Growths, item: BatchItem) -> None:

@@ -12,7 +12,6 @@ import logging
 from abc import abstractmethod
 from collections import deque
 from collections.abc import Iterator, Sequence
-from itertools import islice
 from typing import Final, TypeVar, cast
 
 from ironkv.commands.reply_future import ReplyFuture
@@ -288,10 +287,14 @@ class Client(Sender):
         elif kind is int:
             self.out.append(b":%d\r\n" % reply)
             return 0
+        elif kind is replies.Status:
+            self.out.append(reply.wire)
+            return 0
         elif kind in replies.COLLECTIONS:
-            before = len(self.out)
-            replies.append(self.out, reply, self.proto)
-            size = sum(map(len, islice(self.out, before, None)))
+            pieces: list[bytes] = []
+            replies.ENCODERS[kind](pieces, reply, self.proto)
+            self.out += pieces
+            size = sum(map(len, pieces))
         else:
             if isinstance(reply, ReplyError):
                 self.clients.statistics.count_error(reply)

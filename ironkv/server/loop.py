@@ -87,6 +87,8 @@ class RequestLoop:
             step = steps[command.name]
             for gate in client.gates:
                 verdict = gate.admit(client, command, args)
+                if verdict is command:
+                    continue
                 if isinstance(verdict, Command):
                     command = verdict
                     continue

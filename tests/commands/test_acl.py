@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 
 from ironkv.commands.acl.permissions import permissions_of
-from ironkv.commands.table import TABLE, find
+from ironkv.commands.table import find
 from ironkv.errors import CommandError
 from ironkv.keyspace.keyspace import Keyspace
 from ironkv.keyspace.users import DEFAULT_USER, User
@@ -69,9 +69,8 @@ def test_fast_permission_check_allows_no_more_than_the_full_one() -> None:
             try:
                 row = find(list(args))
             except CommandError:
-                assert not permissions.allows_plainly(args) or TABLE.get(args[0].upper()) is not None
                 continue
-            if permissions.allows_plainly(args):
+            if permissions.allows_plainly(row, args):
                 plain += 1
                 assert permissions.refusal(row, args) is None, (words, args)
                 assert not row.subcommands

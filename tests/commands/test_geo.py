@@ -11,8 +11,17 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from ironkv.commands.geo import geo_search
-from ironkv.keyspace.geohash import Box, Circle, Point, cell_of, covering, distance, point_of
-from ironkv.keyspace.zsets import SortedSet
+from ironkv.keyspace.geohash import (
+    Box,
+    Circle,
+    Place,
+    Point,
+    cell_of,
+    covering,
+    distance,
+    places_of,
+    point_of,
+)
 from tests.commands.differential import answers_agree
 from tests.commands.local import Local
 from tests.commands.oracle import Oracle
@@ -71,21 +80,21 @@ def test_infinite_areas_cover_the_whole_world(shape: Circle | Box) -> None:
     assert all(before[1] == after[0] for before, after in pairwise(ranges))
 
 
-def test_count_any_reads_only_the_places_that_it_returns(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_count_any_reads_few_more_places_than_it_returns(monkeypatch: pytest.MonkeyPatch) -> None:
     local = Local()
     for n in range(2_000):
         local.do(f"GEOADD places {n / 1000} 0 m{n}")
     seen: list[float] = []
 
-    def watched(score: float) -> Point:
-        seen.append(score)
-        return point_of(score)
+    def watched(scores: list[float]) -> list[Place]:
+        seen.extend(scores)
+        return places_of(scores)
 
-    monkeypatch.setattr(geo_search, "point_of", watched)
-    monkeypatch.setattr(SortedSet, "scored", None)
+    monkeypatch.setattr(geo_search, "places_of", watched)
     found = local.do("GEOSEARCH places FROMLONLAT 1 0 BYRADIUS 5000 km COUNT 3 ANY")
     assert isinstance(found, list)
-    assert len(found) == len(seen) == 3
+    assert len(found) == 3
+    assert len(seen) <= 6
 
 
 def test_a_stored_search_may_replace_its_source() -> None:
@@ -108,3 +117,9 @@ def test_distances_and_coordinates_have_the_digits_of_redis(oracle: Oracle) -> N
         for text in (f"GEODIST digits {number} {number + 1} mi", f"GEOPOS digits {number}"):
             for proto in (2, 3):
                 assert local.ask(text.encode().split(), proto) == oracle.ask(text.encode().split(), proto)
+
+
+def test_places_of_many_scores_have_the_bits_of_single_ones() -> None:
+    rng = Random(1)
+    scores = [float(rng.getrandbits(rng.choice((8, 52, 54)))) for _ in range(500)] + [0.0, 2.0**52 - 1, 7.5]
+    assert places_of(scores) == [*map(point_of, scores)]

@@ -248,7 +248,6 @@ SORTED_SET: list[Step] = [
     lambda value, one, other: (value.below_score(one / 2), value.up_to_score(one / 2)),
     lambda value, one, other: value.members(*_ends(value, one, other)),
     lambda value, one, other: value.scored(*_ends(value, one, other)),
-    lambda value, one, other: [*value.each_scored(*_ends(value, one, other))],
     lambda value, one, other: value.lex_range(LexBound(word(one)), LexBound(word(other), exclusive=True)),
     lambda value, one, other: [*value.by_position()],
     lambda value, one, other: value.scan(one, other % 5 + 1),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from random import Random
 from typing import Any
 
 import pytest
@@ -9,6 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ironkv.errors import CommandError, WrongType
+from ironkv.resp import doubles
+from ironkv.resp.doubles import format_float, format_floats
 from ironkv.resp.replies import (
     NULL_ARRAY,
     OK,
@@ -16,12 +19,12 @@ from ironkv.resp.replies import (
     Digits,
     Keyed,
     Members,
+    Pairs,
     Push,
     Status,
     Verbatim,
     append,
     encode,
-    format_float,
 )
 
 CASES: list[tuple[Any, bytes, bytes]] = [
@@ -108,3 +111,41 @@ def test_floats_are_printed_as_in_redis(value: float, text: bytes) -> None:
 @given(st.floats(allow_nan=False))
 def test_a_printed_float_reads_back_the_same(value: float) -> None:
     assert float(format_float(value)) == value
+
+
+def test_quick_digits_of_doubles_equal_the_exact_ones(monkeypatch: pytest.MonkeyPatch) -> None:
+    rng = Random(1)
+    values = [round(rng.uniform(-1, 1) * 10 ** rng.randint(-8, 20), rng.randint(0, 18)) for _ in range(5_000)]
+    values += 0.0, -0.0, float("inf"), 10.0001234, 0.0001234, 0.000123, 9999.1234567, 10000.1234567, 2.0**62
+    single = [*map(format_float, values)]
+    together = [text for at in range(0, len(values), 2) for text in format_floats(values[at : at + 2])]
+    monkeypatch.setattr(doubles, "_is_usual", lambda text: False)
+    assert single == together == [*map(format_float, values)]
+
+
+def _one_by_one(reply: Any, proto: int) -> bytes:
+    if type(reply) is Pairs and proto == 2:
+        reply = [each for pair in reply for each in pair]
+    if type(reply) in (list, tuple, Pairs):
+        return b"*%d\r\n" % len(reply) + b"".join(_one_by_one(each, proto) for each in reply)
+    return encode(reply, proto)
+
+
+@pytest.mark.parametrize("proto", [2, 3])
+@pytest.mark.parametrize("count", [5, 300])
+def test_one_odd_element_among_many_is_encoded_as_if_alone(proto: int, count: int) -> None:
+    odd_ones = [b"%b", b"x" * 2000, b"", 7, True, None, 1.5, OK, [1, 2], Members([b"a", b"b"]), {b"a": b"b"}]
+    for odd in odd_ones:
+        for usual, last in [
+            (b"ab", odd),
+            (1, odd),
+            ([b"1-1", [b"f", b"%d"]], odd),
+            ([b"1-1", [b"f", b"v"]], [odd, [b"f"]]),
+            ([b"1-1", [b"f", b"v"]], [b"1-2", odd]),
+            ([b"1-1", [b"f", b"v"]], [b"1-2", [b"f", odd]]),
+        ]:
+            reply = [*[usual] * count, last]
+            assert encode(reply, proto) == _one_by_one(reply, proto)
+        for pair in (odd, 2.0), (b"m", odd):
+            scored = Pairs([*[(b"%s", 0.25)] * count, pair])
+            assert encode(scored, proto) == _one_by_one(scored, proto)

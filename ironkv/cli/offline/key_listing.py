@@ -19,7 +19,7 @@ from ironkv.keyspace.value_types import type_of
 from ironkv.keyspace.values import Value, encoding, type_name
 from ironkv.keyspace.zsets import SortedSet
 from ironkv.rdb import payload
-from ironkv.resp.replies import format_float
+from ironkv.resp.doubles import format_float
 
 BATCH = 100
 """Maximum elements in one command of `commands`."""

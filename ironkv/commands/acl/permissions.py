@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 from ironkv.commands.acl.rules import matches
 from ironkv.commands.key_specs import key_specs, keys_and_uses
 from ironkv.commands.patterns import beginning, matcher
-from ironkv.commands.table import TABLE, Args, Command
+from ironkv.commands.table import Args, Command
 from ironkv.errors import CommandError
 from ironkv.keyspace.users import READ, WRITE, Selector, User
 from ironkv.resp.quoting import decode_text
@@ -51,22 +51,34 @@ class Denial(NamedTuple):
         return CommandError(f"NOPERM No permissions to access a {self.reason.value}")
 
 
+class _Patterns:
+    """Key patterns. Most are a prefix and a star, which need no regular expression."""
+
+    __slots__ = ("others", "prefixes")
+
+    def __init__(self, patterns: Sequence[bytes]) -> None:
+        prefixes = {pattern: beginning(pattern) for pattern in patterns}
+        self.prefixes = tuple(each for each in prefixes.values() if each is not None)
+        self.others = [matcher(pattern) for pattern, each in prefixes.items() if each is None]
+
+
 class Rules:
     """Selector of a user, with compiled patterns."""
 
     def __init__(self, selector: Selector) -> None:
         self._selector = selector
-        self._commands: dict[Command, bool | None] = {}
-        self._readable = [matcher(pattern) for uses, pattern in selector.keys if uses & READ]
-        self._writable = [matcher(pattern) for uses, pattern in selector.keys if uses & WRITE]
-        self._both = [matcher(pattern) for uses, pattern in selector.keys if uses == READ | WRITE]
-        self._any = [matcher(pattern) for _, pattern in selector.keys]
+        self._commands: dict[str, bool | None] = {}
+        self._keys = [
+            _Patterns([pattern for granted, pattern in selector.keys if granted & uses == uses])
+            for uses in range((READ | WRITE) + 1)
+        ]
+        """Key patterns by the uses that they allow."""
         self._channels = [matcher(pattern) for pattern in selector.channels]
 
     def allows(self, command: Command, args: Args) -> bool:
         if "no_auth" in command.flags:
             return True
-        known = self._commands.get(command, ...)
+        known = self._commands.get(command.name, ...)
         if known is ... or known is None:
             return self._look_up(command, args)
         return bool(known)
@@ -83,31 +95,30 @@ class Rules:
                 allowed = word[:1] == b"+"
                 break
         if not any(word.startswith(begins) for word in self._selector.commands):
-            self._commands[command] = allowed
+            self._commands[command.name] = allowed
         return allowed
 
     def forbidden_key(self, needed: Sequence[tuple[bytes, int]]) -> int | None:
         """Return the index of the first key that the selector does not allow for its use, or None."""
         if self._selector.all_keys:
             return None
-        lists = (self._any, self._readable, self._writable, self._both)
         for index, (key, uses) in enumerate(needed):
-            if not any(fits(key) for fits in lists[uses]):
-                return index
+            patterns = self._keys[uses]
+            if not key.startswith(patterns.prefixes):
+                for fits in patterns.others:
+                    if fits(key):
+                        break
+                else:
+                    return index
         return None
 
-    def allowed_keys(self, command: Command, uses: int) -> Sequence[bytes] | None:
-        """Return the key patterns with which a command is allowed, whatever its other arguments are.
-
-        None means that it is allowed with every key.
-        """
+    def prefixes(self, command: Command, uses: int) -> tuple[bytes, ...]:
+        """Return the prefixes of keys with which a command is allowed, whatever its other arguments are."""
         allowed = self.allows(command, [command.wire_name])
-        depends = self._commands.get(command) is None and "no_auth" not in command.flags
+        depends = self._commands.get(command.name) is None and "no_auth" not in command.flags
         if depends or not allowed:
             return ()
-        if self._selector.all_keys:
-            return None
-        return [pattern for granted, pattern in self._selector.keys if granted & uses == uses]
+        return (b"",) if self._selector.all_keys else self._keys[uses].prefixes
 
     def reads_all_keys(self) -> bool:
         return self._selector.all_keys or any(
@@ -138,9 +149,33 @@ class Permissions:
     def __init__(self, user: User) -> None:
         self.user = user
         self._selectors = [Rules(selector) for selector in (user.root, *user.selectors)]
-        self.allows_plainly = PlainPermissions(self._selectors, _uses).allow
-        """(request) -> True if a quick check allows it. False requires the full check."""
-        self._keys_of: dict[Command, Callable[[Args], Sequence[tuple[bytes, int]]]] = {}
+        self.plain: dict[str, tuple[bytes, ...]] = {}
+        """By command name: prefixes of the first argument that suffice to allow it (`allows_plainly`)."""
+        self._keys_of: dict[str, Callable[[Args], Sequence[tuple[bytes, int]]]] = {}
+
+    def allows_plainly(self, command: Command, args: Args) -> bool:
+        """Return whether the command and its first argument allow a request. If not, `refusal` decides."""
+        prefixes = self.plain.get(command.name)
+        if prefixes is None:
+            prefixes = self.plain[command.name] = self._prefixes(command)
+        return (args[1] if len(args) > 1 else b"").startswith(prefixes)
+
+    def _prefixes(self, command: Command) -> tuple[bytes, ...]:
+        specs = key_specs(command)
+        if command.subcommands or command.find_keys is not None or "|" in command.name:
+            return ()
+        if not specs and command.maximum == 1:  # such as MULTI, which names no key and no channel
+            return (b"",) * any(rules.allows(command, [command.wire_name]) for rules in self._selectors)
+        if (
+            command.keys != (1, 1, 1)
+            or len(specs) != 1
+            or command.reads_by_pattern
+            or "not_key" in specs[0].flags
+        ):
+            return ()
+        # If the use depends on the arguments, only a pattern for both reading and writing is sufficient.
+        uses = READ | WRITE if "variable_flags" in specs[0].flags else _uses(specs[0].flags)
+        return tuple(prefix for rules in self._selectors for prefix in rules.prefixes(command, uses))
 
     def denial(self, command: Command, args: Args) -> Denial | None:
         """Return why the request is denied, or None.
@@ -162,7 +197,7 @@ class Permissions:
             if index is not None:
                 key = max(key, index)
                 continue
-            index = rules.forbidden_channel(channels, patterns=command.takes_patterns)
+            index = rules.forbidden_channel(channels, patterns=command.takes_patterns) if channels else None
             if index is None:
                 return None
             channel = max(channel, index)
@@ -197,9 +232,9 @@ class Permissions:
         return any(rules.forbidden_channel(channels, patterns=patterns) is None for rules in self._selectors)
 
     def _keys(self, command: Command) -> Callable[[Args], Sequence[tuple[bytes, int]]]:
-        found = self._keys_of.get(command)
+        found = self._keys_of.get(command.name)
         if found is None:
-            found = self._keys_of[command] = _finder(command)
+            found = self._keys_of[command.name] = _finder(command)
         return found
 
 
@@ -228,7 +263,8 @@ def _finder(command: Command) -> Callable[[Args], Sequence[tuple[bytes, int]]]:
     ]
 
 
-def _uses(flags: Sequence[str]) -> int:
+@lru_cache(1024)
+def _uses(flags: tuple[str, ...]) -> int:
     """Return the permissions that key flags require: READ, WRITE, both or 0.
 
     0 is for commands such as EXISTS, which do not access the value. They need any permission for the key.
@@ -252,68 +288,3 @@ def _names_keys(args: Args) -> list[str]:
         if (option == b"BY" and b"*" in pattern) or option == b"GET":
             found.append(option.decode())
     return found
-
-
-Fits = Callable[[bytes], object]
-
-
-class PlainPermissions:
-    """Quick permission checks by the command name and the first key alone."""
-
-    def __init__(self, selectors: Sequence[Rules], uses_of: Callable[[Sequence[str]], int]) -> None:
-        self._selectors = selectors
-        self._uses_of = uses_of
-        self._begins: dict[bytes, tuple[bytes, ...]] = {}
-        self._always: set[bytes] = set()
-        self._fits: dict[bytes, list[Fits]] = {}
-
-    def allow(self, args: Args) -> bool:
-        """Return whether the quick check allows a request."""
-        if len(args) < 2:
-            return args[0] in self._always or self._is_always_allowed(args[0])
-        return args[1].startswith(self._begins.get(args[0], ())) or self._allows(args)
-
-    def _is_always_allowed(self, name: bytes) -> bool:
-        """Check a request without arguments, such as MULTI. It names no key and no channel."""
-        command = TABLE.get(name)
-        if command is None or not any(rules.allows(command, [name]) for rules in self._selectors):
-            return False
-        self._always.add(name)
-        return True
-
-    def _allows(self, args: Args) -> bool:
-        """Check a request against patterns other than prefixes. On first use, compile the patterns."""
-        name, key = args[0], args[1]
-        fits = self._fits.get(name)
-        if fits is not None:
-            return any(one(key) for one in fits)
-        command = TABLE.get(name)
-        if command is None:  # also for a name in mixed case: caching all of these would take too much memory
-            return False
-        patterns = self._patterns(command)
-        if patterns is None:
-            self._begins[name], self._fits[name] = (b"",), []
-        else:
-            beginnings = {pattern: beginning(pattern) for pattern in patterns}
-            self._begins[name] = tuple(each for each in beginnings.values() if each is not None)
-            self._fits[name] = [matcher(pattern) for pattern, each in beginnings.items() if each is None]
-        return self.allow(args)
-
-    def _patterns(self, command: Command) -> list[bytes] | None:
-        """Return the key patterns that always allow a command, or None if every key does."""
-        specs = key_specs(command)
-        if (
-            command.subcommands
-            or command.find_keys is not None
-            or command.keys != (1, 1, 1)
-            or len(specs) != 1
-        ):
-            return []
-        if command.reads_by_pattern or "not_key" in specs[0].flags:
-            return []
-        # If the use depends on the arguments, only a pattern for both reading and writing is sufficient.
-        uses = READ | WRITE if "variable_flags" in specs[0].flags else self._uses_of(specs[0].flags)
-        allowed = [rules.allowed_keys(command, uses) for rules in self._selectors]
-        if None in allowed:
-            return None
-        return [pattern for patterns in allowed for pattern in patterns or ()]

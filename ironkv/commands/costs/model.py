@@ -6,6 +6,7 @@ writes that are not applied yet. So it reads sizes through `Sizes`, which adds w
 
 from __future__ import annotations
 
+from binascii import crc_hqx
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Final, TypeAlias
 
@@ -13,7 +14,7 @@ from msgspec import Struct
 
 from ironkv.errors import CommandError
 from ironkv.keyspace.packing import readable
-from ironkv.keyspace.slots import slot_of
+from ironkv.keyspace.slots import BRACE, slot_of
 from ironkv.keyspace.streams import Stream
 from ironkv.keyspace.value_types import type_of
 from ironkv.keyspace.values import Value
@@ -29,7 +30,7 @@ WORD_BYTES: Final = 130
 """Work and memory for each argument of a write, or for each element of a new collection."""
 
 
-class Cost(Struct, frozen=True):
+class Cost(Struct, frozen=True, gc=False):
     """Cost of a command on one node."""
 
     work: int = 0
@@ -40,13 +41,14 @@ class Cost(Struct, frozen=True):
     """Further bytes that it needs while it runs."""
 
     def __add__(self, other: Cost) -> Cost:
-        return Cost(self.work + other.work, self.memory + other.memory, max(self.scratch, other.scratch))
+        scratch = self.scratch if self.scratch > other.scratch else other.scratch
+        return Cost(self.work + other.work, self.memory + other.memory, scratch)
 
 
 FREE: Final = Cost()
 
 
-class Growth(Struct, frozen=True):
+class Growth(Struct, frozen=True, gc=False):
     """Upper bound of what writes add to the value of a key."""
 
     elements: int = 0
@@ -55,7 +57,8 @@ class Growth(Struct, frozen=True):
     """Length to which a string may be padded."""
 
     def __add__(self, other: Growth) -> Growth:
-        return Growth(self.elements + other.elements, self.bytes + other.bytes, max(self.reach, other.reach))
+        reach = self.reach if self.reach > other.reach else other.reach
+        return Growth(self.elements + other.elements, self.bytes + other.bytes, reach)
 
 
 UNCHANGED: Final = Growth()
@@ -86,8 +89,9 @@ class Growths:
             if growth is None:
                 self.is_unknown = True
                 return
-            for key in command.key_args(args)[command.grown_keys]:
-                self.by_key[key] = self.by_key[key] + growth if key in self.by_key else growth
+            by_key = self.by_key
+            for key in (args[1],) if command.has_one_key else command.key_args(args)[command.grown_keys]:
+                by_key[key] = by_key[key] + growth if key in by_key else growth
 
 
 class Sizes:
@@ -109,7 +113,7 @@ class Sizes:
 
     def stored(self, key: bytes) -> Value | None:
         """Return the same as it is stored, which may be packed."""
-        return self.db.values[slot_of(key)].get(key)
+        return self.db.values[slot_of(key) if BRACE in key else crc_hqx(key, 0) & 0x3FFF].get(key)
 
     def growth(self, key: bytes) -> Growth:
         """Return what the earlier writes may add to a key."""
@@ -117,7 +121,7 @@ class Sizes:
         for growths in self._earlier:
             growth = REPLACED if growths.is_unknown else growths.by_key.get(key)
             if growth is not None:
-                total, self.is_exact = total + growth, False
+                total, self.is_exact = growth if total is UNCHANGED else total + growth, False
         return total
 
     def length(self, key: bytes) -> int:

@@ -154,9 +154,12 @@ def _xinfo(sizes: Sizes, args: Args) -> Cost:
 
 def _asks_groups(args: Args) -> bool:
     """Return whether entries are deleted with an option for which each group is asked about each of them."""
-    if args[2] == b"*":
-        return False
-    return any(word.upper() in (ACKNOWLEDGED, DELETE_REFERENCES) for word in args[2:] if 4 < len(word) < 7)
+    for word in args[2:]:
+        if word == b"*":  # the id of an XADD, which follows all options
+            return False
+        if 4 < len(word) < 7 and word.upper() in (ACKNOWLEDGED, DELETE_REFERENCES):
+            return True
+    return False
 
 
 @cost_of("XTRIM", when=_asks_groups, deletes=True)

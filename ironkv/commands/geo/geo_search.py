@@ -2,24 +2,28 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterator
-from typing import Final, NamedTuple
+from operator import itemgetter
+from typing import Final, TypeAlias
 
 from ironkv.commands import fills
 from ironkv.commands.arguments import integer, real
-from ironkv.commands.geo.geo import coordinates, point, shown, unit
+from ironkv.commands.geo.geo import point, shown, unit
 from ironkv.commands.sorted_sets.ranges import store
 from ironkv.commands.sorted_sets.sorted_sets import zset_at
 from ironkv.commands.table import ONE_KEY, Args, Route, command
 from ironkv.errors import CommandError, SyntaxFault
 from ironkv.keyspace import portable_math
-from ironkv.keyspace.geohash import Box, Circle, Point, Shape, covering, point_of
+from ironkv.keyspace.geohash import Box, Circle, Place, Point, Shape, covering, places_of, point_of
 from ironkv.keyspace.keyspace import Database
-from ironkv.keyspace.zsets import SortedSet
+from ironkv.keyspace.zsets import Scored, SortedSet
 from ironkv.resp.quoting import decode_text
 from ironkv.resp.replies import Reply
 
 SHOWING: Final = (b"WITHCOORD", b"WITHDIST", b"WITHHASH")
+PORTION: Final = 256
+"""Maximum places that are examined together."""
 
 
 class Search:
@@ -188,14 +192,8 @@ def radius_keys(args: Args) -> list[bytes]:
 # -- searching
 
 
-class Found(NamedTuple):
-    """A place within the area."""
-
-    member: bytes
-    score: float
-    place: Point
-    metres: float
-    """Distance from the center in metres."""
+Found: TypeAlias = tuple[float, bytes, float, Place]
+"""A place within the area: (distance from the center in metres, member, score, coordinates)."""
 
 
 def _run(db: Database, zset: SortedSet | None, search: Search, event: bytes) -> Reply:
@@ -203,9 +201,10 @@ def _run(db: Database, zset: SortedSet | None, search: Search, event: bytes) -> 
     sure = search.destination is not None
     found = [] if zset is None else _found(zset, search, sure=sure)
     if search.destination is None:
-        return [_described(each, search) for each in found]
+        return [_described(each, search) for each in found] if search.showing else [each[1] for each in found]
     scored = [
-        (each.member, each.metres / search.unit_m if search.stores_distance else each.score) for each in found
+        (member, metres / search.unit_m if search.stores_distance else score)
+        for metres, member, score, _ in found
     ]
     return store(db, search.destination, scored, event)
 
@@ -223,39 +222,44 @@ def _found(zset: SortedSet, search: Search, *, sure: bool) -> list[Found]:
         center = point_of(score)
     assert search.shape is not None
     found: list[Found] = []
-    for each in _within(zset, search.shape, center, sure=sure):
-        found.append(each)
-        if search.any and len(found) == search.count:
+    portion = min(2 * search.count, PORTION) if search.any else PORTION
+    for scored in _candidates(zset, search.shape, center, portion):
+        found += _within(scored, search.shape, center, sure=sure)
+        if search.any and len(found) >= search.count:
+            del found[search.count :]
             break
     order = search.order or (b"ASC" if search.count and not search.any else b"")
     if order:
-        found.sort(key=lambda each: each.metres, reverse=order == b"DESC")
+        found.sort(key=itemgetter(0), reverse=order == b"DESC")
     return found[: search.count] if search.count else found
 
 
-def _within(zset: SortedSet, shape: Shape, center: Point, *, sure: bool) -> Iterator[Found]:
-    looked_through = shape.wider if sure else shape
+def _candidates(zset: SortedSet, shape: Shape, center: Point, portion: int) -> Iterator[list[Scored]]:
+    """Yield the members of the cells that cover the area, at most `portion` at a time."""
     for cell in covering(shape, center):
-        low, high = cell.scores()
-        for member, score in zset.each_scored(zset.below_score(low), zset.below_score(high)):
-            place = point_of(score)
-            metres = looked_through.distance_within(center, place)
-            if sure and metres is not None:
-                metres = shape.distance_within(center, place, portable_math)
-            if metres is not None:
-                yield Found(member, score, place, metres)
+        low, high = map(zset.below_score, cell.scores())
+        for start in range(low, high, portion):
+            yield zset.scored(start, min(start + portion, high))
+
+
+def _within(scored: list[Scored], shape: Shape, center: Point, *, sure: bool) -> list[Found]:
+    places = places_of([score for _, score in scored])
+    if sure:
+        near = shape.wider.within(center, places)
+        scored, places = [scored[at] for at in near], [places[at] for at in near]
+    inside = shape.within(center, places, portable_math if sure else math)
+    return [(metres, scored[at][0], scored[at][1], places[at]) for at, metres in inside.items()]
 
 
 def _described(found: Found, search: Search) -> Reply:
-    if not search.showing:
-        return found.member
-    described: list[Reply] = [found.member]
+    metres, member, score, place = found
+    described: list[Reply] = [member]
     if b"WITHDIST" in search.showing:
-        described.append(shown(found.metres, search.unit_m))
+        described.append(shown(metres, search.unit_m))
     if b"WITHHASH" in search.showing:
-        described.append(int(found.score))
+        described.append(int(score))
     if b"WITHCOORD" in search.showing:
-        described.append(coordinates(found.place))
+        described.append([*place])
     return described
 
 

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from typing import Final
+from functools import lru_cache
+from typing import Final, TypeAlias
 
 from ironkv.commands.arguments import (
     INT64_MAX,
@@ -24,10 +25,14 @@ NO_KEY: Final = -2
 NO_DEADLINE: Final = -1
 
 
-def _parse_expire(args: Args, command_name: str, unit_ms: int, relative: bool) -> tuple[Expiry, set[bytes]]:
-    """Parse EXPIRE key amount [NX | XX | GT | LT] -> (expiry, conditions). Raises CommandError."""
+Parsed: TypeAlias = tuple[Expiry, frozenset[bytes]]
+"""The expiry and the conditions of an EXPIRE."""
+
+
+def _parse_expire(command_name: str, unit_ms: int, relative: bool, amount: bytes, *options: bytes) -> Parsed:
+    """Parse amount [NX | XX | GT | LT]. Raises CommandError."""
     conditions: set[bytes] = set()
-    for word in args[3:]:
+    for word in options:
         condition = word.upper()
         if condition not in CONDITIONS:
             shown = c_text(word)
@@ -37,33 +42,38 @@ def _parse_expire(args: Args, command_name: str, unit_ms: int, relative: bool) -
         raise CommandError("ERR NX and XX, GT or LT options at the same time are not compatible")
     if b"GT" in conditions and b"LT" in conditions:
         raise CommandError("ERR GT and LT options at the same time are not compatible")
-    amount_ms = integer(args[2]) * unit_ms
+    amount_ms = integer(amount) * unit_ms
     if not INT64_MIN <= amount_ms <= INT64_MAX:
         raise invalid_expire_time(command_name)
-    return Expiry(amount_ms, relative, command_name), conditions
+    return Expiry(amount_ms, relative, command_name), frozenset(conditions)
 
 
-def parse_expire(args: Args) -> tuple[Expiry, set[bytes]]:
+_parse_repeated: Final = lru_cache(256)(_parse_expire)
+"""Most clients repeat the same few times to live. Only short requests use it, because it keeps them."""
+
+
+def parse_expire(args: Args) -> Parsed:
     """Parse EXPIRE key seconds [NX | XX | GT | LT]."""
-    return _parse_expire(args, "expire", 1000, relative=True)
+    return (_parse_repeated if len(args) <= 4 else _parse_expire)("expire", 1000, True, *args[2:])
 
 
-def parse_pexpire(args: Args) -> tuple[Expiry, set[bytes]]:
+def parse_pexpire(args: Args) -> Parsed:
     """Parse PEXPIRE key milliseconds [NX | XX | GT | LT]."""
-    return _parse_expire(args, "pexpire", 1, relative=True)
+    return (_parse_repeated if len(args) <= 4 else _parse_expire)("pexpire", 1, True, *args[2:])
 
 
-def parse_expireat(args: Args) -> tuple[Expiry, set[bytes]]:
+def parse_expireat(args: Args) -> Parsed:
     """Parse EXPIREAT key unix-time-seconds [NX | XX | GT | LT]."""
-    return _parse_expire(args, "expireat", 1000, relative=False)
+    return _parse_expire("expireat", 1000, False, *args[2:])
 
 
-def parse_pexpireat(args: Args) -> tuple[Expiry, set[bytes]]:
+def parse_pexpireat(args: Args) -> Parsed:
     """Parse PEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT]."""
-    return _parse_expire(args, "pexpireat", 1, relative=False)
+    return _parse_expire("pexpireat", 1, False, *args[2:])
 
 
-def _expire(db: Database, key: bytes, expiry: Expiry, conditions: set[bytes], now_ms: int) -> int:
+def _expire(db: Database, key: bytes, parsed: Parsed, now_ms: int) -> int:
+    expiry, conditions = parsed
     deadline_ms = expiry.at(now_ms)
     if db.find(key, True) is None or (conditions and not allows(conditions, db.deadline(key), deadline_ms)):
         return 0
@@ -96,7 +106,7 @@ def allows(conditions: Collection[bytes], current_ms: int | None, deadline_ms: i
 )
 def expire(db: Database, args: Args, now_ms: int) -> Reply:
     """Set a key's time to live: EXPIRE key seconds [NX | XX | GT | LT]."""
-    return _expire(db, args[1], *parse_expire(args), now_ms)
+    return _expire(db, args[1], parse_expire(args), now_ms)
 
 
 @command(
@@ -110,7 +120,7 @@ def expire(db: Database, args: Args, now_ms: int) -> Reply:
 )
 def pexpire(db: Database, args: Args, now_ms: int) -> Reply:
     """Set a key's time to live: PEXPIRE key milliseconds [NX | XX | GT | LT]."""
-    return _expire(db, args[1], *parse_pexpire(args), now_ms)
+    return _expire(db, args[1], parse_pexpire(args), now_ms)
 
 
 @command(
@@ -124,7 +134,7 @@ def pexpire(db: Database, args: Args, now_ms: int) -> Reply:
 )
 def expireat(db: Database, args: Args, now_ms: int) -> Reply:
     """Set a key's deadline: EXPIREAT key unix-time-seconds [NX | XX | GT | LT]."""
-    return _expire(db, args[1], *parse_expireat(args), now_ms)
+    return _expire(db, args[1], parse_expireat(args), now_ms)
 
 
 @command(
@@ -138,7 +148,7 @@ def expireat(db: Database, args: Args, now_ms: int) -> Reply:
 )
 def pexpireat(db: Database, args: Args, now_ms: int) -> Reply:
     """Set a key's deadline: PEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT]."""
-    return _expire(db, args[1], *parse_pexpireat(args), now_ms)
+    return _expire(db, args[1], parse_pexpireat(args), now_ms)
 
 
 @command(

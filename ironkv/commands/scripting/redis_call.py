@@ -356,7 +356,7 @@ class ScriptCalls:
         if "noscript" in command.flags:
             raise _not_allowed()
         permissions = self._context.permissions
-        if permissions is not None:
+        if permissions is not None and not permissions.allows_plainly(command, args):
             refusal = permissions.refusal(command, args)
             if refusal is not None:
                 error, denial = refusal

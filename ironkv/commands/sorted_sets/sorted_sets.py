@@ -17,7 +17,8 @@ from ironkv.commands.table import ONE_KEY, Args, Filled, Key, Route, command
 from ironkv.errors import CommandError, SyntaxFault, WrongType
 from ironkv.keyspace.keyspace import Database
 from ironkv.keyspace.zsets import SortedSet
-from ironkv.resp.replies import NULL_ARRAY, Pairs, Reply, format_float
+from ironkv.resp.doubles import format_float
+from ironkv.resp.replies import NULL_ARRAY, Pairs, Reply
 
 NOT_A_NUMBER: Final = "ERR resulting score is not a number (NaN)"
 

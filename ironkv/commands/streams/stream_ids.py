@@ -18,6 +18,7 @@ TEXT_MAX: Final = 127
 
 _number = re.compile(rb"[ \t\n\v\f\r]*([+-]?)([0-9]+)\Z").match
 _is_negative_number = re.compile(rb"-[1-9][0-9]*\Z").match
+_is_usual_id = re.compile(rb"([0-9]{1,19})-([0-9]{1,19})\Z").match
 _is_short_number = re.compile(rb"[0-9]{1,19}\Z").match
 
 
@@ -96,6 +97,8 @@ def parse_pattern(text: bytes, missing: int = 0) -> IdPattern:
 
 def parse_id(text: bytes, missing: int = 0) -> Id:
     """Parse `ms` or `ms-sequence`. Raises CommandError."""
+    if usual := _is_usual_id(text):
+        return int(usual[1]) << 64 | int(usual[2])
     ms, sequence = parse_pattern(text, missing)
     if sequence is None:
         raise invalid_id()

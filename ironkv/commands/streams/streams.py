@@ -71,6 +71,7 @@ def _rough_limit() -> int:
 
 
 _SIGNS: Final = (b"~", b"=")
+_MAXLEN: Final = (b"MAXLEN", b"maxlen")
 
 
 def parse_trimming(args: Args, *, adding: bool) -> Trimming:
@@ -137,7 +138,9 @@ def parse_xadd(args: Args) -> tuple[Cut | None, bool, IdPattern | None, int]:
     if len(args) % 2:
         if args[2] == b"*":
             return None, True, None, 3
-    elif args[2] == b"MAXLEN" and args[3] in _SIGNS and args[5] == b"*" and len(args) > 6:
+        if args[4] == b"*" and args[2] in _MAXLEN and args[3] not in _SIGNS and len(args) > 5:
+            return _parse_limit(b"=", args[3], encoding_limits.active.stream_entries), True, None, 5
+    elif args[2] in _MAXLEN and args[3] in _SIGNS and args[5] == b"*" and len(args) > 6:
         return _parse_limit(args[3], args[4], encoding_limits.active.stream_entries), True, None, 6
     options = parse_trimming(args, adding=True)
     index = options.end

@@ -82,9 +82,7 @@ def pfmerge(db: Database, args: Args, now_ms: int) -> Reply:
     log = HyperLogLog(_find(db, args[1]) or hyperloglog.EMPTY, encoding_limits.active.hyperloglog_bytes)
     if has_dense:
         log.become_dense()
-    for index, value in enumerate(highest):
-        if value:
-            log.raise_to(index, value)
+    log.merge(highest)
     db.update(args[1], log.encoded())
     db.notify(b"pfadd", args[1])
     return OK

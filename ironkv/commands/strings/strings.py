@@ -10,7 +10,9 @@ from binascii import crc_hqx
 from collections.abc import Sequence
 from functools import lru_cache
 from itertools import takewhile
-from typing import Final, NamedTuple
+from typing import Final
+
+from msgspec import Struct
 
 from ironkv.commands.arguments import (
     EXPIRY_UNITS,
@@ -31,11 +33,12 @@ from ironkv.keyspace.keyspace import Database
 from ironkv.keyspace.slots import BRACE, slot_of
 from ironkv.resp.replies import BULK_HEADS, CRLF, LARGE, OK, SHORT, Reply, append_repeated
 
+_ONLY_STRINGS: Final = {bytes}
 EVERY_OTHER: Final = (1, -1, 2)
 """Keys of MSET: key value [key value ...]."""
 
 
-class SetOptions(NamedTuple):
+class SetOptions(Struct, frozen=True, gc=False):
     """The options of SET."""
 
     only: bytes = b""
@@ -61,6 +64,8 @@ def parse_set(args: Args) -> SetOptions:
         return PLAIN
     if len(args) == 5 and args[3] in USUAL_EXPIRIES:
         return expiring(args[3], args[4])
+    if len(args) == 6 and args[3] == b"NX" and args[4] in USUAL_EXPIRIES:  # a lock
+        return SetOptions(b"NX", False, False, expiring(args[4], args[5]).expiry)
     return _parse_options(args[3:], "set")
 
 
@@ -192,7 +197,8 @@ def set_(db: Database, args: Args, now_ms: int) -> Reply:
     if not db.write_seen[slot]:
         db.touch(slot)
     deadlines = db.deadlines[slot]
-    if (deadlines and key in deadlines) or db.keyspace.listener is not None:
+    is_heard = db.keyspace.listener is not None and (db.index, key) in db.keyspace.heard
+    if is_heard or (deadlines and key in deadlines):
         db.set(key, value)
         db.notify(b"set", key)
         return OK
@@ -237,19 +243,18 @@ def _may_set(db: Database, key: bytes, only: bytes, operand: bytes, also: bytes)
 
 
 def _set_with_options(db: Database, args: Args, now_ms: int) -> Reply:
-    only, get, keep_ttl, expiry, operand, also = parse_set(args)
-    deadline_ms = expiry.at(now_ms) if expiry else None
-    key = args[1]
+    options, key = parse_set(args), args[1]
+    deadline_ms = None if options.expiry is None else options.expiry.at(now_ms)
     # With GET the old value is the reply, whether or not anything was set.
-    old = db.string(key) if get else None
-    if not _may_set(db, key, only, operand, also):
+    old = db.string(key) if options.get else None
+    if options.only and not _may_set(db, key, options.only, options.operand, options.also):
         return old
-    if deadline_ms is not None:
+    if deadline_ms is None:
+        _put(db, key, args[2], options.keep_ttl)
+        db.notify(b"set", key)
+    else:
         _set_until(db, key, args[2], deadline_ms)
-        return old if get else OK
-    _put(db, key, args[2], keep_ttl)
-    db.notify(b"set", key)
-    return old if get else OK
+    return old if options.get else OK
 
 
 def _put(db: Database, key: bytes, value: bytes, keep_ttl: bool) -> None:
@@ -266,7 +271,9 @@ def _set_until(db: Database, key: bytes, value: bytes, deadline_ms: int) -> None
     if db.is_draft:
         db.log_as([b"SET", key, value, b"PXAT", b"%d" % deadline_ms])
     keyspace = db.keyspace
-    if keyspace.listener is None and deadline_ms > keyspace.stamp_ms:
+    if deadline_ms > keyspace.stamp_ms and (
+        keyspace.listener is None or (db.index, key) not in keyspace.heard
+    ):
         db.set_until(key, value, deadline_ms)
         keyspace.changes += 1
         return
@@ -559,7 +566,7 @@ def get_all(db: Database, keys: Sequence[bytes], proto: int) -> bytes | None:
     if db.expiry_index.parts and _some_expired(db, keys):
         return None
     missed = 0
-    if not append_repeated(out, found):
+    if {*map(type, found)} != _ONLY_STRINGS or not append_repeated(out, found):
         null = b"$-1\r\n" if proto == 2 else b"_\r\n"
         pieces: list[bytes] = []
         for value in found:

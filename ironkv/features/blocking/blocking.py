@@ -395,7 +395,9 @@ class Blocking(Feature):
     def _retry_blocked(self, commands: Sequence[Args | int], index: int) -> None:
         """Retry blocked commands directly behind the commands that fill their keys."""
         filled = _filled_by(commands, index, self.queues)
-        pending = deque((db_key, maximum) for db_key, maximum in filled.items() if db_key in self.queues)
+        if not filled:
+            return
+        pending = deque(filled.items())
         while pending:
             (db_key, maximum) = pending.popleft()
             queue = list(self.queues.get(db_key, ()))[:ATTEMPTS_MAX]
@@ -423,12 +425,13 @@ class Blocking(Feature):
 
 
 def _filled_by(commands: Sequence[Args | int], index: int, blocked: Collection[Key]) -> Filled:
-    """Return the keys that commands may fill, in order, with the known number of elements."""
+    """Return the awaited keys that commands may fill, in order, with the known number of elements."""
     filled: Filled = {}
     for args in commands:
         if isinstance(args, int):
             index = args
         elif (command := command_named(args[0])) is not None and command.fills is not None:
             for key, elements in command.fills(args, index, blocked).items():
-                filled[key] = filled.get(key, 0) + elements
+                if key in blocked:
+                    filled[key] = filled.get(key, 0) + elements
     return filled
