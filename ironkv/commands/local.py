@@ -220,6 +220,8 @@ declare("PUBSUB|NUMSUB", -2, "pubsub loading stale")
 declare("PUBSUB|NUMPAT", 2, "pubsub loading stale")
 declare("PUBSUB|SHARDCHANNELS", -2, "pubsub loading stale")
 declare("PUBSUB|SHARDNUMSUB", -2, "pubsub loading stale")
+declare("IRONKV|FEED", 2, "noscript stale fast no_auth no_multi skip_monitor allow_busy +after_pending")
+declare("IRONKV|FEED-COUNT", 3, "noscript stale no_auth no_multi skip_monitor allow_busy +after_pending")
 
 # -- scripts
 

@@ -14,7 +14,7 @@ from typing import Final
 from ironkv.commands.table import Args
 from ironkv.errors import SyntaxFault
 from ironkv.features.cluster.sentinel import master_names
-from ironkv.features.pubsub import PubSub
+from ironkv.features.pubsub.pubsub import PubSub
 from ironkv.resp.replies import OK, Push, Reply, encode
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves
@@ -77,7 +77,7 @@ class Announcements(Feature):
             return
         old, new = (b"%b %d" % (host.encode(), port) for host, port in (before, self._leader_address))
         for name in master_names(self.settings):
-            self._pubsub.deliver(b"+switch-master", b"%b %b %b" % (name, old, new))
+            self._pubsub.deliver(False, b"+switch-master", b"%b %b %b" % (name, old, new), None)
         self.group.wake()
 
     def send_away(self) -> bool:

@@ -7,9 +7,10 @@ https://redis.io/docs/latest/develop/use/keyspace-notifications/
 
 from __future__ import annotations
 
-from ironkv.features.pubsub import PubSub
+from ironkv.features.pubsub.pubsub import PubSub
 from ironkv.keyspace.events import ALL, CLASS_OF
 from ironkv.keyspace.keyspace import Database
+from ironkv.resp.positions import EVENTS
 from ironkv.server.feature import Feature
 from ironkv.server.server import Server
 
@@ -23,6 +24,8 @@ class Notifications(Feature):
         self._pubsub = pubsub
         self._events: frozenset[bytes] = frozenset()
         self._by_key = self._by_event = False
+        self._index = self._part = 0
+        """Entry of the last event, and its part there (`resp.positions`)."""
         pubsub.audience_changed.subscribe(self._connect)
         server.live_settings.apply_and_watch(self._configure, "server.notify_keyspace_events")
 
@@ -43,9 +46,14 @@ class Notifications(Feature):
             self._listeners.remove(self._on_event)
 
     def _on_event(self, database: Database, event: bytes, key: bytes) -> None:
-        if event not in self._events or database.keyspace.applied_index <= self.group.replayed:
+        index = database.keyspace.applied_index
+        # Events are counted before they are selected, so that positions do not depend on this node's setting.
+        self._part, self._index = self._part + 2 if index == self._index else 0, index
+        if event not in self._events or self.group.is_replay(index):
             return
         if self._by_key:
-            self._pubsub.deliver(b"__keyspace@%d__:%b" % (database.index, key), event)
+            channel = b"__keyspace@%d__:%b" % (database.index, key)
+            self._pubsub.deliver(False, channel, event, (EVENTS, index, self._part))
         if self._by_event:
-            self._pubsub.deliver(b"__keyevent@%d__:%b" % (database.index, event), key)
+            channel = b"__keyevent@%d__:%b" % (database.index, event)
+            self._pubsub.deliver(False, channel, key, (EVENTS, index, self._part + 1))

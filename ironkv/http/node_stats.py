@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from ironkv.commands.table import every
 from ironkv.config.settings import http_port_of
 from ironkv.features.cluster.status import raft_status
-from ironkv.features.pubsub import Subscriptions
+from ironkv.features.pubsub.subscriptions import Subscriptions
 
 if TYPE_CHECKING:
     from ironkv.node.node import Node

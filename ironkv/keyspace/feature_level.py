@@ -20,6 +20,8 @@ RESEALING: Final = 3
 """Level from which the log can replace the sealed password of a migration."""
 STANDBYS: Final = 3
 """Level from which a configuration can name standbys (`raft.configuration`)."""
+SUBSCRIBER_COUNTS: Final = 3
+"""Level of nodes that tell each other of their subscribers (`features.pubsub.census`)."""
 LEVEL = 3
 """The highest level that this version supports. CONTRIBUTING.md says when to raise it."""
 

@@ -37,7 +37,9 @@ from ironkv.features.migration.importer import RedisImporter
 from ironkv.features.monitor import Monitors
 from ironkv.features.notifications import Notifications
 from ironkv.features.pause import AllPaused, Pause, Transferring, WritesPaused
-from ironkv.features.pubsub import PubSub, Subscriptions
+from ironkv.features.pubsub.feeds import Feeds
+from ironkv.features.pubsub.pubsub import PubSub
+from ironkv.features.pubsub.subscriptions import Subscriptions
 from ironkv.features.scripts.busy import BusyScript
 from ironkv.features.scripts.crash_reports import CrashReports
 from ironkv.features.scripts.script_activity import ScriptActivity
@@ -86,6 +88,7 @@ class Features:
         self.monitors = Monitors(server)
         self.pause = Pause(server)
         self.pubsub = pubsub = PubSub(server)
+        self.feeds = Feeds(server, pubsub)
         self.notifications = Notifications(server, pubsub)
         self.announcements = Announcements(server, pubsub)
         self.tracking = Tracking(server)

@@ -31,7 +31,7 @@ class LinkEvents:
     def on_snapshot_part(self, peer: str, content: list[Any]) -> None:
         """Handle a part of a snapshot transfer, which is not checked yet."""
 
-    def on_published(self, messages: list[tuple[bool, bytes, bytes]]) -> None:
+    def on_published(self, published: wire.Published) -> None:
         """Handle messages that a peer's clients published, in the peer's order, each at most once."""
 
     def on_membership_request(self, peer: str, request: wire.MembershipRequest) -> None:

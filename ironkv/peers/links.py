@@ -256,25 +256,27 @@ class Links:
         link.transport.write(frame)
         return True
 
-    def publish(self, messages: Iterable[tuple[bool, bytes, bytes]]) -> None:
-        """Send messages that clients have published to every peer, in order.
+    def publish(self, published: wire.Published) -> None:
+        """Send messages that clients have published to every peer, in order. Without any, send the numbers.
 
         A peer that cannot be reached or does not keep up misses them.
         """
-        if not self._dialled:
-            return
-        for some in _of_size(messages, PUBLISHED_FRAME):
-            frame = wire.published(some)
+        messages, origin, before = published
+        for some in _of_size(messages, PUBLISHED_FRAME) if messages else [messages]:
+            frame = wire.published(some, origin, before)
+            before += len(some)
             for peer, link in self._dialled.items():
-                if link.transport.get_write_buffer_size() < PUBLISHED_QUEUED_MAX:
-                    link.transport.write(frame)
-                else:
+                if link.transport.get_write_buffer_size() >= PUBLISHED_QUEUED_MAX:
                     self._missed(peer, len(some))
+                elif self.feature_levels[peer] >= wire.NUMBERED_LEVEL:
+                    link.transport.write(frame)
+                elif some:
+                    link.transport.write(wire.published(some))
 
     def _missed(self, peer: str, count: int) -> None:
         now = asyncio.get_running_loop().time()
         self.missed += count
-        if now >= self._log_missed_at:
+        if count and now >= self._log_missed_at:
             self._log_missed_at = now + LOG_MISSED_S
             log.warning(
                 "%s does not keep up: published messages for it are lost (%d so far)", peer, self.missed
@@ -386,7 +388,7 @@ class Links:
         self._links_made += 1
         return self._links_made
 
-    def on_published_frame(self, link: _Link, messages: list[tuple[bool, bytes, bytes]]) -> None:
+    def on_published_frame(self, link: _Link, published: wire.Published) -> None:
         """Handle messages that a member's clients have published.
 
         Once the peer has sent some on a newer connection, those on an older one are ignored: they would be
@@ -394,7 +396,7 @@ class Links:
         """
         if link.peer in self.peers and link.number >= self._published_on.get(link.peer, 0):
             self._published_on[link.peer] = link.number
-            self.events.on_published(messages)
+            self.events.on_published(published)
 
     def on_forwarded_frame(self, link: _Link, frame: wire.Forwarded | wire.Fragment) -> None:
         if link.number >= self._forwarded_on.get(link.peer, 0):
@@ -505,7 +507,7 @@ class _Link(asyncio.Protocol):
                 elif isinstance(frame, wire.SnapshotPart):
                     self.links.events.on_snapshot_part(self.peer, frame.content)
                 elif isinstance(frame, wire.Published):
-                    self.links.on_published_frame(self, frame.messages)
+                    self.links.on_published_frame(self, frame)
                 elif isinstance(frame, wire.MembershipRequest):
                     self.links.events.on_membership_request(self.peer, frame)
                 elif isinstance(frame, wire.MembershipReply):

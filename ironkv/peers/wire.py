@@ -21,6 +21,9 @@
             [10, last, bytes, number, offset]      part of one such message, in order; `last` a boolean. Nodes
                                                    below `POSITION_LEVEL` know neither `number` nor `offset`
             [11, sha, report]                      a script ended the sender's process (node.crash_reporter)
+            [12, origin, before, [shard, channel, message], …]
+                                                   kind 5 for nodes from `NUMBERED_LEVEL` on: the sender's
+                                                   process `origin` has published `before` earlier messages
     message = [type number, the fields of its class in order, without `sender` and `to`]
 
 The sender of a frame is the node that said hello on that connection, so no node can speak for another.
@@ -50,6 +53,8 @@ A node with another version may not know all kinds of frames, and is rejected at
 """
 POSITION_LEVEL: Final = 2
 """Lowest feature level of a peer that accepts the position of a fragment."""
+NUMBERED_LEVEL: Final = 3
+"""Lowest feature level of a peer that accepts the numbers of published messages."""
 HEAD: Final = struct.Struct(">II")
 HELLO_MAX: Final = 512
 """Maximum bytes of a frame before the peer has said hello."""
@@ -145,6 +150,10 @@ class Published(NamedTuple):
     """Messages published by a node's clients: (whether the channel is a shard channel, channel, message)."""
 
     messages: list[tuple[bool, bytes, bytes]]
+    origin: int = 0
+    """Random id of the node's process; 0 below `NUMBERED_LEVEL`."""
+    before: int = 0
+    """Number of messages that it has published before these."""
 
 
 class MembershipRequest(NamedTuple):
@@ -221,8 +230,8 @@ def snapshot_part(content: list[Any]) -> bytes:
     return _frame((4, *content))
 
 
-def published(messages: Iterable[tuple[bool, bytes, bytes]]) -> bytes:
-    return _frame((5, *messages))
+def published(messages: Iterable[tuple[bool, bytes, bytes]], origin: int = 0, before: int = 0) -> bytes:
+    return _frame((12, origin, before, *messages) if origin else (5, *messages))
 
 
 def membership_request(number: int, arguments: Iterable[bytes]) -> bytes:
@@ -291,6 +300,11 @@ def parse(
             return Proof(digest)
         if kind == 5:
             return Published([_published(*message) for message in rest])
+        if kind == 12:
+            origin, before, *messages = rest
+            if not all(type(number) is int and 0 <= number < NUMBER_MAX for number in (origin, before)):
+                raise WireError("malformed numbers of published messages")
+            return Published([_published(*message) for message in messages], origin, before)
         if kind == 7:
             number, *arguments = rest
             if type(number) is not int or any(type(argument) is not bytes for argument in arguments):

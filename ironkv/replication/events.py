@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Generic, ParamSpec, TypeAlias
+from typing import Generic, ParamSpec
 
 from ironkv.commands.table import Args
 from ironkv.keyspace.keyspace import Database
@@ -11,9 +11,6 @@ from ironkv.peers import wire
 from ironkv.replication.batch import Batch
 
 P = ParamSpec("P")
-
-Published: TypeAlias = tuple[bool, bytes, bytes]
-"""A message of PUBLISH: (True for a shard channel, channel, message)."""
 
 
 class Event(Generic[P]):
@@ -69,9 +66,11 @@ class GroupEvents:
         """The disk may have become too full for further data, or have space again."""
         self.raft_messages: Event[[]] = Event()
         """Messages of a peer were handled, so it may have acknowledged further entries."""
+        self.peer_connected: Event[[str]] = Event()
+        """A peer can be reached now."""
         self.peer_lost: Event[[str]] = Event()
         """The connection to a peer has broken, so messages of the channel may be missing."""
-        self.published: Event[[list[Published]]] = Event()
+        self.published: Event[[wire.Published]] = Event()
         """Clients of another node have published messages."""
         self.snapshot_part: Event[[str, list[object]]] = Event()
         """A peer has sent a message about snapshots or digests. It is not checked yet."""

@@ -25,7 +25,7 @@ from ironkv.replication.channel import Channel
 from ironkv.replication.cron import Cron
 from ironkv.replication.driver import Driver
 from ironkv.replication.environment import Environment
-from ironkv.replication.events import GroupEvents, Published
+from ironkv.replication.events import GroupEvents
 from ironkv.replication.items import Deferred, Item
 from ironkv.replication.membership import Membership
 from ironkv.replication.membership_record import MembershipRecord
@@ -90,6 +90,8 @@ class Group:
         """Whether the node still recovers its state from disk. Only `serve` ends this."""
         self.replayed = 1 << 63
         """Last journal index at the node's start. Entries up to it may have been applied before."""
+        self._replayed_term = 0
+        """Term of that entry."""
         self.timeout_ms = float(UNKNOWN_AFTER_TIMEOUTS * settings.raft.election_timeout_ms)
         """Milliseconds to wait for a leader, and for the replies of a node that no longer leads."""
         self.read_mode = mode_of(settings.raft.reads)
@@ -97,7 +99,6 @@ class Group:
         self.abort_hold: Callable[[NotAvailable], None] | None = None
         """Asks the thread that holds the state to end (`hold_state`); None if there is none."""
         self._wakes = False
-        self._published: list[Published] = []
         self.cron = Cron(scheduler, self._run_raft_timer, settings.raft.heartbeat_ms)
         self.environment = Environment(self, requests_seen)
         self.persistence = Persistence(settings, self.machine, self.environment, first)
@@ -132,6 +133,7 @@ class Group:
         """Build the Raft core from the recovered state."""
         settings, persistence, environment = self.settings, self.persistence, self.environment
         self.address_book.learn(persistence.directory.first)
+        self._replayed_term = persistence.journal.term(persistence.journal.last_index)
         core = build_core(settings, persistence, self.machine.applied, self.read_mode != "read_index")
         self.peer_events.introduce(core)
         self.driver = Driver(
@@ -168,6 +170,13 @@ class Group:
     def is_suspect(self) -> bool:
         """Whether the state may differ from that of the other replicas (`replication.comparison`)."""
         return self.machine.suspect_index > 0
+
+    def is_replay(self, index: int) -> bool:
+        """Return whether the entry that is applied now or next may have been applied before a restart.
+
+        A later leader may have replaced the end of the journal. Its entries are new, whatever their indexes.
+        """
+        return index <= self.replayed and (self.loading or self.driver.applied_term <= self._replayed_term)
 
     def may_read(self, accepts_stale: bool = False) -> bool:
         """Return whether the state can be read now, without a round, and set its time for that read.
@@ -289,11 +298,6 @@ class Group:
         """Return the connected peers."""
         return [peer for peer in self.links.peers if self.links.online(peer)]
 
-    def publish(self, message: Published) -> None:
-        """Send a message to all other nodes at the end of this loop turn, without any guarantee."""
-        self._published.append(message)
-        self.wake()
-
     # -- the event loop
 
     def wake(self) -> None:
@@ -313,9 +317,6 @@ class Group:
         """Send the replies, and the messages to other nodes, that are ready."""
         for callback in self.events.flush.callbacks:
             callback()
-        if self._published:
-            published, self._published = self._published, []
-            self.links.publish(published)
         if self.channel.outgoing or self.channel.frames:
             self.channel.flush()
 

@@ -20,6 +20,10 @@ practically unique for the life of the cluster. `run` numbers the runs of reques
     between any two nodes (`barriers`; `session` is the number of the barrier)
         APPLY    session              Asks for APPLIED once all that is committed now is applied.
         APPLIED  session
+    between any two nodes (`features.pubsub.census`)
+        SUBSCRIBERS  number, all, [change, …]   The sender's subscriptions: all, or the latest changes.
+        COUNTED      number           Reply: the subscriptions count on this node.
+        RECOUNT      number           Reply after a missing message, or 0 at any time: send all subscriptions.
     from the leader
         PART     session, run, bytes  Part of large replies.
         DONE     session, run, refused, bytes
@@ -51,6 +55,9 @@ CLOSED: Final = 13
 LEAVING: Final = 14
 OFFER: Final = 32
 CHOSEN: Final = 33
+SUBSCRIBERS: Final = 20
+COUNTED: Final = 21
+RECOUNT: Final = 22
 TO_LEADER: Final = (RUN, ACK, UNWATCH, EOF, UNBLOCK, CLOSE, LEFT)
 FROM_LEADER: Final = (PART, DONE, REFUSED, CLOSED, LEAVING)
 

@@ -12,7 +12,6 @@ from ironkv.system import clock
 
 if TYPE_CHECKING:
     from ironkv.raft.core import RaftCore
-    from ironkv.replication.events import Published
     from ironkv.replication.group import Group
 
 log = logging.getLogger(__name__)
@@ -104,7 +103,9 @@ class PeerEvents(LinkEvents):
                 group.channel.forget_fragments(peer)
             return
         group.scheduler.guard(lambda: group.driver.on_link_change(peer, up))
-        if not up:
+        if up:
+            group.scheduler.guard(group.events.peer_connected, peer)
+        else:
             group.membership.is_lost(peer)
             group.channel.lost(peer)
             group.scheduler.guard(group.events.peer_lost, peer)
@@ -135,8 +136,8 @@ class PeerEvents(LinkEvents):
         is_wanted = not group.loading and (group.is_member(peer) or peer == group.leader())
         group.channel.arrived(peer, frame, is_wanted=is_wanted)
 
-    def on_published(self, messages: list[Published]) -> None:
-        self._group.events.published(messages)
+    def on_published(self, published: wire.Published) -> None:
+        self._group.events.published(published)
 
     def on_script_crash(self, peer: str, crash: wire.ScriptCrash) -> None:
         self._group.events.script_crash(peer, crash)

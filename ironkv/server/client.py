@@ -38,6 +38,8 @@ REQUEST_BYTES: Final = 150
 """Approximate memory of a short parsed request beside its contents, in bytes."""
 OUT_SLICE: Final = 1 << 20
 """Maximum bytes per write of large output, and in the socket's write buffer."""
+HELD: Final = "held"
+"""Reason for `pause_reading` that also keeps all output from being sent."""
 
 
 class Client(Sender):

@@ -13,7 +13,7 @@ from typing import Final, cast
 from ironkv.errors import ReplyError
 from ironkv.resp.parser import GETS, SINGLE
 from ironkv.server.backpressure import CHUNK_MAX
-from ironkv.server.client import OUT_SLICE, PENDING_MAX, Client
+from ironkv.server.client import HELD, OUT_SLICE, PENDING_MAX, Client
 from ironkv.server.keepalive import keep_alive
 from ironkv.server.read_ahead import ReadAhead
 from ironkv.server.server import Server
@@ -250,6 +250,8 @@ class Connection(Client, asyncio.Protocol):
         if self.out:
             if self.lost:
                 self._drop_output()
+            elif HELD in self._pauses:
+                pass
             elif self.output_bytes > OUT_SLICE:
                 self._send_slices()
             else:

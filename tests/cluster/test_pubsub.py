@@ -65,8 +65,9 @@ def test_messages_reach_all_nodes_in_order_even_after_a_leader_crash(cluster: Cl
     for node in nodes:
         with node.connect() as publisher:
             publish_until_heard(publisher, listeners, node.id.encode())
+            wait_for(lambda: publisher.call("PUBSUB", "NUMSUB", "news") == [b"news", 3], "all are counted")
             sent = [f"{node.id}-{n}".encode() for n in range(2000)]
-            assert publisher.pipeline([("PUBLISH", "news", each) for each in sent]) == [1] * 2000
+            assert publisher.pipeline([("PUBLISH", "news", each) for each in sent]) == [3] * 2000
             for listener in listeners:
                 assert until(listener, b"news", 2000) == sent
     leader.kill()
@@ -74,8 +75,9 @@ def test_messages_reach_all_nodes_in_order_even_after_a_leader_crash(cluster: Cl
     listeners[0].close()
     for node in rest:  # immediately, because pub/sub needs no leader
         with node.connect() as publisher:
+            wait_for(lambda: publisher.call("PUBSUB", "NUMSUB", "news") == [b"news", 2], "two are counted")
             sent = [f"without-{node.id}-{n}".encode() for n in range(500)]
-            assert publisher.pipeline([("PUBLISH", "news", each) for each in sent]) == [1] * 500
+            assert publisher.pipeline([("PUBLISH", "news", each) for each in sent]) == [2] * 500
             for listener in listeners[1:]:
                 assert until(listener, b"news", 500) == sent
     cluster.wait_for_leader(other_than=leader)
@@ -100,7 +102,7 @@ def test_redis_py_publishes_and_subscribes(shared_cluster: Cluster, protocol: in
             ("subscribe", 1), ("subscribe", 2), ("psubscribe", 3),
         ]  # fmt: skip
         assert other.publish("a", "from here") == 2
-        assert publisher.publish("a", "from there") == 0
+        assert publisher.publish("a", "from there") == 2
         found = [pubsub.get_message(timeout=10) for _ in range(4)]
         assert [(each["type"], each["pattern"], each["data"]) for each in found] == [
             ("message", None, b"from here"), ("pmessage", b"a*", b"from here"),

@@ -224,10 +224,12 @@ class VirtualNode(OpenNode):
                 wire.raft_messages(wire.plain(mail), self.wall_ms(), cluster_ms, self.links.cluster_id),
             )
 
-    def publish(self, messages: list[tuple[bool, bytes, bytes]]) -> None:
+    def publish(self, published: wire.Published) -> None:
         for peer in self.cluster.names:
             if peer != self.id:
-                self.cluster.post(self.id, peer, wire.published(messages))
+                is_old = self.links.feature_levels.get(peer, 0) < wire.NUMBERED_LEVEL
+                frame = wire.published(published.messages) if is_old else wire.published(*published)
+                self.cluster.post(self.id, peer, frame)
 
     def send_snapshot_part(self, peer: str, part: list[Any]) -> None:
         self.cluster.post(self.id, peer, wire.snapshot_part(part))
@@ -318,6 +320,7 @@ class Cluster:
     def _introduce(node: VirtualNode, peer: VirtualNode) -> None:
         node.links.feature_levels[peer.id] = peer.level
         node.do(lambda: node.peer_events.on_incarnation(peer.id, peer.persistence.directory.incarnation))
+        node.do(lambda: node.group.events.peer_connected(peer.id))
 
     def crash(self, name: str) -> None:
         """Stop a node as by SIGKILL. Data that is not on disk is lost, and so are the frames to the node."""
@@ -373,7 +376,7 @@ class Cluster:
             if node is not None:
                 mail = wire.parse(body, sender, to)
                 if isinstance(mail, wire.Published):
-                    node.peer_events.on_published(mail.messages)
+                    node.peer_events.on_published(mail)
                 elif isinstance(mail, wire.SnapshotPart):
                     node.peer_events.on_snapshot_part(sender, mail.content)
                 elif isinstance(mail, wire.MembershipRequest):

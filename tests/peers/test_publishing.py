@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from typing import Any
 
 import pytest
 
@@ -14,16 +15,37 @@ from tests.peers.test_links import before_b, ends, run, until
 Message = tuple[bool, bytes, bytes]
 
 
+def listen(end: Any, heard: list[Message]) -> None:
+    end.links.events.on_published = lambda published: heard.extend(published.messages)
+
+
+def test_each_frame_has_its_numbers_unless_the_peer_is_older() -> None:
+    async def test() -> None:
+        async with ends("a", "b", "c") as (a, b, c):
+            await until(lambda: len(a.ups) == 2, "a is connected")
+            a.links.feature_levels.update(b=wire.NUMBERED_LEVEL, c=wire.NUMBERED_LEVEL - 1)
+            heard: dict[str, list[wire.Published]] = {"b": [], "c": []}
+            b.links.events.on_published, c.links.events.on_published = heard["b"].append, heard["c"].append
+            a.links.publish(wire.Published([], 77, 5))
+            a.links.publish(wire.Published([(False, b"a", bytes(1 << 20))] * 2, 77, 5))
+            await until(lambda: (len(heard["b"]), len(heard["c"])) == (3, 2), "all frames arrive")
+            assert [each[1:] for each in heard["b"]] == [(77, 5), (77, 5), (77, 6)]
+            assert [each[1:] for each in heard["c"]] == [(0, 0), (0, 0)]
+
+    run(test)
+
+
 def test_all_peers_get_all_messages_in_order() -> None:
     async def test() -> None:
         async with ends("a", "b", "c") as (a, b, c):
             await until(lambda: all(len(end.ups) == 2 for end in (a, b, c)), "all are connected")
             heard: dict[str, list[Message]] = {"b": [], "c": []}
-            b.links.events.on_published, c.links.events.on_published = heard["b"].extend, heard["c"].extend
+            listen(b, heard["b"])
+            listen(c, heard["c"])
             sent = [(n % 7 == 0, b"channel", b"%d" % n * (n % 50)) for n in range(3000)]
             sent[1000] = (False, b"large", bytes(3 << 20))
             for at in range(0, 3000, 100):
-                a.links.publish(sent[at : at + 100])
+                a.links.publish(wire.Published(sent[at : at + 100]))
             await until(lambda: all(len(each) == 3000 for each in heard.values()), "it arrives")
             assert heard == {"b": sent, "c": sent}
             assert a.links.missed == 0
@@ -34,7 +56,7 @@ def test_all_peers_get_all_messages_in_order() -> None:
 def test_publishing_without_peers_misses_nothing() -> None:
     async def test() -> None:
         async with before_b() as a:
-            a.links.publish([(False, b"a", b"b")])
+            a.links.publish(wire.Published([(False, b"a", b"b")]))
             assert a.links.missed == 0
 
     run(test)
@@ -47,11 +69,11 @@ def test_a_slow_peer_misses_messages_but_raft_continues(monkeypatch: pytest.Monk
         async with ends("a", "b") as (a, b):
             await until(lambda: a.ups and b.ups, "connected")
             heard: list[Message] = []
-            b.links.events.on_published = heard.extend
+            listen(b, heard)
             for accepted in b.links._accepted:
                 accepted.transport.pause_reading()
             for n in range(200):
-                a.links.publish([(False, b"a", b"%06d" % n + bytes(100_000))])
+                a.links.publish(wire.Published([(False, b"a", b"%06d" % n + bytes(100_000))]))
             assert 0 < a.links.missed < 200
             assert a.links._dialled["b"].transport.get_write_buffer_size() < (1 << 20) + 200_000
             a.say("b", 7)
@@ -71,7 +93,7 @@ def test_messages_on_an_older_connection_are_dropped() -> None:
     async def test() -> None:
         async with before_b() as a:
             heard: list[Message] = []
-            a.links.events.on_published = heard.extend
+            listen(a, heard)
             first, second = [await _speaker(a.port) for _ in range(2)]
             first.write(wire.published([(False, b"a", b"1")]))
             await until(lambda: len(heard) == 1, "the first connection is heard")
@@ -91,7 +113,7 @@ def test_messages_of_unknown_nodes_are_dropped() -> None:
     async def test() -> None:
         async with before_b() as a:
             heard: list[Message] = []
-            a.links.events.on_published = heard.extend
+            listen(a, heard)
             stranger, member = await _speaker(a.port, "stranger"), await _speaker(a.port)
             stranger.write(wire.published([(False, b"a", b"1")]))
             stranger.write(wire.raft_messages(wire.plain([Vote("stranger", "a", 1, 0, 0, False)]), 0, 0))

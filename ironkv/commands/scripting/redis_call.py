@@ -109,7 +109,7 @@ class ScriptEnv(Protocol):
     """What a script's commands need of the node."""
 
     def subscribers(self, sharded: bool, channel: bytes) -> int:
-        """Return the number of subscribers of a channel, or of a shard channel, on this node."""
+        """Return the number of subscribers of a channel, or of a shard channel."""
 
     def describe(self, client: Any, command: Command, args: Args) -> Reply:
         """Run a command that `describes_node` for a client. Any thread may call this. Raises CommandError."""

@@ -15,7 +15,7 @@ from ironkv.commands.acl.permissions import Denial, Permissions, Reason, permiss
 from ironkv.commands.acl.users import Accounts
 from ironkv.commands.table import Args, Command
 from ironkv.errors import CommandError, ReplyError
-from ironkv.features.pubsub import Kind, Subscriptions
+from ironkv.features.pubsub.subscriptions import Kind, Subscriptions
 from ironkv.keyspace.users import DEFAULT_NAME, User
 from ironkv.resp.quoting import decode_text
 from ironkv.server.client import Client

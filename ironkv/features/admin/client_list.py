@@ -11,7 +11,7 @@ from ironkv.commands.blocking import UNBLOCKED
 from ironkv.commands.containers import wrong_subcommand
 from ironkv.commands.table import Args
 from ironkv.errors import CommandError, NotInteger, SyntaxFault
-from ironkv.features.pubsub import Subscriptions
+from ironkv.features.pubsub.subscriptions import Subscriptions
 from ironkv.resp.quoting import decode_text
 from ironkv.resp.replies import NULL_ARRAY, OK, Reply, Verbatim
 from ironkv.server.client import Client

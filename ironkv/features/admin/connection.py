@@ -11,7 +11,7 @@ from ironkv.errors import CommandError, NotInteger, SyntaxFault
 from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.admin.no_touch import NoTouch
 from ironkv.features.cluster.status import is_master, raft_status
-from ironkv.features.pubsub import Subscriptions
+from ironkv.features.pubsub.subscriptions import Subscriptions
 from ironkv.keyspace.users import DEFAULT_NAME
 from ironkv.resp.quoting import decode_text
 from ironkv.resp.replies import OK, PONG, Reply, Status

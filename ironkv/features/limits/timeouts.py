@@ -6,7 +6,7 @@ import logging
 from collections.abc import Iterable
 from typing import Final
 
-from ironkv.features.pubsub import Subscriptions
+from ironkv.features.pubsub.subscriptions import Subscriptions
 from ironkv.server.client import Client
 from ironkv.server.clients import OutputLimit
 from ironkv.server.feature import Feature

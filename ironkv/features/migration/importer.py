@@ -19,7 +19,7 @@ from ironkv.commands.costs.model import FREE, Cost
 from ironkv.commands.scripting import redis_call
 from ironkv.commands.table import Args, Command, find
 from ironkv.errors import CommandError, ReplyError
-from ironkv.features.pubsub import PubSub
+from ironkv.features.pubsub.pubsub import PubSub
 from ironkv.features.scripts.scripts import Scripts
 from ironkv.keyspace import feature_level
 from ironkv.keyspace.draft import Draft
@@ -301,7 +301,6 @@ class RedisImporter(Feature, ReplyReceiver):
     def deliver(self, replies: list[Reply]) -> None:
         """Acknowledge the parts that are committed, or end the session of a part that is not."""
         self.pending -= len(replies)
-        pubsub = self._pubsub
         for reply in replies:
             session, received, _ = self._sent.popleft()
             if session is not self._session:
@@ -311,7 +310,7 @@ class RedisImporter(Feature, ReplyReceiver):
                 continue
             session.applied(received.end)
             for name, channel, message in received.messages:
-                (pubsub.publish_to_shard if name == b"SPUBLISH" else pubsub.publish)(channel, message)
+                self._pubsub.publish(name == b"SPUBLISH", channel, message)
         if self._waiting and not self.pending:  # not at once: the node is in the middle of applying entries
             self.group.scheduler.call_later(0, self._log_waiting)
 

@@ -28,7 +28,7 @@ from ironkv.commands.transactions import Unlogged, aborted, execute
 from ironkv.errors import CommandError, NotAvailable, ReplyError, internal_error
 from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.monitor import Monitors
-from ironkv.features.pubsub import PubSub
+from ironkv.features.pubsub.pubsub import PubSub
 from ironkv.features.scripts.busy import BusyScript
 from ironkv.features.scripts.window import NOTED_BYTES, Window
 from ironkv.features.tracking.tracked_client import CachedRead
@@ -307,7 +307,7 @@ class Runner:
         if result.is_void:
             return reply
         for sharded, channel, message in context.messages:
-            (self._pubsub.publish_to_shard if sharded else self._pubsub.publish)(channel, message, run.client)
+            self._pubsub.publish(sharded, channel, message, run.client)
         if type(run.original) is Transaction and type(reply) is list:
             db = self._group.keyspace.database(0)
             return [each.answer(db, 0) if isinstance(each, Unlogged) else each for each in reply]
@@ -316,7 +316,7 @@ class Runner:
     # -- commands.scripting.redis_call.ScriptEnv
 
     def subscribers(self, sharded: bool, channel: bytes) -> int:
-        return self._pubsub.count(sharded, channel)
+        return self._pubsub.census.receivers(sharded, channel)
 
     def describe(self, client: Client, command: Command, args: Args) -> Reply:
         return self._group.scheduler.run_on_loop(

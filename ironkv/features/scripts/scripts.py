@@ -17,7 +17,7 @@ from ironkv.commands.table import READ, WRITE, Args, Command
 from ironkv.errors import CommandError, ReplyError
 from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.monitor import Monitors
-from ironkv.features.pubsub import PubSub
+from ironkv.features.pubsub.pubsub import PubSub
 from ironkv.features.scripts.busy import BusyScript
 from ironkv.features.scripts.runner import Result, Run, Runner, TakesLong
 from ironkv.features.scripts.window import FIRST, Window

@@ -9,7 +9,7 @@ from ironkv.commands.scripting.redis_call import Context
 from ironkv.commands.table import READ, Args, Command
 from ironkv.commands.traits import Traits
 from ironkv.errors import CommandError
-from ironkv.features.pubsub import Subscriptions
+from ironkv.features.pubsub.subscriptions import Subscriptions
 from ironkv.features.tracking.mode import TrackingMode
 from ironkv.keyspace.keyspace import Database
 from ironkv.resp.replies import Push, Reply, encode

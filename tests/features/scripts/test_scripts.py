@@ -270,7 +270,7 @@ def test_messages_are_published_once_after_the_commit(cluster: Cluster, leader: 
     assert [listener.take() for listener in listeners] == [[], [], []]
     cluster.automatic_disk = True
     cluster.advance(200)
-    assert client.take() == [1]
+    assert client.take() == [3]
     assert [listener.take() for listener in listeners] == [[[b"message", b"c", b"m"]]] * 3
 
 

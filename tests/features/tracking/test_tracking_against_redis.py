@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from tests.commands.oracle import running_oracle
-from tests.features.test_pubsub_against_redis import CLIENTS, Ours, Theirs, _replies
+from tests.features.pubsub.test_pubsub_against_redis import CLIENTS, Ours, Theirs, _replies
 from tests.node.virtual import Cluster, Maker
 
 STEPS = 200

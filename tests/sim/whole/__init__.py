@@ -17,6 +17,7 @@ simulated:
     clients     clients, their commands, and the checks of the replies
     serial_clients  other clients, whose replies a real Redis judges (`tests.serial`)
     bystanders  clients that monitor, subscribe, pause, kill and break the protocol beside these
+    subscribers checks of pub/sub across the nodes
     scenes      connections that act together, and requests that reach the limits of work and memory
     source      the source of a migration
     caches      what clients have cached, and the check that it is not stale

@@ -23,7 +23,7 @@ from ironkv.config.settings import Settings, validate
 from ironkv.raft.configuration import Configuration
 from tests import versions
 from tests.sim.checks import Violation, must
-from tests.sim.whole import scenes, seeds, serial_clients, source, threads, troubles
+from tests.sim.whole import scenes, seeds, serial_clients, source, subscribers, threads, troubles
 from tests.sim.whole.callers import FIRST_PORT, Caller, Request
 from tests.sim.whole.checks import Checks
 from tests.sim.whole.clients import CACHE, CACHED_KEYS, Client
@@ -568,6 +568,7 @@ class Cluster:
             for name, client in zip(self.names, last, strict=True)
             if self.computers[name].process is not None
         }
+        subscribers.subscribe_everywhere(self, sorted(members.everybody))
         self.world.run_until(self.world.now + 1000)
         for name in sorted(members.everybody):
             computer = self.computers[name]
@@ -578,6 +579,7 @@ class Cluster:
         assert leader.process is not None
         must(evictable(leader.process) <= CACHED_KEYS, "keys are not evicted after the storm")
         self.evicted = leader.process.keyspace.evicted
+        subscribers.check_counts(self, sorted(members.everybody))
         self.checks.logs_match()
         self.checks.same_state()
         self.checks.history.check()

@@ -311,7 +311,7 @@ class Computer:
         if isinstance(mail, wire.SnapshotPart):
             process.peer_events.on_snapshot_part(sender.name, mail.content)
         elif isinstance(mail, wire.Published):
-            process.peer_events.on_published(mail.messages)
+            process.peer_events.on_published(mail)
         elif isinstance(mail, wire.MembershipRequest):
             process.peer_events.on_membership_request(sender.name, mail)
         elif isinstance(mail, wire.MembershipReply):
@@ -449,9 +449,12 @@ class Process(OpenNode):
     def send_snapshot_part(self, peer: str, part: list[Any]) -> None:
         self.send_frame(peer, wire.snapshot_part(part))
 
-    def publish(self, messages: list[tuple[bool, bytes, bytes]]) -> None:
+    def publish(self, published: wire.Published) -> None:
         for peer in sorted(self.address_book.peers):
-            self.send_frame(peer, wire.published(messages))
+            is_old = self.computer.cluster.computers[peer].level < wire.NUMBERED_LEVEL
+            self.send_frame(
+                peer, wire.published(published.messages) if is_old else wire.published(*published)
+            )
 
     def send_frame(self, peer: str, frame: bytes) -> bool:
         cluster = self.computer.cluster

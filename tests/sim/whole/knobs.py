@@ -74,6 +74,7 @@ CONSTANTS: Final[Table] = {
     "features.blocking.blocking.ATTEMPTS_MAX": (1, 2),
     "features.blocking.blocking.FOLLOWING_NS": (1, 20_000),
     "replication.channel.FRAME_BYTES": (16, 100),
+    "features.pubsub.census.SILENT_BEATS": (2, 3),
     "features.hot_keys.KEPT": (1, 3),
     "features.tracking.tracking.STALE_SPARE": (0, 2),
     "features.limits.rate_limits.KNOWN_MAX": (2, 4),

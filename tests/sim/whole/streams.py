@@ -69,7 +69,8 @@ class Streams:
                 self._break(stream)
             if one.name not in stream.noticed and one.life == stream.lives[stream.ends.index(one)]:
                 return stream
-            if len(stream.noticed) < 2:
+            ends = zip(stream.ends, stream.lives, strict=True)
+            if any(end.name not in stream.noticed and end.life == life for end, life in ends):
                 return None
         if other.process is None or {(one.name, other.name), (other.name, one.name)} & self._cluster.cuts:
             return None

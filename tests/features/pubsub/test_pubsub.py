@@ -196,7 +196,7 @@ def test_messages_reach_the_subscribers_of_all_nodes(cluster: Cluster) -> None:
     clients = everywhere(cluster)
     for name, node in cluster.nodes.items():
         commands = [f"PUBLISH a {name}-{n}" for n in range(100)] + ["SPUBLISH s x", "PUBLISH s y"]
-        assert node.client().ask(*commands) == [1] * 101 + [0]
+        assert node.client().ask(*commands) == [3] * 101 + [0]
         expected = [[b"message", b"a", f"{name}-{n}".encode()] for n in range(100)]
         assert [client.take() for client in clients] == [[*expected, [b"smessage", b"s", b"x"]]] * 3
 
@@ -205,10 +205,10 @@ def test_messages_are_delivered_without_a_leader(cluster: Cluster) -> None:
     cluster.crash("node1")
     two, three = everywhere(cluster)
     assert two.node.client().ask("GET a") == []
-    assert two.node.client().ask("PUBLISH a x") == [1]
+    assert two.node.client().ask("PUBLISH a x") == [2]
     assert [client.take() for client in (two, three)] == [[[b"message", b"a", b"x"]]] * 2
     cluster.crash("node3")
-    cluster.advance(2000)
+    cluster.advance(4000)
     assert two.node.client().ask("PUBLISH a alone") == [1]
     assert two.take() == [[b"message", b"a", b"alone"]]
 
@@ -240,7 +240,7 @@ def test_a_script_publishes_once_on_every_node(cluster: Cluster) -> None:
         encode(["EVAL", "redis.call('PUBLISH', 'a', 'z') return redis.call('SPUBLISH', 's', 'y')", "0"])
     )
     cluster.advance(200)
-    assert publisher.take() == [1], "the number of subscribers of the leader"
+    assert publisher.take() == [3]
     assert [each.take() for each in clients] == [[[b"message", b"a", b"z"], [b"smessage", b"s", b"y"]]] * 3
 
 

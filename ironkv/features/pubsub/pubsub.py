@@ -12,8 +12,8 @@ https://redis.io/docs/latest/develop/interact/pubsub/
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from enum import Enum
+from collections import Counter
+from collections.abc import Callable, Mapping, Sized
 from functools import partial
 from typing import Final, TypeAlias
 
@@ -21,71 +21,30 @@ from ironkv.commands.containers import wrong_subcommand
 from ironkv.commands.costs.meter import check_local
 from ironkv.commands.patterns import compile_ns, match_ns, matcher
 from ironkv.commands.table import Args, Command
-from ironkv.errors import CommandError
-from ironkv.replication.events import Event, Published
+from ironkv.features.pubsub.census import Census
+from ironkv.features.pubsub.exchange import Exchange
+from ironkv.features.pubsub.subscriptions import Feed, Kind, Subscriber, Subscriptions
+from ironkv.replication.events import Event
 from ironkv.replication.items import Deferred
+from ironkv.resp.positions import LOG, Position
 from ironkv.resp.replies import Push, Pushes, Reply
-from ironkv.server.client import Client
+from ironkv.server.client import HELD, Client
 from ironkv.server.feature import Feature, reports, serves
 from ironkv.server.server import Fields, Server
-from ironkv.server.states import Gate, Verdict
 
-Audience: TypeAlias = dict[bytes, dict[Client, None]]
-"""Subscribers by channel or pattern, in order of subscription. Redis serves them in this order, too."""
-
-
-class Kind(Enum):
-    """Kind of a subscription. The value is the prefix of `subscribe` and `message` in replies."""
-
-    CHANNEL = b""
-    PATTERN = b"p"
-    SHARD = b"s"
-    """Channels of SSUBSCRIBE and SPUBLISH: a separate namespace, without patterns."""
-
+Audience: TypeAlias = dict[bytes, dict[Client, bool]]
+"""Subscribers by channel or pattern, and whether each is a feed. Redis also serves them oldest first."""
 
 _HEADS: Final = {
     Kind.CHANNEL: {2: b"*3\r\n$7\r\nmessage\r\n", 3: b">3\r\n$7\r\nmessage\r\n"},
     Kind.PATTERN: {2: b"*4\r\n$8\r\npmessage\r\n", 3: b">4\r\n$8\r\npmessage\r\n"},
     Kind.SHARD: {2: b"*3\r\n$8\r\nsmessage\r\n", 3: b">3\r\n$8\r\nsmessage\r\n"},
 }
-
-
-class Subscriptions(Gate):
-    """State of a client with at least one subscription. RESP2 cannot tell other replies from messages."""
-
-    listens = True
-
-    def __init__(self, pubsub: PubSub) -> None:
-        self._pubsub = pubsub
-        self.names: dict[Kind, dict[bytes, None]] = {kind: {} for kind in Kind}
-        """Names by kind, in the order of subscription."""
-
-    def admit(self, client: Client, command: Command, args: Args) -> Verdict:
-        if client.proto == 3 or command.for_subscribers:
-            return command
-        return CommandError(
-            f"{'' if command.name == 'EXEC' else 'ERR '}Can't execute '{command.lower_name}': only "
-            "(P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"
-        )
-
-    def count(self, kind: Kind) -> int:
-        """Return the count for a confirmation. Channels and patterns count together, shard channels apart."""
-        if kind is Kind.SHARD:
-            return len(self.names[kind])
-        return len(self.names[Kind.CHANNEL]) + len(self.names[Kind.PATTERN])
-
-    @property
-    def flags(self) -> str:
-        return "P"
-
-    @property
-    def fields(self) -> dict[str, int]:
-        return {f"{kind.value.decode()}sub": len(names) for kind, names in self.names.items()}
-
-    def on_leave(self, client: Client) -> None:
-        for kind, names in self.names.items():
-            for name in names:
-                self._pubsub.remove(client, kind, name)
+_FEED_HEADS: Final = {
+    Kind.CHANNEL: b">6\r\n$7\r\nmessage\r\n",
+    Kind.PATTERN: b">7\r\n$8\r\npmessage\r\n",
+    Kind.SHARD: b">6\r\n$8\r\nsmessage\r\n",
+}
 
 
 class PubSub(Feature):
@@ -94,7 +53,10 @@ class PubSub(Feature):
     def __init__(self, server: Server) -> None:
         super().__init__(server)
         self._wake = self.group.wake
-        self._has_peers = self.settings.cluster.enabled
+        self.census = Census(self.group)
+        self.exchange = Exchange(self.group, self.deliver)
+        self._logged = LOG, 0, 0
+        """Position of the last message in the log."""
         self._channels: Audience = {}
         self._patterns: Audience = {}
         self._shards: Audience = {}
@@ -104,9 +66,10 @@ class PubSub(Feature):
             Kind.SHARD: self._shards,
         }
         self._matchers: dict[bytes, Callable[[bytes], object]] = {}
+        self._holds: Counter[Client] = Counter()
+        """Requests of each client whose confirmations wait for the other nodes."""
         self.audience_changed: Event[[]] = Event()
         """`heard` has changed."""
-        self.group.events.published.subscribe(self.arrived)
         self.keyspace.on_message = self._on_logged
         self.route(self._run_publish, lambda command: command.publishes)
 
@@ -125,14 +88,20 @@ class PubSub(Feature):
         if kind is Kind.PATTERN:
             check_local(sum(map(compile_ns, args[1:])), self.settings.limits.max_read_work_ms)
             self._matchers |= {name: matcher(name) for name in args[1:] if name not in self._matchers}
-        subscriptions = client.state(Subscriptions) or client.enter(Subscriptions(self))
-        confirmations = Pushes()
+        subscriptions = client.state(Subscriptions) or client.enter(Subscriptions(self._remove))
+        names, confirmations = subscriptions.names[kind], Pushes()
+        is_feed = client.state(Feed) is not None
         for name in args[1:]:
-            subscriptions.names[kind][name] = None
-            self._by_kind[kind].setdefault(name, {})[client] = None
+            if name not in names:
+                names[name] = None if is_feed else client.id
+                self._by_kind[kind].setdefault(name, {})[client] = is_feed
+                if not is_feed:
+                    self.census.change(kind, name, client.id, 1)
             confirmations.append(Push([word, name, subscriptions.count(kind)]))
         if heard != self.heard:
             self.audience_changed()
+        if not is_feed:
+            self.hold_until_counted(client)
         return confirmations
 
     @serves("UNSUBSCRIBE", "PUNSUBSCRIBE", "SUNSUBSCRIBE")
@@ -140,18 +109,18 @@ class PubSub(Feature):
         """(P|S)UNSUBSCRIBE [name ...]: without names, from all. There is always at least one confirmation."""
         word = args[0].lower()
         kind = Kind(word.removesuffix(b"unsubscribe"))
-        subscriptions = client.state(Subscriptions) or Subscriptions(self)
+        subscriptions = client.state(Subscriptions) or Subscriptions(self._remove)
         names, confirmations = subscriptions.names[kind], Pushes()
         for name in args[1:] or [*names]:
             if name in names:
-                del names[name]
-                self.remove(client, kind, name)
+                self._remove(client, kind, name, names.pop(name))
             confirmations.append(Push([word, name, subscriptions.count(kind)]))
         if not any(subscriptions.names.values()):
             client.leave(Subscriptions)
+        self.hold_until_counted(client)
         return confirmations or Pushes([Push([word, None, subscriptions.count(kind)])])
 
-    def remove(self, client: Client, kind: Kind, name: bytes) -> None:
+    def _remove(self, client: Client, kind: Kind, name: bytes, counted_as: Subscriber | None) -> None:
         """Remove a client from the audience of one of its subscriptions."""
         heard, audience = self.heard, self._by_kind[kind]
         del audience[name][client]
@@ -159,17 +128,36 @@ class PubSub(Feature):
             del audience[name]
             if kind is Kind.PATTERN:
                 del self._matchers[name]
+        if counted_as is not None:
+            self.census.change(kind, name, counted_as, -1)
         if heard != self.heard:
             self.audience_changed()
+
+    def hold_until_counted(self, client: Client) -> None:
+        """Send a client nothing until the other nodes count its subscriptions as they are now.
+
+        The requests that it has pipelined run meanwhile, so that they share one round trip.
+        """
+        if self.census.when_counted(partial(self._release, client)):
+            self._holds[client] += 1
+            client.pause_reading(HELD)
+
+    def _release(self, client: Client) -> None:
+        self._holds[client] -= 1
+        if not self._holds[client]:
+            del self._holds[client]
+            client.resume_reading(HELD)
+            client.schedule_flush()
+            self._wake()
 
     # -- inspecting
 
     @serves("PUBSUB|CHANNELS", "PUBSUB|SHARDCHANNELS")
     def pubsub_channels(self, client: Client, args: Args) -> Reply:
-        """PUBSUB [SHARD]CHANNELS [pattern]: list the channels with subscribers on this node."""
+        """PUBSUB [SHARD]CHANNELS [pattern]: list the channels with subscribers."""
         if len(args) > 3:
             raise wrong_subcommand(args)
-        names = self._audience_of(args[1])
+        names = self._counted(args[1])
         if len(args) == 2:
             return [*names]
         check_local(match_ns(args[2], len(names), lambda: names), self.settings.limits.max_read_work_ms)
@@ -177,17 +165,19 @@ class PubSub(Feature):
 
     @serves("PUBSUB|NUMSUB", "PUBSUB|SHARDNUMSUB")
     def pubsub_numsub(self, client: Client, args: Args) -> Reply:
-        """PUBSUB [SHARD]NUMSUB [channel [channel ...]]: count the subscribers on this node."""
-        names = self._audience_of(args[1])
+        """PUBSUB [SHARD]NUMSUB [channel [channel ...]]: count the subscribers."""
+        names = self._counted(args[1])
         return [each for channel in args[2:] for each in (channel, len(names.get(channel, ())))]
 
     @serves("PUBSUB|NUMPAT")
     def pubsub_numpat(self, client: Client, args: Args) -> Reply:
-        """PUBSUB NUMPAT: count the patterns with subscribers on this node."""
-        return len(self._patterns)
+        """PUBSUB NUMPAT: count the patterns with subscribers."""
+        return len(self.census.subscribers[Kind.PATTERN])
 
-    def _audience_of(self, subcommand: bytes) -> Audience:
-        return self._shards if subcommand.upper().startswith(b"SHARD") else self._channels
+    def _counted(self, subcommand: bytes) -> Mapping[bytes, Sized]:
+        return self.census.subscribers[
+            Kind.SHARD if subcommand.upper().startswith(b"SHARD") else Kind.CHANNEL
+        ]
 
     @reports("clients")
     def _subscribers(self) -> Fields:
@@ -212,82 +202,68 @@ class PubSub(Feature):
 
     @serves("PUBLISH")
     def publish_command(self, client: Client, args: Args) -> Reply:
-        """PUBLISH channel message: reply with the number of receivers on this node, as in Redis Cluster."""
-        return self.publish(args[1], args[2], client)
+        """PUBLISH channel message: reply with the number of receivers."""
+        self.publish(False, args[1], args[2], client)
+        return self.census.receivers(False, args[1])
 
     @serves("SPUBLISH")
     def spublish_command(self, client: Client, args: Args) -> Reply:
         """SPUBLISH shardchannel message: send it to all nodes, because every node holds all slots."""
-        return self.publish_to_shard(args[1], args[2], client)
+        self.publish(True, args[1], args[2], client)
+        return self.census.receivers(True, args[1])
 
-    def publish(self, channel: bytes, message: bytes, publisher: Client | None = None) -> int:
-        """Send a message to all subscribers on all nodes. Return the number of receivers on this node.
+    def publish(self, sharded: bool, channel: bytes, message: bytes, publisher: Client | None = None) -> None:
+        """Send a message to all subscribers on all nodes."""
+        self.deliver(sharded, channel, message, self.exchange.send(sharded, channel, message), publisher)
 
-        If `publisher` is itself a subscriber, it gets its copy after the reply to its command.
-        """
-        if self._has_peers:
-            self.group.publish((False, channel, message))
-        return self.deliver(channel, message, publisher)
-
-    def publish_to_shard(self, channel: bytes, message: bytes, publisher: Client | None = None) -> int:
-        """Do the same for a shard channel."""
-        if self._has_peers:
-            self.group.publish((True, channel, message))
-        return self._deliver_to_shard(channel, message, publisher)
-
-    def count(self, sharded: bool, channel: bytes) -> int:
-        """Return how many subscribers on this node receive messages of a channel."""
-        if sharded:
-            return len(self._shards.get(channel, ()))
-        patterns = sum(
-            len(clients) for pattern, clients in self._patterns.items() if self._matchers[pattern](channel)
-        )
-        return len(self._channels.get(channel, ())) + patterns
-
-    def arrived(self, messages: Iterable[Published]) -> None:
-        """Deliver messages that another node has published."""
-        for is_shard, channel, message in messages:
-            if is_shard:
-                self._deliver_to_shard(channel, message, None)
-            else:
-                self.deliver(channel, message)
-
-    def _on_logged(self, is_shard: bool, channel: bytes, message: bytes) -> None:
+    def _on_logged(self, sharded: bool, channel: bytes, message: bytes) -> None:
         """Deliver a message of the entry that is being applied. Every node does this for its own clients."""
-        if self.keyspace.applied_index > self.group.replayed:
-            self.arrived([(is_shard, channel, message)])
+        index, (_, last_index, part) = self.keyspace.applied_index, self._logged
+        if not self.group.is_replay(index):
+            self._logged = LOG, index, part + 1 if index == last_index else 0
+            self.deliver(sharded, channel, message, self._logged)
 
-    def deliver(self, channel: bytes, message: bytes, publisher: Client | None = None) -> int:
-        """Deliver to this node's subscribers of the channel, then to those of each matching pattern."""
-        receivers = 0
-        subscribers = self._channels.get(channel)
+    def deliver(
+        self,
+        sharded: bool,
+        channel: bytes,
+        message: bytes,
+        position: Position | None,
+        publisher: Client | None = None,
+    ) -> None:
+        """Deliver to this node's subscribers of the channel, then to those of each matching pattern.
+
+        Feeds get only messages with a position. If `publisher` is itself a subscriber, it gets its copy after
+        the reply to its command.
+        """
+        subscribers = (self._shards if sharded else self._channels).get(channel)
         if subscribers is not None:
-            self._push(subscribers, Kind.CHANNEL, _two(channel, message), publisher)
-            receivers = len(subscribers)
-        if self._patterns:
+            kind = Kind.SHARD if sharded else Kind.CHANNEL
+            self._push(subscribers, kind, _two(channel, message), position, publisher)
+        if self._patterns and not sharded:
             body = b""
             for pattern, subscribers in self._patterns.items():
                 if self._matchers[pattern](channel):
                     body = body or _two(channel, message)
                     named = b"$%d\r\n%b\r\n%b" % (len(pattern), pattern, body)
-                    self._push(subscribers, Kind.PATTERN, named, publisher)
-                    receivers += len(subscribers)
-        return receivers
-
-    def _deliver_to_shard(self, channel: bytes, message: bytes, publisher: Client | None) -> int:
-        subscribers = self._shards.get(channel)
-        if subscribers is None:
-            return 0
-        self._push(subscribers, Kind.SHARD, _two(channel, message), publisher)
-        return len(subscribers)
+                    self._push(subscribers, Kind.PATTERN, named, position, publisher)
 
     def _push(
-        self, subscribers: dict[Client, None], kind: Kind, body: bytes, publisher: Client | None
+        self,
+        subscribers: dict[Client, bool],
+        kind: Kind,
+        body: bytes,
+        position: Position | None,
+        publisher: Client | None,
     ) -> None:
         heads = _HEADS[kind]
-        two = three = b""
-        for client in subscribers:
-            if client.proto == 2:
+        two = three = placed = b""
+        for client, is_feed in subscribers.items():
+            if is_feed:
+                if position is None:
+                    continue
+                wire = placed = placed or b"%b%b:%d\r\n:%d\r\n:%d\r\n" % (_FEED_HEADS[kind], body, *position)
+            elif client.proto == 2:
                 wire = two = two or heads[2] + body
             else:
                 wire = three = three or heads[3] + body

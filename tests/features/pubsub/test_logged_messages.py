@@ -65,7 +65,7 @@ def test_bare_request_on_a_draft(cluster: Cluster) -> None:
     leader.group.submit_item(publisher.connection, run)
     cluster.settle()
     assert [client.take() for client in clients] == [[[b"smessage", b"c", b"m"]]] * 3
-    assert publisher.take()[0] >= 1
+    assert publisher.take() == [3]
 
 
 def test_restarted_node_does_not_deliver_again(cluster: Cluster) -> None:
@@ -76,6 +76,23 @@ def test_restarted_node_does_not_deliver_again(cluster: Cluster) -> None:
     cluster.heal()
     cluster.advance(1000)
     assert late.take() == [[b"subscribe", b"c", 1]]
+
+
+def test_entries_that_replace_the_journal_of_a_restarted_node_are_no_replay(cluster: Cluster) -> None:
+    cluster.isolate("node1")
+    for _ in range(8):
+        cluster.nodes["node1"].client().ask("SET never committed")
+    cluster.crash("node1")
+    cluster.heal(lose=True)
+    leader = cluster.elect()
+    restarted = cluster.boot("node1").nodes["node1"]
+    cluster.advance(500)
+    assert restarted.group.replayed > leader.state_machine.applied + 1
+    client = restarted.client()
+    client.ask("SUBSCRIBE c")
+    leader.client().raw(encode(SCRIPT))
+    cluster.advance(100)
+    assert client.take() == [HEARD]
 
 
 def test_offline_tools_show_the_request() -> None:

@@ -1,0 +1,68 @@
+"""Subscriptions: the states of a client that listens for messages."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from enum import Enum
+from typing import TypeAlias
+
+from ironkv.commands.table import Args, Command
+from ironkv.errors import CommandError
+from ironkv.server.client import Client
+from ironkv.server.states import Gate, State, Verdict
+
+Subscriber: TypeAlias = int | bytes
+"""Id of a client on its node, or the name under which a proxy subscribes for one client at several nodes."""
+
+
+class Kind(Enum):
+    """Kind of a subscription. The value is the prefix of `subscribe` and `message` in replies."""
+
+    CHANNEL = b""
+    PATTERN = b"p"
+    SHARD = b"s"
+    """Channels of SSUBSCRIBE and SPUBLISH: a separate namespace, without patterns."""
+
+
+class Subscriptions(Gate):
+    """State of a client with at least one subscription. RESP2 cannot tell other replies from messages."""
+
+    listens = True
+
+    def __init__(self, remove: Callable[[Client, Kind, bytes, Subscriber | None], None]) -> None:
+        self._remove = remove
+        self.names: dict[Kind, dict[bytes, Subscriber | None]] = {kind: {} for kind in Kind}
+        """Names by kind, in the order of subscription, each with the subscriber that counts for it."""
+
+    def admit(self, client: Client, command: Command, args: Args) -> Verdict:
+        if client.proto == 3 or command.for_subscribers:
+            return command
+        return CommandError(
+            f"{'' if command.name == 'EXEC' else 'ERR '}Can't execute '{command.lower_name}': only "
+            "(P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"
+        )
+
+    def count(self, kind: Kind) -> int:
+        """Return the count for a confirmation. Channels and patterns count together, shard channels apart."""
+        if kind is Kind.SHARD:
+            return len(self.names[kind])
+        return len(self.names[Kind.CHANNEL]) + len(self.names[Kind.PATTERN])
+
+    @property
+    def flags(self) -> str:
+        return "P"
+
+    @property
+    def fields(self) -> dict[str, int]:
+        return {f"{kind.value.decode()}sub": len(names) for kind, names in self.names.items()}
+
+    def on_leave(self, client: Client) -> None:
+        for kind, names in self.names.items():
+            for name, subscriber in names.items():
+                self._remove(client, kind, name, subscriber)
+
+
+class Feed(State):
+    """State of a proxy's connection after IRONKV FEED (`feeds`)."""
+
+    __slots__ = ()
