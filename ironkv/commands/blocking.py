@@ -49,6 +49,26 @@ def wait_ms(command: Command, args: Args) -> int | None:
     return timeout_ms(args[1] if command.timeout_first else args[-1])
 
 
+def with_less_time(command: Command, args: Args, waited_ms: float) -> Args:
+    """Return a blocking request with the timeout that is left after `waited_ms`, at least 1 ms.
+
+    A request without a timeout, and an invalid one, stay as they are.
+    """
+    try:
+        max_ms = wait_ms(command, args)
+    except CommandError:
+        return args
+    if not max_ms or waited_ms < 1:
+        return args
+    left_ms, args = max(1, max_ms - int(waited_ms)), [*args]
+    if "stream" in command.acl_categories:  # the last BLOCK counts
+        streams = len(args) - 2 * len(parse_read(args).keys) - 1
+        args[streams:streams] = b"BLOCK", b"%d" % left_ms
+    else:
+        args[1 if command.timeout_first else -1] = b"%d.%03d" % divmod(left_ms, 1000)
+    return args
+
+
 def same_request(command: Command, args: Args, other_command: Command, other_args: Args) -> bool:
     """Return whether two commands do the same with a key for which both wait."""
     if command is not other_command:

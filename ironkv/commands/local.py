@@ -6,6 +6,8 @@ A container that also has reads or writes is declared with those.
 
 from __future__ import annotations
 
+from typing import Final
+
 from ironkv.commands.acl import acl  # noqa: F401
 from ironkv.commands.admin import ironkv_container, memory  # noqa: F401
 from ironkv.commands.containers import container
@@ -334,6 +336,11 @@ declare("SAVE", 1, "admin noscript no_async_loading no_multi")
 declare("BGSAVE", -1, "admin noscript no_async_loading")
 declare("BGREWRITEAOF", 1, "admin noscript no_async_loading")
 declare("LASTSAVE", 1, "loading stale fast @admin @dangerous +describes_node +harmless")
+_OF_SENDERS: Final = "noscript loading stale fast no_auth allow_busy skip_monitor skip_slowlog +not_queued"
+declare("IRONKV|LEADER", 2, f"{_OF_SENDERS} +harmless")
+declare("IRONKV|SESSION-OPEN", 2, f"{_OF_SENDERS} +needs_connection")
+declare("IRONKV|SESSION-RESUME", 5, f"{_OF_SENDERS} +needs_connection", secrets_from=2)
+declare("IRONKV|SESSION-RUN", 7, f"{_OF_SENDERS} +needs_connection +heads_run", secrets_from=2)
 declare("IRONKV|BACKUP", 2, "admin noscript no_multi")
 declare("IRONKV|RECORDS", 4, "admin noscript no_multi")
 declare("REPLCONF", -1, "admin noscript loading stale allow_busy")

@@ -475,3 +475,12 @@ def _unknown(name: bytes, rest: Iterable[bytes]) -> str:
         shown += b"'%b' " % arg.partition(b"\0")[0][: 128 - len(shown)]
     text = f"ERR unknown command '{c_text(name[:128])}'"
     return f"{text}, with args beginning with: {c_text(shown)}" if shown else text
+
+
+def heads_run(args: Args) -> bool:
+    """Return whether a request, which may be invalid, is one of a command with the trait `heads_run`."""
+    container = command_named(args[0])
+    if container is None or not container.subcommands or len(args) < 2:
+        return False
+    subcommand = container.subcommands.get(args[1].upper())
+    return subcommand is not None and subcommand.heads_run

@@ -47,6 +47,9 @@ class Traits:
     has_password: bool = False
     """WRITE: whether it may hold a password, which must be hashed or sealed before it leaves the node."""
 
+    heads_run: bool = False
+    """LOCAL: whether the following requests must not run without it. No rate limit refuses it."""
+
     # -- publish and subscribe
     publishes: bool = False
     """Whether it sends a message to the channel in its first argument.

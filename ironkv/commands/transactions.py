@@ -33,6 +33,10 @@ class Unlogged:
         """Its request if it is a PUBLISH or SPUBLISH, which a run may log after all."""
         return None
 
+    def early_answer(self, db: Database) -> Reply:
+        """Return what a session keeps as its reply, before the transaction is logged."""
+        return self.answer(db, 0)
+
     @abstractmethod
     def answer(self, db: Database, now_ms: int, context: Context | None = None) -> Reply:
         """Return its reply at this point of the transaction. A read may raise ExpiryNotLogged.

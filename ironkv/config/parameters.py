@@ -256,6 +256,7 @@ READ_AT_START: Final = (
     "cluster.standby",
     "cluster.port",
     "journal.map_size",
+    "limits.max_kept_reply",
     "log.format",
     "node.id",
     "node.start_command",
@@ -268,6 +269,7 @@ READ_AT_START: Final = (
     "snapshot.load_index",
     "server.on_follower_write",
     "server.on_unknown_outcome",
+    "server.failover_timeout_ms",
 )
 """Settings without a counterpart in Redis that are read at start."""
 

@@ -105,6 +105,7 @@ class ServerSection(Struct):
     ] = "0"
     on_follower_write: Literal["reject", "readonly", "redirect", "forward"] = "forward"
     on_unknown_outcome: Literal["error", "close"] = "error"
+    failover_timeout_ms: Annotated[int, Meta(ge=100, le=120_000)] = 10_000
     requirepass: str = ""
     previous_requirepass: str = ""
     protected_mode: bool = True
@@ -215,6 +216,7 @@ class LimitsSection(Struct):
     busy_reply_threshold: Natural = 5_000
     max_write_work_ms: Natural = 10_000
     max_read_work_ms: Natural = 3_000
+    max_kept_reply: Annotated[Size, Meta(ge=0, le=16 << 20)] = 2 << 20
     max_proposal_bytes: Annotated[Size, Meta(ge=1 << 20, le=1 << 30)] = 64 << 20
 
 

@@ -14,5 +14,5 @@ Reading order
     packing               small collections as strings of bytes, while they are not in use
     draft, overlay        a private view on which a script runs
     accesses, victims     which keys are evicted first; this is not replicated
-    users, libraries, migration, feature_level   the state outside the databases
+    users, libraries, migration, sessions, feature_level   the state outside the databases
 """

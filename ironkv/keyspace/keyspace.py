@@ -52,6 +52,7 @@ from ironkv.keyspace.libraries import Libraries
 from ironkv.keyspace.migration import NO_EXPIRY_MS, Migration
 from ironkv.keyspace.packing import PACKED_AT_ONCE, UNPACKED_MAX, PackedValue, packed, shared_copy
 from ironkv.keyspace.random_access import random_index
+from ironkv.keyspace.sessions import Sessions
 from ironkv.keyspace.slots import BRACE, SLOTS, slot_of
 from ironkv.keyspace.users import User
 from ironkv.keyspace.values import Value, type_name
@@ -616,6 +617,7 @@ class Keyspace:
         "reported_scripts",
         "scripted",
         "scripts",
+        "sessions",
         "stamp_ms",
         "swept",
         "unpacked",
@@ -675,6 +677,7 @@ class Keyspace:
         """
         self.migration: Migration | None = None
         """The Redis server that the cluster follows. Meanwhile, only that server writes and expires keys."""
+        self.sessions = Sessions()
         self.outdated_members: tuple[str, ...] = ()
         """Members that keep the level from rising: known to the leader only, not state."""
         self.for_others = False
@@ -824,7 +827,7 @@ class Keyspace:
         self.encoding_limits = other.encoding_limits
         self.users = other.users
         self.feature_level = other.feature_level
-        self.migration = other.migration
+        self.migration, self.sessions = other.migration, other.sessions
         self.notify_users()
         for index in range(DATABASES):
             if self.databases[index] is None and other.databases[index] is None:

@@ -27,7 +27,8 @@ from ironkv.features.cluster.roles import Roles
 from ironkv.features.cluster.sentinel import Sentinel
 from ironkv.features.cluster.standby import Standby
 from ironkv.features.forwarding.follower import Forwarding
-from ironkv.features.forwarding.leader import ForwardedSessions
+from ironkv.features.forwarding.handover import OwedByFormerLeader
+from ironkv.features.forwarding.leader import RemoteConnections
 from ironkv.features.hot_keys import HotKeys
 from ironkv.features.limits.client_memory import ClientMemory
 from ironkv.features.limits.rate_limits import RateLimits
@@ -44,6 +45,8 @@ from ironkv.features.scripts.busy import BusyScript
 from ironkv.features.scripts.crash_reports import CrashReports
 from ironkv.features.scripts.script_activity import ScriptActivity
 from ironkv.features.scripts.scripts import Scripts, WantsDebugger
+from ironkv.features.sessions.commands import SessionCommands
+from ironkv.features.sessions.sessions import Sessions
 from ironkv.features.tracking.tracked_client import TrackedClient
 from ironkv.features.tracking.tracking import Tracking
 from ironkv.features.transactions.queue import TransactionQueue
@@ -56,6 +59,7 @@ from ironkv.server.loading import Loading
 from ironkv.server.server import Server
 
 GATES: Final = (
+    OwedByFormerLeader,  # waits
     Guard,  # NOAUTH, NOPERM
     WantsDebugger,  # no scripts after SCRIPT DEBUG
     Subscriptions,  # RESP2: only the commands of subscribers
@@ -98,6 +102,9 @@ class Features:
         self.scripts = scripts = Scripts(server, activity, authorizer, pubsub, self.monitors)
         self.crash_reports = CrashReports(server, activity)
         self.transactions = transactions = Transactions(server, authorizer, scripts)
+        # It comes before Blocking, so that a run is interrupted before its blocked command gets an error.
+        self.sessions = Sessions(server)
+        self.session_commands = SessionCommands(server, self.sessions)
         self.blocking = Blocking(server, authorizer, self.client_memory)
         self.waits = Waits(server)
         self.migration = RedisImporter(server, scripts, pubsub)
@@ -117,4 +124,4 @@ class Features:
         self.sentinel = Sentinel(server)
         # Forwarding comes last, because it wraps the steps of commands that only the leader can answer.
         self.forwarding = Forwarding(server, authorizer, transactions) if server.settings.forwards else None
-        self.forwarded = ForwardedSessions(server, authorizer, transactions, self.forwarding)
+        self.forwarded = RemoteConnections(server, authorizer, transactions, self.sessions, self.forwarding)

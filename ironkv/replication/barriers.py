@@ -3,11 +3,11 @@
 A follower applies an entry a few milliseconds after the leader. Yet a node answers much from its own state:
 AUTH, ACL LIST, INFO, whether a request is allowed, whether a new client needs a password.
 
-    here        A node that forwarded a write returns the reply once it has applied the write itself.
+    at, here    A node that forwarded a write returns the reply once it has applied the write itself.
     everywhere  A change of users is answered once all connected nodes have applied it.
 
-Both use a ReadIndex round (`replication.read_index`). It ends when all entries that were committed at its
-start are applied.
+Unless the write's index is known, they use a ReadIndex round (`replication.read_index`). It ends when all
+entries that were committed at its start are applied.
 """
 
 from __future__ import annotations
@@ -31,6 +31,28 @@ class Barriers:
         self._last_number = random.SystemRandom().getrandbits(60)
         group.channel.on((APPLY, APPLIED), self._on_message)
         group.events.peer_lost.subscribe(self._on_peer_lost)
+        self.waiting: list[tuple[int, float, Callable[[], None]]] = []
+        """Calls of `at`: the index, the steady time in ms at which the wait ends anyway, and the work."""
+        group.cron.every(0.0, self.release)
+
+    def at(self, index: int, work: Callable[[], None]) -> None:
+        """Call `work` once this node has applied entry `index`, at the latest after `Group.timeout_ms`."""
+        group = self._group
+        if index <= group.machine.applied:
+            work()
+        else:
+            self.waiting.append((index, group.scheduler.steady_ms() + group.timeout_ms, work))
+
+    def release(self) -> None:
+        """End the waits of `at` that are over."""
+        if self.waiting:
+            applied, now = self._group.machine.applied, self._group.scheduler.steady_ms()
+            waiting, self.waiting = self.waiting, []
+            for wait in waiting:
+                if wait[0] <= applied or wait[1] <= now:
+                    wait[2]()
+                else:
+                    self.waiting.append(wait)
 
     def here(self, work: Callable[[], None]) -> None:
         """Call `work` once this node has applied all that is committed now.

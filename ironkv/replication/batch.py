@@ -9,13 +9,15 @@ Deferred replies are not logged and change nothing. They may join the end of a b
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from enum import IntEnum
+from itertools import chain, repeat
 from math import inf
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 from ironkv.commands.costs.model import Growths, cost_of_request
 from ironkv.commands.table import Args, find
+from ironkv.errors import ReplyError
 from ironkv.replication.items import (
     BatchItem,
     Deferred,
@@ -26,6 +28,7 @@ from ironkv.replication.items import (
     Transaction,
     commands_of,
 )
+from ironkv.replication.receipts import Receipt, Recorder
 from ironkv.resp.replies import Reply
 
 Decision: TypeAlias = Callable[[], Reply]
@@ -60,13 +63,20 @@ OPEN, SEALED, RUNNING, PREPARED, CONFIRMING, CONFIRMED, PROPOSED = BatchState
 class ReplyReceiver:
     """Receiver of the replies to items. This class itself only counts them."""
 
-    __slots__ = ("batch", "pending")
+    __slots__ = ("batch", "pending", "recorder")
 
     def __init__(self) -> None:
         self.batch: Batch | None = None
         """Newest batch with an item of this receiver. It is unresolved while `pending` is not 0."""
         self.pending = 0
         """Number of replies that batches still owe to this receiver."""
+        self.recorder: Recorder | None = None
+        """Recorder of its current run, if that belongs to a session."""
+
+    @property
+    def is_recorded(self) -> bool:
+        """Whether the log must keep the reply to its next request."""
+        return self.recorder is not None and self.recorder.covers(self.pending)
 
     @property
     def origin(self) -> ReplyReceiver:
@@ -76,6 +86,10 @@ class ReplyReceiver:
     def deliver(self, replies: list[Reply]) -> None:
         """Take the next owed replies, in order."""
         self.pending -= len(replies)
+
+
+NOBODY: Final = ReplyReceiver()
+"""Receiver of the replies to items that an observer has taken out of a refused batch."""
 
 
 class Batch:
@@ -88,6 +102,7 @@ class Batch:
         "database",
         "deadline",
         "decision",
+        "error",
         "examined",
         "growths",
         "index",
@@ -96,6 +111,7 @@ class Batch:
         "memory",
         "name",
         "owners",
+        "receipts",
         "replies",
         "stamp_ms",
         "state",
@@ -136,6 +152,9 @@ class Batch:
         """Steady time in ms at which the outcome counts as unknown, once its term is over."""
         self.replies: list[Reply] | None = None
         """Replies, or None while the outcome is not known."""
+        self.error: ReplyError | None = None
+        """Reason why it was not applied. `replies` is empty then, until its turn comes."""
+        self.receipts: Sequence[Receipt] = ()
         self.decision: Decision | None = None
         """Decision about the first item."""
         self.unprepared = 0
@@ -168,6 +187,27 @@ class Batch:
         """Return the items for the log entry."""
         forms = [item.logged() if isinstance(item, Item) else item for item in self.items]
         return [form for form in forms if form is not None]
+
+    def owned(self) -> Iterator[tuple[ReplyReceiver, Args | Item, int]]:
+        """Yield the items that get a reply, each with its receiver and the index of its database."""
+        owners = chain.from_iterable(map(repeat, self.owners, self.counts))
+        database = 0
+        for item in self.items:
+            if isinstance(item, int):
+                database = item
+            else:
+                yield next(owners), item, database
+
+    def recorded(self) -> dict[Recorder, list[tuple[object, int, bool]]]:
+        """Return the items of runs of sessions, in the form that `Recorder.receipt` takes."""
+        found: dict[Recorder, list[tuple[object, int, bool]]] = {}
+        if any(owner.origin.recorder is not None for owner in self.owners):
+            number = 0
+            for owner, item, _ in self.owned():
+                if (recorder := owner.origin.recorder) is not None:
+                    found.setdefault(recorder, []).append((item, number, owner.recorder is None))
+                number += not isinstance(item, Item) or item.is_logged
+        return found
 
     @property
     def changes_something(self) -> bool:

@@ -33,7 +33,9 @@ class Transport(Protocol):
 class Channel:
     """Messages that wait for each node, and incomplete ones that came from it."""
 
-    def __init__(self, transport: Transport, wake: Callable[[], None]) -> None:
+    def __init__(self, transport: Transport, wake: Callable[[], None], me: str) -> None:
+        """Create a channel. Messages to the node `me` come back to its own handlers."""
+        self._me = me
         self._transport = transport
         self._wake = wake
         self._handlers: dict[int, Callable[[str, Message], None]] = {}
@@ -52,7 +54,9 @@ class Channel:
 
         It raises TypeError, ValueError or IndexError for a malformed message.
         """
-        self._handlers.update(dict.fromkeys(kinds, handler))
+        for kind in kinds:
+            assert kind not in self._handlers, f"two messages have the number {kind}"
+            self._handlers[kind] = handler
 
     def send(self, peer: str, message: Message) -> None:
         """Send a message at the end of this loop turn. All messages to one node stay in order."""
@@ -66,6 +70,9 @@ class Channel:
         """Send as much as the links take."""
         while self.outgoing:
             peer, messages = self.outgoing.popitem()
+            if peer == self._me:
+                self._dispatch(peer, [*map(_unpacked, messages)])
+                continue
             has_positions = self._transport.feature_levels.get(peer, 0) >= wire.POSITION_LEVEL
             numbers = self._numbers if has_positions else None
             self.frames.setdefault(peer, deque()).extend(_frames(messages, numbers))
@@ -95,6 +102,9 @@ class Channel:
             if pieces is None or not frame.last:
                 return
             messages = [_unpacked(b"".join(pieces))]
+        self._dispatch(peer, messages)
+
+    def _dispatch(self, peer: str, messages: list[Message]) -> None:
         for message in messages:
             try:
                 if (handler := self._handlers.get(message[0])) is not None:

@@ -12,7 +12,8 @@ Effects are writes that cannot fail (`commands.scripting.effects`). They begin w
 database.
 
 The first items use database 0. A batch without items is a tick: it only advances the state's time.
-The leading number is the version of the format.
+The leading number is the version of the format. An entry with receipts (`replication.receipts`) is
+[2, stamp_ms, [item, …], [receipt, …]].
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from ironkv.errors import Fault
 from ironkv.message_pack import Packed, UnpackError, pack_fast, unpack, unpack_trusted
 
 VERSION: Final = 1
+WITH_RECEIPTS: Final = 2
 Item: TypeAlias = list[Any] | int
 Encoded: TypeAlias = Packed
 """An item that is encoded already."""
@@ -33,9 +35,9 @@ _CACHED_MAX: Final = 16 << 20
 """Bytes of an entry above which the log does not keep it in memory (`raft.config`)."""
 
 
-def encode(stamp_ms: int, items: Sequence[object]) -> bytes:
+def encode(stamp_ms: int, items: Sequence[object], receipts: Sequence[object] = ()) -> bytes:
     """Return the data of an entry. Each item is an `Item` or `Encoded`."""
-    data = pack_fast((VERSION, stamp_ms, items))
+    data = pack_fast((WITH_RECEIPTS, stamp_ms, items, receipts) if receipts else (VERSION, stamp_ms, items))
     # The encoder leaves up to half of the size unused behind the data, which the log's cache would keep.
     return bytes(memoryview(data)) if len(data) <= _CACHED_MAX else data
 
@@ -47,16 +49,23 @@ def decode_item(data: bytes) -> list[Any]:
 
 
 def decode(data: bytes) -> tuple[int, list[Item]]:
-    """Return (stamp_ms, items).
+    """Return (stamp_ms, items). Raises Fault as `decode_all` does."""
+    return decode_all(data)[:2]
+
+
+def decode_all(data: bytes) -> tuple[int, list[Item], list[Any]]:
+    """Return (stamp_ms, items, receipts).
 
     Raises Fault if the version is unknown or the data is not a batch. Replicas that guessed could diverge.
     """
     try:
-        version, stamp_ms, items = unpack(
+        version, stamp_ms, items, *more = unpack(
             data, max_bin_len=_SIZE_MAX, max_array_len=_SIZE_MAX, max_str_len=0, max_map_len=0, max_ext_len=0
         )
     except (ValueError, TypeError, UnpackError) as error:
         raise Fault(f"an entry cannot be read as a batch of commands: {error}") from error
-    if version != VERSION:
-        raise Fault(f"an entry has batch format {version}, this ironkv reads {VERSION}: upgrade this node")
-    return stamp_ms, items
+    if version == VERSION and not more:
+        return stamp_ms, items, more
+    if version == WITH_RECEIPTS and len(more) == 1:
+        return stamp_ms, items, more[0]
+    raise Fault(f"an entry has batch format {version}, this ironkv reads 1 and 2: upgrade this node")

@@ -58,6 +58,11 @@ class GroupEvents:
         """Writes that begin in this database have joined a batch. What a callback submits follows them."""
         self.batch_applied: Event[[Batch, int, bool]] = Event()
         """A batch of this node was applied in so many nanoseconds. True if one of its commands has failed."""
+        self.refused: Event[[list[Batch]]] = Event()
+        """The oldest batches were certainly not applied, but a leader could take their items.
+
+        Their errors are delivered next. A callback may put `NOBODY` in the place of receivers.
+        """
         self.applied: Event[[int]] = Event()
         """Entries of so many bytes were applied."""
         self.journal_written: Event[[]] = Event()

@@ -93,7 +93,11 @@ class Group:
         self._replayed_term = 0
         """Term of that entry."""
         self.timeout_ms = float(UNKNOWN_AFTER_TIMEOUTS * settings.raft.election_timeout_ms)
-        """Milliseconds to wait for a leader, and for the replies of a node that no longer leads."""
+        """Milliseconds that an election and the first commit after it usually take at most."""
+        self.patience_ms = (
+            float(settings.server.failover_timeout_ms) if settings.forwards else self.timeout_ms
+        )
+        """Milliseconds that a request waits for the next leader. With forwarding, a client knows no other."""
         self.read_mode = mode_of(settings.raft.reads)
         self.time = ClusterClock(clock.boot_ms(), clock.wall_ms())
         self.abort_hold: Callable[[NotAvailable], None] | None = None
@@ -122,7 +126,7 @@ class Group:
             allow_insecure=settings.cluster.allow_insecure,
             feature_level=feature_level.LEVEL,
         )
-        self.channel = Channel(self.links, self.wake)
+        self.channel = Channel(self.links, self.wake, settings.node.id)
         self._no_leader_warning = NoLeaderWarning(
             lambda peer: self.links.online(peer), self.timeout_ms / 1000
         )
@@ -145,7 +149,7 @@ class Group:
             self.reads,
             self.time,
             self.redirects.write_lost,
-            self.timeout_ms,
+            self.patience_ms,
             persistence.journal.term(self.machine.applied),
         )
         self.membership = Membership(environment, self.links, self.driver)
@@ -269,7 +273,7 @@ class Group:
 
     def defer(self, owner: ReplyReceiver, item: Deferred, *, behind_all: bool = False) -> None:
         """Compute a reply once the writes of `owner` are applied, or those of all receivers."""
-        if behind_all:
+        if behind_all or (owner.recorder is not None and owner.is_recorded):  # a receipt must hold it
             owner.batch = self.proposals.open_batch
             self.wake()
         self.proposals.defer(owner, item)

@@ -2,8 +2,9 @@
 
 The log alone decides the outcome of a batch:
     committed at its index with its term         it was applied, and the replies are valid under any leader
-    another term committed at its index          it certainly did not happen
+    a later term committed at or before it       it certainly did not happen
     neither seen in time after stepping down     this node cannot know the outcome: OutcomeUnknown
+    a snapshot has replaced its entry            the same
 An entry missing from this node's own log proves nothing: another node may still have it and commit it.
 
 Replies are delivered batch by batch, in the order of the proposals. So each receiver gets its replies in the
@@ -14,14 +15,14 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from itertools import islice
+from itertools import islice, takewhile
 from time import perf_counter_ns
 from typing import Final
 
 from ironkv.commands.table import Args
-from ironkv.errors import LOADING, UNKNOWN, NotAvailable, OutcomeUnknown, ReplyError
+from ironkv.errors import LOADING, UNKNOWN, NoRoom, NotAvailable, OutcomeUnknown, ReplyError
 from ironkv.raft.messages import Entry
-from ironkv.replication.batch import Batch, ReplyReceiver
+from ironkv.replication.batch import NOBODY, Batch, ReplyReceiver
 from ironkv.replication.events import GroupEvents
 from ironkv.replication.items import Deferred, Item
 from ironkv.replication.state_machine import StateMachine
@@ -82,9 +83,17 @@ class InFlight:
 
     def _fail(self, batch: Batch, error: ReplyError) -> None:
         batch.decide()  # it also ends the watch
-        batch.replies = [
-            self.reply_after_failure(item) if isinstance(item, Deferred) else error
-            for item in batch.answered()
+        batch.error, batch.replies = error, []
+
+    def _replies_after_failure(self, batch: Batch, error: ReplyError) -> list[Reply]:
+        """Return the replies of the oldest batch, which has failed. Observers may take its requests first."""
+        if isinstance(error, NotAvailable) and not isinstance(error, NoRoom):
+            failed = takewhile(lambda each: type(each.error) is NotAvailable, self.batches)
+            self._events.refused([batch, *failed])
+        owned, batch.error = [*batch.owned()], None
+        return [
+            self.reply_after_failure(item) if isinstance(item, Deferred) and owner is not NOBODY else error
+            for owner, item, _ in owned
         ]
 
     # -- committed entries
@@ -105,14 +114,16 @@ class InFlight:
         self._deliver_replies()
 
     def _apply_among_orphans(self, entry: Entry, not_done: Callable[[], NotAvailable]) -> None:
-        here = [batch for batch in self.batches if batch.index == entry.index and batch.replies is None]
-        mine = [batch for batch in here if batch.term == entry.term]
+        open_ended = [batch for batch in self.batches if batch.replies is None]
+        mine = [batch for batch in open_ended if batch.index == entry.index and batch.term == entry.term]
         if mine:
             self._run(mine[0])
         else:
             self._apply_others(entry)
-        for batch in here:
-            if batch.term != entry.term:
+        for batch in open_ended:
+            if (batch.index == entry.index and batch.term != entry.term) or (
+                batch.index > entry.index and batch.term < entry.term
+            ):
                 self._fail(batch, not_done())
 
     def _run(self, batch: Batch) -> None:
@@ -121,7 +132,7 @@ class InFlight:
         stats.commits.add(int(1000 * took_ms))
         failures, began = machine.failures, perf_counter_ns()
         self._running = batch
-        batch.replies = machine.run(batch.index, batch.stamp_ms, batch.items)
+        batch.replies = machine.run(batch.index, batch.stamp_ms, batch.items, batch.receipts)
         self._running = None
         self._events.batch_applied(batch, perf_counter_ns() - began, machine.failures != failures)
         if machine.suspect_index:
@@ -152,6 +163,8 @@ class InFlight:
         batches = self.batches
         while batches and (replies := batches[0].replies) is not None:
             batch = batches.popleft()
+            if batch.error is not None:
+                replies = batch.replies = self._replies_after_failure(batch, batch.error)
             self.bytes -= batch.bytes
             at = 0
             for owner, count in zip(batch.owners, batch.counts, strict=True):
@@ -161,7 +174,7 @@ class InFlight:
             # Receivers keep their last batch because they need its index. Its commands must not stay in
             # memory.
             batch.items, batch.owners, batch.counts, batch.replies = [], [], [], []
-            batch.growths = None
+            batch.growths, batch.receipts = None, ()
         if not batches:
             self._orphaned = False
 
@@ -180,10 +193,10 @@ class InFlight:
         self._orphaned = bool(self.batches)
 
     def expire(self, now: float) -> None:
-        """Resolve the batches whose deadline has passed as OutcomeUnknown."""
+        """Resolve as OutcomeUnknown the batches whose deadline has passed, or that a snapshot has skipped."""
         if self._orphaned:
             for batch in self.batches:
-                if batch.replies is None and batch.deadline <= now:
+                if batch.replies is None and (batch.deadline <= now or batch.index <= self._machine.applied):
                     self._fail(batch, OutcomeUnknown(UNKNOWN))
             self._deliver_replies()
 

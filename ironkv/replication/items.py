@@ -18,11 +18,11 @@ from enum import Enum
 from typing import Final, TypeAlias, cast
 
 from ironkv.commands.scripting.effects import EFFECTS
-from ironkv.commands.table import Args
+from ironkv.commands.table import Args, Command
 from ironkv.commands.transactions import EXEC, Part
 from ironkv.keyspace.draft import Draft
 from ironkv.replication import entry_codec
-from ironkv.resp.replies import Reply
+from ironkv.resp.replies import Reply, size_of
 
 Write: TypeAlias = list[object]
 """A write in the form in which `replication.entry_codec` decodes it. Its name comes first."""
@@ -49,6 +49,20 @@ class Item:
         """Return what the log entry holds for it, or None."""
         return self.write
 
+    @property
+    def is_logged(self) -> bool:
+        """Whether the log entry holds anything for it."""
+        return self.write is not None
+
+    def known_reply(self) -> tuple[Reply] | None:
+        """Return (its reply,) if that is certain before the entry is applied, else None."""
+        return None
+
+    @property
+    def source(self) -> Args | Transaction | None:
+        """What must be sent to the next leader if its batch is refused; None if this node can answer it."""
+        return None
+
     def commands(self) -> Sequence[Args | int]:
         """Return the commands in it that may change keys, with the indexes of databases between them."""
         return ()
@@ -65,16 +79,22 @@ _EXEC_REQUEST: Final = [EXEC]
 class Transaction(Item):
     """The commands between MULTI and EXEC (`commands.transactions`)."""
 
-    __slots__ = ("expires_at_ms", "parts")
+    __slots__ = ("expires_at_ms", "parts", "queued")
 
-    def __init__(self, parts: list[Part]) -> None:
+    def __init__(self, parts: list[Part], queued: list[tuple[Command, Args]] | None = None) -> None:
         self.parts = parts
+        self.queued = queued
+        """Its requests; None if it has watched keys, because no other leader can run it then."""
         self.expires_at_ms = 0
         """Earliest deadline of the watched keys, 0 if there is none. From then on, it does nothing."""
 
     @property
     def request(self) -> Args:
         return _EXEC_REQUEST
+
+    @property
+    def source(self) -> Transaction:
+        return self
 
     @property
     def write(self) -> Write:
@@ -112,7 +132,7 @@ class Deferred(Item):
 
     __slots__ = ("_answer", "_request", "reads")
 
-    def __init__(self, request: Args, answer: Callable[[], Reply], *, reads: bool) -> None:
+    def __init__(self, request: Args | Transaction, answer: Callable[[], Reply], *, reads: bool) -> None:
         self._request = request
         self._answer = answer
         self.reads = reads
@@ -120,7 +140,11 @@ class Deferred(Item):
 
     @property
     def request(self) -> Args:
-        return self._request
+        return self._request.request if isinstance(self._request, Transaction) else self._request
+
+    @property
+    def source(self) -> Args | Transaction | None:
+        return self._request if self.reads else None
 
     def reply(self, result: Reply) -> Reply:
         return self._answer()
@@ -133,6 +157,9 @@ class KnownReply(Deferred):
 
     def __init__(self, reply: Reply) -> None:
         self._request, self._reply, self.reads = [], reply, False
+
+    def known_reply(self) -> tuple[Reply]:
+        return (self._reply,)
 
     def reply(self, result: Reply) -> Reply:
         return self._reply
@@ -156,6 +183,10 @@ class Prepared(Effects):
     @property
     def write(self) -> Write | None:
         return [EFFECTS, self.commands()] if self.encoded else None
+
+    @property
+    def is_logged(self) -> bool:
+        return bool(self.encoded)
 
     def logged(self) -> entry_codec.Encoded | None:
         return entry_codec.Encoded(self.encoded) if self.encoded else None
@@ -191,6 +222,10 @@ class NeedsState(Item):
     def request(self) -> Args:
         return self.original.request if isinstance(self.original, Transaction) else self.original
 
+    @property
+    def source(self) -> Args | Transaction:
+        return self.original
+
     def commands(self) -> Sequence[Args | int]:
         return commands_of(self.original)
 
@@ -205,6 +240,45 @@ class NeedsState(Item):
     @abstractmethod
     def prepare_in_thread(self, draft: Draft, database: int, done: Callable[[Outcome], None]) -> None:
         """Run it in a thread, under `Group.hold_state`. Then call `done` on the event loop."""
+
+
+class DraftRead(NeedsState):
+    """Read whose reply a receipt must hold (`replication.receipts`), so that it cannot be deferred."""
+
+    __slots__ = ("_answer",)
+
+    def __init__(self, request: Args, answer: Callable[[Draft], Reply]) -> None:
+        self.original, self._answer = request, answer
+
+    def commands(self) -> Sequence[Args | int]:
+        return ()
+
+    def may_run(self) -> bool:
+        return True
+
+    def prepare(self, draft: Draft, database: int) -> Outcome:
+        return _ReadResult(self.request, self._answer(draft))
+
+    def prepare_in_thread(self, draft: Draft, database: int, done: Callable[[Outcome], None]) -> None:
+        done(self.prepare(draft, database))
+
+
+class _ReadResult(Prepared):
+    __slots__ = ("_reply", "_request")
+
+    def __init__(self, request: Args, reply: Reply) -> None:
+        super().__init__(b"")
+        self._request, self._reply, self.reply_bytes = request, reply, size_of(reply)
+
+    @property
+    def request(self) -> Args:
+        return self._request
+
+    def known_reply(self) -> tuple[Reply]:
+        return (self._reply,)
+
+    def reply(self, result: Reply) -> Reply:
+        return self._reply
 
 
 def commands_of(item: BatchItem) -> Sequence[Args | int]:

@@ -1,37 +1,45 @@
 """Messages of the channel between nodes (`replication.channel`). Most belong to `features.forwarding`.
 
-A message is a list that begins with its kind. `session` is a random number from the sender of the requests,
-practically unique for the life of the cluster. `run` numbers the runs of requests in a session.
+A message is a list that begins with its kind. `remote` is a random number from the sender of the requests.
+It names a remote connection, and is practically unique for the life of the cluster. `serial` numbers the RUNs
+and RESUMEs of that connection. A `ticket` is [session, slot, run] (`keyspace.sessions`). What is marked with
+* is sent only from feature level 3 on.
 
     to the leader
-        RUN      session, run, flags, database, protocol, [user, name, address], [request, …]
+        RUN      remote, serial, flags, database, protocol, [user, name, address], [request, …], record*
                  The list with the user is empty, except with NEW and after a change of the user. A request is
                  a list of arguments. With TRANSACTION, the requests are those that EXEC runs, and there is
-                 one reply.
-        ACK      session, bytes       The client's node has passed on so many bytes of PARTs.
-        UNWATCH  session
-        EOF      session              The client sends no more. If it is blocked, it must not be served.
-        UNBLOCK  session, run, error  CLIENT UNBLOCK, with an error or as if the timeout was over.
-        CLOSE    session              The client has disconnected.
-        LEFT     0                    Reply to LEAVING: no more requests follow.
-        TICK     time_ms              Asks for an entry with this timestamp or a later one (`ticks`).
-        OFFER    priority, applied    The sender would lead; with priority 0, it would not (`priority`).
-        CHOSEN   term                 An operator has named the leader of this term (`priority`).
-    between any two nodes (`barriers`; `session` is the number of the barrier)
-        APPLY    session              Asks for APPLIED once all that is committed now is applied.
-        APPLIED  session
+                 one reply. `record` is [ticket, term, number of replies to keep], or missing.
+        ACK      remote, bytes          The client's node has passed on so many bytes of PARTs.
+        UNWATCH  remote
+        EOF      remote                 The client sends no more. If it is blocked, it must not be served.
+        UNBLOCK  remote, serial, error  CLIENT UNBLOCK, with an error or as if the timeout was over.
+        CLOSE    remote                 The client has disconnected, or its node has left this leader.
+        LEFT     0                      Reply to LEAVING: no more requests follow.
+        TICK     time_ms                Asks for an entry with this timestamp or a later one (`ticks`).
+        OPEN*    0                      Asks for a session.
+        RESUME*  remote, serial, ticket, user
+        OFFER    priority, applied      The sender would lead; with priority 0, it would not (`priority`).
+        CHOSEN   term                   An operator has named the leader of this term (`priority`).
+    between any two nodes (`barriers`)
+        APPLY    number                 Asks for APPLIED once all that is committed now is applied.
+        APPLIED  number
     between any two nodes (`features.pubsub.census`)
         SUBSCRIBERS  number, all, [change, …]   The sender's subscriptions: all, or the latest changes.
         COUNTED      number           Reply: the subscriptions count on this node.
         RECOUNT      number           Reply after a missing message, or 0 at any time: send all subscriptions.
-    from the leader
-        PART     session, run, bytes  Part of large replies.
-        DONE     session, run, refused, bytes
+    from the leader; `index` is its applied index, and only present for a run with a record
+        PART     remote, serial, bytes, index*   Part of large replies.
+        DONE     remote, serial, refused, bytes, index*
                  The rest of the replies. The last `refused` replies say that nothing was done, so that the
                  next leader may be asked.
-        REFUSED  session, run         Nothing was done: the session is unknown, or the node does not lead.
-        CLOSED   session              The leader has closed the session.
-        LEAVING  0                    The node is about to stop: ask another one.
+        REFUSED  remote, serial, ended  The RUN has not begun; `ended` says whether its session has ended.
+                 Without `ended`, it answers a RESUME, or comes from an older version.
+        CLOSED   remote                 The leader has closed the connection.
+        LEAVING  0                      The node is about to stop: ask another one.
+        OPENED*  0, session             Empty if the leader cannot log one, and nil if the node does not lead.
+        RESUMED* remote, serial, [reply, …], index   The kept replies, or nil if the session has ended.
+        INTERRUPTED* remote             The connection has ended, and its run must be resumed.
 """
 
 from __future__ import annotations
@@ -53,16 +61,21 @@ DONE: Final = 11
 REFUSED: Final = 12
 CLOSED: Final = 13
 LEAVING: Final = 14
-OFFER: Final = 32
-CHOSEN: Final = 33
+OPEN: Final = 15
+RESUME: Final = 16
+OPENED: Final = 17
+RESUMED: Final = 18
+INTERRUPTED: Final = 19
 SUBSCRIBERS: Final = 20
 COUNTED: Final = 21
 RECOUNT: Final = 22
-TO_LEADER: Final = (RUN, ACK, UNWATCH, EOF, UNBLOCK, CLOSE, LEFT)
-FROM_LEADER: Final = (PART, DONE, REFUSED, CLOSED, LEAVING)
+OFFER: Final = 32
+CHOSEN: Final = 33
+TO_LEADER: Final = (RUN, ACK, UNWATCH, EOF, UNBLOCK, CLOSE, LEFT, OPEN, RESUME)
+FROM_LEADER: Final = (PART, DONE, REFUSED, CLOSED, LEAVING, OPENED, RESUMED, INTERRUPTED)
 
 NEW: Final = 1
-"""Flag of the first run of a session. Without it, a run of an unknown session is refused."""
+"""Flag of the first run of a remote connection. Without it, a run of an unknown one is refused."""
 TRANSACTION: Final = 2
 
 Message: TypeAlias = list[Any]

@@ -41,6 +41,7 @@ from ironkv.replication.events import GroupEvents
 from ironkv.replication.in_flight import InFlight
 from ironkv.replication.items import Deferred, Effects, Item, KnownReply, NeedsState
 from ironkv.replication.preparation import Preparation
+from ironkv.replication.receipts import Recorder
 from ironkv.replication.state_machine import PURGE_MAX, StateMachine
 from ironkv.replication.stats import ReplicationStats
 
@@ -79,6 +80,8 @@ class Proposals:
         """Sealed batches before `open_batch`, oldest first. They are not proposed yet."""
         self._ahead: Batch | None = None
         """Batch of `add_ahead`, until the rest of the batch in preparation is postponed."""
+        self.has_recorders = False
+        """Whether a run of a session has begun in this term. Until then no batch is searched for one."""
 
     # -- adding to batches
 
@@ -125,9 +128,9 @@ class Proposals:
         """Defer a reply until the unacknowledged writes of its owner are applied."""
         batch = owner.batch
         assert batch is not None
-        if batch.replies is None:
+        if batch.replies is None or batch.error is not None:
             batch.append(owner, item)
-        else:  # already rejected, and waiting until older batches are delivered
+        else:  # its replies are being delivered
             batch.expect_replies(owner, 1)
             batch.replies.append(self.in_flight.reply_after_failure(item))
 
@@ -218,15 +221,22 @@ class Proposals:
                 self.in_flight.answer(batch)
                 continue
             batch.stamp_ms = batch.stamp_ms or stamp_ms
+            recorded = batch.recorded() if self.has_recorders else None
             try:
                 items = batch.logged() if batch.typed else batch.items
-                entry = log.append(entry_codec.encode(batch.stamp_ms, items))
+                if recorded:
+                    receipts = (recorder.receipt(its) for recorder, its in recorded.items())
+                    batch.receipts = [receipt for receipt in receipts if receipt[-1]]
+                entry = log.append(entry_codec.encode(batch.stamp_ms, items, batch.receipts))
             except Overloaded:
                 self.closed.insert(0, batch)  # this is not an error for clients: propose it later
                 return
             except NotAvailable as error:
+                _settle(recorded or {}, is_logged=False)
                 self.in_flight.refuse([batch], error)
             else:
+                if recorded:
+                    _settle(recorded, is_logged=True)
                 self.in_flight.batches.append(batch)
                 batch.state, batch.index, batch.term = PROPOSED, entry.index, entry.term
                 batch.began_ms = self.stats.now_ms
@@ -288,6 +298,11 @@ class Proposals:
             batches = [batch for batch in (*self.closed, self.open_batch) if batch.ticks or batch.items]
             self.closed, self.open_batch = [], Batch()
             self.in_flight.refuse(batches, error)
+
+
+def _settle(recorded: dict[Recorder, list[tuple[object, int, bool]]], *, is_logged: bool) -> None:
+    for recorder, items in recorded.items():
+        recorder.settle(sum(not is_attempt for _, _, is_attempt in items), is_logged=is_logged)
 
 
 def _may_run(batch: Batch) -> bool:

@@ -18,7 +18,8 @@ from ironkv.raft.configuration import ALONE, Configuration
 from ironkv.raft.messages import BATCH, CONFIG, Entry
 from ironkv.replication import entry_codec
 from ironkv.replication.application import Application
-from ironkv.replication.items import Effects
+from ironkv.replication.items import Effects, Item
+from ironkv.replication.receipts import Receipt, keep
 from ironkv.resp.replies import Reply
 
 PURGE_MAX: Final = 1_000
@@ -66,8 +67,8 @@ class StateMachine:
     def apply(self, entry: Entry) -> None:
         """Apply the next entry and discard its replies."""
         if entry.kind is BATCH:
-            stamp_ms, items = entry_codec.decode(entry.data)
-            self.run(entry.index, stamp_ms, items)
+            stamp_ms, items, receipts = entry_codec.decode_all(entry.data)
+            self.run(entry.index, stamp_ms, items, receipts)
         else:
             self.skip(entry.index)
             if entry.kind is CONFIG:
@@ -84,7 +85,9 @@ class StateMachine:
         self.suspect_index = index
         self.on_suspicion()
 
-    def run(self, index: int, stamp_ms: int, items: Sequence[object]) -> list[Reply]:
+    def run(
+        self, index: int, stamp_ms: int, items: Sequence[object], receipts: Sequence[Receipt] = ()
+    ) -> list[Reply]:
         """Apply the items of entry `index` and return their replies in order (see `Application.apply`)."""
         keyspace, every = self.keyspace, self.check_every_ms
         is_requested = bool(items) and (items[0].write if type(items[0]) is Effects else items[0]) == CHECK
@@ -101,7 +104,19 @@ class StateMachine:
         application.apply(items)
         self.replies = None
         self.failures += application.failures
+        if receipts:
+            results = None if application.failed_effects else _logged_only(items, application.replies)
+            keep(keyspace.sessions, receipts, results, stamp_ms)
+        if receipts or stamp_ms >= keyspace.sessions.due_ms:
+            keyspace.sessions.trim(stamp_ms)
         if application.failed_effects:
             self.failed_effects += application.failed_effects
             self.set_suspect(index)
         return application.replies
+
+
+def _logged_only(items: Sequence[object], replies: list[Reply]) -> list[Reply]:
+    """Return the replies to those items that a follower finds in the entry."""
+    answered = (item for item in items if type(item) is not int)
+    pairs = zip(answered, replies, strict=True)
+    return [reply for item, reply in pairs if not isinstance(item, Item) or item.is_logged]

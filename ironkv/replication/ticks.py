@@ -45,7 +45,7 @@ class Ticks:
     def wait(self, time_ms: int, done: Callable[[bool], None]) -> None:
         """Call `done` with True once `is_logged(time_ms)` holds, or with False after a timeout."""
         group = self._group
-        self.waiting.append(_Wait(time_ms, group.scheduler.steady_ms() + group.timeout_ms + BUCKET_MS, done))
+        self.waiting.append(_Wait(time_ms, group.scheduler.steady_ms() + group.patience_ms + BUCKET_MS, done))
         if time_ms != self._asked_ms:
             self.ask(time_ms)
 

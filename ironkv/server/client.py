@@ -20,6 +20,7 @@ from ironkv.commands.transactions import EXEC, aborted
 from ironkv.errors import OutcomeUnknown, ReplyError
 from ironkv.keyspace.users import DEFAULT_NAME
 from ironkv.replication.items import KnownReply
+from ironkv.replication.receipts import Recorder
 from ironkv.resp import replies
 from ironkv.resp.parser import Parser
 from ironkv.resp.replies import Reply
@@ -68,7 +69,7 @@ class Client(Sender):
         self.last_command: Command | None = None
         self.proto, self.db_index = 2, 0
         self.replies = "on"
-        """Mode of CLIENT REPLY: `on`, `off`, `skip` (omit this reply) or `skip-next`."""
+        """Mode of CLIENT REPLY: `on`, `off`, `skip` (omit this reply) or `skip-next`. See also `record`."""
         self.readonly = self.no_evict = self.follows_redirects = False
         """Set by READONLY, CLIENT NO-EVICT and CLIENT CAPA."""
         self.in_exec = False
@@ -273,11 +274,7 @@ class Client(Sender):
 
     def answer(self, reply: Reply) -> int:
         """Add the next reply to the output, as CLIENT REPLY allows. Return its bytes, or 0 if it is short."""
-        if self.replies != "on":
-            for each in reply if type(reply) is list else (reply,):
-                if type(each) is replies.Pushes:
-                    replies.append(self.out, each, self.proto)
-            self._count_silenced()
+        if self.replies != "on" and not self._sends(reply):
             return 0
         kind = type(reply)
         if kind is bytes:
@@ -308,6 +305,22 @@ class Client(Sender):
         self.output_bytes += size
         return size
 
+    def record(self, recorder: Recorder) -> None:
+        """Show the next replies to a recorder. As a mode of `replies`, this costs other clients no check."""
+        self.recorder, self.replies = recorder, "recorded"
+
+    def _sends(self, reply: Reply) -> bool:
+        """Record or drop a reply, as the mode of `replies` says. Return whether it is sent."""
+        if self.replies == "recorded":
+            if self.recorder is None or self.recorder.note(reply):
+                self.recorder, self.replies = None, "on"
+            return True
+        for each in reply if type(reply) is list else (reply,):
+            if type(each) is replies.Pushes:
+                replies.append(self.out, each, self.proto)
+        self._count_silenced()
+        return False
+
     def close_after_replies(self) -> None:
         """Run no further request, and close the connection once it is owed nothing."""
         self.closing = True
@@ -323,7 +336,7 @@ class Client(Sender):
 
     def answer_encoded(self, wire: bytes) -> None:
         """Add encoded replies. While CLIENT REPLY drops replies, `wire` must answer one request."""
-        if self.replies == "on":
+        if self.replies in ("on", "recorded"):
             self.out.append(wire)
         else:
             self._count_silenced()

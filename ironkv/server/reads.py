@@ -18,10 +18,10 @@ from ironkv.commands.costs.model import Cost
 from ironkv.commands.reply_future import WouldBlock
 from ironkv.commands.table import READ, Args, Command, find
 from ironkv.errors import CommandError, internal_error
-from ironkv.keyspace.keyspace import Database, ExpiryNotLogged
+from ironkv.keyspace.keyspace import Database, ExpiryNotLogged, Keyspace
 from ironkv.keyspace.slots import slot_of
 from ironkv.replication.batch import CONFIRMING, ReplyReceiver
-from ironkv.replication.items import Deferred
+from ironkv.replication.items import Deferred, DraftRead, Transaction
 from ironkv.replication.ticks import Ticks
 from ironkv.resp.replies import LARGE, NULL_ARRAY, Reply
 from ironkv.server.admission import REPLY_BYTE_NS, Admission
@@ -49,7 +49,7 @@ class Reads:
         self._ticks = ticks
         self.budget = Budget(group)
         """Budget of costly reads and read-only scripts."""
-        self._patience_ms = group.timeout_ms if group.settings.forwards else 0.0
+        self._patience_ms = group.patience_ms if group.settings.forwards else 0.0
         """Time for which a read waits for a leader. Clients of a node that forwards know no other node."""
 
     def run(self, client: Client, command: Command, args: Args) -> bool:
@@ -73,9 +73,11 @@ class Reads:
             if not self._group.leading or command.blocks:  # a deferred read cannot block
                 self.wait_for_tick(client)
                 return False
-            self.defer_with_tick(
-                client, args, partial(self._deferred, client, command, args, client.db_index)
-            )
+            if client.is_recorded:
+                self._submit_for_draft(client, command, args, 0)
+            else:
+                answer = partial(self._deferred, client, command, args, client.db_index, keyspace)
+                self.defer_with_tick(client, args, answer)
             return True
         if (size := client.answer(reply)) >= self._stats.large_reply:
             self._stats.note_large_reply(client, args, size)
@@ -205,13 +207,17 @@ class Reads:
         client.is_current = self._group.may_read(client.readonly)
         return client.is_current
 
-    def defer(self, client: Client, args: Args, answer: Callable[[], Reply], work_ns: int) -> None:
+    def defer(
+        self, client: Client, args: Args | Transaction, answer: Callable[[], Reply], work_ns: int
+    ) -> None:
         """Add a read to that batch. `may_defer` must have allowed it."""
         self._group.defer(client, Deferred(args, answer, reads=True))
         if work_ns:
             self._admission.charge(client, Cost(work_ns))
 
-    def defer_with_tick(self, owner: ReplyReceiver, args: Args, answer: Callable[[], Reply]) -> None:
+    def defer_with_tick(
+        self, owner: ReplyReceiver, args: Args | Transaction, answer: Callable[[], Reply]
+    ) -> None:
         """Answer a read on the leader that has met an expired key, once an entry has logged the expiry."""
         self._group.proposals.open_batch.ticks = True
         self._group.defer(owner, Deferred(args, answer, reads=True), behind_all=True)
@@ -224,11 +230,24 @@ class Reads:
             work = REPLY_BYTE_NS * len(value) if type(value) is bytes and len(value) > LARGE else 0
         if not self.may_defer(client, work):
             return False
-        self.defer(client, args, partial(self._deferred, client, command, args, index), work)
+        if client.recorder is not None and client.is_recorded:
+            self._submit_for_draft(client, command, args, work)
+        else:
+            self.defer(
+                client, args, partial(self._deferred, client, command, args, index, self._keyspace), work
+            )
         return True
 
-    def _deferred(self, client: Client, command: Command, args: Args, index: int) -> Reply:
-        keyspace = self._keyspace
+    def _submit_for_draft(self, client: Client, command: Command, args: Args, work_ns: int) -> None:
+        """Answer a read of a session before its batch is proposed, because the entry must hold the reply."""
+        answer = partial(self._deferred, client, command, args, client.db_index)
+        self._group.submit_item(client, DraftRead(args, answer), client.db_index)
+        if work_ns:
+            self._admission.charge(client, Cost(work_ns))
+
+    def _deferred(
+        self, client: Client, command: Command, args: Args, index: int, keyspace: Keyspace
+    ) -> Reply:
         try:
             return self.execute(client, command, keyspace.database(index), args, keyspace.now_ms)
         except WouldBlock:

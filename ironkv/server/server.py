@@ -66,6 +66,8 @@ class Server:
     def _flush(self) -> None:
         if self.ticks.waiting:
             self.ticks.release()
+        if self.barriers.waiting:
+            self.barriers.release()
         self.clients.flush()
         if self.backpressure.held_back:
             self.backpressure.release()

@@ -30,6 +30,7 @@ from ironkv.keyspace.keyspace import Database, Keyspace
 from ironkv.keyspace.libraries import Libraries, Library
 from ironkv.keyspace.migration import Migration
 from ironkv.keyspace.packing import PackedValue, from_encoded, packed
+from ironkv.keyspace.sessions import Sessions
 from ironkv.keyspace.slots import SLOTS
 from ironkv.keyspace.users import User
 from ironkv.keyspace.value_types import STRUCTURES, stored_name
@@ -276,8 +277,8 @@ def encode_globals(keyspace: Keyspace) -> bytes:
     ones.
 
     The rest is present only if needed: libraries, encoding limits that differ from the defaults, a feature
-    level above the lowest, and a migration in progress. Users (by name) are present if the default user was
-    changed or is not the only one.
+    level above the lowest, a migration in progress, and sessions. Users (by name) are present if the default
+    user was changed or is not the only one.
     """
     found: dict[bytes, Any] = {b"scripts": list(keyspace.scripts.values())}
     if keyspace.evaluated:
@@ -297,6 +298,8 @@ def encode_globals(keyspace: Keyspace) -> bytes:
         found[b"feature level"] = keyspace.feature_level
     if keyspace.migration is not None:
         found[b"migration"] = keyspace.migration.plain()
+    if keyspace.sessions.reply_limits:
+        found[b"sessions"] = keyspace.sessions.plain()
     return _pack(found)
 
 
@@ -318,6 +321,7 @@ def decode_globals(keyspace: Keyspace, image: bytes) -> None:
         keyspace.refused_scripts, keyspace.allowed_scripts = dict(refused), dict(allowed)
         migration = found.pop(b"migration", None)
         keyspace.migration = None if migration is None else Migration.from_plain(migration)
+        keyspace.sessions = Sessions.from_plain(found.pop(b"sessions", ((), ())))
         if found:
             raise Fault(
                 f"the state holds {min(found)!r}, which this version does not know: upgrade this node"

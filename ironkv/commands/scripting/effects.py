@@ -17,6 +17,7 @@ from typing import Any, Final
 
 from ironkv.commands.table import Handler, command_named, logged_handler
 from ironkv.errors import Fault
+from ironkv.keyspace.draft import Draft
 from ironkv.keyspace.feature_level import check_supported
 from ironkv.keyspace.keyspace import Database
 from ironkv.keyspace.libraries import Library
@@ -34,6 +35,8 @@ EVICT: Final = b"EVICT"
 EVICT_VOLATILE: Final = b"EVICT-VOLATILE"
 MESSAGE: Final = b"MESSAGE"
 """Name of a published message. Only runs of sessions log one, so it needs `feature_level.SESSIONS`."""
+SESSION_OPEN: Final = b"SESSION-OPEN"
+SESSION_END: Final = b"SESSION-END"
 EVICTIONS: Final = (EVICT, EVICT_VOLATILE)
 
 
@@ -94,7 +97,7 @@ def as_redis_commands(items: list[Any]) -> Iterator[Any]:
                 yield [b"FUNCTION", b"FLUSH"]
             for _, text, _ in each[2]:
                 yield [b"FUNCTION", b"LOAD", b"REPLACE", text]
-        elif each[0] == FEATURE_LEVEL:
+        elif each[0] in (FEATURE_LEVEL, SESSION_OPEN, SESSION_END):
             pass
         elif each[0] in EVICTIONS:
             yield [b"DEL", *each[1:]]
@@ -163,6 +166,20 @@ def _deliver(db: Database, item: list[Any], now_ms: int) -> Reply:
     return OK
 
 
+def _open_session(db: Database, item: list[Any], now_ms: int) -> Reply:
+    """Apply [SESSION-OPEN, id, maximum bytes of a kept reply]. A draft has no sessions."""
+    if not isinstance(db.keyspace, Draft):
+        db.keyspace.sessions.open(item[1], item[2])
+    return OK
+
+
+def _end_sessions(db: Database, item: list[Any], now_ms: int) -> Reply:
+    """Apply [SESSION-END, id, …]."""
+    if not isinstance(db.keyspace, Draft):
+        db.keyspace.sessions.end(item[1:])
+    return OK
+
+
 REDIS_FORMS: Final[dict[bytes, Callable[[list[Any]], list[Any]]]] = {}
 """Functions that return the effects within an effect of another module, by its name."""
 HANDLERS: Final[dict[bytes, Handler]] = {
@@ -172,4 +189,6 @@ HANDLERS: Final[dict[bytes, Handler]] = {
     EVICT: _evict,
     EVICT_VOLATILE: _evict_volatile,
     MESSAGE: _deliver,
+    SESSION_OPEN: _open_session,
+    SESSION_END: _end_sessions,
 }

@@ -20,7 +20,7 @@ from collections.abc import Collection, Sequence
 from functools import partial
 from typing import Final
 
-from ironkv.commands.blocking import wait_ms
+from ironkv.commands.blocking import wait_ms, with_less_time
 from ironkv.commands.costs.meter import TooCostly
 from ironkv.commands.costs.model import FREE, UNKNOWN, Cost, Sizes, cost_of_state
 from ironkv.commands.reply_future import WouldBlock
@@ -40,7 +40,7 @@ from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports
 from ironkv.server.server import Fields, Server
 
-STEPPED_DOWN: Final = (
+STEPPED_DOWN: Final = NotAvailable(
     "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)"
 )
 CHECK_MS_MIN: Final = 20
@@ -89,10 +89,10 @@ class Blocking(Feature):
         try:
             return self.server.reads.run(client, command, args)
         except WouldBlock as nothing:
-            if not self.group.leading:
-                return self.server.writes.to_leader(client, command, args)
             waiter = Waiter(self, client, command, args)
             waiter.reading = nothing.reading
+            if not self.group.leading:
+                return self.server.writes.to_leader(client, command, waiter.resolved_args)
             self._block(waiter, nothing.reading[0].block_ms or 0, try_it=False)
             return True
 
@@ -100,7 +100,8 @@ class Blocking(Feature):
         if waiter.command.name == "XREADGROUP":
             waiter.claim_ms = parse_read(waiter.args).claim_ms
         if max_ms:
-            waiter.until_ms = self.group.scheduler.steady_ms() + max_ms
+            waiter.began_ms = self.group.scheduler.steady_ms()
+            waiter.until_ms = waiter.began_ms + max_ms
         waiter.client.wait_for(waiter.future)
         if try_it:
             self._attempt(waiter)
@@ -153,12 +154,12 @@ class Blocking(Feature):
         """Handle the reply of an attempt."""
         nothing = reply is None or reply is NULL_ARRAY
         if isinstance(reply, NotAvailable) and not isinstance(reply, NoRoom) and waiter.queued:
-            reply = CommandError(STEPPED_DOWN)  # the attempt certainly had no effect
+            reply = STEPPED_DOWN if waiter.overdue is None else waiter.overdue  # the attempt had no effect
         elif isinstance(reply, WrongType) and waiter.queued and waiter.type_name != b"stream":
             nothing = not self._wakes_to_wrong_type(waiter)
         elif isinstance(reply, WrongType) and waiter.reading is not None:
             nothing = True  # XREAD ignores a key of another type, XREADGROUP returns the error
-        if not nothing and (first := self._overtaken(waiter, reply)) is not None:
+        if not nothing and reply is not NULL_ARRAY and (first := self._overtaken(waiter, reply)) is not None:
             first.client.batch = waiter.batch
             self.resolve(first, reply)
             waiter.command.usage.unfinished -= 1  # the attempt was the call of `first`
@@ -170,7 +171,7 @@ class Blocking(Feature):
         elif waiter.client.ending or waiter.client.closing:
             waiter.client.kill()
         elif not self.group.leading:
-            self.resolve(waiter, CommandError(STEPPED_DOWN))
+            self.resolve(waiter, STEPPED_DOWN)
         else:
             if waiter.reading is None:
                 waiter.command.usage.unfinished += 1
@@ -181,16 +182,17 @@ class Blocking(Feature):
     def _overtaken(self, waiter: Waiter, reply: Reply) -> Waiter | None:
         """Return an earlier waiter that wants what `waiter` received, if there is one.
 
-        The earlier one was tried behind a command that might have filled the key, but did not.
+        The earlier one was tried behind a command that might have filled the key, but did not. A reply that a
+        session keeps cannot change its owner.
         """
-        if waiter.type_name == b"stream" or isinstance(reply, ReplyError):
+        if waiter.type_name == b"stream" or isinstance(reply, ReplyError) or waiter.client.recorder:
             return None
         moves = waiter.command.moves_element
         key = waiter.keys[0] if moves or type(reply) is not list else reply[0]
         for other in self.queues.get((waiter.database, key), ()):
             if other is waiter:
                 return None
-            if not other.pending and waiter.wants_as(other):
+            if not other.pending and waiter.wants_as(other) and other.client.recorder is None:
                 return other
         return None
 
@@ -207,8 +209,17 @@ class Blocking(Feature):
         return next((key for key in waiter.keys if self._available(waiter, key)), None)
 
     def resolve(self, waiter: Waiter, reply: Reply) -> None:
+        """End the waiting. If this node forwards, a refused client waits at the next leader instead."""
         self.leave(waiter)
-        waiter.future.resolve(reply)
+        client = waiter.client
+        is_local = self.settings.forwards and client.id in self.server.clients.by_id
+        if is_local and type(reply) is NotAvailable and client.recorder is None and not waiter.future.done:
+            waiter.future.cancel()
+            waited_ms = self.group.scheduler.steady_ms() - waiter.began_ms
+            client.put_back(with_less_time(waiter.command, waiter.resolved_args, waited_ms))
+            client.resume()
+        else:
+            waiter.future.resolve(reply)
 
     def _denied(self, waiter: Waiter) -> bool:
         """Return whether the user has lost the permission while waiting. If so, the client gets the error."""
@@ -310,7 +321,7 @@ class Blocking(Feature):
         """End all waiting, because this node no longer leads. The log decides attempts in progress."""
         waiters = {waiter: None for queue in self.queues.values() for waiter in queue}
         for waiter in waiters:
-            waiter.interrupt(CommandError(STEPPED_DOWN))
+            waiter.interrupt(STEPPED_DOWN)
 
     @reports("clients")
     def _keys(self) -> Fields:

@@ -48,6 +48,7 @@ class Waiter(ReplyReceiver):
         self.queued = False
         self.overdue: Reply | None = None
         """Reply if the current attempt finds nothing, because of a timeout or CLIENT UNBLOCK."""
+        self.began_ms = 0.0
         self.until_ms: float | None = None
         """Time of the timeout, in milliseconds of the steady clock."""
         self.timer: TimerHandle | None = None
@@ -71,9 +72,16 @@ class Waiter(ReplyReceiver):
         """Return the new entries for XREAD, or None. Raises WrongType and TooCostly."""
         assert self.reading is not None
         (request, starts), db = self.reading, keyspace.database(self.database)
-        resolved = [*self.args[: -len(starts)], *map(id_text, starts)]
-        check_read(limits, self.command, db, resolved)
+        check_read(limits, self.command, db, self.resolved_args)
         return new_entries(db, request, starts)
+
+    @property
+    def resolved_args(self) -> Args:
+        """Its request, with the IDs that `$` and `+` of an XREAD meant when it arrived."""
+        if self.reading is None:
+            return self.args
+        starts = self.reading[1]
+        return [*self.args[: -len(starts)], *map(id_text, starts)]
 
     def wants_as(self, other: Waiter) -> bool:
         """Return whether both waiters want the same from a key, so that either can be served."""
@@ -82,7 +90,7 @@ class Waiter(ReplyReceiver):
     def interrupt(self, reply: Reply) -> None:
         """End the waiting with this reply, unless the current attempt finds something."""
         if self.pending:
-            self.overdue = reply
+            self.overdue = reply if self.overdue is None else self.overdue
         else:
             if self.reading is None:
                 self.command.usage.unfinished -= 1

@@ -4,18 +4,81 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from dataclasses import dataclass, field
 
 from ironkv.commands.table import Args, Command
 from ironkv.commands.transactions import Unlogged
+from ironkv.features.forwarding.runs import writes
 from ironkv.features.transactions.queue import TransactionQueue
+from ironkv.keyspace.sessions import Ticket
 from ironkv.replication import messages
 from ironkv.replication.messages import Message
+from ironkv.resp.replies import Reply
 from ironkv.server.client import Client
 from ironkv.server.states import State
 
 
+@dataclass(slots=True, eq=False)
+class Run:
+    """Requests that go to the leader together, until all of them are answered."""
+
+    commands: list[tuple[Command, Args]]
+    """Requests that are not answered."""
+    database: int
+    finished: Callable[[], None]
+    """Called after the last reply."""
+    queue: TransactionQueue | None = None
+    """Transaction that it consists of, or None."""
+    own: dict[int, Unlogged] = field(default_factory=dict)
+    """Commands of that transaction that this node answers, by position."""
+    cached_keys: list[bytes] = field(default_factory=list)
+    """Keys that the client may cache from the replies."""
+    user: bytes = b""
+    """User who sent it. The client is no longer that user if it was deleted meanwhile."""
+    began_ms: float = 0.0
+    deadline: float = 0.0
+    """End of the search for a leader, in steady-clock milliseconds."""
+    ticket: Ticket | None = None
+    """Its name in the session, while it may have happened and its replies are not known."""
+    term: int = 0
+    """Term in which it was sent or resumed; 0 while it waits for a leader."""
+    moved_at: float | None = None
+    """Time since which this node does not know its leader as such, in steady-clock milliseconds."""
+    is_done: bool = False
+    """Whether all replies have arrived. They may still wait in `held`."""
+    held: deque[Callable[[], None]] = field(default_factory=deque)
+    """Handlers for received replies, in order. Each runs once this node has applied the writes behind it."""
+    parts: list[bytes] = field(default_factory=list)
+    """Replies so far of a transaction with `own` commands."""
+    passed: int = 0
+    """Bytes of replies that the client has got before the rest has arrived."""
+    unblocked: tuple[Reply] | None = None
+    """(Reply,) of a CLIENT UNBLOCK that no leader has answered yet."""
+
+    @property
+    def count(self) -> int:
+        """Number of owed replies. A transaction owes one, even if it is empty."""
+        return 1 if self.queue is not None else len(self.commands)
+
+    @property
+    def recorded(self) -> int:
+        """Number of replies up to that of the last write; 0 without a write."""
+        last = next((at for at in range(len(self.commands), 0, -1) if writes(self.commands[at - 1][0])), 0)
+        return (
+            last if self.queue is None else int(last > 0 or any(each.publishes for each, _ in self.commands))
+        )
+
+    @property
+    def blocks(self) -> bool:
+        return self.queue is None and len(self.commands) == 1 and self.commands[0][0].blocks
+
+    @property
+    def is_in_flight(self) -> bool:
+        return self.term > 0 and not self.is_done
+
+
 class ForwardedClient(State):
-    """Forwarded requests of one client, and its session on the leader."""
+    """Forwarded requests of one client, and its remote connection on the leader."""
 
     survives_reset = True
 
@@ -27,45 +90,17 @@ class ForwardedClient(State):
         self._drop = drop
         self.client = client
         self.peer = ""
-        """Node that has the session."""
+        """Node that has the remote connection."""
         self.number = 0
-        """Number of the session; 0 for none."""
+        """Number of the remote connection; 0 for none."""
         self.user = b""
-        """User of the session on the leader."""
-        self.run = 0
-        self.commands: list[tuple[Command, Args]] = []
-        """Requests of the current run that are not answered."""
-        self.queue: TransactionQueue | None = None
-        """Transaction that the current run consists of, or None."""
-        self.blocks = False
-        """True if the run may block."""
-        self.deadline = 0.0
-        """End of the search for a leader, in steady-clock milliseconds."""
-        self.moved_at: float | None = None
-        """Time at which another node was first seen to lead, in steady-clock milliseconds."""
-        self.watches = False
-        """True if the run is a WATCH."""
-        self.cached_keys: list[bytes] = []
-        """Keys that the client may cache from the replies of the run."""
+        """User of the remote connection."""
+        self.serial = 0
+        """Number of the last RUN or RESUME."""
+        self.run: Run | None = None
         self.watching = False
         self.watch_lost = False
         self.unacknowledged = 0
-        self.done = False
-        """True if all replies of the run have arrived. They may still wait in `held`."""
-        self.held: deque[Callable[[], None]] = deque()
-        """Handlers for received replies, in order.
-
-        Each runs once this node has applied the writes behind them.
-        """
-        self.own: dict[int, Unlogged] = {}
-        """Commands of the current transaction that this node answers, by position."""
-        self.parts: list[bytes] = []
-        """Replies of that transaction so far."""
-
-    @property
-    def count(self) -> int:
-        """Return the number of owed replies; 0 without a run. A transaction owes one, even if it is empty."""
-        return 1 if self.queue is not None else len(self.commands)
 
     def unwatch(self) -> None:
         if self.watching and self.number:
@@ -73,7 +108,7 @@ class ForwardedClient(State):
         self.watching = self.watch_lost = False
 
     def on_end_of_input(self, client: Client) -> None:
-        if self.blocks and self.number:
+        if self.run is not None and self.run.blocks and self.number:
             self._send(self.peer, [messages.EOF, self.number])
 
     def on_drain(self, client: Client) -> None:
@@ -85,7 +120,7 @@ class ForwardedClient(State):
     def on_leave(self, client: Client) -> None:
         self._drop(self)
 
-    def drop_session(self) -> None:
-        self.number = 0
+    def drop_connection(self) -> None:
+        self.number = self.unacknowledged = 0
         if self.watching:
             self.watching, self.watch_lost = False, True

@@ -1,13 +1,14 @@
-"""Leader's side of forwarding: sessions of clients that are connected to other nodes.
+"""Leader's side of forwarding: remote connections, which stand for clients of other nodes.
 
-A session is a connection without a socket. Its requests come in runs, one at a time, over the link from the
-client's node, and its output goes back there. So every state of a connection, such as a watch or a blocking
-pop, works as usual. Both nodes check the client's permissions, because the leader knows of changes first.
+A remote connection is a connection without a socket. Its requests come in runs, one at a time, over the link
+from the client's node, and its output goes back there. So every state of a connection, such as a watch or a
+blocking pop, works as usual. Both nodes check the permissions, because the leader knows of changes first.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 from typing import TYPE_CHECKING, cast
 
 from ironkv.commands.blocking import UNBLOCKED
@@ -15,20 +16,26 @@ from ironkv.commands.table import Args
 from ironkv.commands.transactions import EXEC
 from ironkv.errors import CommandError, NoRoom, NotAvailable
 from ironkv.features.acl.authorization import Authorizer
-from ironkv.features.blocking.blocking import STEPPED_DOWN
 from ironkv.features.forwarding.follower import Forwarding
+from ironkv.features.sessions.sessions import NO_SESSION, Sessions
 from ironkv.features.transactions.transactions import Transactions
+from ironkv.keyspace.sessions import Ticket
 from ironkv.replication.messages import (
     ACK,
     CLOSE,
     CLOSED,
     DONE,
     EOF,
+    INTERRUPTED,
     LEAVING,
     LEFT,
     NEW,
+    OPEN,
+    OPENED,
     PART,
     REFUSED,
+    RESUME,
+    RESUMED,
     RUN,
     TO_LEADER,
     TRANSACTION,
@@ -46,19 +53,21 @@ if TYPE_CHECKING:
     import asyncio
 
 
-class ForwardedSession(Connection):
+class RemoteConnection(Connection):
     """Client connection of another node, as the leader sees it."""
 
-    def __init__(self, sessions: ForwardedSessions, peer: str, number: int) -> None:
-        super().__init__(sessions.server)
-        self.sessions, self.peer, self.number = sessions, peer, number
-        self.attach(cast("asyncio.Transport", _SessionTransport(self)))
+    def __init__(self, remotes: RemoteConnections, peer: str, number: int) -> None:
+        super().__init__(remotes.server)
+        self.remotes, self.peer, self.number = remotes, peer, number
+        self.attach(cast("asyncio.Transport", _ChannelTransport(self)))
         self.run = 0
         """Number of the current run; 0 for none."""
         self.parts: list[bytes] = []
         """Replies of the current run that are not sent yet."""
         self.unread = 0
         """Bytes of replies that the client has not read, as far as the leader knows."""
+        self.names_index = False
+        """Whether the replies of this run tell the applied index, which the client's node waits for."""
         self._refused = 0
         """Number of replies in this run that say that nothing was done."""
         self._mixed = False
@@ -75,7 +84,7 @@ class ForwardedSession(Connection):
     # -- replies
 
     def answer(self, reply: Reply) -> int:
-        if self._is_refusal(reply):
+        if type(reply) is NotAvailable:  # another leader may get the same request
             self._refused += 1
         elif self._refused:
             self._mixed = True
@@ -84,13 +93,6 @@ class ForwardedSession(Connection):
     def answer_encoded(self, wire: bytes) -> None:
         self._mixed |= self._refused > 0
         super().answer_encoded(wire)
-
-    def _is_refusal(self, reply: Reply) -> bool:
-        """Return whether another leader may get the same request."""
-        if isinstance(reply, NotAvailable):
-            no_room = self.server.admission.no_room
-            return type(reply) is not NoRoom and (no_room is None or str(no_room) not in str(reply))
-        return isinstance(reply, Exception) and str(reply) == STEPPED_DOWN
 
     def deliver(self, settled: list[Reply]) -> None:
         if settled[0] is OK or not any(isinstance(reply, NotAvailable) for reply in settled):
@@ -110,15 +112,21 @@ class ForwardedSession(Connection):
         """Send the rest of the replies and end the run."""
         if self.run:
             refused = 0 if self._mixed else self._refused
-            self._send([DONE, self.number, self.run, refused, b"".join(self.parts)])
+            self._send([DONE, self.number, self.run, refused, b"".join(self.parts), *self._index()])
             self.parts.clear()
             self.run = 0
+
+    def _index(self) -> list[int]:
+        if not self.names_index:
+            return []
+        self.server.group.driver.announce_commit()
+        return [self.server.group.machine.applied]
 
     def write(self, data: bytes) -> None:
         self.parts.append(data)
         self.unread += len(data)
         if self.unread > OUT_SLICE:
-            self._send([PART, self.number, self.run, b"".join(self.parts)])
+            self._send([PART, self.number, self.run, b"".join(self.parts), *self._index()])
             self.parts.clear()
             self.pause_writing()
 
@@ -129,14 +137,19 @@ class ForwardedSession(Connection):
             self.resume_writing()
 
     def end(self) -> None:
-        """Close the session from the leader's side after its last reply."""
+        """Close the connection from the leader's side after its last reply."""
         if not self.lost:  # else replies are missing, and an unfinished run closes the client's connection
             self.finish()
         self.break_off()
 
     def break_off(self) -> None:
         self._send([CLOSED, self.number])
-        self.sessions.forget(self)
+        self.remotes.forget(self)
+
+    def interrupt(self) -> None:
+        """End the connection, so that the client's node resumes its run."""
+        self._send([INTERRUPTED, self.number])
+        self.remotes.forget(self)
 
     def client_ends(self) -> None:
         """Handle the end of the client's requests. A client that only waits is closed."""
@@ -151,19 +164,19 @@ class ForwardedSession(Connection):
         self.server.group.channel.send(self.peer, message)
 
 
-class _SessionTransport:
-    """Transport of a session: the part of `asyncio.Transport` that a connection uses."""
+class _ChannelTransport:
+    """Transport of a remote connection: the part of `asyncio.Transport` that a connection uses."""
 
-    def __init__(self, session: ForwardedSession) -> None:
-        self._session = session
-        self.write = session.write
-        self.close, self.abort = session.end, session.break_off
+    def __init__(self, remote: RemoteConnection) -> None:
+        self._remote = remote
+        self.write = remote.write
+        self.close, self.abort = remote.end, remote.break_off
 
     def get_extra_info(self, name: str) -> None:
         return None
 
     def get_write_buffer_size(self) -> int:
-        return self._session.unread if self._session.run else 0  # the end of a run is not acknowledged
+        return self._remote.unread if self._remote.run else 0  # the end of a run is not acknowledged
 
     def pause_reading(self) -> None:
         """Do nothing: the next run arrives only after the current one."""
@@ -171,101 +184,131 @@ class _SessionTransport:
     resume_reading = pause_reading
 
 
-class ForwardedSessions(Feature):
-    """Sessions of all clients that are connected to other nodes."""
+class RemoteConnections(Feature):
+    """Remote connections of all clients that are connected to other nodes."""
 
     def __init__(
         self,
         server: Server,
         authorizer: Authorizer,
         transactions: Transactions,
+        sessions: Sessions,
         forwarding: Forwarding | None,
     ) -> None:
         """Create an empty set. `forwarding` is None if this node does not forward its own clients."""
         super().__init__(server)
         self._authorizer = authorizer
         self._transactions = transactions
+        self._sessions = sessions
         self._forwarding = forwarding
         self.group.channel.on(TO_LEADER, self._on_message)
         self.group.events.peer_lost.subscribe(self._on_peer_lost)
-        self._sessions: dict[tuple[str, int], ForwardedSession] = {}
+        self._remotes: dict[tuple[str, int], RemoteConnection] = {}
         self._notified: set[str] = set()
         """Nodes that have not confirmed LEAVING yet."""
 
     def __len__(self) -> int:
-        return len(self._sessions)
+        return len(self._remotes)
 
-    def __iter__(self) -> Iterator[ForwardedSession]:
-        return iter(self._sessions.values())
+    def __iter__(self) -> Iterator[RemoteConnection]:
+        return iter(self._remotes.values())
 
     def _on_message(self, peer: str, message: Message) -> None:
         """Handle a message to the leader. Raises ValueError or TypeError if it is malformed."""
         kind, number, *rest = message
-        session = self._sessions.get((peer, number))
+        remote = self._remotes.get((peer, number))
         if kind == RUN:
-            self._run(peer, number, session, *rest)
+            self._run(peer, number, remote, *rest)
+        elif kind == OPEN and self.group.is_member(peer):
+            self._sessions.open(partial(self._opened, peer), for_member=True)
+        elif kind == RESUME and self.group.is_member(peer):
+            run, ticket, user = rest
+            self._sessions.resume(_ticket(*ticket), user, partial(self._resumed, peer, number, run))
         elif kind == LEFT:
             self._notified.discard(peer)
             self.group.wake()
-        elif session is None:
+        elif remote is None:
             return
         elif kind == ACK:
-            session.taken(*rest)
+            remote.taken(*rest)
         elif kind == UNWATCH:
-            self._transactions.unwatch(session)
+            self._transactions.unwatch(remote)
         elif kind == EOF:
-            session.client_ends()
+            remote.client_ends()
         elif kind == UNBLOCK:
-            session.unblock_as(*rest)
+            remote.unblock_as(*rest)
         elif kind == CLOSE:
-            self.forget(session)
+            self.forget(remote)
+
+    def _opened(self, peer: str, reply: Reply) -> None:
+        found = reply if type(reply) is bytes else b"" if isinstance(reply, NoRoom | CommandError) else None
+        self.group.channel.send(peer, [OPENED, 0, found])
+
+    def _resumed(self, peer: str, number: int, run: int, reply: Reply) -> None:
+        group = self.group
+        if isinstance(reply, list | CommandError):
+            group.driver.announce_commit()
+            kept = reply if type(reply) is list else None
+            group.channel.send(peer, [RESUMED, number, run, kept, group.machine.applied])
+        else:
+            group.channel.send(peer, [REFUSED, number, run])
 
     def _run(
         self,
         peer: str,
         number: int,
-        session: ForwardedSession | None,
+        remote: RemoteConnection | None,
         run: int,
         flags: int,
         database: int,
         proto: int,
         client_info: tuple[bytes, bytes, str],
         requests: list[Args],
+        record: tuple[tuple[bytes, int, int], int, int] | None = None,
     ) -> None:
         if any(type(args) is not list or {*map(type, args)} != {bytes} for args in requests):
             raise ValueError("a request must be a list of byte strings")
+        if proto not in (2, 3) or (client_info and type(client_info[0]) is not bytes):  # a receipt holds both
+            raise ValueError("a run must name a protocol and a user")
         if not (requests or flags & TRANSACTION):  # after WATCH, even an empty transaction goes to the leader
             raise ValueError("a run must hold a request")
         # A node that does not lead refuses the run instead of forwarding it, so that none circles. The
         # requests name their user, so they must come from a member.
-        if not self.group.leading or not self.group.is_member(peer) or (session is None and not flags & NEW):
-            self.group.channel.send(peer, [REFUSED, number, run])
+        if not self.group.leading or not self.group.is_member(peer) or (remote is None and not flags & NEW):
+            self.group.channel.send(peer, [REFUSED, number, run, False])
             return
-        if session is None:
-            session = ForwardedSession(self, peer, number)
-            self._sessions[peer, number] = session
+        if remote is None:
+            remote = RemoteConnection(self, peer, number)
+            self._remotes[peer, number] = remote
         if client_info:
-            session.user, session.name, session.address = client_info
-        session.db_index, session.proto = database, proto
+            remote.user, remote.name, remote.address = client_info
+        remote.db_index, remote.proto = database, proto
         # The client's node has checked its permissions, but its users may be out of date.
-        self._authorizer.renew_guard(session)
+        self._authorizer.renew_guard(remote)
+        remote.names_index = record is not None
+        if record is not None:
+            ticket, term, count = _ticket(*record[0]), record[1], record[2]
+            if (error := self._sessions.begin(remote, ticket, term, count, remote.interrupt)) is not None:
+                self.group.channel.send(peer, [REFUSED, number, run, error is NO_SESSION])
+                return
+            self._sessions.of_members[peer] = ticket.session
         size = sum(len(argument) for args in requests for argument in args)
         if flags & TRANSACTION:
-            self._transactions.load(session, requests)
+            self._transactions.load(remote, requests)
             requests = [[EXEC]]
-        session.begin(run, requests, size)
+        remote.begin(run, requests, size)
 
-    def forget(self, session: ForwardedSession) -> None:
-        """Drop a session after its client has disconnected, or when this node closes the session."""
-        if self._sessions.pop((session.peer, session.number), None) is not None:
-            session.run = 0
-            session.connection_lost(None)
+    def forget(self, remote: RemoteConnection) -> None:
+        """Drop a connection after its client has disconnected, or when this node closes it."""
+        if self._remotes.pop((remote.peer, remote.number), None) is not None:
+            remote.run = 0
+            remote.connection_lost(None)
 
     def _on_peer_lost(self, peer: str) -> None:
-        """Drop the sessions of a node after its connection broke, because messages may be missing."""
+        """Drop the connections of a node after its connection broke, because messages may be missing."""
         self._notified.discard(peer)
-        for session in [session for key, session in self._sessions.items() if key[0] == peer]:
-            self.forget(session)
+        for remote in [remote for key, remote in self._remotes.items() if key[0] == peer]:
+            self.forget(remote)
 
     def leave(self) -> None:
         """Ask the peers to send their requests to another node, because this one is about to stop."""
@@ -282,13 +325,20 @@ class ForwardedSessions(Feature):
         forwarding = self._forwarding
         if forwarding is None:
             return True
-        running = any(session.run and not session.blocked for session in self._sessions.values())
+        running = any(remote.run and not remote.blocked for remote in self._remotes.values())
         return not (self._notified or running) and forwarding.idle
 
     @property
     def idle(self) -> bool:
         """Return whether all requests are answered after `leave` and no more can arrive."""
-        if self._notified or any(session.run for session in self._sessions.values()):
+        if self._notified or any(remote.run for remote in self._remotes.values()):
             return False
         forwarding = self._forwarding
         return forwarding is None or forwarding.idle
+
+
+def _ticket(session: bytes, slot: int, run: int) -> Ticket:
+    """Return the ticket in a message. Raises TypeError, because it would enter the log."""
+    if (type(session), type(slot), type(run)) != (bytes, int, int):
+        raise TypeError("a ticket consists of a byte string and two integers")
+    return Ticket(session, slot, run)

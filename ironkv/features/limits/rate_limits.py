@@ -14,7 +14,7 @@ import time
 from collections.abc import Hashable
 from typing import Final, NamedTuple
 
-from ironkv.commands.table import Args, Refused
+from ironkv.commands.table import Args, Refused, heads_run
 from ironkv.errors import CommandError
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports
@@ -133,7 +133,9 @@ class RateLimits(Feature):
         self.limited["user"] += within - allowed
         self.limited_bytes += size * refused // len(requests)
         error = CommandError("LIMITED too many requests from this client or user, try again later")
-        return requests[:allowed] + [Refused.because(error, request) for request in requests[allowed:]]
+        return requests[:allowed] + [
+            each if heads_run(each) else Refused.because(error, each) for each in requests[allowed:]
+        ]
 
     def _renew(self, advance: Advance, address: Hashable, user: Hashable) -> None:
         """Give a client tokens in advance if its buckets are more than half full."""

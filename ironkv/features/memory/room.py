@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from ironkv.commands.admin.process_memory import URGENT, USUAL, process_memory
-from ironkv.errors import OUT_OF_MEMORY, NotAvailable
+from ironkv.errors import OUT_OF_MEMORY, NoRoom, NotAvailable
 from ironkv.features.memory import machine_memory
 from ironkv.server.admission import Room
 
@@ -79,5 +79,5 @@ class RoomForWrites:
             self._on_disk = None
         elif self._on_disk is None:
             refusal = f"MISCONF {lacking}. Commands that add data are refused until there is room"
-            self._on_disk = NotAvailable(refusal)
+            self._on_disk = NoRoom(refusal)
         return self._on_disk or (OUT_OF_MEMORY if self._memory_full and may_be_full else None)

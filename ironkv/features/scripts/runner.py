@@ -104,6 +104,17 @@ class Result(Prepared):
     def request(self) -> Args:
         return self.run.request
 
+    @property
+    def source(self) -> Args | Transaction:
+        return self.run.original
+
+    def known_reply(self) -> tuple[Reply]:
+        reply = self.value
+        if type(self.run.original) is Transaction and type(reply) is list:
+            db = self.run.client.clients.group.keyspace.database(0)
+            reply = [each.early_answer(db) if isinstance(each, Unlogged) else each for each in reply]
+        return (reply,)
+
     def reply(self, result: Reply) -> Reply:
         return self._runner.deliver(self)
 
@@ -243,7 +254,7 @@ class Runner:
         context.meter = WriteMeter(
             admission.limits, admission.fits, run.shortage.promised if run.shortage else 0
         )
-        context.is_script = run.is_script
+        context.is_script, context.logs_messages = run.is_script, run.client.recorder is not None
         context.permissions = self._authorizer.rights_of(run.client)
         if self._monitors.clients:
             context.shown = []

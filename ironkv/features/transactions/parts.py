@@ -46,6 +46,12 @@ class LocalCommand(Unlogged):
     def publication(self) -> Args | None:
         return self._args if self._command.publishes else None
 
+    def early_answer(self, db: Database) -> Reply:
+        if self._command.any_node or self._command.name == "UNWATCH":
+            return self.answer(db, 0)
+        # Any other command may change the node, so it runs only after the commit.
+        return CommandError(f"UNKNOWN the leader changed before {self._command.lower_name} was answered")
+
     def answer(self, db: Database, now_ms: int, context: Context | None = None) -> Reply:
         if self._reply is None:
             self._client.in_exec = True

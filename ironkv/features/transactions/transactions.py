@@ -17,7 +17,7 @@ from ironkv.commands.arguments import database_index
 from ironkv.commands.costs.meter import ReadMeter, TooCostly
 from ironkv.commands.scripting.eval import asks_to_debug
 from ironkv.commands.table import LOCAL, READ, TABLE, WRITE, Args, Command, find
-from ironkv.commands.transactions import ABORTED, EXEC, Part, aborted, apply_part, execute
+from ironkv.commands.transactions import ABORTED, EXEC, Part, Unlogged, aborted, apply_part, execute
 from ironkv.errors import OUT_OF_MEMORY, CommandError, ReplyError
 from ironkv.features.acl.authorization import Authorizer, Guard
 from ironkv.features.scripts.scripts import Scripts
@@ -113,6 +113,13 @@ class Transactions(Feature):
         elif (queue := client.state(TransactionQueue)) is not None:
             queue.flawed = True
 
+    def queue_of(self, commands: list[tuple[Command, Args]]) -> TransactionQueue:
+        """Return the queue of a transaction again, which has passed all checks before."""
+        queue = TransactionQueue(self._enqueue)
+        for command, args in commands:
+            queue.add(command, args)
+        return queue
+
     def load(self, client: Client, requests: list[Args]) -> None:
         """Queue the commands of a transaction that another node has queued, checked and forwarded."""
         queue = client.enter(TransactionQueue(self._enqueue))
@@ -142,7 +149,7 @@ class Transactions(Feature):
             for each, _ in queue.commands:
                 if (no_room := self._admission.refusal_for_room(each)) is not None:
                     return self._abort(client, no_room)
-        if WRITE not in queue.routes and not (queue.has_script and leading):
+        if WRITE not in queue.routes and not (leading and (queue.has_script or client.is_recorded)):
             return self._read(client, queue)
         if not leading:
             return self._abort(client, self.group.redirects.not_leader())
@@ -181,15 +188,19 @@ class Transactions(Feature):
     def _submit(self, client: Client, queue: TransactionQueue) -> None:
         """Log a transaction, unless a watched key has changed."""
         group, index = self.group, client.db_index
-        item = Transaction(self._parts(client, queue))
-        cost = None if queue.has_script else self._admission.estimate(_commands(item.parts, index))
+        item = Transaction(self._parts(client, queue), queue.commands)
+        # The entry of a session must hold the replies that only this node can compute, as those of a script.
+        is_script = queue.has_script or (
+            client.recorder is not None and any(isinstance(part, Unlogged) for part in item.parts)
+        )
+        cost = None if is_script else self._admission.estimate(_commands(item.parts, index))
         if isinstance(cost, TooCostly):
             self._abort(client, cost)
             return
         decision: Decision | None = None
         watched: set[bytes] = set()
         if (watching := client.state(Watching)) is not None:
-            watch = watching.hand_over(client)
+            watch, item.queued = watching.hand_over(client), None
             watched, decision = {name for _, name in watch.keys}, partial(self._decide, watch, item)
             if not may_touch(group.proposals.unresolved(), watched):
                 if (refusal := decision()) is not None:
@@ -199,9 +210,9 @@ class Transactions(Feature):
         owner = self._receiver(client, queue)
         if cost is None:
             run = self._scripts.on_draft(client, self._command_for(client, queue), item)
-            run.spared, run.is_script = watched, queue.has_script
+            run.spared, run.is_script = watched, is_script
             group.submit_item(owner, run, index, decision)
-            if not queue.has_script:
+            if not is_script:
                 self._admission.charge_trial(owner)
         else:
             group.submit_item(owner, item, index, decision)
@@ -253,19 +264,19 @@ class Transactions(Feature):
             self.discard(client)
             client.reply(NULL_ARRAY)
             return True
-        parts = self._parts(client, queue)
+        item = Transaction(self._parts(client, queue), queue.commands if watching is None else None)
         self.unwatch(client)
-        answer = partial(self._execute, client, parts, index)
+        answer = partial(self._execute, client, item.parts, index)
         if queue.has_script:
-            self._scripts.read(client, self._command_for(client, queue), Transaction(parts))
+            self._scripts.read(client, self._command_for(client, queue), item)
         elif client.pending:
-            reads.defer(client, [EXEC], answer, work)
+            reads.defer(client, item, answer, work)
         else:
             reads.budget.spend(work)
             try:
                 client.answer(answer())
             except ExpiryNotLogged:
-                reads.defer_with_tick(self._receiver(client, queue), [EXEC], answer)
+                reads.defer_with_tick(self._receiver(client, queue), item, answer)
         return True
 
     def _may_read(self, client: Client, watching: Watching | None) -> bool:

@@ -6,16 +6,27 @@ import pytest
 
 from ironkv.errors import OUT_OF_MEMORY
 from ironkv.http.node_stats import forwarded
+from ironkv.keyspace.feature_level import SESSIONS
 from tests.node.virtual import Client, Cluster, Maker
 
 UNKNOWN = "-UNKNOWN leadership moved while this write was in flight: it may or may not have happened"
 TIMEOUT_MS = 4 * 300
+PATIENCE_MS = 10_000
 
 
 @pytest.fixture
 def cluster(make_cluster: Maker) -> Cluster:
     cluster = make_cluster(on_follower_write="forward").boot()
     cluster.elect("node1")
+    return cluster.advance(100)
+
+
+@pytest.fixture
+def without_sessions(make_cluster: Maker) -> Cluster:
+    """Return a cluster in which one node still runs a version without sessions."""
+    cluster = make_cluster(on_follower_write="forward")
+    cluster.levels["node3"] = SESSIONS - 1
+    cluster.boot().elect("node1")
     return cluster
 
 
@@ -40,7 +51,8 @@ def test_pipeline_is_forwarded_in_one_frame(cluster: Cluster) -> None:
     assert client.take() == [*range(1, 51), b"50"]
 
 
-def test_writes_sent_to_a_lost_leader_are_unknown_and_not_repeated(cluster: Cluster) -> None:
+def test_writes_sent_to_a_lost_leader_are_unknown_and_not_repeated(without_sessions: Cluster) -> None:
+    cluster = without_sessions
     client = _client(cluster)
     cluster.automatic_disk = False
     client.send("INCR a", "SET b 1", "GET a")
@@ -55,8 +67,9 @@ def test_writes_sent_to_a_lost_leader_are_unknown_and_not_repeated(cluster: Clus
     assert client.ask("MGET a b")[0] in ([None, None], [b"1", b"1"])
 
 
-def test_connection_is_closed_in_place_of_an_unknown_outcome(cluster: Cluster) -> None:
+def test_connection_is_closed_in_place_of_an_unknown_outcome(without_sessions: Cluster) -> None:
     """Client libraries report a lost connection correctly, or send a request again."""
+    cluster = without_sessions
     client, reader = _client(cluster), _client(cluster)
     cluster.nodes["node2"].server.clients.closes_if_unknown = True
     client.send("PING", "INCR a", "GET a", "INCR b", "PING")
@@ -75,7 +88,7 @@ def test_requests_wait_a_limited_time_for_a_leader(cluster: Cluster) -> None:
     _break(cluster, "node1")
     _break(cluster, "node3")
     client.send("INCR a", "INCR a")
-    cluster.advance(TIMEOUT_MS - 100)
+    cluster.advance(PATIENCE_MS - 100)
     assert client.take() == []
     cluster.advance(200)
     assert [reply.split()[0] for reply in client.take()] == ["-CLUSTERDOWN", "-CLUSTERDOWN"]
@@ -91,7 +104,7 @@ def test_requests_are_forwarded_at_most_once(cluster: Cluster) -> None:
     assert client.take() == []
     assert len(other.features.forwarded) == 0
     assert other.features.forwarding is not None
-    assert len(other.features.forwarding) == 0
+    assert not other.features.forwarding.relay.connections
     node.group.leader_to_ask = real  # type: ignore[method-assign]
     cluster.advance(100)
     assert client.take() == [1]
@@ -111,7 +124,8 @@ def test_overwritten_writes_run_on_the_next_leader(cluster: Cluster) -> None:
     assert client.take() == [1, 2, b"2"]
 
 
-def test_requests_do_not_wait_for_a_paused_leader_with_open_links(cluster: Cluster) -> None:
+def test_requests_do_not_wait_for_a_paused_leader_with_open_links(without_sessions: Cluster) -> None:
+    cluster = without_sessions
     client = _client(cluster)
     cluster.nodes["node1"].pause()
     client.send("INCR a")
@@ -190,7 +204,8 @@ def test_slow_client_buffers_only_a_slice_of_a_large_reply(cluster: Cluster) -> 
     assert client.take() == [bytes(1 << 23)]
 
 
-def test_lost_leader_disconnects_a_client_with_a_partial_reply(cluster: Cluster) -> None:
+def test_lost_leader_disconnects_a_client_with_a_partial_reply(without_sessions: Cluster) -> None:
+    cluster = without_sessions
     client = _client(cluster)
     client.raw(b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$%d\r\n%b\r\n" % (1 << 23, bytes(1 << 23)))
     cluster.settle()
@@ -208,7 +223,8 @@ def test_client_reply_off_and_skip_apply_to_forwarded_requests(cluster: Cluster)
     assert client.ask("CLIENT REPLY SKIP", "INCR a", "INCR a") == [4]
 
 
-def test_broken_link_closes_its_sessions_on_both_sides(cluster: Cluster) -> None:
+def test_broken_link_closes_its_sessions_on_both_sides(without_sessions: Cluster) -> None:
+    cluster = without_sessions
     client, node = _client(cluster), cluster.nodes["node2"]
     leader = cluster.nodes["node1"]
     client.ask("BLPOP l 0")
@@ -251,7 +267,8 @@ def test_leader_changes_the_settings_that_all_nodes_share(cluster: Cluster) -> N
         ]  # fmt: skip
 
 
-def test_password_change_with_unknown_outcome_is_not_repeated(cluster: Cluster) -> None:
+def test_password_change_with_unknown_outcome_is_not_repeated(without_sessions: Cluster) -> None:
+    cluster = without_sessions
     client = _client(cluster)
     cluster.automatic_disk = False
     client.send("CONFIG SET requirepass pw")
@@ -262,7 +279,8 @@ def test_password_change_with_unknown_outcome_is_not_repeated(cluster: Cluster) 
     assert client.take() == [UNKNOWN]
 
 
-def test_forwarded_requests_are_counted(cluster: Cluster) -> None:
+def test_forwarded_requests_are_counted(without_sessions: Cluster) -> None:
+    cluster = without_sessions
     client, node = _client(cluster), cluster.nodes["node2"]
     client.ask("SET a 1", "SET a 2", "GET a")
     served = {"sessions": 0, "waiting": 0, "requests": 0, "unknown": 0, "sessions_here": 1}
@@ -434,8 +452,11 @@ def test_acl_deluser_of_the_own_user_replies_before_disconnecting(cluster: Clust
         _admin(cluster)
 
 
-def test_connection_is_closed_if_the_former_leader_does_not_know_the_outcome(cluster: Cluster) -> None:
+def test_connection_is_closed_if_the_former_leader_does_not_know_the_outcome(
+    without_sessions: Cluster,
+) -> None:
     """Otherwise the client would take the reply to its next request for the missing one."""
+    cluster = without_sessions
     client, leader = _client(cluster), cluster.leader()
     leader.server.clients.closes_if_unknown = True
     client.send("INCR a", "PING")
@@ -467,13 +488,14 @@ def test_error_of_a_second_hop_is_not_taken_for_a_refusal(cluster: Cluster) -> N
     assert client.ask("GET runs") == [b"1"]
 
 
-def test_part_of_a_lost_transaction_never_reaches_the_client(cluster: Cluster) -> None:
+def test_part_of_a_lost_transaction_never_reaches_the_client(without_sessions: Cluster) -> None:
+    cluster = without_sessions
     client, follower = _client(cluster), cluster.nodes["node2"]
     cluster.leader().client().ask("SETRANGE big 3000000 x")
     client.send("MULTI", "SET a 1", "GET big", "CLIENT ID", "EXEC")
-    (forwarded,) = follower.features.forwarding._sessions.values()
+    (forwarded,) = follower.features.forwarding.relay.connections.values()
     for _ in range(100):
-        if forwarded.held:  # the first part waits until this node has applied the write
+        if forwarded.run.held:  # the first part waits until this node has applied the write
             break
         cluster.turn()
         for name in ("node2", "node3"):
@@ -482,8 +504,7 @@ def test_part_of_a_lost_transaction_never_reaches_the_client(cluster: Cluster) -
             cluster.deliver("node1", name, 1)
     _break(cluster, "node1")
     cluster.advance(2 * TIMEOUT_MS)
-    assert len(client.transport.sent) < 1000
-    assert client.transport.aborted
+    assert client.take()[-1] == UNKNOWN
 
 
 @pytest.mark.parametrize(

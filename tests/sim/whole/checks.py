@@ -78,9 +78,9 @@ class Checks:
             process.persistence.snapshots.finish,
         )
 
-        def watched_run(index: int, stamp_ms: int, items: Iterable[Any]) -> list[Any]:
+        def watched_run(index: int, stamp_ms: int, items: Iterable[Any], receipts: Any = ()) -> list[Any]:
             program = list(items)
-            replies = run(index, stamp_ms, program)
+            replies = run(index, stamp_ms, program, receipts)
             is_sound = self.cluster.planted or not process.state_machine.failed_effects
             must(is_sound, f"an effect of entry {index} fails on {computer.name}, whose state is right")
             said = [

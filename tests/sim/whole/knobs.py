@@ -84,6 +84,13 @@ CONSTANTS: Final[Table] = {
     "resp.replies.MANY": (2, 3),
     "resp.replies.LONG": (1, 4),
     "resp.replies._PIECE": (1, 3),
+    # sessions
+    "keyspace.sessions.KEPT_BYTES": (1_500, 4_000),
+    "keyspace.sessions.KEPT_MS": (1, 300),
+    "replication.receipts.LOGGED_REPLIES": (0, 1),
+    "features.sessions.sessions.IDLE_MS": (-1_000_000, 0),
+    "features.sessions.sessions.CHECK_S": (0.1,),
+    "features.sessions.sessions.FENCES_MAX": (0, 2),
     # the keyspace
     "keyspace.keyspace.SWEEP_WORTH": (0, 2),
     "keyspace.expiry.CROWD": (1, 3),
@@ -122,6 +129,8 @@ CONSTANTS: Final[Table] = {
 
 SETTINGS: Final[Table] = {
     "limits.max_proposal_bytes": (1 << 20,),
+    "limits.max_kept_reply": (0, 12),
+    "server.failover_timeout_ms": (300, 1_500),
     "limits.max_write_work_ms": (0, 2_000),
     "limits.max_read_work_ms": (0, 500),
 }

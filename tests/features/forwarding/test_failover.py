@@ -1,0 +1,310 @@
+"""Exactly once through a change of leader, for the clients of a follower and of the former leader."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from ironkv.client.connection import encode
+from ironkv.errors import UNKNOWN
+from ironkv.features.sessions import sessions
+from ironkv.snapshots.slot_codec import digest_of_keyspace
+from tests.node.virtual import Client, Cluster, Maker
+
+SCRIPT = "EVAL redis.call('incr','n');return(redis.call('time')and(redis.call('get','n'))) 0"
+CASES: dict[str, tuple[list[str], list[Any], bytes]] = {
+    "write": (["INCR n"], [1], b"1"),
+    "pipeline": (
+        ["INCR n", "GET n", "SET n", "INCRBY n x", "SETNX n 0", "INCR n", "GET n"],
+        [1, b"1", "-ERR", "-ERR", 0, 2, b"2"],
+        b"2",
+    ),
+    "transaction": (["MULTI", "INCR n", "INCR n", "EXEC"], [b"OK", b"QUEUED", b"QUEUED", [1, 2]], b"2"),
+    "transaction with reads": (
+        ["MULTI", "INCR n", "GET n", "PING", "CLIENT GETNAME", "INCR n", "EXEC"],
+        [b"OK", *[b"QUEUED"] * 5, [1, b"1", b"PONG", None, 2]],
+        b"2",
+    ),
+    "scripts": ([SCRIPT, "INCR n", SCRIPT], [b"1", 2, b"3"], b"3"),
+    "databases": (["INCR n", "SELECT 1", "INCRBY n 5", "SELECT 0", "INCR n"], [1, b"OK", 5, b"OK", 2], b"2"),
+    "pop": (["BLPOP jobs 0", "INCR n", "LLEN jobs"], [[b"jobs", b"a"], 1, 1], b"1"),
+    "group": (
+        ["XREADGROUP GROUP g c COUNT 1 BLOCK 0 STREAMS s >", "INCR n"],
+        [[[b"s", [[b"1-1", [b"f", b"v"]]]]], 1],
+        b"1",
+    ),
+}
+"""Requests, their replies, and the value of `n` afterwards."""
+
+
+def _boot(make_cluster: Maker, **more: Any) -> Cluster:
+    cluster = make_cluster(on_follower_write="forward", **more).boot()
+    cluster.elect("node1")
+    setup = ["RPUSH jobs a b", "XADD s 1-1 f v", "XADD s 1-2 f v", "XGROUP CREATE s g 0"]
+    assert len(cluster.nodes["node2"].client().ask(*setup)) == len(setup)  # this also opens the session
+    return cluster.advance(100)
+
+
+@pytest.fixture
+def cluster(make_cluster: Maker) -> Cluster:
+    return _boot(make_cluster)
+
+
+def _kill(cluster: Cluster, name: str = "node1") -> None:
+    cluster.crash(name)
+    for pair in cluster.wires:
+        if pair[0] == name:
+            cluster.wires[pair].clear()
+    for node in cluster.nodes.values():
+        node.peer_events.on_disconnect(name)
+
+
+def _commit_without_reply(cluster: Cluster) -> None:
+    """Let node1 commit with node3 what node2 forwards, and kill it before node2 hears anything."""
+    cluster.cut.add(("node1", "node2"))
+    cluster.settle()
+    _kill(cluster)
+    cluster.heal()
+
+
+def _lose_before_commit(cluster: Cluster) -> None:
+    cluster.cut |= {("node1", "node2"), ("node1", "node3")}
+    cluster.settle()
+    _kill(cluster)
+    cluster.heal()
+
+
+def _stop_before_arrival(cluster: Cluster) -> None:
+    """Suspend the leader with the request in its socket. Later it continues, and even leads again."""
+    cluster.nodes["node1"].pause()
+    cluster.cut.add(("node2", "node1"))
+    cluster.advance(4_000)
+    cluster.nodes["node1"].resume()
+    cluster.elect("node3")
+    cluster.elect("node1")
+    cluster.heal()
+
+
+def _break_link(cluster: Cluster) -> None:
+    """Lose the replies with a connection. The leader stays the same."""
+    cluster.cut.add(("node1", "node2"))
+    cluster.settle()
+    cluster.wires["node1", "node2"].clear()
+    cluster.nodes["node1"].peer_events.on_disconnect("node2")
+    cluster.nodes["node2"].peer_events.on_disconnect("node1")
+    cluster.heal()
+    cluster.nodes["node1"].peer_events.on_connect("node2")
+    cluster.nodes["node2"].peer_events.on_connect("node1")
+
+
+def _check(cluster: Cluster, client: Client, case: str) -> None:
+    _, replies, value = CASES[case]
+    cluster.advance(2_000)
+    assert [each[:4] if isinstance(each, str) else each for each in client.take()] == replies
+    assert client.ask("GET n") == [value]
+    cluster.advance(100)
+    assert len({digest_of_keyspace(node.group.keyspace) for node in cluster.nodes.values()}) == 1
+
+
+FAULTS = [_commit_without_reply, _lose_before_commit, _stop_before_arrival, _break_link]
+
+
+@pytest.mark.parametrize("case", CASES)
+@pytest.mark.parametrize("fault", FAULTS)
+def test_request_to_a_follower_happens_once(
+    cluster: Cluster, fault: Callable[[Cluster], None], case: str
+) -> None:
+    client = cluster.nodes["node2"].client().send(*CASES[case][0])
+    fault(cluster)
+    _check(cluster, client, case)
+
+
+@pytest.mark.parametrize("case", CASES)
+@pytest.mark.parametrize("is_replicated", [False, True])
+def test_request_to_a_deposed_leader_happens_once(cluster: Cluster, is_replicated: bool, case: str) -> None:
+    cluster.isolate("node1")
+    client = cluster.nodes["node1"].client().send(*CASES[case][0])
+    cluster.settle()
+    if is_replicated:
+        cluster.deliver("node1", "node2")
+    cluster.advance(3_000)
+    assert cluster.leader().id != "node1"
+    cluster.heal()
+    _check(cluster, client, case)
+
+
+def test_writes_of_a_deposed_leader_beyond_the_new_log_need_no_further_entry(cluster: Cluster) -> None:
+    cluster.isolate("node1")
+    clients = [cluster.nodes["node1"].client() for _ in range(4)]
+    for client in clients:
+        client.send("SET k v")
+        cluster.nodes["node1"].proposals.close_batch()
+        client.send("FLUSHDB")
+        cluster.advance(20)
+    cluster.advance(2_000).heal()
+    cluster.advance(500)
+    assert [client.take() for client in clients] == [[b"OK", b"OK"]] * 4
+
+
+def test_message_behind_a_refused_write_waits_for_it(cluster: Cluster) -> None:
+    node = cluster.nodes["node1"]
+    subscriber = node.client()
+    subscriber.ask("SUBSCRIBE c")
+    cluster.isolate("node1")
+    client = node.client().send("INCR n", "PUBLISH c done")
+    cluster.advance(3_000)
+    assert subscriber.take() == []
+    cluster.heal()
+    cluster.advance(500)
+    assert client.take() == [1, 1]
+    assert subscriber.take() == [[b"message", b"c", b"done"]]
+
+
+def test_watch_of_a_deposed_leader_fails(cluster: Cluster) -> None:
+    client = cluster.nodes["node1"].client()
+    client.ask("WATCH n")
+    cluster.isolate("node1")
+    client.send("MULTI", "INCR n", "EXEC", "GET n")
+    cluster.advance(2_000).heal()
+    cluster.advance(500)
+    assert client.take() == [b"OK", b"QUEUED", None, None]
+
+
+@pytest.mark.parametrize("fault", [_commit_without_reply, _lose_before_commit])
+def test_transaction_publishes_once(cluster: Cluster, fault: Callable[[Cluster], None]) -> None:
+    subscriber = cluster.nodes["node3"].client()
+    subscriber.ask("SUBSCRIBE c")
+    client = cluster.nodes["node2"].client().send("MULTI", "INCR n", "PUBLISH c done", "EXEC")
+    fault(cluster)
+    cluster.advance(2_000)
+    assert client.take()[-1][0] == 1
+    assert subscriber.take() == [[b"message", b"c", b"done"]]
+
+
+@pytest.mark.parametrize("node", ["node1", "node2"])
+@pytest.mark.parametrize("request_", ["BLPOP none 3", "XREAD BLOCK 3000 STREAMS s $", "BZMPOP 3 1 none MIN"])
+def test_blocked_client_keeps_its_remaining_timeout(cluster: Cluster, node: str, request_: str) -> None:
+    client = cluster.nodes[node].client().send(request_)
+    ends_ms = cluster.now + 3_000
+    cluster.advance(1_000).elect("node3")
+    cluster.advance(ends_ms - 100 - cluster.now)
+    assert client.take() == []
+    cluster.advance(200)
+    assert client.take() == [None]
+
+
+@pytest.mark.parametrize("node", ["node1", "node2"])
+def test_reader_of_a_stream_gets_what_was_added_during_the_failover(cluster: Cluster, node: str) -> None:
+    client = cluster.nodes[node].client()
+    client.ask("XREAD BLOCK 0 STREAMS s $")
+    cluster.isolate(node)
+    cluster.advance(2_000)
+    cluster.leader().client().ask("XADD s 2-1 f new")
+    cluster.heal()
+    cluster.advance(1_000)
+    assert client.take() == [[[b"s", [[b"2-1", [b"f", b"new"]]]]]]
+
+
+def test_element_for_a_blocked_client_survives_the_leader(cluster: Cluster) -> None:
+    client = cluster.nodes["node2"].client()
+    client.ask("BLPOP later 0")
+    cluster.nodes["node1"].client().send("RPUSH later x y")
+    _commit_without_reply(cluster)
+    cluster.advance(2_000)
+    assert client.take() == [[b"later", b"x"]]
+    assert client.ask("LRANGE later 0 -1") == [[b"y"]]
+
+
+def test_kept_replies_arrive_in_a_snapshot(make_cluster: Maker) -> None:
+    """The node that answers has never seen the entry."""
+    cluster = _boot(make_cluster, snapshot={"trailing_log_entries": 0})
+    client = cluster.nodes["node2"].client().send("INCR n")
+    cluster.cut.add(("node1", "node2"))
+    cluster.settle()
+    for name in ("node1", "node3"):
+        cluster.nodes[name].client().send("SAVE")
+    cluster.advance(200)
+    cluster.crash("node3")
+    cluster.boot("node3")
+    assert cluster.nodes["node3"].persistence.journal.first_index > 1
+    _kill(cluster)
+    cluster.heal()
+    cluster.advance(3_000)
+    assert client.take() == [1]
+
+
+def test_only_the_reply_that_is_too_large_is_unknown(make_cluster: Maker) -> None:
+    cluster = _boot(make_cluster, max_kept_reply=100)
+    client = cluster.nodes["node2"].client()
+    client.ask("SETRANGE big 100 x")
+    client.send("INCR n", "GETDEL big", "INCR n")
+    _commit_without_reply(cluster)
+    cluster.advance(2_000)
+    first, large, last = client.take()
+    assert (first, large[:8], last) == (1, "-UNKNOWN", 2)
+
+
+def test_reply_of_a_megabyte_is_kept_and_continued(cluster: Cluster) -> None:
+    client = cluster.nodes["node2"].client()
+    client.ask("SETRANGE big 1999999 x")
+    client.transport.stuck = True
+    client.send("GETDEL big")
+    cluster.settle()
+    assert 0 < len(client.transport.sent) < 2_000_000
+    _kill(cluster)
+    client.transport.stuck = False
+    client.transport.drain()
+    cluster.advance(2_000)
+    assert client.take() == [bytes(1_999_999) + b"x"]
+
+
+def test_outcome_is_unknown_if_no_leader_appears(cluster: Cluster) -> None:
+    client = cluster.nodes["node2"].client().send("INCR n", "GET n")
+    _commit_without_reply(cluster)
+    _kill(cluster, "node3")
+    cluster.advance(9_900)
+    assert client.take() == []
+    cluster.advance(200)
+    assert client.take() == [f"-{UNKNOWN}", "-CLUSTERDOWN the leader was lost before this was read"]
+
+
+def test_ended_session_never_repeats_a_write(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    client = cluster.nodes["node2"].client().send("INCR n")
+    cluster.cut.add(("node1", "node2"))
+    cluster.settle().wires["node1", "node2"].clear()
+    cluster.isolate("node2")
+    monkeypatch.setattr(sessions, "IDLE_MS", -9_000)
+    cluster.elect("node3")
+    cluster.advance(4_000).wires["node1", "node2"].clear()
+    assert not cluster.leader().group.keyspace.sessions.reply_limits
+    cluster.heal()
+    cluster.advance(500)
+    assert client.take() == [f"-{UNKNOWN}"]
+    assert client.ask("INCR n") == [2], "in a new session"
+
+
+def test_run_of_a_deleted_user_is_not_sent_as_the_default_user(cluster: Cluster) -> None:
+    admin, client = cluster.nodes["node3"].client(), cluster.nodes["node2"].client()
+    admin.ask("ACL SETUSER app on nopass ~n +@all")
+    client.ask("AUTH app any")
+    relay = cluster.nodes["node2"].features.forwarding.relay
+    relay._leaving.add("node1")
+    client.send("INCR n")
+    admin.ask("ACL DELUSER app")
+    relay._leaving.clear()
+    cluster.advance(200)
+    assert admin.ask("GET n") == [None]
+
+
+def test_write_through_a_follower_takes_two_round_trips(cluster: Cluster) -> None:
+    client, hops = cluster.nodes["node2"].client().raw(encode(["SET", "k", "v"])), 0
+    while not client.transport.sent and hops < 10:
+        while cluster.turn() | any([node.finish() for node in cluster.nodes.values()]):  # noqa: C419
+            pass
+        if not client.transport.sent:
+            hops += 1
+            for pair, count in [(pair, len(frames)) for pair, frames in cluster.wires.items()]:
+                cluster.deliver(*pair, count)
+    assert hops == 4

@@ -1,0 +1,171 @@
+"""Sessions as a proxy uses them, on the client port."""
+
+from __future__ import annotations
+
+import pytest
+
+from ironkv.features.sessions import sessions
+from ironkv.keyspace import sessions as table
+from ironkv.keyspace.sessions import Sessions, Ticket
+from tests.node.virtual import Client, Cluster, Maker
+
+
+@pytest.fixture
+def cluster(make_cluster: Maker) -> Cluster:
+    cluster = make_cluster().boot()
+    cluster.elect("node1")
+    return cluster
+
+
+class Sender:
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        self.session = self.client().ask("IRONKV SESSION-OPEN")[0].decode()
+
+    def client(self) -> Client:
+        return self.cluster.leader().client()
+
+    def head(self, run: int, count: int) -> str:
+        return f"IRONKV SESSION-RUN {self.session} {self.cluster.leader().core.term} 0 {run} {count}"
+
+    def resume(self, run: int) -> str:
+        return f"IRONKV SESSION-RESUME {self.session} 0 {run}"
+
+
+def test_every_node_names_the_leader_without_a_login(cluster: Cluster) -> None:
+    cluster.leader().client().ask("CONFIG SET requirepass pw")
+    [[term, leader, me, level, members]] = cluster.nodes["node2"].client().ask("IRONKV LEADER")
+    assert (term, leader, me, len(members)) == (cluster.leader().core.term, b"node1", b"node2", 3)
+    assert level >= 3
+
+
+def test_next_leader_has_all_replies_up_to_the_last_write(cluster: Cluster) -> None:
+    sender = Sender(cluster)
+    run = [
+        "GET n",
+        "NOPE",
+        "MULTI",
+        "INCR n",
+        "GET n",
+        "EXEC",
+        "GET n",
+        "PUBLISH c m",
+        "SELECT 1",
+        "INCR n",
+        "GET n",
+    ]
+    client = sender.client()
+    client.ask(sender.head(1, len(run) - 1), *run)
+    cluster.elect("node2")
+    [kept] = sender.client().ask(sender.resume(1))
+    assert b"+OK\r\n" + b"".join(kept) + b"$1\r\n1\r\n" == client.transport.sent
+
+
+def test_read_of_an_expired_key_is_kept(cluster: Cluster) -> None:
+    sender = Sender(cluster)
+    cluster.leader().driver.expires_actively = False
+    sender.client().ask("SET k v PX 10")
+    cluster.advance(20)
+    assert sender.client().ask(sender.head(1, 2), "GET k", "INCR k") == [b"OK", None, 1]
+    assert sender.client().ask(sender.resume(1)) == [[b"$-1\r\n", b":1\r\n"]]
+
+
+def test_resume_waits_for_the_writes_in_flight_and_ends_the_run(cluster: Cluster) -> None:
+    sender = Sender(cluster)
+    old = sender.client().send(sender.head(1, 3), "INCR n", "BLPOP l 0", "INCR n")
+    assert sender.client().ask(sender.resume(1)) == [[b":1\r\n"]]
+    assert old.transport.aborted
+    assert sender.client().ask("RPUSH l x", "GET n", "LLEN l") == [1, b"1", 1]
+
+
+@pytest.mark.parametrize("why", ["resumed", "other term", "ended", "subscriber", "arity"])
+def test_nothing_runs_behind_a_refused_head(cluster: Cluster, why: str) -> None:
+    sender = Sender(cluster)
+    head, before = sender.head(1, 1), []
+    if why == "resumed":
+        assert sender.client().ask(sender.resume(1)) == [[]]
+    elif why == "other term":
+        cluster.elect("node2")
+        cluster.elect("node1")
+    elif why == "ended":
+        head = head.replace(sender.session, "other")
+    elif why == "subscriber":
+        before = ["SUBSCRIBE c"]
+    else:
+        head += " 1"
+    client = sender.client()
+    assert client.ask(*before, head, "RESET", "INCR n")[-1].startswith("-")
+    assert client.transport.closed
+    assert sender.client().ask("GET n") == [None]
+
+
+def test_rate_limit_refuses_the_requests_and_not_their_head(make_cluster: Maker) -> None:
+    cluster = make_cluster(rate_limit_address_commands=1).boot()
+    cluster.elect("node1")
+    sender = Sender(cluster)
+    head, reply = sender.client().ask(sender.head(1, 1), "INCR n")
+    assert (head, reply[:8]) == (b"OK", "-LIMITED")
+
+
+def test_deposed_leader_closes_the_connection_in_place_of_an_error(cluster: Cluster) -> None:
+    sender = Sender(cluster)
+    client = sender.client()
+    assert client.ask(sender.head(1, 1), "BLPOP l 0") == [b"OK"]
+    cluster.elect("node2")
+    assert client.take() == []
+    assert client.transport.aborted
+
+
+def test_session_needs_a_login_and_no_permission(cluster: Cluster) -> None:
+    sender, admin = Sender(cluster), cluster.leader().client()
+    admin.ask(
+        "ACL SETUSER app on >pw ~* +incr", "ACL SETUSER other on >pw ~* +@all", "CONFIG SET requirepass pw"
+    )
+    for request in ("IRONKV SESSION-OPEN", sender.head(1, 1), sender.resume(1)):
+        assert sender.client().ask(request)[0].startswith("-NOAUTH")
+    assert sender.client().ask("AUTH app pw", sender.head(1, 1), "INCR n") == [b"OK", b"OK", 1]
+    assert sender.client().ask("AUTH other pw", sender.resume(1))[1].startswith("-NOPERM")
+    assert sender.client().ask("AUTH app pw", sender.resume(1)) == [b"OK", [b":1\r\n"]]
+
+
+def test_id_of_a_session_is_not_shown_to_others(cluster: Cluster) -> None:
+    sender, monitor = Sender(cluster), cluster.leader().client()
+    sender.client().ask("CONFIG SET slowlog-log-slower-than 0")
+    monitor.ask("MONITOR")
+    sender.client().ask(sender.head(1, 1), "INCR n", sender.resume(1))
+    assert sender.session not in repr([monitor.take(), sender.client().ask("SLOWLOG GET")])
+
+
+def test_idle_session_ends_but_not_one_with_a_blocked_run(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sessions, "IDLE_MS", -9_000)
+    idle, blocked = Sender(cluster), Sender(cluster)
+    blocked.client().ask(blocked.head(1, 1), "BLPOP l 0")
+    cluster.advance(4_000)
+    assert idle.client().ask(idle.resume(1))[0].startswith("-NOSESSION")
+    assert blocked.client().ask(blocked.resume(1)) == [[]]
+
+
+def test_number_of_sessions_is_limited(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sessions, "SESSIONS_MAX", 1)
+    assert Sender(cluster).client().ask("IRONKV SESSION-OPEN") == ["-ERR max number of sessions reached"]
+
+
+def test_dropped_replies_leave_their_number(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(table, "KEPT_BYTES", 2_000)
+    kept, (old, new) = Sessions(), (Ticket(b"s", slot, 7) for slot in range(2))
+    kept.open(b"s", 1_000)
+    for ticket in (old, new):
+        kept.keep(ticket, b"user", 0, [bytes(900), b"+OK"], 1)
+        kept.trim(1)
+    for each in (kept, Sessions.from_plain(kept.plain())):
+        assert [each.newest(ticket).kept for ticket in (old, new)] == [[None, None], [bytes(900), b"+OK"]]
+        assert each.bytes == kept.bytes <= 2_000
+    kept.keep(old, b"user", 2, [b":3"], 2)
+    kept.trim(1 + table.KEPT_MS)
+    assert [kept.newest(ticket).kept for ticket in (old, new)] == [[None, None, b":3"], [None, None]]
+    for slot in range(10):
+        kept.keep(Ticket(b"s", slot, 8), b"user", 0, [None], 3)
+    kept.trim(3)
+    assert (kept.reply_limits, kept.bytes) == ({}, 0), "counts alone exceed the limit"
