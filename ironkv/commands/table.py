@@ -100,6 +100,8 @@ class Route(Enum):
     WRITE = "write"
     """On every replica, when the log entry is applied."""
 
+    __hash__ = object.__hash__  # that of `Enum` is written in Python
+
 
 LOCAL: Final = Route.LOCAL
 READ: Final = Route.READ

@@ -32,6 +32,7 @@ _MASK64: Final = 2**64 - 1
 _LONGITUDES: Final = 0xAAAAAAAAAAAAAAAA
 _LATITUDES: Final = 0x5555555555555555
 _ALPHABET: Final = b"0123456789bcdefghjkmnpqrstuvwxyz"
+_LETTER_PAIRS: Final = [bytes((one, other)) for one in _ALPHABET for other in _ALPHABET]
 _SPREADING: Final = (
     (16, 0x0000FFFF0000FFFF),
     (8, 0x00FF00FF00FF00FF),
@@ -117,24 +118,23 @@ def _gathered(number: int) -> int:
     return number
 
 
-def cell_of(point: Point, step: int = STEPS, latitude_max: float = LATITUDE_MAX) -> Cell:
+def cell_of(point: Place, step: int = STEPS, latitude_max: float = LATITUDE_MAX) -> Cell:
     """Return the cell that contains a point."""
-    latitude = (point.latitude - -latitude_max) / (latitude_max - -latitude_max) * (1 << step)
-    longitude = (point.longitude - -LONGITUDE_MAX) / (LONGITUDE_MAX - -LONGITUDE_MAX) * (1 << step)
+    latitude = (point[1] - -latitude_max) / (latitude_max - -latitude_max) * (1 << step)
+    longitude = (point[0] - -LONGITUDE_MAX) / (LONGITUDE_MAX - -LONGITUDE_MAX) * (1 << step)
     return Cell(_spread(int(latitude)) | _spread(int(longitude)) << 1, step)
 
 
 def point_of(score: float) -> Point:
     """Return the center of a score's cell. Any score is valid, because other sorted sets may hold any."""
-    west, south, east, north = Cell(_unsigned(score), STEPS).area()
-    return Point(
-        min(max((west + east) / 2, -LONGITUDE_MAX), LONGITUDE_MAX),
-        min(max((south + north) / 2, -LATITUDE_MAX), LATITUDE_MAX),
-    )
+    return Point(*places_of([unsigned(score)])[0])
 
 
 def places_of(scores: Sequence[float]) -> list[Place]:
-    """Return `point_of` for each score of a `Cell`. Their bits are gathered together, in one integer."""
+    """Return the center of each score's cell. The scores must fit into 64 unsigned bits.
+
+    Their bits are gathered all at once, in one long integer.
+    """
     bits = int.from_bytes(array("Q", map(int, scores)), sys.byteorder)
     latitudes, longitudes = bits, bits >> 1
     for shift, mask in _repeated_masks(len(scores)):
@@ -156,36 +156,37 @@ def _repeated_masks(count: int) -> list[tuple[int, int]]:
 
 def _centers(numbers: int, count: int, maximum: float) -> list[float]:
     """Return the degrees in the middle of `count` finest cells, whose numbers have 64 bits each."""
-    size, width = float(1 << STEPS), maximum - -maximum
+    step = (maximum - -maximum) / (
+        1 << STEPS
+    )  # the division is exact, so the results are those of `Cell.area`
     centers = [
-        ((number / size * width - maximum) + ((number + 1) / size * width - maximum)) / 2
-        for number in array("Q", numbers.to_bytes(8 * count, sys.byteorder))
+        ((number * step - maximum) + ((number + 1.0) * step - maximum)) * 0.5
+        for number in map(float, array("Q", numbers.to_bytes(8 * count, sys.byteorder)))
     ]
     return centers if max(centers, default=0) <= maximum else [min(each, maximum) for each in centers]
 
 
-def _unsigned(score: float) -> int:
+def unsigned(score: float) -> int:
     """Convert a double to 64 bits, as x86 processors do."""
     if -(2.0**63) <= score < 2.0**64:
         return int(score) & _MASK64
     return 1 << 63 if score < 0 else 0
 
 
-def text_of(point: Point) -> bytes:
+def text_of(place: Place) -> bytes:
     """Return the standard geohash: 11 letters, with latitudes up to the poles."""
-    bits = cell_of(point, latitude_max=90.0).bits
-    letters = [_ALPHABET[bits >> 52 - 5 * index & 31] for index in range(1, 11)]
-    return bytes(letters) + b"0"  # 52 bits make ten letters and two bits
+    bits = cell_of(place, latitude_max=90.0).bits
+    pairs = _LETTER_PAIRS  # 52 bits make ten letters and two bits
+    return b"%b%b%b%b%b0" % (
+        pairs[bits >> 42 & 1023], pairs[bits >> 32 & 1023], pairs[bits >> 22 & 1023],
+        pairs[bits >> 12 & 1023], pairs[bits >> 2 & 1023],
+    )  # fmt: skip
 
 
 # -- distances, in metres
 #
 # By default with the C library's sine and related functions. Their results may differ between machines.
 # Results that go into the state use `portable_math`, which takes ten times as long.
-
-
-def _latitude_distance(one: float, other: float) -> float:
-    return EARTH_RADIUS_M * abs(other * _RADIAN - one * _RADIAN)
 
 
 def distance(one: Place, other: Place, by: ModuleType = math) -> float:
@@ -201,11 +202,11 @@ def distances(center: Place, places: Sequence[Place], by: ModuleType = math) -> 
     found = []
     for longitude, latitude in places:
         north = latitude * _RADIAN
-        v = sin((longitude * _RADIAN - west) / 2)
+        v = sin((longitude * _RADIAN - west) * 0.5)
         if v == 0.0:
             found.append(EARTH_RADIUS_M * abs(north - south))
         else:
-            u = sin((north - south) / 2)
+            u = sin((north - south) * 0.5)
             chord = sqrt(u * u + parallel * cos(north) * v * v)
             found.append(_DIAMETER_M * asin(chord if chord < 1.0 else 1.0))
     return found
@@ -262,13 +263,16 @@ class Box(NamedTuple):
 
     def within(self, center: Point, places: Sequence[Place], by: ModuleType = math) -> dict[int, float]:
         """Return the distances in metres of the places that are inside, by their index."""
-        (half_width, half_height), (longitude, latitude) = self, center
-        inside = [
-            at
-            for at, place in enumerate(places)
-            if _latitude_distance(place[1], latitude) <= half_height
-            and distances(place, ((longitude, place[1]),), by)[0] <= half_width
-        ]
+        half_width, half_height = self
+        west, south = center[0] * _RADIAN, center[1] * _RADIAN
+        inside = []
+        for at, (longitude, latitude) in enumerate(places):
+            north = latitude * _RADIAN
+            if EARTH_RADIUS_M * abs(south - north) <= half_height:
+                # This is the haversine to the center's meridian, at the latitude of the place.
+                parallel, v = by.cos(north), by.sin((west - longitude * _RADIAN) * 0.5)
+                if _DIAMETER_M * by.asin(min(1.0, sqrt(parallel * parallel * v * v))) <= half_width:
+                    inside.append(at)
         return dict(zip(inside, distances(center, [places[at] for at in inside], by), strict=True))
 
 

@@ -12,7 +12,7 @@ import logging
 from abc import abstractmethod
 from collections import deque
 from collections.abc import Iterator, Sequence
-from typing import Final, TypeVar, cast
+from typing import Final, TypeVar
 
 from ironkv.commands.reply_future import ReplyFuture
 from ironkv.commands.table import Args, Command, Refused
@@ -117,7 +117,7 @@ class Client(Sender):
 
     def state(self, kind: type[S]) -> S | None:
         """Return the client's state of exactly this class, or None."""
-        return cast("S | None", self._states.get(kind))
+        return self._states.get(kind)  # type: ignore[return-value]  # `cast` would be a call
 
     @property
     def states(self) -> list[State]:
@@ -135,7 +135,7 @@ class Client(Sender):
         if state is not None:
             self.renew_gates()
             state.on_leave(self)
-        return cast("S | None", state)
+        return state  # type: ignore[return-value]
 
     def renew_gates(self) -> None:
         gates, self.listens = self.clients.gates, False

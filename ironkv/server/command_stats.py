@@ -185,8 +185,9 @@ class CommandStats:
         if self.slow_ns == 0:
             yield from ((command, args, whole_ns // len(light)) for command, args in light)
             return
-        command, longest = max(light, key=lambda each: len(each[1]))
-        if len(longest) >= DOMINANT * sum(len(args) for _, args in light):
+        sizes = [len(args) for _, args in light]
+        command, longest = light[sizes.index(max(sizes))]
+        if len(longest) >= DOMINANT * sum(sizes):
             yield command, longest, whole_ns
         elif whole_ns >= self.slow_ns + LIGHT_NS * len(light):
             shown = [b" ".join(shortened(args[:2])) for _, args in light[: ARGUMENTS_MAX - 1]]
@@ -240,7 +241,7 @@ class CommandStats:
 
     def _charge_batch(self, batch: Batch, ns: int) -> int:
         """Charge the commands of a batch that took `ns` nanoseconds, and return their number."""
-        names = [args[0] for args, _ in _commands(batch)]
+        names = [args[0] for args in _writes(batch)]
         share = ns // max(len(names), 1)
         for name, count in Counter(names).items():
             command = TABLE.get(name)
@@ -253,7 +254,7 @@ class CommandStats:
         slow, self._slow = self._slow, []
         waiting = _waiting(batch)
         light = []
-        for args, _ in _commands(batch) if whole_ns >= self.slow_ns else ():
+        for args in _writes(batch) if whole_ns >= self.slow_ns else ():
             command = TABLE.get(args[0])
             if command is not None and command.timed is command.handler and id(args) not in waiting:
                 light.append((command, args))
@@ -287,8 +288,19 @@ def _charge(usage: Usage, ns: int, calls: int, together: int) -> None:
         usage.took(ns, calls)
 
 
+def _writes(batch: Batch) -> list[Args]:
+    """Return the commands of a batch and of its transactions."""
+    found: list[Args] = []
+    for item in batch.items:
+        if type(item) is list:
+            found.append(item)
+        elif type(item) is Transaction:
+            found += [each for each in item.parts if type(each) is list]
+    return found
+
+
 def _commands(batch: Batch) -> Iterator[tuple[Args, ReplyReceiver]]:
-    """Yield the commands of a batch and of its transactions, each with its receiver."""
+    """Yield the same, each with its receiver."""
     items = batch.answered()
     for owner, count in zip(batch.owners, batch.counts, strict=True):
         for item in islice(items, count):

@@ -12,7 +12,10 @@ from hypothesis import strategies as st
 
 from ironkv.commands.geo import geo_search
 from ironkv.keyspace.geohash import (
+    LATITUDE_MAX,
+    STEPS,
     Box,
+    Cell,
     Circle,
     Place,
     Point,
@@ -119,7 +122,11 @@ def test_distances_and_coordinates_have_the_digits_of_redis(oracle: Oracle) -> N
                 assert local.ask(text.encode().split(), proto) == oracle.ask(text.encode().split(), proto)
 
 
-def test_places_of_many_scores_have_the_bits_of_single_ones() -> None:
+def test_places_of_many_scores_are_exactly_the_centers_of_their_cells() -> None:
     rng = Random(1)
     scores = [float(rng.getrandbits(rng.choice((8, 52, 54)))) for _ in range(500)] + [0.0, 2.0**52 - 1, 7.5]
-    assert places_of(scores) == [*map(point_of, scores)]
+    areas = [Cell(int(score), STEPS).area() for score in scores]
+    assert places_of(scores) == [
+        (min((west + east) / 2, 180), min((south + north) / 2, LATITUDE_MAX))
+        for west, south, east, north in areas
+    ]

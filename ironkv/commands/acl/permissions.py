@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from enum import Enum
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Final, NamedTuple
 
 from ironkv.commands.acl.rules import matches
@@ -148,6 +148,7 @@ class Permissions:
 
     def __init__(self, user: User) -> None:
         self.user = user
+        self._is_unrestricted = user.unrestricted
         self._selectors = [Rules(selector) for selector in (user.root, *user.selectors)]
         self.plain: dict[str, tuple[bytes, ...]] = {}
         """By command name: prefixes of the first argument that suffice to allow it (`allows_plainly`)."""
@@ -183,16 +184,16 @@ class Permissions:
         The reason is that of the selector that passes most checks.
         """
         user = self.user
-        if user.unrestricted:
+        if self._is_unrestricted:
             return None
         needed: Sequence[tuple[bytes, int]] | None = None
-        channels = _channels(command, args)
+        channels = args[1:2] if command.publishes else args[1:] if command.subscribes else ()
         key = channel = -1
         for rules in self._selectors:
             if not rules.allows(command, args):
                 continue
             if needed is None:
-                needed = self._keys(command)(args)
+                needed = (self._keys_of.get(command.name) or self._keys(command))(args)
             index = rules.forbidden_key(needed)
             if index is not None:
                 key = max(key, index)
@@ -258,9 +259,19 @@ def _finder(command: Command) -> Callable[[Args], Sequence[tuple[bytes, int]]]:
         if (first, last, step) == (1, 1, 1):
             return lambda args: ((args[1], uses),)
         return lambda args: [(key, uses) for key in command.key_args(args)]
+    if command.runs_lua:
+        return partial(_declared_keys, command, _uses(specs[0].flags))
     return lambda args: [
         (key, _uses(flags)) for key, flags in keys_and_uses(command, args) if "not_key" not in flags
     ]
+
+
+def _declared_keys(command: Command, uses: int, args: Args) -> Sequence[tuple[bytes, int]]:
+    """Return the keys of a script. A malformed request has none, as in `keys_and_uses`."""
+    try:
+        return [(key, uses) for key in command.key_args(args)]
+    except CommandError:
+        return ()
 
 
 @lru_cache(1024)
@@ -270,14 +281,6 @@ def _uses(flags: tuple[str, ...]) -> int:
     0 is for commands such as EXISTS, which do not access the value. They need any permission for the key.
     """
     return READ * ("access" in flags) | WRITE * (not _CHANGES.isdisjoint(flags))
-
-
-def _channels(command: Command, args: Args) -> Sequence[bytes]:
-    if command.publishes:
-        return args[1:2]
-    if command.subscribes:
-        return args[1:]
-    return ()
 
 
 def _names_keys(args: Args) -> list[str]:

@@ -129,7 +129,10 @@ def _getrange(sizes: Sizes, args: Args) -> Cost:
 
 
 def _has_digest(args: Args) -> bool:
-    return len(args) > 3 and any(word.upper() in (b"IFDEQ", b"IFDNE") for word in args[2:] if len(word) == 5)
+    for word in args[2:]:
+        if len(word) == 5 and word.upper() in (b"IFDEQ", b"IFDNE"):
+            return len(args) > 3
+    return False
 
 
 def _set_has_digest(args: Args) -> bool:

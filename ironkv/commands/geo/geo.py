@@ -13,11 +13,13 @@ from ironkv.errors import CommandError, SyntaxFault
 from ironkv.keyspace.geohash import (
     LATITUDE_MAX,
     LONGITUDE_MAX,
+    Place,
     Point,
     cell_of,
     distance,
-    point_of,
+    places_of,
     text_of,
+    unsigned,
 )
 from ironkv.keyspace.keyspace import Database
 from ironkv.resp.replies import NULL_ARRAY, Reply
@@ -45,11 +47,6 @@ def shown(metres: float, unit_m: float) -> bytes:
     """Format a distance in the given unit, with four decimals."""
     digits = b"%05d" % round(metres / unit_m * 10_000)
     return digits[:-4] + b"." + digits[-4:]
-
-
-def coordinates(place: Point) -> list[float]:
-    """Return a place in the form of a reply."""
-    return [place.longitude, place.latitude]
 
 
 ADD_OPTIONS: Final = (b"NX", b"XX", b"CH")
@@ -99,11 +96,12 @@ def geodist(db: Database, args: Args, now_ms: int) -> Reply:
     return shown(distance(one, other, math), unit_m)
 
 
-def _points(db: Database, key: bytes, members: list[bytes]) -> list[Point | None]:
+def _points(db: Database, key: bytes, members: list[bytes]) -> list[Place | None]:
     """Return each member's place; None for a missing member."""
     zset = zset_at(db, key)
     scores = [None if zset is None else zset.score(member) for member in members]
-    return [None if score is None else point_of(score) for score in scores]
+    places = iter(places_of([unsigned(score) for score in scores if score is not None]))
+    return [None if score is None else next(places) for score in scores]
 
 
 @command("GEOHASH", -2, Route.READ, "readonly @geo", keys=ONE_KEY)
@@ -116,4 +114,4 @@ def geohash(db: Database, args: Args, now_ms: int) -> Reply:
 def geopos(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the coordinates of places: GEOPOS key [member [member ...]]."""
     places = _points(db, args[1], args[2:])
-    return [NULL_ARRAY if place is None else coordinates(place) for place in places]
+    return [NULL_ARRAY if place is None else [*place] for place in places]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from operator import itemgetter
 from typing import Final, TypeAlias
 
@@ -224,7 +224,11 @@ def _found(zset: SortedSet, search: Search, *, sure: bool) -> list[Found]:
     found: list[Found] = []
     portion = min(2 * search.count, PORTION) if search.any else PORTION
     for scored in _candidates(zset, search.shape, center, portion):
-        found += _within(scored, search.shape, center, sure=sure)
+        scored, places, inside = _within(scored, search.shape, center, sure=sure)
+        chosen: Iterable[int] = inside
+        if search.count and not search.any:  # no further ones of this portion can be in the result
+            chosen = sorted(inside, key=inside.__getitem__, reverse=search.order == b"DESC")[: search.count]
+        found += [(inside[at], scored[at][0], scored[at][1], places[at]) for at in chosen]
         if search.any and len(found) >= search.count:
             del found[search.count :]
             break
@@ -242,13 +246,15 @@ def _candidates(zset: SortedSet, shape: Shape, center: Point, portion: int) -> I
             yield zset.scored(start, min(start + portion, high))
 
 
-def _within(scored: list[Scored], shape: Shape, center: Point, *, sure: bool) -> list[Found]:
+def _within(
+    scored: list[Scored], shape: Shape, center: Point, *, sure: bool
+) -> tuple[list[Scored], list[Place], dict[int, float]]:
+    """Return members, their places, and by index the distances of those that are within the area."""
     places = places_of([score for _, score in scored])
     if sure:
         near = shape.wider.within(center, places)
         scored, places = [scored[at] for at in near], [places[at] for at in near]
-    inside = shape.within(center, places, portable_math if sure else math)
-    return [(metres, scored[at][0], scored[at][1], places[at]) for at, metres in inside.items()]
+    return scored, places, shape.within(center, places, portable_math if sure else math)
 
 
 def _described(found: Found, search: Search) -> Reply:

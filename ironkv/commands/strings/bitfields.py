@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from typing import Final
+
+from msgspec import Struct
 
 from ironkv.commands.arguments import integer
 from ironkv.commands.strings.bitmaps import bit_offset
@@ -19,7 +21,7 @@ ARGUMENTS: Final = {b"GET": 2, b"SET": 3, b"INCRBY": 3}
 OVERFLOWS: Final = (b"WRAP", b"SAT", b"FAIL")
 
 
-class Field(NamedTuple):
+class Field(Struct, frozen=True, gc=False):
     """An integer within a string: `width` bits that start at bit `offset`."""
 
     signed: bool
@@ -45,9 +47,10 @@ class Field(NamedTuple):
 
     def read(self, data: bytes | bytearray) -> int:
         """Return the integer in `data`. Bits after the end of `data` count as 0."""
-        start = self.offset >> 3
-        window = int.from_bytes(bytes(data[start : self.end]).ljust(self.end - start, b"\0"))
-        return self.wrapped(window >> (-(self.offset + self.width) & 7))
+        start, end, width = self.offset >> 3, self.end, self.width
+        window = int.from_bytes(data[start:end].ljust(end - start, b"\0"))
+        number = window >> (-(self.offset + width) & 7) & (1 << width) - 1
+        return number - (1 << width) if self.signed and number >> width - 1 else number
 
     def write(self, data: bytearray, number: int) -> None:
         """Write a number that fits. `data` must be long enough."""
@@ -57,7 +60,7 @@ class Field(NamedTuple):
         data[start : self.end] = window.to_bytes(self.end - start)
 
 
-class Step(NamedTuple):
+class Step(Struct, frozen=True, gc=False):
     """One subcommand of BITFIELD."""
 
     name: bytes

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
 from typing import Final
 
 from ironkv.commands.arguments import STRING_MAX, integer
@@ -29,10 +30,15 @@ def bit_offset(text: bytes, width: int = 1) -> int:
 
 def parse_setbit(args: Args) -> tuple[int, int]:
     """Parse SETBIT key offset value -> (offset, value)."""
-    offset = bit_offset(args[2])
-    if args[3] not in (b"0", b"1"):
+    return _parse_bit(args[2], args[3])
+
+
+@lru_cache(1024)  # the check, the estimate and the handler all need it
+def _parse_bit(offset: bytes, bit: bytes) -> tuple[int, int]:
+    position = bit_offset(offset)
+    if bit not in (b"0", b"1"):
         raise CommandError(BAD_BIT)
-    return offset, int(args[3])
+    return position, int(bit)
 
 
 @command("SETBIT", 4, Route.WRITE, "write denyoom @bitmap", keys=ONE_KEY, check=parse_setbit)
