@@ -333,7 +333,7 @@ class Entries:
         """Return the fields and values of an entry, or None."""
         found = self._locate(id_)
         if found is None:
-            return next((items for _, items in self._fresh_between(id_, id_)), None)
+            return next((words[:] for _, words in self._fresh_between(id_, id_)), None)
         return self._blocks[found[0]].entry(found[1])[1]
 
     def weight(self) -> int:
@@ -356,8 +356,10 @@ class Entries:
 
     def first(self) -> Id:
         """Return the lowest id, or 0 without entries."""
-        packed = next((block.id_at(0) for block in self._blocks[:2] if block.starts), 0)
-        return packed or (self._fresh[0][0] if self._fresh else 0)
+        for block in self._blocks[:2]:
+            if block.starts:
+                return block.id_at(0)
+        return self._fresh[0][0] if self._fresh else 0
 
     def last(self) -> Id:
         """Return the highest id, or 0 without entries."""
@@ -372,11 +374,13 @@ class Entries:
             if block.key > last:
                 return
             yield from map(block.entry, self._positions(block, first, last))
-        yield from self._fresh_between(first, last)
+        for id_, words in self._fresh_between(first, last):
+            yield id_, words[:]
 
     def between_backwards(self, first: Id, last: Id) -> Iterator[Entry]:
         """Yield the entries from one id to another, both included, from the highest id to the lowest."""
-        yield from reversed(self._fresh_between(first, last))
+        for id_, words in reversed(self._fresh_between(first, last)):
+            yield id_, words[:]
         for at in range(bisect_right(self._keys, last) - 1, -1, -1):
             block = self._blocks[at]
             if block.top < first:
@@ -384,11 +388,12 @@ class Entries:
             yield from map(block.entry, reversed(self._positions(block, first, last)))
 
     def _fresh_between(self, first: Id, last: Id) -> list[Entry]:
+        """Return the fresh entries from one id to another. Their words must be copied before they leave."""
         fresh = self._fresh
         if not fresh or last < fresh[0][0]:
             return []
-        low, high = (bisect_left(fresh, limit, key=_id_of_entry) for limit in (first, last + 1))
-        return [(id_, words[:]) for id_, words in fresh[low:high]]
+        low = bisect_left(fresh, first, key=_id_of_entry)
+        return fresh[low : bisect_right(fresh, last, low, key=_id_of_entry)]
 
     def _positions(self, block: Block, first: Id, last: Id) -> range:
         low = block.position_of(first) if first > block.key else 0

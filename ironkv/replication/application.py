@@ -71,7 +71,7 @@ class Application:
                         elif (write := item.write) is None:
                             append(item.reply(None))
                         else:
-                            args = cast("Args", write)
+                            args: Any = write
                             handler = find_handler(args[0]) or logged_handler(args)
                             result, write = handler(database, write, now_ms), None
                             append(item.reply(result))

@@ -142,8 +142,8 @@ class Client(Sender):
         for state in self._states.values():
             self.listens |= state.listens
             if isinstance(state, Gate):
-                gates = self.clients.in_order((*gates, state)) if gates else (state,)
-        self.gates = gates
+                gates += (state,)
+        self.gates = self.clients.in_order(gates) if len(gates) > 1 else gates
 
     def reset(self) -> None:
         """Restore the session of a new client, for RESET."""

@@ -560,6 +560,9 @@ def get_all(db: Database, keys: Sequence[bytes], proto: int) -> bytes | None:
                 return None
             db.keyspace.hits += 1
             return BULK_HEADS[len(value)] + value + CRLF
+        if value is None:
+            db.keyspace.misses += 1
+            return b"$-1\r\n" if proto == 2 else b"_\r\n"
     out: list[bytes] = []
     values = db.values
     found = [values[slot_of(key) if BRACE in key else crc_hqx(key, 0) & 0x3FFF].get(key) for key in keys]

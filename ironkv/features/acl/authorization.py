@@ -61,7 +61,8 @@ class Guard(Gate):
         permissions = self.permissions
         if permissions is None:
             return command if "no_auth" in command.flags else CommandError(NOAUTH)
-        if len(args) > 1 and args[1].startswith(permissions.plain.get(command.name, ())):  # saves a call
+        first = args[1] if len(args) > 1 else b""
+        if first.startswith(permissions.plain.get(command.name, ())):  # as `allows_plainly`, without a call
             return command
         if (
             permissions.allows_plainly(command, args)

@@ -16,15 +16,27 @@ ARGUMENT_BYTES: Final = 50
 class TransactionQueue(Gate):
     """Commands of a transaction. As a gate, it passes requests to `enqueue` instead of their own step."""
 
-    __slots__ = ("_enqueue", "bytes", "commands", "flawed", "has_script", "routes")
+    __slots__ = (
+        "_enqueue",
+        "bytes",
+        "changes_users",
+        "checked_by",
+        "commands",
+        "flawed",
+        "has_script",
+        "routes",
+    )
 
-    def __init__(self, enqueue: Step) -> None:
+    def __init__(self, enqueue: Step, checked_by: Gate | None = None) -> None:
         self._enqueue = enqueue
+        self.checked_by = checked_by
+        """Guard that its client had at MULTI. While it stays the same, it has allowed every command."""
         self.commands: list[tuple[Command, Args]] = []
         self.bytes = 0
         self.routes: set[Route] = set()
         self.has_script = False
         """Whether a part of it runs only once, on the leader."""
+        self.changes_users = False
         self.flawed = False
         """Whether a request was refused, so that EXEC must refuse the transaction."""
 
@@ -35,7 +47,10 @@ class TransactionQueue(Gate):
         self.commands.append((command, args))
         self.bytes += COMMAND_BYTES + ARGUMENT_BYTES * len(args) + sum(map(len, args))
         self.routes.add(command.route)
-        self.has_script |= command.runs_lua or command.runs_on_leader
+        if command.runs_lua or command.runs_on_leader:
+            self.has_script = True
+        if command.changes_users:
+            self.changes_users = True
 
     @property
     def flags(self) -> str:

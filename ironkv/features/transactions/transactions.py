@@ -63,7 +63,7 @@ class Transactions(Feature):
     def multi(self, client: Client, args: Args) -> Reply:
         if client.state(TransactionQueue) is not None:
             raise CommandError("ERR MULTI calls can not be nested")
-        client.enter(TransactionQueue(self._enqueue))
+        client.enter(TransactionQueue(self._enqueue, client.state(Guard)))
         return OK
 
     @serves("DISCARD")
@@ -92,7 +92,8 @@ class Transactions(Feature):
 
     def _add(self, queue: TransactionQueue, command: Command, args: Args) -> ReplyError | None:
         """Add a request to the queue, or return why it cannot be added."""
-        if "no_multi" in command.flags or asks_to_debug(args):  # at EXEC it would be too late for its scripts
+        # At EXEC, SCRIPT DEBUG would come too late for the scripts of the transaction.
+        if "no_multi" in command.flags or (command.route is LOCAL and asks_to_debug(args)):
             return CommandError(NOT_INSIDE)
         if command.route is WRITE:
             if not self.group.leading and self.elsewhere is None:
@@ -164,7 +165,8 @@ class Transactions(Feature):
     def _parts(self, client: Client, queue: TransactionQueue) -> list[Part]:
         """End the queueing, and return the parts that EXEC runs."""
         client.leave(TransactionQueue)
-        server, is_guarded = self.server, client.state(Guard) is not None
+        server, guard = self.server, client.state(Guard)
+        is_guarded = guard is not None and guard is not queue.checked_by
         parts: list[Part] = []
         meter = ReadMeter(self._admission.limits)
         for command, args in queue.commands:
@@ -228,9 +230,8 @@ class Transactions(Feature):
         if not _concerns_session(queue):
             return client
         receiver = FutureReceiver(client)
-        changes_users = any(command.changes_users for command, _ in queue.commands)
         client.wait_for(
-            self.server.barriers.everywhere(receiver.future) if changes_users else receiver.future
+            self.server.barriers.everywhere(receiver.future) if queue.changes_users else receiver.future
         )
         return receiver
 
@@ -329,7 +330,7 @@ class Transactions(Feature):
 
 def _concerns_session(queue: TransactionQueue) -> bool:
     """Return whether a transaction may change how later requests are handled, so that these must wait."""
-    return LOCAL in queue.routes or any(command.changes_users for command, _ in queue.commands)
+    return LOCAL in queue.routes or queue.changes_users
 
 
 def _commands(parts: list[Part], index: int) -> list[tuple[Command, Args, int]]:
