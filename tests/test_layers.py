@@ -43,7 +43,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     },
     "server": {
         "commands", "config.settings", "errors", "histogram", "keyspace", "replication", "resp",
-        "system.open_files", "system.tls",
+        "system.keepalive", "system.open_files", "system.tls",
     },
     "features": {
         "commands", "config", "errors", "histogram", "keyspace", "migration", "peers", "raft", "rdb",
@@ -58,10 +58,11 @@ MAY_IMPORT: dict[str, set[str]] = {
     },
     # These reach a node through its socket, as any client does, or its directory once it is stopped.
     "client": {"system.tls"},
+    "proxy": {"commands", "errors", "keyspace.feature_level", "resp", "system"},
     "cli": {
         "__main__", "client", "commands", "config", "diagnosis", "errors", "exit_status", "keyspace", "local",
-        "message_pack", "raft.configuration", "raft.messages", "rdb", "replication.entry_codec",
-        "replication.state_machine", "resp", "snapshots", "storage", "system.process_info", "version",
+        "message_pack", "proxy", "raft.configuration", "raft.messages", "rdb", "replication.entry_codec",
+        "replication.state_machine", "resp", "snapshots", "storage", "system", "version",
     },
     "local": {"client", "diagnosis.progress", "system.process_info"},
     "pytest_plugin": {"testing"},

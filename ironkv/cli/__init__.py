@@ -7,6 +7,7 @@
     files       files to read and write, and `-` for standard input and output
     output      tables, JSON and progress bars
     serve       runs a node; `ironkv.__main__` does the work
+    proxy       runs a proxy; `ironkv.proxy` does the work
     config      shows and converts settings
     completion  completion scripts for shells
     local/      `ironkv cluster`: nodes on this machine

@@ -30,6 +30,7 @@ class Subcommand(NamedTuple):
 GROUPS: Final = {
     "Run": (
         Subcommand("serve", "serve", "Run one node", parses_itself=True),
+        Subcommand("proxy", "proxy", "Give applications one address that survives the loss of any node"),
         Subcommand("cluster", "local.start_cluster", "Start, stop and check a cluster on this machine"),
         Subcommand(
             "config", "config", "Show the settings of a node, or convert a redis.conf", parses_itself=True

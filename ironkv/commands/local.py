@@ -40,29 +40,31 @@ declare("PING", -1, "fast @connection +for_subscribers +any_node +harmless")
 declare(
     "HELLO",
     -1,
-    "noscript loading stale fast no_auth allow_busy @connection +after_pending +needs_connection",
+    "noscript loading stale fast no_auth allow_busy @connection +after_pending +needs_connection "
+    "+changes_connection +shows_role",
     secrets_from=2,
 )
 declare(
     "AUTH",
     -2,
-    "noscript loading stale fast no_auth allow_busy @connection +after_pending +needs_connection",
+    "noscript loading stale fast no_auth allow_busy @connection +after_pending +needs_connection "
+    "+changes_connection",
     secrets_from=1,
 )
-declare("SELECT", 2, "loading stale fast @connection +any_node +harmless")
-declare("READONLY", 1, "loading stale fast @connection")
-declare("READWRITE", 1, "loading stale fast @connection")
+declare("SELECT", 2, "loading stale fast @connection +any_node +harmless +changes_connection")
+declare("READONLY", 1, "loading stale fast @connection +changes_connection")
+declare("READWRITE", 1, "loading stale fast @connection +changes_connection")
 declare(
     "RESET",
     1,
     "noscript loading stale fast no_auth allow_busy @connection "
-    "+after_pending +for_subscribers +not_queued +aborts_multi +needs_connection",
+    "+after_pending +for_subscribers +not_queued +aborts_multi +needs_connection +changes_connection",
 )
 declare(
     "QUIT",
     -1,
     "noscript loading stale fast no_auth allow_busy @connection "
-    "+after_pending +for_subscribers +not_queued +aborts_multi +needs_connection",
+    "+after_pending +for_subscribers +not_queued +aborts_multi +needs_connection +changes_connection",
 )
 
 # -- clients
@@ -124,24 +126,34 @@ NO-TOUCH (ON|OFF)
 )
 declare("CLIENT|ID", 2, "noscript loading stale @connection")
 declare("CLIENT|GETNAME", 2, "noscript loading stale @connection")
-declare("CLIENT|SETNAME", 3, "noscript loading stale @connection")
-declare("CLIENT|SETINFO", 4, "noscript loading stale @connection")
-declare("CLIENT|REPLY", 3, "noscript loading stale @connection +after_pending +needs_connection")
+declare("CLIENT|SETNAME", 3, "noscript loading stale @connection +changes_connection")
+declare("CLIENT|SETINFO", 4, "noscript loading stale @connection +changes_connection")
+declare(
+    "CLIENT|REPLY",
+    3,
+    "noscript loading stale @connection +after_pending +needs_connection +changes_connection",
+)
 declare("CLIENT|CAPA", -3, "noscript loading stale @connection")
 declare("CLIENT|MAINT_NOTIFICATIONS", -3, "noscript loading stale @connection")
-declare("CLIENT|NO-EVICT", 3, "admin noscript loading stale @connection")
-declare("CLIENT|NO-TOUCH", 3, "noscript loading stale @connection")
+declare("CLIENT|NO-EVICT", 3, "admin noscript loading stale @connection +changes_connection")
+declare("CLIENT|NO-TOUCH", 3, "noscript loading stale @connection +changes_connection")
 declare("CLIENT|INFO", 2, "noscript loading stale @connection +text_reply")
 declare("CLIENT|LIST", -2, "admin noscript loading stale @connection +text_reply")
-declare("CLIENT|KILL", -3, "admin noscript loading stale @connection")
+declare("CLIENT|KILL", -3, "admin noscript loading stale @connection +not_repeated")
 declare("CLIENT|UNBLOCK", -3, "admin noscript loading stale @connection")
-declare("CLIENT|PAUSE", -3, "admin noscript loading stale @connection")
+declare("CLIENT|PAUSE", -3, "admin noscript loading stale @connection +not_repeated")
 declare("CLIENT|UNPAUSE", 2, "admin noscript loading stale @connection")
-declare("CLIENT|TRACKING", -3, "noscript loading stale @connection +after_pending")
+declare("CLIENT|TRACKING", -3, "noscript loading stale @connection +after_pending +changes_connection")
 declare("CLIENT|CACHING", 3, "noscript loading stale @connection")
 declare("CLIENT|GETREDIR", 2, "noscript loading stale @connection")
 declare("CLIENT|TRACKINGINFO", 2, "noscript loading stale @connection")
-declare("MONITOR", 1, "admin noscript loading stale +needs_connection")
+declare("MONITOR", 1, "admin noscript loading stale +needs_connection +changes_connection +after_pending")
+declare(
+    "IRONKV|ATTACH",
+    -3,
+    "noscript stale fast no_auth no_multi allow_busy skip_monitor @connection +direct_only +needs_connection",
+    secrets_from=2,
+)
 
 # -- transactions, and waiting for replicas
 
@@ -159,7 +171,9 @@ declare(
     keys=ALL_KEYS,
     key_flags="RO",
 )
-declare("UNWATCH", 1, "noscript loading stale fast allow_busy @transaction +needs_connection")
+declare(
+    "UNWATCH", 1, "noscript loading stale fast allow_busy @transaction +needs_connection +changes_connection"
+)
 declare("WAIT", 3, "blocking @connection +after_pending +needs_leader")
 declare("WAITAOF", 4, "blocking @connection +after_pending +needs_leader")
 
@@ -168,27 +182,37 @@ declare("WAITAOF", 4, "blocking @connection +after_pending +needs_leader")
 declare(
     "SUBSCRIBE",
     -2,
-    "pubsub noscript loading stale +after_pending +for_subscribers +subscribes +needs_connection",
+    "pubsub noscript loading stale +after_pending +for_subscribers +subscribes +needs_connection "
+    "+changes_subscriptions",
 )
-declare("UNSUBSCRIBE", -1, "pubsub noscript loading stale +after_pending +for_subscribers +needs_connection")
+declare(
+    "UNSUBSCRIBE",
+    -1,
+    "pubsub noscript loading stale +after_pending +for_subscribers +needs_connection +changes_subscriptions",
+)
 declare(
     "PSUBSCRIBE",
     -2,
     "pubsub noscript loading stale "
-    "+after_pending +for_subscribers +subscribes +takes_patterns +needs_connection",
+    "+after_pending +for_subscribers +subscribes +takes_patterns +needs_connection +changes_subscriptions",
 )
-declare("PUNSUBSCRIBE", -1, "pubsub noscript loading stale +after_pending +for_subscribers +needs_connection")
+declare(
+    "PUNSUBSCRIBE",
+    -1,
+    "pubsub noscript loading stale +after_pending +for_subscribers +needs_connection +changes_subscriptions",
+)
 declare(
     "SSUBSCRIBE",
     -2,
-    "pubsub noscript loading stale +after_pending +for_subscribers +subscribes +needs_connection",
+    "pubsub noscript loading stale +after_pending +for_subscribers +subscribes +needs_connection "
+    "+changes_subscriptions",
     keys=(1, -1, 1),
     key_flags="not_key",
 )
 declare(
     "SUNSUBSCRIBE",
     -1,
-    "pubsub noscript loading stale +after_pending +for_subscribers +needs_connection",
+    "pubsub noscript loading stale +after_pending +for_subscribers +needs_connection +changes_subscriptions",
     keys=(1, -1, 1),
     key_flags="not_key",
 )
@@ -228,7 +252,7 @@ declare("IRONKV|FEED-COUNT", 3, "noscript stale no_auth no_multi skip_monitor al
 # -- scripts
 
 declare("SCRIPT|KILL", 2, "noscript allow_busy @scripting")
-declare("SCRIPT|DEBUG", 3, "noscript @scripting")
+declare("SCRIPT|DEBUG", 3, "noscript @scripting +changes_connection")
 declare("FUNCTION|STATS", 2, "noscript allow_busy @scripting")
 declare("FUNCTION|KILL", 2, "noscript allow_busy @scripting")
 declare("IRONKV|REFUSED-SCRIPTS", 2, "admin noscript @scripting")
@@ -261,8 +285,8 @@ declare("CONFIG|GET", -3, "admin noscript loading stale")
 declare("CONFIG|SET", -4, "admin noscript loading stale +after_pending")
 declare("CONFIG|RESETSTAT", 2, "admin noscript loading stale")
 declare("CONFIG|REWRITE", 2, "admin noscript loading stale")
-declare("INFO", -1, "loading stale @dangerous +describes_node +harmless +text_reply")
-declare("ROLE", 1, "noscript loading stale fast @admin @dangerous +harmless")
+declare("INFO", -1, "loading stale @dangerous +describes_node +harmless +text_reply +shows_role")
+declare("ROLE", 1, "noscript loading stale fast @admin @dangerous +harmless +shows_role")
 declare("TIME", 1, "loading stale fast +any_node +harmless")
 declare("LOLWUT", -1, "readonly fast +text_reply")
 container(
@@ -337,26 +361,26 @@ declare("BGSAVE", -1, "admin noscript no_async_loading")
 declare("BGREWRITEAOF", 1, "admin noscript no_async_loading")
 declare("LASTSAVE", 1, "loading stale fast @admin @dangerous +describes_node +harmless")
 _OF_SENDERS: Final = "noscript loading stale fast no_auth allow_busy skip_monitor skip_slowlog +not_queued"
-declare("IRONKV|LEADER", 2, f"{_OF_SENDERS} +harmless")
-declare("IRONKV|SESSION-OPEN", 2, f"{_OF_SENDERS} +needs_connection")
-declare("IRONKV|SESSION-RESUME", 5, f"{_OF_SENDERS} +needs_connection", secrets_from=2)
-declare("IRONKV|SESSION-RUN", 7, f"{_OF_SENDERS} +needs_connection +heads_run", secrets_from=2)
+declare("IRONKV|LEADER", -2, f"{_OF_SENDERS} +harmless", secrets_from=2)
+declare("IRONKV|SESSION-OPEN", 2, f"{_OF_SENDERS} +needs_connection +direct_only")
+declare("IRONKV|SESSION-RESUME", 5, f"{_OF_SENDERS} +needs_connection +direct_only", secrets_from=2)
+declare("IRONKV|SESSION-RUN", 7, f"{_OF_SENDERS} +needs_connection +direct_only +heads_run", secrets_from=2)
 declare("IRONKV|BACKUP", 2, "admin noscript no_multi")
 declare("IRONKV|RECORDS", 4, "admin noscript no_multi")
-declare("REPLCONF", -1, "admin noscript loading stale allow_busy")
-declare("SYNC", 1, "admin noscript no_async_loading no_multi +after_pending")
-declare("PSYNC", -3, "admin noscript no_async_loading no_multi +after_pending")
-declare("SHUTDOWN", -1, "admin noscript loading stale no_multi allow_busy +after_pending")
-declare("FAILOVER", -1, "admin noscript stale")
-declare("DEBUG", -2, "admin noscript loading stale +after_pending")
+declare("REPLCONF", -1, "admin noscript loading stale allow_busy +direct_only")
+declare("SYNC", 1, "admin noscript no_async_loading no_multi +after_pending +direct_only")
+declare("PSYNC", -3, "admin noscript no_async_loading no_multi +after_pending +direct_only")
+declare("SHUTDOWN", -1, "admin noscript loading stale no_multi allow_busy +after_pending +not_repeated")
+declare("FAILOVER", -1, "admin noscript stale +not_repeated")
+declare("DEBUG", -2, "admin noscript loading stale +after_pending +not_repeated")
 
 # -- the cluster
 
 declare("CLUSTER", -2)
-declare("CLUSTER|SLOTS", 2, "loading stale +harmless")
-declare("CLUSTER|SHARDS", 2, "loading stale")
-declare("CLUSTER|NODES", 2, "loading stale +harmless +text_reply")
-declare("CLUSTER|INFO", 2, "loading stale +harmless +text_reply")
+declare("CLUSTER|SLOTS", 2, "loading stale +harmless +shows_role")
+declare("CLUSTER|SHARDS", 2, "loading stale +shows_role")
+declare("CLUSTER|NODES", 2, "loading stale +harmless +text_reply +shows_role")
+declare("CLUSTER|INFO", 2, "loading stale +harmless +text_reply +shows_role")
 declare("CLUSTER|LINKS", 2, "loading stale")
 declare("CLUSTER|MYID", 2, "loading stale")
 declare("CLUSTER|MYSHARDID", 2, "loading stale")
@@ -392,10 +416,10 @@ TRANSFER [<id>] [FORCE]
 )
 declare("RAFT|STATUS", 2, "admin noscript loading stale allow_busy +reports_roles +harmless")
 declare("RAFT|MEMBERS", 2, "admin noscript loading stale allow_busy +reports_roles +harmless")
-declare("RAFT|TRANSFER", -2, "admin noscript stale allow_busy")
-declare("RAFT|ADD", -6, "admin noscript no_multi stale")
-declare("RAFT|PROMOTE", 3, "admin noscript no_multi stale")
-declare("RAFT|REMOVE", 3, "admin noscript no_multi stale")
+declare("RAFT|TRANSFER", -2, "admin noscript stale allow_busy +not_repeated")
+declare("RAFT|ADD", -6, "admin noscript no_multi stale +not_repeated")
+declare("RAFT|PROMOTE", 3, "admin noscript no_multi stale +not_repeated")
+declare("RAFT|REMOVE", 3, "admin noscript no_multi stale +not_repeated")
 declare("RAFT|SNAPSHOT", 2, "admin noscript no_async_loading no_multi")
 container(
     "SENTINEL",

@@ -50,7 +50,19 @@ class Traits:
     heads_run: bool = False
     """LOCAL: whether the following requests must not run without it. No rate limit refuses it."""
 
+    # -- the proxy
+    changes_connection: bool = False
+    """LOCAL: whether it sets something for the connection, which the proxy restores at the next leader."""
+    not_repeated: bool = False
+    """LOCAL: whether the proxy must not send it to the next leader if its reply is lost."""
+    direct_only: bool = False
+    """LOCAL: whether the proxy refuses it, because it takes over the connection or the proxy's own role."""
+    shows_role: bool = False
+    """LOCAL: whether the proxy changes its reply to that of a standalone master."""
+
     # -- publish and subscribe
+    changes_subscriptions: bool = False
+    """Whether it subscribes or unsubscribes, so that its reply is one confirmation for each name."""
     publishes: bool = False
     """Whether it sends a message to the channel in its first argument.
 

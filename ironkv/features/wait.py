@@ -11,6 +11,7 @@ from ironkv.commands.arguments import integer
 from ironkv.commands.reply_future import ReplyFuture
 from ironkv.commands.table import Args
 from ironkv.errors import CommandError
+from ironkv.features.attachment import Attached
 from ironkv.replication.driver import Driver
 from ironkv.resp.replies import Reply
 from ironkv.server.client import Client
@@ -29,6 +30,8 @@ class Wait(NamedTuple):
     aof: bool
     """Whether the command is WAITAOF, which returns both numbers."""
     future: ReplyFuture
+    is_proxied: bool
+    """Whether the proxy continues the wait at the next leader."""
 
     def holding(self, driver: Driver) -> tuple[int, int]:
         """Return (1 if this node has the entry on disk else 0, number of followers that have it on disk)."""
@@ -81,7 +84,9 @@ class Waits(Feature):
         if not self.group.leading:
             raise self.group.redirects.not_leader()
         driver, future = self.group.driver, ReplyFuture(on_cancel=self._drop_finished)
-        wait = Wait(client.batch.index if client.batch else 0, local, replicas, aof, future)
+        attached = client.state(Attached)
+        entry = max(client.batch.index if client.batch else 0, attached.written_index if attached else 0)
+        wait = Wait(entry, local, replicas, aof, future, attached is not None)
         if client.in_exec or wait.is_over(driver):  # a transaction cannot wait, and gets the present numbers
             return wait.reply(driver)
         future.interrupt = lambda reply: future.resolve(
@@ -96,7 +101,9 @@ class Waits(Feature):
     def _check(self) -> None:
         """Reply to each wait that is over, or to all if this node does not lead."""
         for wait in self.waits:
-            if not self.group.leading or wait.is_over(self.group.driver):
+            if wait.is_proxied and not self.group.leading:
+                wait.future.resolve(self.group.redirects.not_leader())
+            elif not self.group.leading or wait.is_over(self.group.driver):
                 wait.future.resolve(wait.reply(self.group.driver))
         self._drop_finished()
 

@@ -20,6 +20,7 @@ from ironkv.features.admin.slowlog import CommandLogs
 from ironkv.features.admin.snapshots import Snapshots
 from ironkv.features.admin.sync import Sync
 from ironkv.features.announcements import Announcements
+from ironkv.features.attachment import Attachment
 from ironkv.features.blocking.blocking import Blocking
 from ironkv.features.cluster.cluster import ClusterCommands
 from ironkv.features.cluster.raft import RaftCommands
@@ -109,6 +110,7 @@ class Features:
         self.waits = Waits(server)
         self.migration = RedisImporter(server, scripts, pubsub)
         self.connection = ConnectionCommands(server, authorizer)
+        self.attachment = Attachment(server, authorizer, transactions)
         self.client_list = ClientList(server, authorizer.accounts)
         self.config = ConfigCommands(server, authorizer.accounts)
         self.command_logs = CommandLogs(server)

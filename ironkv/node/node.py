@@ -19,8 +19,7 @@ from ironkv.features.scripts.script_activity import ScriptActivity
 from ironkv.node.features import GATES, Features
 from ironkv.node.hand_over import hand_over, wait_until
 from ironkv.node.join import first_configuration
-from ironkv.node.ports import Ports, cluster_secret, naming_port
-from ironkv.node.systemd import sd_notify
+from ironkv.node.ports import Ports, cluster_secret
 from ironkv.peers.probes import CpuTimer
 from ironkv.replication.group import Group
 from ironkv.replication.recovery import recover
@@ -29,6 +28,8 @@ from ironkv.server.console_client import ConsoleClient
 from ironkv.server.listener import Listener
 from ironkv.server.server import Server
 from ironkv.server.statistics import Statistics
+from ironkv.system.listening import naming_port
+from ironkv.system.systemd import sd_notify
 
 if TYPE_CHECKING:
     from ironkv.config.settings import Settings

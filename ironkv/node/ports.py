@@ -3,15 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import errno
 import logging
-import os
 import signal
-import socket
 import ssl
-import stat
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol
 
@@ -20,7 +15,7 @@ from ironkv.peers.secret import SECRET_MIN
 from ironkv.server.listener import Listener
 from ironkv.system import tls
 from ironkv.system.certificates import Certificates
-from ironkv.system.process_info import port_holder
+from ironkv.system.listening import listen_unix, open_port
 
 if TYPE_CHECKING:
     from ironkv.config.settings import ClusterSection
@@ -36,8 +31,6 @@ CERTIFICATES: Final = (
     "tls.auth_clients",
     "tls.min_version",
 )
-NO_SUCH_ADDRESS: Final = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT, errno.EPROTONOSUPPORT)
-"""Errors for which an optional address of server.bind is skipped."""
 
 
 def cluster_secret(cluster: ClusterSection) -> bytes:
@@ -54,43 +47,6 @@ def cluster_secret(cluster: ClusterSection) -> bytes:
             "create one with `openssl rand -hex 32`"
         )
     return secret
-
-
-@contextlib.contextmanager
-def naming_port(setting: str, host: str, port: int) -> Iterator[None]:
-    """If a port cannot be opened, raise OSError with its address, setting and present owner."""
-    try:
-        yield
-    except OSError as error:
-        reason = (error.strerror or str(error)).partition(" (")[0].lower()
-        if error.errno == errno.EADDRINUSE:
-            reason += f" by {port_holder(port)}. Stop it, or change the setting"
-        raise OSError(f"cannot listen on {_address(host, port)} ({setting}): {reason}") from error
-
-
-def _address(host: str, port: int) -> str:
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-
-
-def listen_unix(path: str, mode: int) -> socket.socket:
-    """Listen on a Unix socket, in place of one that a killed process has left. Raises OSError.
-
-    With `mode` 0, the umask decides the permissions.
-    """
-    sock = socket.socket(socket.AF_UNIX)
-    try:
-        with contextlib.suppress(FileNotFoundError), socket.socket(socket.AF_UNIX) as probe:
-            probe.setblocking(False)
-            if stat.S_ISSOCK(os.stat(path).st_mode) and probe.connect_ex(path) == errno.ECONNREFUSED:
-                os.unlink(path)
-        sock.bind(path)
-        if mode:
-            os.chmod(path, mode)
-        sock.listen(tls.BACKLOG)
-    except OSError as error:
-        sock.close()
-        raise OSError(f"cannot listen on {path} (server.unixsocket): {error.strerror or error}") from error
-    return sock
 
 
 class HttpPort(Protocol):
@@ -164,19 +120,8 @@ class Ports:
         context: ssl.SSLContext | None,
     ) -> list[str]:
         """Open the port of a setting on the addresses of server.bind, and return these. Raises OSError."""
-        bind, port, opened = self._settings.server.bind, self._settings.value(setting), []
-        for host, optional in tls.bind_addresses(bind):
-            with naming_port(setting, host, port):
-                try:
-                    await listen(host, port, context)
-                    opened.append(_address(host, port))
-                except OSError as error:
-                    if not optional or error.errno not in NO_SUCH_ADDRESS:
-                        raise
-                    log.info("skipping the optional address %s: %s", _address(host, port), error.strerror)
-        if not opened:
-            raise OSError(f"cannot listen on port {port} ({setting}): this machine has no address of {bind}")
-        return opened
+        bind, port = self._settings.server.bind, self._settings.value(setting)
+        return await open_port(setting, bind, port, lambda host: listen(host, port, context))
 
     def stop_accepting(self) -> None:
         """Stop accepting clients, and remove the Unix socket."""

@@ -14,9 +14,9 @@ from ironkv.errors import ReplyError
 from ironkv.resp.parser import GETS, SINGLE
 from ironkv.server.backpressure import CHUNK_MAX
 from ironkv.server.client import HELD, OUT_SLICE, PENDING_MAX, Client
-from ironkv.server.keepalive import keep_alive
 from ironkv.server.read_ahead import ReadAhead
 from ironkv.server.server import Server
+from ironkv.system.keepalive import keep_alive
 
 TOO_MANY_CLIENTS: Final = b"-ERR max number of clients reached\r\n"
 FULL: Final = 250_000

@@ -7,6 +7,8 @@ The modules know nothing of Raft or Redis, and can be read in any order:
 - `open_files`: the shares of the file descriptors, so that clients cannot take those of Raft and the disk.
 - `tls`: TLS contexts and listening ports.
 - `certificates`, `x509`: reloading of changed certificates, and their expiry.
+- `listening`: opens TCP ports and Unix sockets. `keepalive` sets TCP keepalive.
+- `systemd`: notifications for the service manager.
 - `cgroups`: the memory that a container or a service manager allows.
 - `process_info`: command lines of processes, and which one listens on a port.
 - `log_format`: log lines as text or JSON.

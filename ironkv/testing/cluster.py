@@ -9,6 +9,7 @@ from typing import Self
 from ironkv.local.cluster import NodeSet, Sections, TomlValue, node_file
 from ironkv.local.nodes import Node
 from ironkv.testing.ports import free_ports
+from ironkv.testing.proxy import Proxy
 from ironkv.testing.workspace import Workspace, wait_until_loaded
 
 
@@ -33,6 +34,7 @@ class Cluster(NodeSet):
         self._workspace = Workspace(parent, environment)
         self.directory = self._workspace.directory
         self._settings = settings or {}
+        self._proxy: Proxy | None = None
         ports = free_ports(3 * size)
         members = [(f"node{i + 1}", ports[3 * i], ports[3 * i + 1]) for i in range(size)]
         http_ports = {members[i][0]: ports[3 * i + 2] for i in range(size)}
@@ -51,8 +53,13 @@ class Cluster(NodeSet):
 
     @property
     def url(self) -> str:
-        """URL of the present leader. It waits for one, and raises NeverHappened."""
-        return self.wait_for_leader().url
+        """URL of a proxy for the nodes, so that its clients stay connected through `kill_leader`.
+
+        The first use starts the proxy, and raises RuntimeError with its log if that fails.
+        """
+        if self._proxy is None:
+            self._proxy = Proxy(self._workspace, self.nodes)
+        return self._proxy.url
 
     @property
     def addresses(self) -> list[tuple[str, int]]:
@@ -99,6 +106,8 @@ class Cluster(NodeSet):
 
     def close(self) -> None:
         """Kill all nodes and delete the directory. No data is kept, so no node needs to stop gracefully."""
+        if self._proxy is not None:
+            self._proxy.kill()
         for node in self.nodes:
             node.resume()
         self.kill_all()

@@ -17,7 +17,7 @@ import pytest
 from ironkv.cli.__main__ import main
 from ironkv.client.connection import Client
 from ironkv.local.cluster import node_file
-from ironkv.node.ports import listen_unix
+from ironkv.system.listening import listen_unix
 from ironkv.testing import free_ports, surroundings, wait_for
 
 

@@ -116,13 +116,14 @@ def test_dockerfile_passes_hadolint() -> None:
     assert (done.returncode, done.stdout) == (0, "")
 
 
-def test_systemd_accepts_the_unit_and_its_restrictions(tmp_path: Path) -> None:
+@pytest.mark.parametrize("name", ["ironkv@.service", "ironkv-proxy.service"])
+def test_systemd_accepts_the_unit_and_its_restrictions(tmp_path: Path, name: str) -> None:
     if shutil.which("systemd-analyze") is None:
         if os.environ.get("CI"):
             pytest.fail("no systemd-analyze (Debian: apt install systemd)")
         pytest.skip("no systemd-analyze here (Debian: apt install systemd)")
-    unit = tmp_path / "ironkv@node1.service"
-    unit.write_text(UNIT.read_text().replace("/opt/ironkv/bin/ironkv-server", sys.executable))
+    unit = tmp_path / name.replace("@", "@node1")
+    unit.write_text(re.sub(r"/opt/ironkv/bin/ironkv\S*", sys.executable, UNIT.with_name(name).read_text()))
     verify = subprocess.run(
         ["systemd-analyze", "verify", "--man=no", unit], capture_output=True, text=True, check=False
     )

@@ -13,6 +13,7 @@ import pytest
 import yaml
 
 from ironkv.cli.__main__ import main
+from ironkv.cli.parser import parse
 from ironkv.config import sources
 from ironkv.http.auth import PROBES
 from ironkv.system import cgroups
@@ -48,7 +49,7 @@ EVERYTHING: dict[str, Any] = {
     "backup": {"enabled": True, "storageClass": "slow"},
     "serviceMonitor": {"enabled": True, "labels": {"release": "prometheus"}},
 }  # fmt: skip
-CUSTOM = {"ServiceMonitor", "Certificate"}
+CUSTOM = {"ServiceMonitor", "PodMonitor", "Certificate"}
 """Kinds that are not part of Kubernetes."""
 
 
@@ -250,3 +251,24 @@ def test_command_of_the_backup_job_writes_a_backup(tmp_path: Path) -> None:
         (file,) = tmp_path.glob("*.backup")
     assert kept.exists()
     assert main(["backup", str(file), "--verify"]) == 0
+
+
+@pytest.mark.parametrize("values", [REQUIRED, EVERYTHING], ids=["defaults", "everything"])
+def test_the_proxy_is_a_deployment_of_its_own(values: dict[str, Any]) -> None:
+    kubernetes_validate = pytest.importorskip("kubernetes_validate")
+    found = objects({**values, "proxy": {"enabled": True, "extraArgs": ["--failover-timeout=30"]}})
+    for each in found:
+        if each["metadata"]["name"] == "ironkv-proxy" and each["kind"] not in CUSTOM:
+            kubernetes_validate.validate(each, "1.25", strict=True)
+    pod = one(found, "Deployment")["spec"]["template"]
+    selecting = [
+        each["metadata"]["name"]
+        for each in of_kind(found, "Service")
+        if each["spec"]["selector"].items() <= pod["metadata"]["labels"].items()
+    ]
+    assert selecting == ["ironkv-proxy"]
+    (container,) = pod["spec"]["containers"]
+    options = parse([*container["command"][1:], *container["args"]])
+    assert options.nodes[0] == ("ironkv-0.ironkv-nodes.ironkv.svc", 6379)
+    assert options.failover_timeout == 30
+    assert options.tls == (options.tls_port == 6379) == ("volumes" in pod["spec"]) == (values is EVERYTHING)

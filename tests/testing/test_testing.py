@@ -63,12 +63,14 @@ def test_each_test_gets_an_empty_server(
     leave(ironkv_server)
 
 
-def test_a_cluster_has_another_leader_after_its_leader_is_killed(ironkv_cluster: Cluster) -> None:
-    ironkv_cluster.write("SET", "key", "kept")
-    killed = ironkv_cluster.kill_leader()
-    assert killed.process() is None
-    assert ironkv_cluster.url != killed.url
-    assert ironkv_cluster.write("GET", "key") == b"kept"
+def test_the_url_of_a_cluster_survives_the_death_of_its_leader(ironkv_cluster: Cluster) -> None:
+    with redis.Redis.from_url(ironkv_cluster.url, socket_timeout=None) as client:
+        id_ = client.client_id()
+        assert client.incr("key") == 1
+        killed = ironkv_cluster.kill_leader()
+        assert killed.process() is None
+        assert client.incr("key") == 2
+        assert client.client_id() == id_
 
 
 @pytest.mark.parametrize("kind", [Server, Cluster])

@@ -84,6 +84,22 @@ service:
   type: ClusterIP
   annotations: {}
 
+proxy:
+  # A Deployment of `ironkv proxy` behind the service <fullname>-proxy. Its clients stay connected while any node dies. A
+  # sidecar in the application's pod is better still (docs/guides/proxy.md). With TLS, the certificate must also be valid
+  # for <fullname>-proxy.<namespace>.svc.
+  enabled: false
+  replicas: 2
+  # More options, such as --failover-timeout=30.
+  extraArgs: []
+  resources:
+    # The limit leaves room for 512 MB of buffers (--maxmemory-clients).
+    requests: {cpu: 250m, memory: 128Mi}
+    limits: {memory: 1Gi}
+  nodeSelector: {}
+  tolerations: []
+  podAnnotations: {}
+
 # Only this chart's pods can reach the cluster port. Clients can reach the other two ports. This needs a network plugin
 # that enforces policies.
 networkPolicy:

@@ -8,6 +8,7 @@ import getpass
 import os
 import re
 import ssl
+from collections.abc import Callable
 from typing import Final, NamedTuple
 from urllib.parse import unquote, urlsplit
 
@@ -92,6 +93,11 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     option("--user", help="user to authenticate as (default: default)")
     option("-a", "--password", "--pass", help=f"password of the user; prefer {' or '.join(PASSWORDS)}")
     option("--askpass", action="store_true", help="prompt for the password")
+    add_tls_options(option)
+
+
+def add_tls_options(option: Callable[..., object]) -> None:
+    """Add the options for TLS to a node, with the `add_argument` of a group."""
     option("--tls", action="store_true", help="use TLS")
     option("--sni", type=host, metavar="NAME", help="name to expect in the certificates (default: the host)")
     option("--cacert", metavar="FILE", help="trusted certificate authorities (default: those of the system)")
@@ -112,6 +118,11 @@ def access(options: argparse.Namespace) -> Access:
             password = getpass.getpass("Password: ")
         except EOFError:
             raise Refused("no password was entered", exit_status.NO_PERMISSION) from None
+    return Access(given.host, given.port, given.user, password, context_of(given), given.sni)
+
+
+def context_of(given: argparse.Namespace) -> ssl.SSLContext | None:
+    """Return the TLS context that the options of `add_tls_options` describe. Raises Refused, OSError."""
     context = None
     if given.tls:
         context = tls_context(given.cacert, given.cacertdir)
@@ -123,7 +134,7 @@ def access(options: argparse.Namespace) -> Access:
                 context.load_cert_chain(given.cert, given.key)
             except ssl.SSLError:
                 raise WrongUsage("--cert and --key must be a certificate and its key in PEM format") from None
-    return Access(given.host, given.port, given.user, password, context, given.sni)
+    return context
 
 
 def tls_context(cacert: str | None, cacertdir: str | None = None) -> ssl.SSLContext:

@@ -7,11 +7,12 @@ usual, and kept replies go only to the user who sent the run. All but IRONKV LEA
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 from ironkv.commands.arguments import integer
 from ironkv.commands.reply_future import ReplyFuture
 from ironkv.commands.table import Args, Command, heads_run
-from ironkv.errors import CommandError, ReplyError
+from ironkv.errors import UNKNOWN, CommandError, OutcomeUnknown, ReplyError, SyntaxFault
 from ironkv.features.acl.authorization import NOAUTH
 from ironkv.features.sessions.sessions import Sessions
 from ironkv.keyspace.sessions import Ticket
@@ -32,9 +33,16 @@ class SessionCommands(Feature):
 
     @serves("IRONKV|LEADER")
     def leader(self, client: Client, args: Args) -> Reply:
-        """Return [term, leader or "", this node, feature level, [[member, host, port], ...]]."""
+        """Return [term, leader or "", this node, feature level, [[member, host, port], ...]].
+
+        IRONKV LEADER [session]: the session of an idle proxy does not end while that proxy asks.
+        """
+        if len(args) > 3:
+            raise SyntaxFault
+        if len(args) == 3:
+            self._sessions.hear(args[2])
         group = self.group
-        term, leader = (0, None) if group.loading else (group.driver.core.term, group.leader_to_ask())
+        term, leader = (group.driver.core.term, group.leader_to_ask()) if group.is_serving else (0, None)
         members = [
             [node.encode(), host.encode(), port] for node, (host, port) in group.address_book.clients.items()
         ]
@@ -56,7 +64,8 @@ class SessionCommands(Feature):
     def run(self, client: Client, args: Args) -> Reply:
         """IRONKV SESSION-RUN session term slot run count: keep the next `count` replies."""
         term, slot, run, count = map(integer, args[3:])
-        return self._sessions.begin(client, Ticket(args[2], slot, run), term, count, client.kill) or OK
+        ticket = Ticket(args[2], slot, run)
+        return self._sessions.begin(client, ticket, term, count, partial(_interrupt, client)) or OK
 
     def _run_head(self, client: Client, command: Command, args: Args) -> bool:
         """Run IRONKV SESSION-RUN, whose own reply is not recorded. This is a `Step`."""
@@ -74,6 +83,14 @@ class SessionCommands(Feature):
     def _on_refusal(self, client: Client, command: Command | None, args: Args, error: ReplyError) -> None:
         if heads_run(args):  # the requests behind it would happen without a record
             client.close_after_replies()
+
+
+def _interrupt(client: Client) -> None:
+    """End the connection of a run. Its last words tell the proxy that this is no CLIENT KILL."""
+    client.lost = True
+    client.close(b"".join(client.out) + OutcomeUnknown(UNKNOWN).wire)
+    client.out.clear()
+    client.forget()
 
 
 def _awaited(client: Client, start: Callable[[Callable[[Reply], None]], None]) -> Reply:

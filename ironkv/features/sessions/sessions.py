@@ -128,6 +128,11 @@ class Sessions(Feature):
         item = Effects([[SESSION_OPEN, session, self.settings.limits.max_kept_reply]])
         self.group.submit_item(_Callback(opened), item)
 
+    def hear(self, session: bytes) -> None:
+        """Note a sign of a session. An unknown one is ignored."""
+        if session in self._heard_ms:
+            self._heard_ms[session] = self.group.scheduler.steady_ms()
+
     def _end_idle(self) -> None:
         """End the sessions without a sign for a long time. A run in progress is a sign."""
         group, sessions = self.group, self.keyspace.sessions.reply_limits

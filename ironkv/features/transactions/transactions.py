@@ -318,6 +318,10 @@ class Transactions(Feature):
             self._watches.add(watch, self.keyspace.database(client.db_index), args[1:], self.keyspace.now_ms)
         return OK
 
+    def fail_watch(self, client: Client) -> None:
+        """Treat the client as one whose watched keys have changed."""
+        (client.state(Watching) or client.enter(Watching(self._watches))).watch.dirty = True
+
     @serves("UNWATCH")
     def unwatch_command(self, client: Client, args: Args) -> Reply:
         self.unwatch(client)

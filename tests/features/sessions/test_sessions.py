@@ -74,7 +74,7 @@ def test_resume_waits_for_the_writes_in_flight_and_ends_the_run(cluster: Cluster
     sender = Sender(cluster)
     old = sender.client().send(sender.head(1, 3), "INCR n", "BLPOP l 0", "INCR n")
     assert sender.client().ask(sender.resume(1)) == [[b":1\r\n"]]
-    assert old.transport.aborted
+    assert old.transport.closed
     assert sender.client().ask("RPUSH l x", "GET n", "LLEN l") == [1, b"1", 1]
 
 
@@ -107,13 +107,13 @@ def test_rate_limit_refuses_the_requests_and_not_their_head(make_cluster: Maker)
     assert (head, reply[:8]) == (b"OK", "-LIMITED")
 
 
-def test_deposed_leader_closes_the_connection_in_place_of_an_error(cluster: Cluster) -> None:
+def test_deposed_leader_ends_the_run_with_unknown_and_closes(cluster: Cluster) -> None:
     sender = Sender(cluster)
     client = sender.client()
     assert client.ask(sender.head(1, 1), "BLPOP l 0") == [b"OK"]
     cluster.elect("node2")
-    assert client.take() == []
-    assert client.transport.aborted
+    assert [reply[:8] for reply in client.take()] == ["-UNKNOWN"]
+    assert client.transport.closed
 
 
 def test_session_needs_a_login_and_no_permission(cluster: Cluster) -> None:

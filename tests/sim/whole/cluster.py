@@ -31,6 +31,7 @@ from tests.sim.whole.computer import Broken, Computer, Process
 from tests.sim.whole.knobs import Knobs
 from tests.sim.whole.lmdb import Disk, Lmdb
 from tests.sim.whole.membership import Operator, added
+from tests.sim.whole.proxies import Proxies
 from tests.sim.whole.script_time import ScriptTime
 from tests.sim.whole.streams import Streams
 from tests.sim.whole.world import Memory, World
@@ -158,6 +159,9 @@ class Cluster:
         self.computers = {name: Computer(self, name) for name in self.names}
         self.clients = [Client(self, number) for number in range(0 if self.is_serial else CLIENTS)]
         self.serial = serial_clients.SerialClients(self) if self.is_serial else None
+        is_proxied = not (self.is_serial or self.has_scenes or seed in seeds.FAILED)
+        self.proxies = Proxies(self) if is_proxied else None
+        """A proxy with its clients. The serial oracle and the scenes would delete their keys."""
         self.tell(f"{self.weather} reads={self.reads} on_follower_write={self.mode}")
         self.tell(str(self.knobs))
 
@@ -322,6 +326,8 @@ class Cluster:
     def clients_lose(self, computer: Computer) -> None:
         for caller in self.callers:
             caller.lose(computer)
+        if self.proxies is not None:
+            self.proxies.lose(computer)
 
     def _trouble(self) -> None:
         if not self.stormy:
@@ -407,6 +413,8 @@ class Cluster:
                     self.world.after(at, lambda each=each: self._upgrade(each))  # type: ignore[misc]
             self.world.after(250, self._look_around)
             self.world.after(600, self._keep_house)
+            if self.proxies is not None:
+                self.world.after(300, self.proxies.start)
             if self.serial is not None:
                 self.world.after(300, self.serial.go_on)
             for number in range(scenes.STAGES * self.has_scenes):
@@ -538,6 +546,8 @@ class Cluster:
             client.stop()
             if client.computer is not None and client.cache.values:
                 client.read([*client.cache.values])
+        if self.proxies is not None:
+            self.proxies.stop()
         leader = self._leads()
         if self.serial is not None:
             assert leader.core is not None
@@ -583,6 +593,8 @@ class Cluster:
         self.checks.logs_match()
         self.checks.same_state()
         self.checks.history.check()
+        if self.proxies is not None:
+            self.proxies.check(self._leads())
 
     def _leads(self) -> Computer:
         leaders = self.leaders()

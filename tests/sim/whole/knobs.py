@@ -91,6 +91,11 @@ CONSTANTS: Final[Table] = {
     "features.sessions.sessions.IDLE_MS": (-1_000_000, 0),
     "features.sessions.sessions.CHECK_S": (0.1,),
     "features.sessions.sessions.FENCES_MAX": (0, 2),
+    # the proxy
+    "proxy.link.HOLD_MAX": (1, 20),
+    "proxy.client.CHUNK_MAX": (0, 100),
+    "proxy.client.INPUT_MAX": (1, 100),
+    "proxy.client.OUTPUT_MAX": (1, 100),
     # the keyspace
     "keyspace.keyspace.SWEEP_WORTH": (0, 2),
     "keyspace.expiry.CROWD": (1, 3),

@@ -13,5 +13,9 @@ spec:
     - {{ $name }}
     - {{ $name }}.{{ .Release.Namespace }}.svc
     - "*.{{ $name }}-nodes.{{ .Release.Namespace }}.svc"
+    {{- if (.Values.proxy).enabled }}
+    - {{ $name }}-proxy
+    - {{ $name }}-proxy.{{ .Release.Namespace }}.svc
+    {{- end }}
   issuerRef: {{- toYaml (required "tls.certManager.issuerRef must name the issuer of the certificates" .Values.tls.certManager.issuerRef) | nindent 4 }}
 {{- end }}

@@ -1,4 +1,4 @@
-"""systemd: notifies the service manager that the node is ready or stops.
+"""systemd: notifies the service manager that the process is ready or stops.
 
 As in sd_notify(3), each notification is a datagram to the socket in the environment variable NOTIFY_SOCKET.
 """

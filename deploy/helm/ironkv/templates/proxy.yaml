@@ -1,0 +1,146 @@
+{{- /* --reuse-values of an older release has no `proxy`. */ -}}
+{{- if (.Values.proxy).enabled }}
+{{- $name := include "ironkv.fullname" . -}}
+{{- $proxy := .Values.proxy -}}
+{{- /* Other labels than the nodes have, so that their services and policies do not select these pods. */ -}}
+{{- $selector := dict "app.kubernetes.io/name" (printf "%s-proxy" .Chart.Name) "app.kubernetes.io/instance" .Release.Name | toJson -}}
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: {{ $name }}-proxy
+  namespace: {{ .Release.Namespace }}
+  labels: {{- include "ironkv.labels" . | nindent 4 }}
+spec:
+  replicas: {{ $proxy.replicas | default 2 }}
+  strategy: {type: RollingUpdate, rollingUpdate: {maxUnavailable: 0, maxSurge: 1}}
+  selector:
+    matchLabels: {{ $selector }}
+  template:
+    metadata:
+      labels: {{ $selector }}
+      {{- with $proxy.podAnnotations }}
+      annotations: {{- toYaml . | nindent 8 }}
+      {{- end }}
+    spec:
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext: {{- include "ironkv.podSecurityContext" . | nindent 8 }}
+      {{- with .Values.image.pullSecrets }}
+      imagePullSecrets: {{- toYaml . | nindent 8 }}
+      {{- end }}
+      {{- with .Values.priorityClassName }}
+      priorityClassName: {{ . }}
+      {{- end }}
+      affinity:
+        podAntiAffinity:
+          # Away from the nodes, so that the loss of a node's machine does not also take a proxy, and from each other.
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels: {{- include "ironkv.selector" . | nindent 20 }}
+            - weight: 50
+              podAffinityTerm:
+                topologyKey: {{ .Values.topologyKey }}
+                labelSelector:
+                  matchLabels: {{ $selector }}
+      {{- with $proxy.nodeSelector }}
+      nodeSelector: {{- toYaml . | nindent 8 }}
+      {{- end }}
+      {{- with $proxy.tolerations }}
+      tolerations: {{- toYaml . | nindent 8 }}
+      {{- end }}
+      containers:
+        - name: proxy
+          image: {{ include "ironkv.image" . }}
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          command: [ironkv, proxy]
+          args:
+            - --bind=0.0.0.0
+            - --http-bind=0.0.0.0
+            - --http-port=8379
+            - --log-format=json
+            {{- if .Values.tls.enabled }}
+            - --tls-port=6379
+            - --tls-cert-file=/etc/ironkv/tls/tls.crt
+            - --tls-key-file=/etc/ironkv/tls/tls.key
+            - --tls-ca-cert-file=/etc/ironkv/tls/ca.crt
+            - --tls-auth-clients={{ .Values.tls.authClients }}
+            - --tls
+            - --cacert=/etc/ironkv/tls/ca.crt
+            - --cert=/etc/ironkv/tls/tls.crt
+            - --key=/etc/ironkv/tls/tls.key
+            {{- end }}
+            {{- range $proxy.extraArgs }}
+            - {{ . | quote }}
+            {{- end }}
+            # Only the founders, so that a change of `replicas` does not restart the proxy. It learns the other members.
+            {{- range $number := until (int (.Values.founders | default 3)) }}
+            - {{ $name }}-{{ $number }}.{{ $name }}-nodes.{{ $.Release.Namespace }}.svc:6379
+            {{- end }}
+          ports:
+            - {name: redis, containerPort: 6379}
+            - {name: http, containerPort: 8379}
+          livenessProbe:
+            httpGet: {path: /livez, port: http}
+            initialDelaySeconds: 10
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: {path: /readyz, port: http}
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 2
+          {{- with $proxy.resources }}
+          resources: {{- toYaml . | nindent 12 }}
+          {{- end }}
+          securityContext: {{- include "ironkv.securityContext" . | nindent 12 }}
+          {{- if .Values.tls.enabled }}
+          volumeMounts:
+            - {name: tls, mountPath: /etc/ironkv/tls, readOnly: true}
+      volumes:
+        - {name: tls, secret: {secretName: {{ include "ironkv.tlsSecret" . }}, defaultMode: 0440}}
+          {{- end }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}-proxy
+  namespace: {{ .Release.Namespace }}
+  labels: {{- include "ironkv.labels" . | nindent 4 }}
+spec:
+  selector: {{ $selector }}
+  ports:
+    - {name: redis, port: 6379, targetPort: redis}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ $name }}-proxy
+  namespace: {{ .Release.Namespace }}
+  labels: {{- include "ironkv.labels" . | nindent 4 }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {{ $selector }}
+{{- if .Values.serviceMonitor.enabled }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
+  name: {{ $name }}-proxy
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- include "ironkv.labels" . | nindent 4 }}
+    {{- with .Values.serviceMonitor.labels }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+spec:
+  selector:
+    matchLabels: {{ $selector }}
+  podMetricsEndpoints:
+    - {port: http, path: /metrics, interval: {{ .Values.serviceMonitor.interval }}}
+{{- end }}
+{{- end }}

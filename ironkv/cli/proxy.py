@@ -1,0 +1,164 @@
+"""`ironkv proxy`: its options. `ironkv.proxy` does the work."""
+
+from __future__ import annotations
+
+import argparse
+import gc
+import logging
+import re
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from ironkv import exit_status
+from ironkv.cli import arguments
+from ironkv.cli.failure import Refused, WrongUsage
+from ironkv.cli.online import connection
+from ironkv.config import parameters
+from ironkv.system import log_format, tls
+from ironkv.system.open_files import raise_open_files_limit
+
+if TYPE_CHECKING:
+    from ironkv.proxy.process import Contexts
+
+log = logging.getLogger("ironkv.proxy")
+
+MEMORY_MIN: Final = 32 << 20
+
+
+def _node(text: str) -> tuple[str, int]:
+    match = re.fullmatch(r"(?:\[(.+)\]|([^:]+))(?::([0-9]+))?", text)
+    if match is None:
+        raise argparse.ArgumentTypeError("must have the form HOST[:PORT]")
+    return connection.host(match[1] or match[2]), arguments.port(match[3] or "6379")
+
+
+def _memory(text: str) -> int:
+    try:
+        size = parameters.parse_bytes(text)
+    except parameters.Refused:
+        size = 0
+    if size < MEMORY_MIN:
+        raise argparse.ArgumentTypeError("must be a size of at least 32mb")
+    return size
+
+
+def _mode(text: str) -> int:
+    if not re.fullmatch("0?[0-7]{3}", text):
+        raise argparse.ArgumentTypeError("must be permissions in octal, such as 770")
+    return int(text, 8)
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.epilog = (
+        "The proxy learns the other members from the nodes that it is given, and follows the leader. Clients "
+        "log in with their own users and passwords.\n\n"
+        "example:\n  ironkv proxy --port 6379 10.0.0.1:6379 10.0.0.2:6379 10.0.0.3:6379"
+    )
+    port = arguments.integer(0, 65535)
+    parser.add_argument("nodes", nargs="+", type=_node, metavar="HOST:PORT", help="client ports of nodes")
+    parser.add_argument(
+        "--failover-timeout",
+        type=arguments.seconds,
+        default=10.0,
+        metavar="SECONDS",
+        help="time for which requests wait for a leader (default: 10)",
+    )
+    option = parser.add_argument_group("clients").add_argument
+    option("--bind", default="127.0.0.1 -::1", help="addresses to listen on (default: 127.0.0.1 -::1)")
+    option("--port", type=port, default=6379, help="port for clients, 0 for none (default: 6379)")
+    option("--unixsocket", default="", metavar="PATH", help="Unix socket for clients")
+    option("--unixsocketperm", type=_mode, default=0, metavar="MODE", help="its permissions (default: 700)")
+    option(
+        "--protected-mode",
+        choices=("yes", "no"),
+        default="yes",
+        help="refuse remote clients while the default user has no password (default: yes)",
+    )
+    option(
+        "--maxclients",
+        type=arguments.integer(1, 1_000_000),
+        default=10_000,
+        metavar="N",
+        help="maximum number of clients (default: 10000)",
+    )
+    option(
+        "--maxmemory-clients",
+        type=_memory,
+        default=512 << 20,
+        metavar="SIZE",
+        help="memory for the buffers of all clients; beyond, the largest are closed (default: 512mb)",
+    )
+    option = parser.add_argument_group("TLS for clients").add_argument
+    option("--tls-port", type=port, default=0, metavar="PORT", help="port for clients with TLS")
+    option("--tls-cert-file", default="", metavar="FILE", help="certificate of the proxy")
+    option("--tls-key-file", default="", metavar="FILE", help="its private key")
+    option("--tls-ca-cert-file", default="", metavar="FILE", help="authorities of the clients' certificates")
+    option(
+        "--tls-auth-clients",
+        choices=tuple(tls.CLIENT_CERTIFICATES),
+        default="yes",
+        help="whether clients need a certificate (default: yes)",
+    )
+    connection.add_tls_options(parser.add_argument_group("TLS to the nodes").add_argument)
+    option = parser.add_argument_group("monitoring").add_argument
+    option("--http-port", type=port, default=0, metavar="PORT", help="port for /livez, /readyz and /metrics")
+    option("--http-bind", default="127.0.0.1", metavar="HOST", help="its address (default: 127.0.0.1)")
+    option(
+        "--log-level",
+        choices=("debug", "info", "warning", "error"),
+        default="info",
+        help="least level that is logged (default: info)",
+    )
+    option("--log-format", choices=("text", "json"), default="text", help="format of the log (default: text)")
+
+
+def _contexts(options: argparse.Namespace, files: tls.Files) -> Contexts:
+    """Return the TLS contexts for clients and for nodes. Raises TlsError, which names the options."""
+    try:
+        return tls.server_context(files) if options.tls_port else None, connection.context_of(options)
+    except (tls.TlsError, Refused, OSError) as error:
+        text = re.sub(r"(?<!\S)tls\.([a-z_]+)", lambda m: f"--tls-{m[1].replace('_', '-')}", str(error))
+        raise tls.TlsError(text) from None
+
+
+def run(options: argparse.Namespace) -> int:
+    # Late, because the help of `ironkv` need not wait for the command table.
+    import uvloop
+
+    from ironkv.proxy.link import Address
+    from ironkv.proxy.process import Ports, serve
+    from ironkv.proxy.proxy import Options
+
+    if not (options.port or options.tls_port or options.unixsocket):
+        raise WrongUsage("the proxy needs --port, --tls-port or --unixsocket")
+    log_format.begin(options.log_level, options.log_format)
+    files = tls.Files(
+        options.tls_cert_file, options.tls_key_file, options.tls_ca_cert_file, options.tls_auth_clients
+    )
+    own = [files] if options.tls_port else []
+    if options.tls and options.cert:
+        own.append(tls.Files(options.cert, options.key or options.cert, options.cacert or ""))
+    maxclients = max(1, raise_open_files_limit(2 * options.maxclients) // 2)  # each also has one to a node
+    if maxclients < options.maxclients:
+        log.warning("--maxclients is reduced to %d: raise `ulimit -n` for more", maxclients)
+    proxy = Options(
+        tuple(Address(*each) for each in options.nodes),
+        options.failover_timeout,
+        maxclients,
+        options.maxmemory_clients,
+        options.protected_mode == "yes",
+    )
+    ports = Ports(
+        options.bind, options.port, options.tls_port, options.unixsocket, options.unixsocketperm,
+        options.http_bind, options.http_port, partial(_contexts, options, files), tuple(own),
+        options.sni or "",
+    )  # fmt: skip
+    gc.freeze()
+    gc.set_threshold(20_000)
+    try:
+        uvloop.run(serve(proxy, ports))
+    except tls.TlsError as error:
+        raise WrongUsage(str(error)) from None
+    except OSError as error:
+        raise Refused(str(error), exit_status.UNAVAILABLE) from None
+    return 0

@@ -1,0 +1,23 @@
+"""`ironkv proxy`: one address that follows the leader, and keeps its clients connected while nodes die.
+
+Each client has a connection of its own to the leader, logged in as that client. The proxy sends its requests
+in *runs*, one at a time. A run with writes is numbered within the proxy's session, so that the next leader
+can say which of them took effect, and with which replies. Nothing is ever executed twice.
+
+    process         the ports, TLS and signals
+    http            probes and metrics
+    proxy           what all clients share: options, the clock's tick, the bound on memory
+    leader          finds the leader
+    session         numbers the runs
+    client          a client's socket: buffers and back-pressure
+    upstream        a client's link to the leader, and its replacement
+    connection      sends a client's runs, and continues them at the next leader
+    state           what a connection has set up, and the requests that restore it
+    subscriptions   a client's subscriptions
+    requests        how each request travels
+    replies         replies that the proxy recognizes or changes
+    link            a connection to a node
+    splitter        finds the ends of replies
+
+Only the first two touch sockets and clocks. The others use `link.Network`, so they run in the simulation.
+"""

@@ -1,0 +1,79 @@
+"""HTTP port of the proxy: /livez, /readyz and /metrics."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncIterator, Iterator
+from typing import Final
+
+from aiohttp import web
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+from prometheus_client.exposition import choose_encoder
+from prometheus_client.process_collector import ProcessCollector
+from prometheus_client.registry import Collector, CollectorRegistry
+
+from ironkv.proxy.proxy import Proxy
+from ironkv.system.listening import naming_port
+
+COUNTERS: Final = {
+    "connections": "Connections received.",
+    "rejected_connections": "Connections rejected by a limit, by protected mode, or for lack of a leader.",
+    "evicted_clients": "Clients closed because of --maxmemory-clients.",
+    "unrestored_connections": "Clients closed because their connection could not continue at a new leader.",
+    "requests": "Requests received.",
+    "leader_changes": "Leaders that the proxy has followed.",
+    "resumed_runs": "Runs of requests whose outcome was asked of a leader after the loss of a connection.",
+    "unknown_replies": "Requests answered with UNKNOWN by the proxy.",
+    "refused_requests": "Requests answered with CLUSTERDOWN by the proxy.",
+}
+"""Help texts by field of `Statistics`."""
+
+
+class _Metrics(Collector):
+    def __init__(self, proxy: Proxy) -> None:
+        self._proxy = proxy
+
+    def collect(self) -> Iterator[Metric]:
+        proxy, leader = self._proxy, self._proxy.leader.current
+        for name, text in COUNTERS.items():
+            yield CounterMetricFamily(f"ironkv_proxy_{name}", text, value=getattr(proxy.statistics, name))
+        for name, text, value in (
+            ("connected_clients", "Open connections of clients.", len(proxy.clients)),
+            ("client_memory_bytes", "Bytes in the buffers of all clients.", proxy.memory),
+            ("has_leader", "1 if the proxy knows the leader.", leader is not None),
+            ("reachable_nodes", "Nodes that answer the proxy.", len(proxy.leader.nodes())),
+        ):
+            yield GaugeMetricFamily(f"ironkv_proxy_{name}", text, value=float(value))
+
+
+@contextlib.asynccontextmanager
+async def http_port(proxy: Proxy, host: str, port: int) -> AsyncIterator[None]:
+    """Serve during the block. Raises OSError."""
+    registry = CollectorRegistry()
+    registry.register(_Metrics(proxy))
+    registry.register(ProcessCollector(registry=None))
+
+    async def livez(request: web.Request) -> web.Response:
+        return web.Response(text="ok\n")
+
+    async def readyz(request: web.Request) -> web.Response:
+        if proxy.is_ready:
+            return web.Response(text="ok\n")
+        return web.Response(status=503, text="the proxy knows no leader, or is stopping\n")
+
+    async def metrics(request: web.Request) -> web.Response:
+        encoder, content_type = choose_encoder(request.headers.get("Accept", ""))
+        return web.Response(body=encoder(registry), headers={"Content-Type": content_type})
+
+    application = web.Application()
+    application.add_routes(
+        [web.get("/livez", livez), web.get("/readyz", readyz), web.get("/metrics", metrics)]
+    )
+    runner = web.AppRunner(application, access_log=None, keepalive_timeout=75, shutdown_timeout=1)
+    await runner.setup()
+    try:
+        with naming_port("--http-port", host, port):
+            await web.TCPSite(runner, host, port).start()
+        yield
+    finally:
+        await runner.cleanup()

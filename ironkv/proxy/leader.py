@@ -1,0 +1,181 @@
+"""Leader watch: finds the leader by asking every node, ten times a second.
+
+A node counts as the leader only if it says so itself, and no node knows a leader of a later term. The watch
+asks all nodes all the time, because a leader that is stopped or cut off sends no sign of that.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from ironkv.commands.table import Args
+from ironkv.proxy.link import Address, Link, Network, Receiver
+from ironkv.proxy.replies import decode
+
+ASK_EVERY_S: Final = 0.1
+"""Seconds between two questions to a node while the leader is known. Otherwise each tick asks."""
+SILENT_S: Final = 2.0
+"""Seconds without an answer after which the connection to a node is made anew."""
+REDIAL_S: Final = 0.2
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Leader:
+    """A leader, for as long as one connection to it lasts."""
+
+    address: Address
+    id: str
+    term: int
+
+
+class _Answer(NamedTuple):
+    """Reply to IRONKV LEADER."""
+
+    term: int
+    leader: str
+    node: str
+    level: int
+    members: list[Address]
+
+
+def _parse(wire: bytes) -> _Answer | None:
+    try:
+        term, leader, node, level, members, *_ = decode(wire)
+        addresses = [Address(host.decode(), int(port), name.decode()) for name, host, port, *_ in members]
+        return _Answer(int(term), leader.decode(), node.decode(), int(level), addresses)
+    except (TypeError, ValueError, AttributeError):
+        return None
+
+
+class _Probe(Receiver):
+    """Connection on which one node is asked."""
+
+    def __init__(self, watch: LeaderWatch, address: Address) -> None:
+        self._watch = watch
+        self.address = address
+        self.answer: _Answer | None = None
+        self.answered = 0
+        """Number of the question that `answer` answers."""
+        self.problem = ""
+        """Why there is no answer."""
+        self._link: Link | None = None
+        self._is_asking = False
+        self._asked_at = -REDIAL_S
+
+    def ask(self, number: int, request: Args) -> None:
+        waited = self._watch.now - self._asked_at
+        if self._is_asking:
+            if waited >= SILENT_S:
+                self.on_lost(TimeoutError("no answer"))
+            return
+        if self._link is None:
+            if waited < REDIAL_S:
+                return
+            self._link = Link(self._watch.network, self.address, self)
+        self._is_asking, self._asked_at = True, self._watch.now
+        self._link.ask([request], lambda replies: self._on_answer(number, replies[0]))
+
+    def _on_answer(self, number: int, wire: bytes) -> None:
+        self._is_asking = False
+        answer = _parse(wire)
+        if answer is None:  # a rate limit says nothing about the node's role
+            self.problem = wire[1:100].decode(errors="replace").strip()
+        else:
+            self.answer, self.answered, self.problem = answer, number, ""
+            self._watch.choose(self)
+
+    def on_lost(self, error: Exception | None) -> None:
+        self.close()
+        if error is not None or not self.problem:
+            self.problem = str(getattr(error, "strerror", None) or error or "connection closed")
+        self._watch.choose(self)
+
+    def close(self) -> None:
+        if self._link is not None:
+            self._link.abort()
+        self._link, self.answer, self._is_asking = None, None, False
+
+
+class LeaderWatch:
+    """Watch of the nodes at `seeds`, and of all members that these name."""
+
+    def __init__(self, network: Network, seeds: Iterable[Address], confirmed: Callable[[], None]) -> None:
+        """Prepare the watch. It calls `confirmed` after each answer of the leader."""
+        self.network = network
+        self.now = 0.0
+        self.current: Leader | None = None
+        self.level = 0
+        """Feature level of the cluster."""
+        self.heard_at = 0.0
+        """Time of the last answer of any leader."""
+        self.confirmed = 0
+        """Number of the last question that the leader has answered."""
+        self._on_confirmed = confirmed
+        self._seeds = set(seeds)
+        self._probes = {address: _Probe(self, address) for address in seeds}
+        self._asked = self._wanted = 0
+        """Numbers of the last question, and of the one that `doubt` waits for."""
+        self._asked_at = -ASK_EVERY_S
+
+    def doubt(self) -> int:
+        """Ask again soon. Once `confirmed` reaches the result, the leader has answered after this call."""
+        self._wanted = self._asked + 1
+        return self._wanted
+
+    def nodes(self) -> dict[str, Address]:
+        """Return the nodes that answer, by id."""
+        probes = sorted(self._probes.values(), key=lambda probe: bool(probe.address.node))
+        return {probe.answer.node: probe.address for probe in probes if probe.answer is not None}
+
+    def problems(self) -> str:
+        """Return what each node says, for a message about a missing leader."""
+        texts = {
+            str(probe.address): probe.problem or ("does not lead" if probe.answer else "no answer")
+            for probe in self._probes.values()
+        }
+        return "; ".join(f"{address}: {text}" for address, text in texts.items())
+
+    def tick(self, now: float, session: bytes) -> None:
+        """Ask the nodes if it is time. The question also keeps the `session` alive."""
+        self.now = now
+        is_sure = self.current is not None and self.confirmed >= self._wanted
+        if is_sure and now - self._asked_at < ASK_EVERY_S:
+            return
+        self._asked, self._asked_at = self._asked + 1, now
+        request = [b"IRONKV", b"LEADER", session] if session else [b"IRONKV", b"LEADER"]
+        for probe in [*self._probes.values()]:
+            probe.ask(self._asked, request)
+
+    def choose(self, changed: _Probe) -> None:
+        """Choose the leader, after a probe has got or lost its answer."""
+        answers = [(probe, probe.answer) for probe in self._probes.values() if probe.answer is not None]
+        term = max((answer.term for _, answer in answers if answer.leader), default=0)
+        leading = [probe for probe, answer in answers if answer.leader == answer.node and answer.term == term]
+        # A member's own address comes first, because a seed may be a load balancer.
+        best = max(leading, key=lambda probe: bool(probe.address.node), default=None)
+        if best is None or best.answer is None:
+            self.current = None
+            if changed.answer is not None:
+                self._add(changed.answer.members)
+            return
+        answer, current = best.answer, self.current
+        if current is None or (current.address, current.term) != (best.address, term):
+            self.current = Leader(best.address, answer.node, term)
+        elif changed is not best:
+            return
+        self.level, self.heard_at, self.confirmed = answer.level, self.now, best.answered
+        self._add(answer.members)
+        for address in sorted(self._probes.keys() - self._seeds - {*answer.members, best.address}):
+            self._probes.pop(address).close()
+        self._on_confirmed()
+
+    def _add(self, members: list[Address]) -> None:
+        for address in members:
+            if address not in self._probes and address.host and address.port:
+                self._probes[address] = _Probe(self, address)
+
+    def close(self) -> None:
+        for probe in self._probes.values():
+            probe.close()

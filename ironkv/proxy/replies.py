@@ -1,0 +1,102 @@
+"""Replies that the proxy recognizes, changes or makes itself."""
+
+from __future__ import annotations
+
+import re
+from typing import Any, Final
+
+import hiredis
+
+from ironkv import errors
+from ironkv.commands.table import Command
+from ironkv.commands.transactions import ABORTED
+from ironkv.resp.replies import Push, encode
+from ironkv.resp.spans import items_of
+
+ERROR: Final = ord("-")
+OK: Final = b"+OK\r\n"
+QUEUED: Final = b"+QUEUED\r\n"
+UNKNOWN: Final = errors.OutcomeUnknown(errors.UNKNOWN).wire
+NO_LEADER: Final = b"-CLUSTERDOWN the proxy finds no leader: too few nodes are up or reachable\r\n"
+NOT_INSIDE: Final = b"-ERR Command not allowed inside a transaction\r\n"
+DENIED: Final = (
+    b"-DENIED The proxy is running in protected mode, and no password is set for the default user. In this "
+    b"mode connections are only accepted from the loopback interface. Set a password, or restart the proxy "
+    b"with '--protected-mode no' if it is not accessible from untrusted networks.\r\n"
+)
+INVALIDATE_CHANNEL: Final = b"__redis__:invalidate"
+
+_NOT_SERVED: Final = re.compile(
+    rb"-(?:%b: )?(?:CLUSTERDOWN (?:no leader is known|this node is not|the leader was lost)"
+    rb"|NOTLEADER |LOADING Redis is|MOVED \d+ \S+:\d+\r|REDIRECT \S+:\d+\r|TRYAGAIN leadership"
+    rb"|READONLY You can't write against a read only replica\.\r|UNBLOCKED force unblock)" % ABORTED.encode()
+)
+
+
+def is_not_served(wire: bytes) -> bool:
+    """Return whether a node has refused a request because it does not lead, or has no state to serve.
+
+    The texts count, not only the codes, because a script may return an error with any code.
+    """
+    return wire[0] == ERROR and _NOT_SERVED.match(wire) is not None
+
+
+def decode(wire: bytes) -> Any:
+    """Return the value of one whole reply. An error is returned, not raised."""
+    reader = hiredis.Reader()
+    try:
+        reader.feed(wire)
+        return reader.gets()
+    except hiredis.ProtocolError as error:
+        return error
+
+
+def text_of(error: bytes) -> str:
+    return error[1:200].decode(errors="replace").strip()
+
+
+def direct_only(command: Command) -> bytes:
+    name = command.lower_name.encode()
+    return b"-ERR '%b' is not available through the proxy: connect to a node\r\n" % name
+
+
+def aborted(error: bytes) -> bytes:
+    return b"-%b: %b" % (ABORTED.encode(), error[1:])
+
+
+def invalidate_all(proto: int) -> bytes:
+    """Return the message that makes a client drop all that it has cached."""
+    words = [b"invalidate"] if proto == 3 else [b"message", INVALIDATE_CHANNEL]
+    return encode(Push([*words, None]), proto)
+
+
+# -- one standalone master
+
+_INFO_FIELDS: Final = (
+    (re.compile(rb"^redis_mode:cluster", re.M), b"redis_mode:standalone"),
+    (re.compile(rb"^cluster_enabled:1", re.M), b"cluster_enabled:0"),
+    (
+        re.compile(rb"^role:.*?(?=^master_failover_state:)", re.M | re.S),
+        b"role:master\r\nconnected_slaves:0\r\n",
+    ),
+)
+
+
+def as_standalone(command: Command, wire: bytes) -> bytes:
+    """Return a reply as a master without replicas would give it, so that no client goes to a node."""
+    if wire[0] == ERROR or wire == QUEUED:
+        return wire
+    match command.name:
+        case "HELLO":
+            wire = wire.replace(b"mode\r\n$7\r\ncluster\r\n", b"mode\r\n$10\r\nstandalone\r\n")
+            return wire.replace(b"role\r\n$7\r\nreplica\r\n", b"role\r\n$6\r\nmaster\r\n")
+        case "ROLE":
+            items = items_of(wire)
+            return b"*3\r\n$6\r\nmaster\r\n%b*0\r\n" % (items[1] if len(items) == 3 else items[-1])
+        case "INFO":
+            text = wire[wire.index(b"\n") + 1 : -2]
+            for field, value in _INFO_FIELDS:
+                text = field.sub(value, text)
+            return b"%b%d\r\n%b\r\n" % (wire[:1], len(text), text)
+        case _:
+            return b"-ERR This instance has cluster support disabled\r\n"

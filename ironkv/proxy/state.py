@@ -1,0 +1,191 @@
+"""Connection state: what a client has set up at the leader, and the requests that set it up again.
+
+The state follows the leader's replies, never the requests alone. So the proxy checks nothing itself.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ironkv.commands.table import Args, Command
+from ironkv.proxy import replies
+from ironkv.proxy.replies import ERROR, OK, QUEUED
+from ironkv.proxy.requests import INVALID, command_of
+from ironkv.resp.parser import ARGUMENT_BYTES
+from ironkv.resp.spans import items_of
+
+_HARMLESS_IN_MULTI: Final = (b"-ERR MULTI calls can not be nested", b"-ERR WATCH inside MULTI")
+"""The only errors that do not fail a transaction."""
+
+
+class Transaction:
+    """Requests between MULTI and EXEC."""
+
+    __slots__ = ("changes_connection", "is_flawed", "memory", "requests")
+
+    def __init__(self) -> None:
+        self.requests: list[Args] = []
+        self.memory = 0
+        self.is_flawed = self.changes_connection = False
+
+
+class Tracking:
+    """Options of CLIENT TRACKING ON."""
+
+    __slots__ = ("options", "prefixes", "redirect")
+
+    def __init__(self, args: Args, before: Tracking | None) -> None:
+        self.redirect = 0
+        self.options: list[bytes] = []
+        self.prefixes: dict[bytes, None] = before.prefixes if before else {}
+        words = iter(args[3:])
+        for word in map(bytes.upper, words):
+            if word == b"PREFIX":
+                self.prefixes[next(words)] = None
+            elif word == b"REDIRECT":
+                self.redirect = int(next(words))
+            else:
+                self.options.append(word)
+
+    def requests(self) -> list[Args]:
+        request = [b"CLIENT", b"TRACKING", b"ON", *self.options]
+        request += [b"REDIRECT", b"%d" % self.redirect] if self.redirect else []
+        request += [word for prefix in self.prefixes for word in (b"PREFIX", prefix)]
+        # The client may have sent CLIENT CACHING YES last. Tracking one read too many does no harm.
+        return [request, [b"CLIENT", b"CACHING", b"YES"]] if b"OPTIN" in self.options else [request]
+
+
+class ConnectionState:
+    """State of one client's connection."""
+
+    __slots__ = (
+        "_credentials", "_settings", "is_logged_in", "is_monitor", "is_open", "is_watching", "proto",
+        "reply_mode", "tracking", "transaction",
+    )  # fmt: skip
+
+    def __init__(self) -> None:
+        self.is_open = False
+        """Whether the default user needs no password."""
+        self._reset()
+
+    def _reset(self) -> None:
+        self.is_logged_in = self.is_open
+        self.proto = 2
+        self.reply_mode = b"ON"
+        """Mode of CLIENT REPLY. The node always replies, and the proxy drops the unwanted replies."""
+        self.is_watching = self.is_monitor = False
+        self.tracking: Tracking | None = None
+        self.transaction: Transaction | None = None
+        self._credentials: Args = []
+        self._settings: dict[bytes, Args] = {}
+        """The last request that has changed each of the other settings."""
+
+    # -- following the replies
+
+    def observe(self, command: Command | None, args: Args, reply: bytes) -> None:
+        """Note the effect of a request. `command` is None for an invalid one."""
+        transaction = self.transaction
+        if transaction is None:
+            if command is not None and reply[0] != ERROR:
+                self._apply(command, args)
+        elif args[0].upper() == b"EXEC":
+            self.transaction, self.is_watching = None, False
+            if transaction.changes_connection and reply[0] == ord("*"):
+                for each, item in zip(transaction.requests, items_of(reply), strict=False):
+                    self.observe(command_of(each), each, item)
+        elif reply == QUEUED:
+            transaction.requests.append(args)
+            transaction.memory += ARGUMENT_BYTES * len(args) + sum(map(len, args))
+            transaction.changes_connection |= command is not None and command.changes_connection
+        elif reply[0] == ERROR:
+            transaction.is_flawed |= not reply.startswith(_HARMLESS_IN_MULTI)
+        elif command is not None:
+            self._apply(command, args)
+
+    def _apply(self, command: Command, args: Args) -> None:
+        match command.name:
+            case "MULTI":
+                self.transaction = Transaction()
+            case "DISCARD" | "UNWATCH":
+                self.transaction, self.is_watching = None, False
+            case "WATCH":
+                self.is_watching = True
+            case "RESET":
+                self._reset()
+            case "AUTH":
+                self._log_in(args[1] if len(args) == 3 else b"default", args[-1])
+            case "HELLO":
+                self._hello(args)
+            case "MONITOR":
+                self.is_monitor = True
+            case "CLIENT|TRACKING":
+                self.tracking = Tracking(args, self.tracking) if args[2].upper() == b"ON" else None
+            case "CLIENT|REPLY":
+                mode = args[2].upper()
+                if mode != b"SKIP" or self.reply_mode != b"OFF":
+                    self.reply_mode = b"SKIP NEXT" if mode == b"SKIP" else mode
+            case "READONLY" | "READWRITE":
+                self._settings[b"READONLY"] = args
+            case _ if command.changes_connection:
+                self._settings[b" ".join(args[:-1]).upper()] = args
+
+    def _log_in(self, user: bytes, password: bytes) -> None:
+        self._credentials, self.is_logged_in = [user, password], True
+
+    def _hello(self, args: Args) -> None:
+        self.proto = int(args[1]) if len(args) > 1 else self.proto
+        words = iter(args[2:])
+        for word in words:
+            if word.upper() == b"AUTH":
+                self._log_in(next(words), next(words))
+            else:
+                self._settings[b"CLIENT SETNAME"] = [b"CLIENT", b"SETNAME", next(words)]
+
+    def wants_reply(self) -> bool:
+        """Return whether the client gets the reply that was just observed."""
+        mode = self.reply_mode
+        if mode.startswith(b"SKIP"):
+            self.reply_mode = b"SKIP" if mode == b"SKIP NEXT" else b"ON"
+        return mode == b"ON"
+
+    # -- restoring it
+
+    def login(self) -> list[Args]:
+        """Return the requests that make a new connection this client's user."""
+        return [[b"AUTH", *self._credentials]] if self._credentials else []
+
+    def settings(self) -> list[Args]:
+        """Return the requests that follow the login. All must succeed."""
+        requests: list[Args] = [[b"HELLO", b"3"]] if self.proto == 3 else []
+        requests += self._settings.values()
+        requests += self.tracking.requests() if self.tracking else []
+        return [*requests, [b"MONITOR"]] if self.is_monitor else requests
+
+    def queued(self) -> list[Args]:
+        """Return the requests that follow MULTI. If one is refused now, EXEC will say so."""
+        if self.transaction is None:
+            return []
+        return [INVALID] if self.transaction.is_flawed else self.transaction.requests
+
+    # -- without a node
+
+    def reply_for(self, command: Command | None, error: bytes) -> bytes | None:
+        """Return the reply to a request for which the proxy has only this error.
+
+        The result is None if the connection must end, because later requests may rely on this one's effect,
+        as on a SELECT. The commands of a transaction must not run one by one, so MULTI succeeds.
+        """
+        transaction = self.transaction
+        match None if command is None else command.name:
+            case "MULTI" | "WATCH" | "UNWATCH" if transaction is None:
+                return OK
+            case "DISCARD" if transaction is not None:
+                return OK
+            case "EXEC" if transaction is not None:
+                if transaction.changes_connection:
+                    return None
+                return error if error == replies.UNKNOWN else replies.aborted(error)
+        if transaction is not None and command is not None and not command.not_queued:
+            transaction.is_flawed = True
+            return QUEUED
+        return None if command is not None and command.changes_connection else error

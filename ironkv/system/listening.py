@@ -1,0 +1,76 @@
+"""Listening: opens TCP ports and Unix sockets, with errors that name the setting to change."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import logging
+import os
+import socket
+import stat
+from collections.abc import Awaitable, Callable, Iterator
+from typing import Final
+
+from ironkv.system import tls
+from ironkv.system.process_info import port_holder
+
+log = logging.getLogger(__name__)
+
+NO_SUCH_ADDRESS: Final = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT, errno.EPROTONOSUPPORT)
+"""Errors for which an optional address of server.bind is skipped."""
+
+
+@contextlib.contextmanager
+def naming_port(setting: str, host: str, port: int) -> Iterator[None]:
+    """If a port cannot be opened, raise OSError with its address, setting and present owner."""
+    try:
+        yield
+    except OSError as error:
+        reason = (error.strerror or str(error)).partition(" (")[0].lower()
+        if error.errno == errno.EADDRINUSE:
+            reason += f" by {port_holder(port)}. Stop it, or change the setting"
+        raise OSError(f"cannot listen on {_address(host, port)} ({setting}): {reason}") from error
+
+
+def _address(host: str, port: int) -> str:
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def listen_unix(path: str, mode: int, setting: str = "server.unixsocket") -> socket.socket:
+    """Listen on a Unix socket, in place of one that a killed process has left. Raises OSError.
+
+    With `mode` 0, the umask decides the permissions.
+    """
+    sock = socket.socket(socket.AF_UNIX)
+    try:
+        with contextlib.suppress(FileNotFoundError), socket.socket(socket.AF_UNIX) as probe:
+            probe.setblocking(False)
+            if stat.S_ISSOCK(os.stat(path).st_mode) and probe.connect_ex(path) == errno.ECONNREFUSED:
+                os.unlink(path)
+        sock.bind(path)
+        if mode:
+            os.chmod(path, mode)
+        sock.listen(tls.BACKLOG)
+    except OSError as error:
+        sock.close()
+        raise OSError(f"cannot listen on {path} ({setting}): {error.strerror or error}") from error
+    return sock
+
+
+async def open_port(
+    setting: str, bind: str, port: int, listen: Callable[[str], Awaitable[None]]
+) -> list[str]:
+    """Call `listen` for each host of `bind`, and return the open addresses. Raises OSError."""
+    opened = []
+    for host, optional in tls.bind_addresses(bind):
+        with naming_port(setting, host, port):
+            try:
+                await listen(host)
+                opened.append(_address(host, port))
+            except OSError as error:
+                if not optional or error.errno not in NO_SUCH_ADDRESS:
+                    raise
+                log.info("skipping the optional address %s: %s", _address(host, port), error.strerror)
+    if not opened:
+        raise OSError(f"cannot listen on port {port} ({setting}): this machine has no address of {bind}")
+    return opened

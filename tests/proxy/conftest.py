@@ -1,0 +1,27 @@
+"""Virtual nodes with a proxy in front of them."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.node.conftest import make_cluster  # noqa: F401
+from tests.node.virtual import Cluster, Maker
+from tests.proxy.virtual import Application, VirtualProxy
+
+
+@pytest.fixture
+def cluster(make_cluster: Maker) -> Cluster:  # noqa: F811
+    """Return three nodes, of which node2 leads. So the proxy must learn its address."""
+    made = make_cluster().boot()
+    made.elect("node2")
+    return made
+
+
+@pytest.fixture
+def proxy(cluster: Cluster) -> VirtualProxy:
+    return VirtualProxy(cluster)
+
+
+@pytest.fixture
+def app(proxy: VirtualProxy) -> Application:
+    return proxy.client()

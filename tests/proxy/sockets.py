@@ -1,0 +1,133 @@
+"""Connections in memory between two asyncio protocols, for virtual nodes and for the simulation."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import Any
+
+from tests.node.virtual import Socket
+
+Post = Callable[[Callable[[], None]], None]
+"""Runs work later in the process at one end."""
+
+
+class End:
+    """Transport at one end of a connection. What the other end has not read counts as its write buffer."""
+
+    peer: End
+
+    def __init__(self, protocol: Any, post: Post, host: str = "127.0.0.1") -> None:
+        self.protocol, self._post, self._host = protocol, post, host
+        self.is_open = True
+        self.is_cut = False
+        """Whether nothing arrives here, as in a partition."""
+        self.piece: Callable[[], int] = lambda: 1 << 18
+        """Returns the maximum bytes of the next chunk."""
+        self._arriving: deque[bytes | None] = deque()
+        """Unread chunks. An empty one is the end of the stream, and None the peer's close."""
+        self._unread = 0
+        self._high = 1 << 62
+        self._is_reading = True
+        self._is_full = self._has_ended = self._is_posted = False
+
+    def get_extra_info(self, name: str) -> Any:
+        return {"socket": Socket(), "peername": (self._host, 5555), "sockname": ("10.0.0.1", 7000)}.get(name)
+
+    # -- writing
+
+    def set_write_buffer_limits(self, high: int) -> None:
+        self._high = high
+
+    def get_write_buffer_size(self) -> int:
+        return self.peer._unread
+
+    def write(self, data: bytes) -> None:
+        assert self.is_open, "written after close"
+        assert not self._has_ended, "written after write_eof"
+        if data:
+            self.peer._take(bytes(data))
+        if self.peer._unread > self._high and not self._is_full:
+            self._is_full = True
+            self.protocol.pause_writing()
+
+    def _check_drained(self) -> None:
+        if self._is_full and self.is_open and not self.peer._unread:
+            self._is_full = False
+            self.protocol.resume_writing()
+
+    def can_write_eof(self) -> bool:
+        return True
+
+    def write_eof(self) -> None:
+        self._has_ended = True
+        self.peer._take(b"")
+
+    def close(self) -> None:
+        if self.is_open:
+            self.vanish()
+            self._post(lambda: self.protocol.connection_lost(None))
+
+    abort = close
+
+    def vanish(self) -> None:
+        """Close the connection without a word to the protocol, as the end of its process does."""
+        if self.is_open:
+            self.is_open = False
+            self.peer._take(None)
+
+    def reset(self, error: Exception) -> None:
+        """Fail the connection at this end alone."""
+        if self.is_open:
+            self.is_open = False
+            self._post(lambda: self.protocol.connection_lost(error))
+
+    # -- reading
+
+    def pause_reading(self) -> None:
+        self._is_reading = False
+
+    def resume_reading(self) -> None:
+        self._is_reading = True
+        self.wake()
+
+    def lose_unread(self) -> None:
+        """Drop the bytes that are on their way here."""
+        self._arriving = deque(each for each in self._arriving if not each)
+        self._unread = 0
+
+    def _take(self, data: bytes | None) -> None:
+        if self.is_open:
+            self._arriving.append(data)
+            self._unread += len(data or b"")
+            self.wake()
+
+    def wake(self) -> None:
+        if self._arriving and not self._is_posted:
+            self._is_posted = True
+            self._post(self._read)
+
+    def _read(self) -> None:
+        self._is_posted = False
+        if not (self._arriving and self.is_open and self._is_reading) or self.is_cut:
+            return
+        data = self._arriving.popleft()
+        if data:
+            size = self.piece()
+            if len(data) > size:
+                self._arriving.appendleft(data[size:])
+            self._unread -= min(size, len(data))
+            self.protocol.data_received(data[:size])
+            if self.peer._is_full:
+                self.peer._post(self.peer._check_drained)
+        elif not self._has_eof(data):
+            self.close()
+        self.wake()
+
+    def _has_eof(self, data: bytes | None) -> bool:
+        """Tell the protocol of the end of the stream. Return whether the connection stays open."""
+        return bool(self.protocol.eof_received()) and data is not None
+
+
+def joined(one: End, other: End) -> None:
+    one.peer, other.peer = other, one

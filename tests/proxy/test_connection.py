@@ -1,0 +1,169 @@
+"""A connection through the proxy behaves like one to a standalone master, and keeps its state."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.node.virtual import Cluster, Maker
+from tests.proxy.virtual import Application, VirtualProxy
+
+DROP_ALL = [b"invalidate", None]
+
+
+def test_the_state_is_restored(proxy: VirtualProxy, app: Application) -> None:
+    app.ask("ACL SETUSER ann on >secret ~* +@all", "HELLO 3 AUTH ann secret SETNAME first")
+    app.ask("MULTI", "SELECT 3", "CLIENT SETINFO LIB-NAME lib", "EXEC", "SELECT 99")
+    [id_] = app.ask("CLIENT ID")
+    assert app.ask("MULTI", "INCR n", "MULTI")[1] == b"QUEUED"
+    proxy.fail_over()
+    _, (_, _, info) = app.ask("INCR n", "CLIENT INFO", "EXEC")[1:]
+    assert {b"id=%d" % id_, b"name=first", b"db=3", b"user=ann", b"resp=3", b"lib-name=lib"} <= {
+        *info.split()
+    }
+    assert app.ask("GET n") == [b"2"]
+
+
+def test_reset_forgets_the_state(proxy: VirtualProxy, app: Application) -> None:
+    app.ask("SELECT 3", "CLIENT SETNAME first", "WATCH k", "MULTI", "RESET")
+    proxy.fail_over()
+    assert app.ask("MULTI", "CLIENT GETNAME", "MOVE k 3", "EXEC")[-1] == [None, 0]
+
+
+def test_a_failed_transaction_stays_failed(proxy: VirtualProxy, app: Application) -> None:
+    app.ask("MULTI", "INCR n", "INCR")
+    proxy.fail_over()
+    assert app.ask("EXEC")[0].startswith("-EXECABORT")
+
+
+def test_a_watch_fails(proxy: VirtualProxy, app: Application) -> None:
+    app.ask("WATCH k")
+    proxy.fail_over()
+    assert app.ask("MULTI", "SET k v", "EXEC", "WATCH k", "MULTI", "INCR k", "EXEC")[2::4] == [None, [1]]
+
+
+def test_a_cache_is_emptied_and_tracked_again(proxy: VirtualProxy, app: Application) -> None:
+    app.ask("HELLO 3", "CLIENT TRACKING ON", "GET k")
+    proxy.fail_over()
+    assert DROP_ALL in app.take()
+    app.ask("GET k")
+    proxy.client().ask("SET k v")
+    assert app.take() == [[b"invalidate", [b"k"]]]
+
+
+def test_invalidations_are_redirected_again(proxy: VirtualProxy, app: Application) -> None:
+    receiver = proxy.client()
+    id_, _ = receiver.ask("CLIENT ID", "SUBSCRIBE __redis__:invalidate")
+    assert app.ask(f"CLIENT TRACKING ON REDIRECT {id_} BCAST PREFIX k") == [b"OK"]
+    proxy.fail_over()
+    assert {each[2] for each in receiver.take()} == {None}
+    assert app.ask("SET k v", "SET other v") == [b"OK", b"OK"]
+    assert receiver.take() == [[b"message", b"__redis__:invalidate", [b"k"]]]
+
+
+def test_a_changed_password_closes_the_connection(proxy: VirtualProxy, app: Application) -> None:
+    app.ask("ACL SETUSER ann on >old ~* +@all", "AUTH ann old", "ACL SETUSER ann <old >new")
+    assert app.ask("PING") == [b"PONG"]
+    proxy.fail_over()
+    assert app.is_closed
+    assert app.take() == []
+
+
+def test_the_node_checks_each_client(proxy: VirtualProxy, app: Application) -> None:
+    app.ask("ACL SETUSER ann on >pw ~a* +set", "ACL SETUSER default resetpass >secret")
+    ann = proxy.client("192.0.2.1")
+    assert ann.ask("SET a 1")[0].startswith("-NOAUTH")
+    _, allowed, denied = ann.ask("AUTH ann pw", "SET a 1", "SET b 1")
+    assert (allowed, denied[:7]) == (b"OK", "-NOPERM")
+    proxy.mute("node2")
+    ann.send("SET a 2 NX")
+    proxy.fail_over()
+    assert ann.take() == [None]
+    assert app.is_closed  # it has never given a password
+
+
+@pytest.mark.parametrize("is_protected", [True, False])
+def test_protected_mode(cluster: Cluster, is_protected: bool) -> None:
+    remote = VirtualProxy(cluster, protected_mode=is_protected).client("192.0.2.1")
+    assert remote.is_closed == is_protected
+    assert remote.received.startswith(b"-DENIED") == is_protected
+
+
+def test_a_client_that_the_node_closes_is_closed(proxy: VirtualProxy, app: Application) -> None:
+    other = proxy.client()
+    assert app.ask(f"CLIENT KILL ID {other.ask('CLIENT ID')[0]}") == [1]
+    proxy.cluster.advance(100)
+    assert other.is_closed
+    assert not app.is_closed
+
+
+def test_a_fault_of_the_network_closes_no_client(proxy: VirtualProxy, app: Application) -> None:
+    app.ask("SET n 0")
+    proxy.mute("node2")
+    app.send("INCR n")
+    proxy.muted.clear()
+    for end in proxy.ends_to("node2"):
+        end.reset(ConnectionResetError())
+    proxy.cluster.advance(500)
+    assert app.take() == [1]
+    assert app.ask("GET n") == [b"1"]
+
+
+def test_client_reply(proxy: VirtualProxy, app: Application) -> None:
+    assert app.ask("CLIENT REPLY SKIP", "INCR n", "INCR n", "CLIENT REPLY OFF", "INCR n") == [2]
+    proxy.fail_over()
+    assert app.ask("INCR n", "CLIENT REPLY ON", "GET n") == [b"OK", b"4"]
+
+
+def test_inline_requests_and_the_ways_to_end(proxy: VirtualProxy, app: Application) -> None:
+    assert app.raw(b"SET k 'a b'\r\n\r\nGET k\nQUIT\r\nPING\r\n").take() == [b"OK", b"a b", b"OK"]
+    assert app.is_closed
+    broken = proxy.client().raw(b"PING\r\n*1\r\n:1\r\n")
+    assert broken.take() == [b"PONG", "-ERR Protocol error: expected '$', got ':'"]
+    assert broken.is_closed
+    ending = proxy.client()
+    ending.end.write(b"INCR n\r\n")
+    ending.end.write_eof()
+    proxy.cluster.settle()
+    assert (ending.take(), ending.is_closed) == ([1], True)
+
+
+def test_some_commands_need_a_node(app: Application) -> None:
+    assert "not available through the proxy" in app.ask("REPLCONF ACK 1")[0]
+    assert "not available through the proxy" in app.ask("IRONKV SESSION-RUN id 1 0 1 1")[0]
+    _, refused, aborted = app.ask("MULTI", "SUBSCRIBE a b", "EXEC")
+    assert (refused[:16], aborted[:10]) == ("-ERR Command not", "-EXECABORT")
+
+
+def test_monitor_continues(proxy: VirtualProxy, app: Application) -> None:
+    assert app.ask("MONITOR") == [b"OK"]
+    proxy.fail_over()
+    proxy.client().ask("GET k")
+    assert app.take()[-1].endswith(b'"GET" "k"')
+
+
+@pytest.mark.parametrize("proto", [2, 3])
+def test_subscriptions(proxy: VirtualProxy, app: Application, proto: int) -> None:
+    app.ask(f"HELLO {proto}")
+    assert [each[2] for each in app.ask("SUBSCRIBE a b", "PSUBSCRIBE a*")] == [1, 2, 3]
+    assert proxy.client().ask("PUBLISH a hello") == [2]
+    assert [each[0] for each in app.take()] == [b"message", b"pmessage"]
+    assert len(app.ask("PING", "UNSUBSCRIBE", "PUNSUBSCRIBE", "UNSUBSCRIBE")) == 5
+    assert app.ask("RPUSH list message a b", "LRANGE list 0 -1") == [3, [b"message", b"a", b"b"]]
+    app.ask("SUBSCRIBE a")
+    proxy.fail_over()
+    assert app.is_closed
+
+
+def test_it_is_one_standalone_master(make_cluster: Maker) -> None:
+    cluster = make_cluster(on_follower_write="redirect").boot()
+    cluster.elect("node2")
+    app = VirtualProxy(cluster).client()
+    info, role, slots, hello = app.ask("INFO", "ROLE", "CLUSTER SLOTS", "HELLO 3")
+    assert {b"redis_mode:standalone", b"cluster_enabled:0", b"role:master", b"connected_slaves:0"} <= {
+        *info.split()
+    }
+    assert b"slave0" not in info
+    assert role[::2] == [b"master", []]
+    assert "cluster support disabled" in slots
+    assert (hello[b"mode"], hello[b"role"]) == (b"standalone", b"master")
+    assert b"connected_slaves:0" in app.ask("INFO replication")[0]

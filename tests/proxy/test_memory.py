@@ -1,0 +1,53 @@
+"""Slow clients cannot exhaust the proxy's memory."""
+
+from __future__ import annotations
+
+import pytest
+
+from ironkv.client.connection import encode
+from ironkv.proxy import client
+from tests.node.virtual import Cluster
+from tests.proxy.virtual import Application, VirtualProxy
+
+
+def test_replies_wait_at_the_node(proxy: VirtualProxy, app: Application) -> None:
+    app.ask("SETRANGE k 100000 x")
+    app.end.pause_reading()
+    app.send(*["GET k"] * 200)
+    assert proxy.proxy.memory < 1 << 20
+    app.end.resume_reading()
+    proxy.cluster.settle()
+    assert len(app.take()) == 200
+
+
+@pytest.mark.parametrize("fits", [True, False])
+def test_a_pipeline_that_is_sent_before_any_reply_is_read(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, fits: bool
+) -> None:
+    monkeypatch.setattr(client, "STEP_BYTES", 1 << 20)
+    monkeypatch.setattr(client, "LINGER_S", 1.0)
+    proxy = VirtualProxy(cluster, maxmemory_clients=(20 if fits else 4) << 20)
+    app, other = proxy.client(), proxy.client()
+    app.end.pause_reading()
+    app.raw(encode(["ECHO", bytes(50_000)]) * 120)
+    assert proxy.proxy.memory < 2 << 20
+    cluster.advance(2500)
+    assert not app.end.get_write_buffer_size() or not fits
+    assert proxy.proxy.statistics.evicted_clients == (not fits)
+    app.end.resume_reading()
+    cluster.settle()
+    assert (len(app.take()) == 120) == fits
+    assert other.ask("PING") == [b"PONG"]
+
+
+def test_the_largest_client_is_closed(cluster: Cluster) -> None:
+    proxy = VirtualProxy(cluster, maxmemory_clients=1 << 20)
+    small, large = proxy.client(), proxy.client()
+    small.raw(b"*2\r\n$4\r\nECHO\r\n$9000000\r\n" + bytes(100_000))
+    large.raw(b"*2\r\n$4\r\nECHO\r\n$9000000\r\n" + bytes(2_000_000))
+    assert (small.is_closed, large.is_closed) == (False, True)
+
+
+def test_maxclients(cluster: Cluster) -> None:
+    proxy = VirtualProxy(cluster, maxclients=1)
+    assert [proxy.client().take() for _ in range(2)] == [[], ["-ERR max number of clients reached"]]

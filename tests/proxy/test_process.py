@@ -1,0 +1,118 @@
+"""`ironkv proxy` as a process, in front of a real node: its ports, TLS and signals."""
+
+from __future__ import annotations
+
+import contextlib
+import signal
+import socket
+import ssl
+import subprocess
+import sys
+import urllib.error
+import urllib.request
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+import redis
+
+from ironkv import exit_status
+from ironkv.cli.__main__ import main
+from ironkv.testing import TIMEOUT, Server, free_ports, surroundings, wait_for
+from tests.server.test_tls import Authority, node
+
+
+@contextlib.contextmanager
+def proxy(*words: object) -> Iterator[tuple[subprocess.Popen[str], str]]:
+    """Run a proxy, and yield its process and the URL of its HTTP port once that answers."""
+    [port] = free_ports(1)
+    url = f"http://127.0.0.1:{port}"
+    command = [sys.executable, "-m", "ironkv.cli", "proxy", "--http-port", str(port), *map(str, words)]
+    with subprocess.Popen(command, env=surroundings(), stderr=subprocess.PIPE, text=True) as child:
+        try:
+            wait_for(lambda: child.poll() is not None or get(f"{url}/livez"), "the proxy is live", pause=0.05)
+            yield child, url
+        finally:
+            child.kill()
+
+
+def get(url: str) -> str:
+    """Return the page, or nothing if it is not served."""
+    with contextlib.suppress(urllib.error.URLError, ConnectionError), urllib.request.urlopen(url) as reply:
+        return str(reply.read().decode())
+    return ""
+
+
+def test_tls_on_both_sides_a_unix_socket_and_a_stop(tmp_path: Path) -> None:
+    authority, [port] = Authority(tmp_path / "authority"), free_ports(1)
+    mine, path = authority.files("localhost"), tmp_path / "socket"
+    with (
+        node(tmp_path, authority.files("127.0.0.1")) as (_, _, node_port),
+        proxy(
+            "--port", 0, "--unixsocket", path, "--tls-port", port, "--tls-auth-clients", "no",
+            "--tls-cert-file", mine.certificate, "--tls-key-file", mine.key, "--failover-timeout", TIMEOUT,
+            "--tls", "--cacert", authority.file, "--cert", mine.certificate, "--key", mine.key,
+            f"127.0.0.1:{node_port}",
+        ) as (child, http),
+        redis.Redis("localhost", port, ssl=True, ssl_ca_certs=authority.file, socket_timeout=60) as client,
+        socket.socket(socket.AF_UNIX) as blocked,
+    ):  # fmt: skip
+        wait_for(lambda: get(f"{http}/readyz"), "the proxy is ready")
+        large = bytes(3 << 20)
+        assert client.set("k", large)
+        assert client.get("k") == large
+        blocked.connect(str(path))
+        blocked.sendall(b"BLPOP list 0\r\n")
+        wait_for(lambda: client.info("clients")["blocked_clients"], "the client is blocked")  # type: ignore[index]
+        assert "ironkv_proxy_connected_clients 2.0" in get(f"{http}/metrics")
+        child.send_signal(signal.SIGHUP)
+        child.terminate()
+        assert blocked.recv(100) == b""
+        assert child.wait(TIMEOUT) == 0
+        assert not path.exists()
+        assert child.stderr is not None
+        assert "Traceback" not in child.stderr.read()
+
+
+@pytest.mark.nightly
+def test_a_certificate_for_another_name_is_refused(tmp_path: Path) -> None:
+    authority, [port] = Authority(tmp_path / "authority"), free_ports(1)
+    with (
+        node(tmp_path, authority.files("other.example", clients="no")) as (_, _, node_port),
+        proxy(
+            "--port", port, "--failover-timeout", 3, "--tls", "--cacert", authority.file,
+            f"127.0.0.1:{node_port}",
+        ) as (child, http),
+    ):  # fmt: skip
+        with socket.create_connection(("127.0.0.1", port), TIMEOUT) as client:
+            assert client.recv(100).startswith(b"-CLUSTERDOWN")
+        assert not get(f"{http}/readyz")
+        child.terminate()
+        assert "the certificate is not for 127.0.0.1" in child.communicate()[1]
+
+
+@pytest.mark.nightly
+def test_a_changed_certificate_is_used(tmp_path: Path) -> None:
+    authority, [port] = Authority(tmp_path / "authority"), free_ports(1)
+    mine = authority.files("localhost")
+    options = "--tls-auth-clients", "no", "--tls-cert-file", mine.certificate, "--tls-key-file", mine.key
+    with Server() as server, proxy("--port", 0, "--tls-port", port, *options, server.address):
+        first = ssl.get_server_certificate(("127.0.0.1", port))
+        authority.files("localhost")
+        wait_for(
+            lambda: ssl.get_server_certificate(("127.0.0.1", port)) != first, "it is reloaded", pause=0.2
+        )
+
+
+@pytest.mark.parametrize(
+    ("words", "complaint"),
+    [
+        ("", "HOST:PORT"),
+        ("a:b", "must have the form HOST[:PORT]"),
+        ("--port 0 a", "needs --port"),
+        ("--maxmemory-clients 1kb a", "at least 32mb"),
+    ],
+)
+def test_wrong_usage(words: str, complaint: str, capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["proxy", *words.split()]) == exit_status.USAGE
+    assert complaint in capsys.readouterr().err

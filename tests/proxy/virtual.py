@@ -1,0 +1,128 @@
+"""A real proxy in front of virtual nodes (`tests.node.virtual`), in their virtual time."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any
+
+import hiredis
+
+from ironkv.client.connection import encode
+from ironkv.proxy.connection import Connection as ProxyConnection
+from ironkv.proxy.link import Address
+from ironkv.proxy.proxy import Options, Proxy
+from ironkv.server.connection import Connection
+from tests.node.virtual import Cluster, Error, VirtualNode
+from tests.proxy.sockets import End, joined
+
+FIRST_PORT = 7000
+
+
+class VirtualProxy:
+    """A proxy that knows node1 at first, and its network."""
+
+    def __init__(self, cluster: Cluster, **options: Any) -> None:
+        self.cluster = cluster
+        self.ends: list[tuple[VirtualNode, End]] = []
+        """The proxy's ends of its connections."""
+        self.muted: set[str] = set()
+        """Nodes from which nothing reaches the proxy."""
+        self.proxy = Proxy(Options((Address("10.0.0.1", FIRST_PORT),), **options), self)
+        self.proxy.start()
+        cluster.advance(300)
+
+    # -- the proxy's network
+
+    def now(self) -> float:
+        return self.cluster.now / 1000
+
+    def call_later(self, delay_s: float, work: Callable[[], None]) -> None:
+        self.cluster.at(1000 * delay_s, work)
+
+    def post(self, work: Callable[[], None]) -> None:
+        self.cluster.at(0, work)
+
+    def connect(self, address: Address, protocol: asyncio.Protocol) -> None:
+        self.post(lambda: self._connect(self.cluster.names[address.port - FIRST_PORT], protocol))
+
+    def _connect(self, name: str, protocol: asyncio.Protocol) -> None:
+        node = self.cluster.nodes.get(name)
+        if node is None:
+            protocol.connection_lost(OSError("Connection refused"))
+            return
+        mine: Any = End(protocol, self.post)
+        theirs: Any = End(Connection(node.server), node.loop.call_soon)
+        joined(mine, theirs)
+        mine.is_cut = name in self.muted
+        self.ends.append((node, mine))
+        node.do(lambda: theirs.protocol.connection_made(theirs))
+        protocol.connection_made(mine)
+
+    # -- faults
+
+    def ends_to(self, name: str) -> list[End]:
+        return [end for node, end in self.ends if node.id == name and end.is_open]
+
+    def mute(self, name: str) -> None:
+        """Let a node's replies be lost from now on."""
+        self.muted.add(name)
+        for end in self.ends_to(name):
+            end.is_cut = True
+
+    def kill(self, name: str) -> None:
+        """Crash a node, with all that it has sent and the proxy has not read."""
+        self.cluster.crash(name)
+        self.muted.discard(name)
+        for end in self.ends_to(name):
+            end.lose_unread()
+            end.is_cut = False
+            end.peer.vanish()
+
+    def fail_over(self) -> None:
+        """Kill the leader, and wait for the next one."""
+        self.kill(self.cluster.leader().id)
+        self.cluster.elect()
+        self.cluster.advance(200)
+
+    def client(self, host: str = "127.0.0.1") -> Application:
+        return Application(self, host)
+
+
+class Application(asyncio.Protocol):
+    """A client of the proxy."""
+
+    def __init__(self, proxy: VirtualProxy, host: str) -> None:
+        self._cluster = proxy.cluster
+        self.connection = ProxyConnection(proxy.proxy)
+        self.end = End(self, proxy.post)
+        theirs: Any = End(self.connection, proxy.post, host)
+        joined(self.end, theirs)
+        self.received = bytearray()
+        self._reader = hiredis.Reader(replyError=Error, notEnoughData=...)
+        self.connection.connection_made(theirs)
+        self._cluster.settle()
+
+    @property
+    def is_closed(self) -> bool:
+        return not self.end.is_open
+
+    def data_received(self, data: bytes) -> None:
+        self.received += data
+        self._reader.feed(data)
+
+    def send(self, *commands: str | bytes) -> Application:
+        """Send all commands in one chunk, and run all that needs no time. Each is given as words."""
+        return self.raw(b"".join(encode(command.split()) for command in commands))
+
+    def raw(self, data: bytes) -> Application:
+        self.end.write(data)
+        self._cluster.settle()
+        return self
+
+    def take(self) -> list[Any]:
+        """Return the replies and messages since the last call. An error is a text that begins with `-`."""
+        return [f"-{each}" if isinstance(each, Error) else each for each in iter(self._reader.gets, ...)]
+
+    def ask(self, *commands: str | bytes) -> list[Any]:
+        return self.send(*commands).take()

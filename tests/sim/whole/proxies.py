@@ -1,0 +1,277 @@
+"""A real proxy in front of the nodes, with clients that never repeat a request and demand "exactly once".
+
+Each client pushes numbered values to a list of its own, in all forms of a write, and passes others through a
+shared queue with BLPOP. Every reply must be the one that a single execution gives. At the end,
+the lists must hold each acknowledged value once, and none that was refused.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter, deque
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import hiredis
+
+from ironkv.commands.table import TABLE
+from ironkv.proxy.connection import Connection as ProxyConnection
+from ironkv.proxy.link import Address
+from ironkv.proxy.proxy import Options, Proxy
+from ironkv.server.connection import Connection
+from tests.node.virtual import Error
+from tests.proxy.sockets import End, joined
+from tests.sim.checks import must
+from tests.sim.whole.callers import FIRST_PORT, encode
+
+if TYPE_CHECKING:
+    from tests.sim.whole.cluster import Cluster
+    from tests.sim.whole.computer import Computer
+
+APPLICATIONS = 3
+DATABASE = b"5"
+QUEUE = b"{proxy} queue"
+PUSH_SCRIPT = b"return redis.call('RPUSH', KEYS[1], ARGV[1])"
+NO_ROOM = ("MISCONF", "OOM")
+"""The only errors of a node that a client of the proxy may see."""
+
+
+class Proxies:
+    """The proxy of a run, its network, and the faults of that network."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster, self.world = cluster, cluster.world
+        self.chance = chance = cluster.knobs.chance("proxy")
+        self.timeout_s = chance.choice((60.0, 60.0, 60.0, 0.4))
+        self.may_be_unknown = self.timeout_s < 1 or any(
+            "session" in name or "kept" in name
+            for name in (*cluster.knobs.constants, *cluster.knobs.settings)
+        )
+        """Whether a timeout, or a limit on sessions, may leave an outcome unknown."""
+        self._ends: list[tuple[Computer, End]] = []
+        self._muted: set[Computer] = set()
+        nodes = tuple(Address("10.0.0.1", FIRST_PORT + place) for place in range(len(cluster.founders)))
+        self.proxy = Proxy(Options(nodes, self.timeout_s), self)
+        self.applications = [Application(self, number) for number in range(APPLICATIONS)]
+        self.queued: dict[bytes, bool] = {}
+        """Values for the shared queue -> whether their push was acknowledged."""
+        self.popped: list[bytes] = []
+        self.unknown_pops = 0
+
+    def start(self) -> None:
+        self.proxy.start()
+        for each in self.applications:
+            each.go_on()
+        self._trouble()
+
+    # -- the proxy's network
+
+    def now(self) -> float:
+        return self.world.now / 1000
+
+    def call_later(self, delay_s: float, work: Callable[[], None]) -> None:
+        self.world.after(1000 * delay_s, work)
+
+    def _delay(self) -> float:
+        return self.chance.expovariate(1 / min(self.cluster.weather.delay, 3))
+
+    def post(self, work: Callable[[], None]) -> None:
+        self.world.after(self._delay(), work)
+
+    def piece(self) -> int:
+        return self.chance.randrange(1, 60) if self.chance.random() < 0.2 else 1 << 18
+
+    def connect(self, address: Address, protocol: asyncio.Protocol) -> None:
+        computer = self.cluster.computers[self.cluster.names[(address.port - FIRST_PORT) % 100]]
+        self.post(lambda: self._connect(computer, protocol))
+
+    def _connect(self, computer: Computer, protocol: asyncio.Protocol) -> None:
+        process, life = computer.process, computer.life
+        if process is None:
+            protocol.connection_lost(OSError("Connection refused"))
+            return
+
+        def to_node(work: Callable[[], None]) -> None:
+            if computer.life == life:
+                computer.later(self._delay(), work)
+
+        mine: Any = End(protocol, self.post)
+        theirs: Any = End(Connection(process.server), to_node)
+        joined(mine, theirs)
+        mine.piece = theirs.piece = self.piece
+        mine.is_cut = computer in self._muted
+        self._ends = [(each, end) for each, end in self._ends if end.is_open] + [(computer, mine)]
+        computer.do(lambda: theirs.protocol.connection_made(theirs))
+        protocol.connection_made(mine)
+
+    # -- its faults
+
+    def _ends_to(self, computer: Computer) -> list[End]:
+        return [end for each, end in self._ends if each is computer]
+
+    def lose(self, computer: Computer) -> None:
+        """End the connections of a process that is gone. After a power cut, the proxy notices that late."""
+        delay = self.chance.choice((0.0, 0.0, 700.0))
+        for end in self._ends_to(computer):
+            end.lose_unread()
+            self.world.after(delay, end.peer.vanish)
+
+    def _trouble(self) -> None:
+        """Hold back a leader's replies for a while, or break one connection."""
+        if not self.cluster.stormy:
+            return
+        self.world.after(self.chance.expovariate(1 / 400), self._trouble)
+        for computer in self.cluster.leaders():
+            if self.chance.random() < 0.4:
+                self._mute(computer, is_muted=True)
+                self.world.after(self.chance.uniform(0, 400), partial(self._mute, computer, is_muted=False))
+            elif ends := self._ends_to(computer):
+                self.chance.choice(ends).reset(TimeoutError())  # the node does not notice
+
+    def _mute(self, computer: Computer, *, is_muted: bool) -> None:
+        (self._muted.add if is_muted else self._muted.discard)(computer)
+        for end in self._ends_to(computer):
+            end.is_cut = is_muted
+            end.wake()
+
+    # -- the end
+
+    def stop(self) -> None:
+        for each in self.applications:
+            each.is_stopped = True
+
+    def check(self, leader: Computer) -> None:
+        """Compare the replies with the final state."""
+        assert leader.process is not None
+        keyspace = leader.process.keyspace
+        database = keyspace.database(0 if self.cluster.mode == "redirect" else int(DATABASE))
+
+        def values(key: bytes) -> list[bytes]:
+            found: Any = TABLE[b"LRANGE"].handler(database, [b"LRANGE", key, b"0", b"-1"], keyspace.stamp_ms)
+            return [*found]
+
+        for each in self.applications:
+            each.check(values(each.key))
+        seen = Counter(self.popped + values(QUEUE))
+        must(max(seen.values(), default=1) == 1, f"an element was pushed twice: {seen.most_common(1)}")
+        must(seen.keys() <= self.queued.keys(), "the queue had an element whose push was refused")
+        lost = [value for value, is_sure in self.queued.items() if is_sure and value not in seen]
+        must(len(lost) <= self.unknown_pops, f"elements of the queue are lost: {lost}")
+
+
+class Application(asyncio.Protocol):
+    """A client of the proxy."""
+
+    def __init__(self, proxies: Proxies, number: int) -> None:
+        self._proxies, self._chance = proxies, proxies.chance
+        self.name, self.key = f"application {number}", b"{proxy} list %d" % number
+        self.is_stopped = False
+        self._end: End | None = None
+        self._reader: Any = None
+        self._waiting: deque[tuple[str, bytes, int]] = deque()
+        """Open operations: their kind, their value, and the number of replies in front of the real one."""
+        self._number = 0
+        self._done: list[bytes] = []
+        self._unknown: set[bytes] = set()
+
+    def go_on(self) -> None:
+        proxies, chance = self._proxies, self._chance
+        if self.is_stopped:
+            return
+        proxies.world.after(chance.expovariate(1 / 40), self.go_on)
+        if self._end is None:
+            self._connect()
+        elif not self._waiting or (chance.random() < 0.1 and self._waiting[0][0] != "greet"):
+            self._send([each for _ in range(chance.choice((1, 1, 2, 5))) for each in self._operation()])
+
+    def _connect(self) -> None:
+        proxies = self._proxies
+        self._end, self._reader = End(self, proxies.post), hiredis.Reader(replyError=Error, notEnoughData=...)
+        theirs: Any = End(ProxyConnection(proxies.proxy), proxies.post)
+        theirs.piece = proxies.piece
+        joined(self._end, theirs)
+        theirs.protocol.connection_made(theirs)
+        database = b"0" if proxies.cluster.mode == "redirect" else DATABASE
+        self._waiting.append(("greet", b"", 1))
+        self._send([[b"HELLO", self._chance.choice((b"2", b"3"))], [b"SELECT", database]])
+
+    def _send(self, commands: list[list[bytes]]) -> None:
+        assert self._end is not None
+        self._proxies.cluster.tell(f"{self.name} → the proxy {commands}")
+        self._end.write(b"".join(map(encode, commands)))
+
+    def _operation(self) -> list[list[bytes]]:
+        self._number += 1
+        key, value = self.key, b"%b:%d" % (self.key[-1:], self._number)
+        kind, commands = self._chance.choice(
+            (
+                ("push", [[b"RPUSH", key, value]]),
+                ("push", [[b"EVAL", PUSH_SCRIPT, b"1", key, value]]),
+                ("push", [[b"MULTI"], [b"LLEN", key], [b"RPUSH", key, value], [b"EXEC"]]),
+                ("watch", [[b"WATCH", key], [b"MULTI"], [b"RPUSH", key, value], [b"EXEC"]]),
+                ("read", [[b"LRANGE", key, b"-8", b"-1"]]),
+                ("enqueue", [[b"RPUSH", QUEUE, value]]),
+                ("pop", [[b"BLPOP", QUEUE, b"0.05"]]),
+            )
+        )
+        self._waiting.append((kind, value, len(commands) - 1))
+        return commands
+
+    def data_received(self, data: bytes) -> None:
+        self._proxies.cluster.note(data)
+        self._reader.feed(data)
+        for reply in iter(self._reader.gets, ...):
+            must(bool(self._waiting), f"{self.name} gets a reply to nothing: {reply!r}")
+            kind, value, before = self._waiting.popleft()
+            if before:
+                self._waiting.appendleft((kind, value, before - 1))
+            elif kind in ("push", "watch") and isinstance(reply, list):
+                self._take(kind, value, reply[-1])
+            else:
+                self._take(kind, value, reply)
+
+    def _take(self, kind: str, value: bytes, reply: Any) -> None:
+        proxies = self._proxies
+        if isinstance(reply, Error):
+            text = str(reply)
+            if not any(word in text for word in (*NO_ROOM, "previous errors")):
+                must(
+                    text.startswith("UNKNOWN") or "the proxy finds no leader" in text, f"{self.name}: {text}"
+                )
+                must(proxies.may_be_unknown, f"{self.name} is told {text}")
+            if text.startswith("UNKNOWN"):
+                self._is_unknown(kind, value)
+        elif kind == "push" or (kind == "watch" and reply is not None):
+            self._done.append(value)
+            is_right = len(self._done) <= reply <= len(self._done) + len(self._unknown)
+            must(is_right, f"{self.name} is told {reply} for its write number {len(self._done)}")
+        elif kind == "read":
+            known = [each for each in reply if each not in self._unknown]
+            is_right = known == self._done[len(self._done) - len(known) :]
+            must(is_right and len(reply) >= min(8, len(self._done)), f"{self.name} reads {reply}")
+        elif kind == "enqueue":
+            proxies.queued[value] = True
+        elif kind == "pop" and reply is not None:
+            proxies.popped.append(reply[1])
+
+    def _is_unknown(self, kind: str, value: bytes) -> None:
+        if kind == "enqueue":
+            self._proxies.queued[value] = False
+        elif kind == "pop":
+            self._proxies.unknown_pops += 1
+        elif kind in ("push", "watch"):
+            self._unknown.add(value)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        must(self._proxies.may_be_unknown, f"{self.name} loses its connection")
+        for kind, value, _ in self._waiting:
+            self._is_unknown(kind, value)
+        self._waiting.clear()
+        self._end = None
+
+    def check(self, values: list[bytes]) -> None:
+        must(not self._waiting, f"{self.name} gets no reply after the storm: {[*self._waiting]}")
+        must(len(set(values)) == len(values), f"a write of {self.name} has taken effect twice")
+        known = [each for each in values if each not in self._unknown]
+        must(known == self._done, f"{self.name} has written {self._done}, the list holds {values}")
