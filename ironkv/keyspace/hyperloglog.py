@@ -190,8 +190,7 @@ def _locate(body: bytes, index: int) -> tuple[int, int, int, int]:
     start, leap = 0, len(body) * index // REGISTERS
     while (leap := min(leap * 15 // 16 - 4, _LEAP_MAX, len(body) - start)) >= _LEAP_MIN:
         runs = body[start : _run_start(body, start + leap)]
-        # The lower half of Adler-32 is the sum of the bytes, and ten times as fast as `sum`.
-        skipped = (adler32(runs.translate(_LENGTHS), 0) & 0xFFFF) + sum(map(_surplus, _long_runs_of(runs)))
+        skipped = _covered(runs)
         if skipped <= index:
             start, index = start + len(runs), index - skipped
         leap = len(runs) * index // skipped
@@ -212,10 +211,13 @@ def _run_start(body: bytes, position: int) -> int:
     return position - (position - len(body[:position].rstrip(_LONG_STARTS)) & 1)
 
 
-@cache
-def _surplus(run: bytes) -> int:
-    """Return the registers of a long run, without those that `_LENGTHS` gives for its second byte."""
-    return _length(run) - _LENGTHS[run[1]]
+def _covered(runs: bytes) -> int:
+    """Return the number of registers in whole runs of at most `_LEAP_MAX` bytes."""
+    long_runs = b"".join(_long_runs_of(runs))
+    seconds = long_runs[1::2]
+    # The lower half of Adler-32 is the sum of the bytes, and several times as fast as `sum`.
+    in_short = adler32(runs.translate(_LENGTHS), 0) - adler32(seconds.translate(_LENGTHS), 0) & 0xFFFF
+    return in_short + (sum(long_runs[::2]) - 0x40 * len(seconds) << 8) + sum(seconds) + len(seconds)
 
 
 def _joined(runs: bytes) -> bytes:

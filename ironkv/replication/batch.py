@@ -177,7 +177,11 @@ class Batch:
         self.items.append(item)
         self.typed += 1
         self.unprepared += isinstance(item, NeedsState)
-        self.expect_replies(owner, 1)
+        if owner.batch is self and self.owners and self.owners[-1] is owner:  # a pipeline: this saves a call
+            self.counts[-1] += 1
+            owner.pending += 1
+        else:
+            self.expect_replies(owner, 1)
 
     def answered(self) -> Iterator[Args | Item]:
         """Return the items that get a reply."""
@@ -185,7 +189,8 @@ class Batch:
 
     def logged(self) -> list[object]:
         """Return the items for the log entry."""
-        forms = [item.logged() if isinstance(item, Item) else item for item in self.items]
+        items = [item for item in self.items if not isinstance(item, Deferred)]
+        forms = [item.logged() if isinstance(item, Item) else item for item in items]
         return [form for form in forms if form is not None]
 
     def owned(self) -> Iterator[tuple[ReplyReceiver, Args | Item, int]]:

@@ -132,6 +132,8 @@ class Deferred(Item):
 
     __slots__ = ("_answer", "_request", "reads")
 
+    write = None  # the property would cost a call
+
     def __init__(self, request: Args | Transaction, answer: Callable[[], Reply], *, reads: bool) -> None:
         self._request = request
         self._answer = answer

@@ -1049,8 +1049,8 @@ PLANTS: Final = (
     Plant(
         "estimates ignore what writes in flight add to a key",
         "server/admission.py",
-        "earlier = earlier or [*self._in_flight(), own]",
-        "earlier = earlier or [own]",
+        "earlier = self._in_flight()",
+        "earlier = []",
         COSTS,
     ),
     # -- between the nodes

@@ -77,7 +77,7 @@ def _copying(length: int) -> int:
 
 def _padded(sizes: Sizes, key: bytes, end: int) -> Cost:
     """Return the cost of changing a string up to byte `end`. Strings are immutable, so it is copied."""
-    value, growth = sizes.value(key), sizes.growth(key)
+    value, growth = sizes.stored(key), sizes.growth(key)
     # What earlier writes pad does not count as present: they may be refused, or name another database.
     known = len(value) if type(value) is bytes and growth.bytes < UNKNOWN else 0
     length = max(sizes.length(key), end)
@@ -170,7 +170,7 @@ def _lcs(sizes: Sizes, args: Args) -> Cost:
 
 def _sparse_bytes(sizes: Sizes, key: bytes) -> int:
     """Return the bytes of a HyperLogLog that must be decoded one by one."""
-    value = sizes.value(key)
+    value = sizes.stored(key)
     is_dense = type(value) is bytes and len(value) == DENSE_SIZE and not value[4]
     return sizes.length(key) - (DENSE_SIZE if is_dense else 0)
 
