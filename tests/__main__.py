@@ -47,6 +47,7 @@ NIGHT = {
     "real nodes under kills, beside one Redis": (sys.executable, "-m", "tests.serial", "--minutes", "30"),
     "real nodes under faults": ("tools/chaos", "--minutes", "30"),
     "a large migration from Redis": (sys.executable, "-m", "tests.migration"),
+    "an archive under kills and an absent bucket": (sys.executable, "-m", "tests.archive"),
     "benchmarks, time limits and builds": ("tools/test", "-m", "nightly"),
     "planted bugs": ("tools/mutate",),
     "the whole suite with more and fresh examples": ("tools/test",),

@@ -242,7 +242,7 @@ def test_values_of_another_type_are_converted(write: Write, key: str, toml: str,
         ),
         (
             '[journal]\nsync = "everysec"',
-            "journal.sync (node.toml): no such setting; known settings are map_size",
+            "journal.sync (node.toml): no such setting; known settings are map_size, max_archive_backlog",
         ),
         (
             '[node]\nid = "a b"',

@@ -6,7 +6,7 @@ WORKDIR /src
 # .dockerignore selects the files.
 COPY . .
 RUN python3 -m venv --without-pip /opt/ironkv \
-    && pip --python /opt/ironkv/bin/python install --no-cache-dir --constraint constraints.txt .
+    && pip --python /opt/ironkv/bin/python install --no-cache-dir --constraint constraints.txt '.[archive]'
 
 FROM ${BASE}
 RUN groupadd --gid 10001 ironkv && useradd --uid 10001 --gid ironkv --home-dir /data ironkv \

@@ -88,6 +88,21 @@ tests:
           - {labels: '{alertname="IronKVClientsNearLimit"}', value: 1}
           - {labels: '{alertname="IronKVConnectionsRejected"}', value: 1}
 
+  - name: an archive that lags, and one that had a gap
+    interval: 10s
+    input_series:
+      - {series: 'ironkv_archive_lag_seconds{job="ironkv", instance="a", archive="s3://b/dead"}', values: "0+10x500"}
+      - {series: 'ironkv_archive_lag_seconds{job="ironkv", instance="a", archive="s3://b/gap"}', values: "1x500"}
+      - {series: 'ironkv_archive_gap_timestamp_seconds{job="ironkv", instance="a", archive="s3://b/dead"}', values: "0x500"}
+      - {series: 'ironkv_archive_gap_timestamp_seconds{job="ironkv", instance="a", archive="s3://b/gap"}', values: "60x500"}
+    promql_expr_test:
+      - expr: count by (alertname, archive) (ALERTS{alertname=~"IronKVArchive.*", alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - {labels: '{alertname="IronKVArchiveLags", archive="s3://b/dead"}', value: 1}
+          - {labels: '{alertname="IronKVArchiveHasGap", archive="s3://b/gap"}', value: 1}
+      - {expr: 'ALERTS{alertname="IronKVArchiveHasGap"}', eval_time: 70m, exp_samples: []}
+
   - name: a healthy cluster is quiet
     interval: 10s
     input_series:

@@ -77,6 +77,19 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: the last snapshot failed"
           description: "The journal cannot be trimmed until one succeeds. The log says why."
+      - alert: IronKVArchiveLags
+        expr: max by (job, archive) (ironkv_archive_lag_seconds) > 60
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.archive }} lacks the writes of the last {{ $value | humanizeDuration }}"
+          description: "`ironkv archive` does not run, or cannot reach the bucket. Its log says why."
+      - alert: IronKVArchiveHasGap
+        expr: time() - max by (job, archive) (ironkv_archive_gap_timestamp_seconds > 0) < 3600
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.archive }} fell too far behind, and began again with a snapshot"
+          description: "Points inside the gap cannot be restored. `ironkv archive list` shows it."
       - alert: IronKVReplicasDiffer
         expr: ironkv_replicas_differing > 0 or increase(ironkv_replica_differences_total[1h]) > 0
         labels: {severity: critical}

@@ -22,6 +22,8 @@ class Subcommand(NamedTuple):
     summary: str
     parses_itself: bool = False
     """True if the module's `run` takes the unparsed words, as `options.words`."""
+    default_action: str = ""
+    """Nested subcommand that runs if the words name none."""
 
     def load(self) -> ModuleType:
         return importlib.import_module(f"ironkv.cli.{self.module}")
@@ -45,7 +47,10 @@ GROUPS: Final = {
     "Move data": (
         Subcommand("backup", "online.backup", "Back up a running node to a file, or verify such a file"),
         Subcommand(
-            "restore", "offline.restore", "Create the data directories of a new cluster from a backup"
+            "archive", "online.archive", "Back up continuously to an object store", default_action="run"
+        ),
+        Subcommand(
+            "restore", "offline.restore", "Create a new cluster's directories from a backup or archive"
         ),
         Subcommand("import", "online.import_rdb", "Load an RDB or append-only file of Redis or Valkey"),
         Subcommand("export", "offline.export_rdb", "Write a stopped node's data as an RDB file"),
@@ -127,17 +132,24 @@ def parse(words: Sequence[str]) -> argparse.Namespace:
         return argparse.Namespace(program=f"ironkv {chosen.name}", run=chosen.load().run, words=words[1:])
     if words[-1] == "-h":  # without a host it asks for help, as in redis-cli
         words[-1] = "--help"
-    return build_parser(only=[chosen.name]).parse_words(words)
+    parser = build_parser(only=[chosen.name])
+    if chosen.default_action and words[1:] not in (["--help"], ["--version"]):
+        actions = subparsers(subparsers(parser)[chosen.name])
+        words[1:] = _moved_to_front(words[1:], actions) or [chosen.default_action, *words[1:]]
+    return parser.parse_words(words)
 
 
 def _command_first(words: list[str]) -> list[str]:
     """Move the subcommand to the front: users of redis-cli write `ironkv -p 7000 status`."""
     if words[:1] in ([], ["help"]):
         return [*words[1:], "--help"]
-    if words[0].startswith("-"):
-        for index, word in enumerate(words):
-            if word in SUBCOMMANDS and not re.fullmatch(
-                "-[ahpu]|--(host|user|pass(word)?)", words[index - 1]
-            ):
-                return [word, *words[:index], *words[index + 1 :]]
-    return words
+    return (words[0].startswith("-") and _moved_to_front(words, SUBCOMMANDS)) or words
+
+
+def _moved_to_front(words: list[str], names: Collection[str]) -> list[str]:
+    """Return the words with the first of these names in front; none if they have no such name."""
+    for index, word in enumerate(words):
+        is_value = index > 0 and re.fullmatch("-[ahpu]|--(host|user|pass(word)?)", words[index - 1])
+        if word in names and not is_value:
+            return [word, *words[:index], *words[index + 1 :]]
+    return []

@@ -163,18 +163,23 @@ class Client:
             self._fill()
 
     def _exactly(self, size: int) -> bytes:
-        while len(self._buffer) - self._at < size + 2:
-            self._fill(size + 2)
+        if (missing := size + 2 - (len(self._buffer) - self._at)) > 0:
+            self._fill(missing)
         data = self._buffer[self._at : self._at + size]
         self._at += size + 2
         return data
 
-    def _fill(self, wanted: int = 0) -> None:
-        data = self.socket.recv(max(65536, min(wanted, 1 << 20)))
-        if not data:
-            raise ConnectionResetError("the server closed the connection")
-        self._buffer = self._buffer[self._at :] + data
-        self._at = 0
+    def _fill(self, missing: int = 1) -> None:
+        """Receive at least `missing` bytes. They are joined once, or a large value would take very long."""
+        pieces = [self._buffer[self._at :]]
+        try:
+            while missing > 0:
+                pieces.append(self.socket.recv(max(65536, min(missing, 1 << 20))))
+                if not pieces[-1]:
+                    raise ConnectionResetError("the server closed the connection")
+                missing -= len(pieces[-1])
+        finally:
+            self._buffer, self._at = b"".join(pieces), 0
 
 
 def mapped(reply: Any) -> dict[str, Any]:

@@ -326,6 +326,7 @@ PARAMETERS: Final[dict[str, Setting]] = {
     "limits.max_read_work_ms": Changeable("limits.max_read_work_ms"),
     "limits.max_proposal_bytes": Memory("limits.max_proposal_bytes"),
     "raft.priority": Changeable("raft.priority"),
+    "journal.max_archive_backlog": Memory("journal.max_archive_backlog"),
     "snapshot.after_entries": Changeable("snapshot.after_entries"),
     "snapshot.after_work_ms": Changeable("snapshot.after_work_ms"),
     "snapshot.interval_s": Changeable("snapshot.interval_s"),

@@ -222,6 +222,7 @@ class LimitsSection(Struct):
 
 class JournalSection(Struct):
     map_size: Annotated[Size, Meta(ge=1 << 20, le=1 << 46)] = 64 << 30
+    max_archive_backlog: Annotated[Size, Meta(ge=0, le=1 << 46)] = 1 << 30
 
 
 class SnapshotSection(Struct):
@@ -320,6 +321,7 @@ LIVE: Final = frozenset(
         "slowlog.large_reply_max_len",
         "latency.monitor_threshold_ms",
         "limits.busy_reply_threshold",
+        "journal.max_archive_backlog",
         "snapshot.after_journal_bytes",
         "snapshot.after_entries",
         "snapshot.after_work_ms",

@@ -6,5 +6,6 @@
     findings        one finding: its severity and its text
     node_status     facts about one node, and its most important problem
     cluster_checks  checks across the nodes
+    archive_checks  checks of the archives
     host_checks     checks of the nodes' machines
 """

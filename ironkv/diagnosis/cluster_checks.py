@@ -6,7 +6,7 @@ import statistics
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
-from ironkv.diagnosis import credential_checks
+from ironkv.diagnosis import archive_checks, credential_checks
 from ironkv.diagnosis.findings import SINCE, Finding, fine, trouble, warning
 from ironkv.diagnosis.node_status import NodeStatus, leader_of, refused_scripts, remark
 from ironkv.diagnosis.units import size
@@ -37,6 +37,7 @@ def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
     yield from _links(up)
     yield from _state(there)
     yield from _standbys(up)
+    yield from archive_checks.judge(up)
     yield from _versions(there)
     yield from _settings(there)
     yield from credential_checks.judge(there)

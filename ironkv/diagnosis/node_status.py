@@ -77,3 +77,8 @@ def remark(node: NodeStatus) -> str:
 def refused_scripts(nodes: Sequence[NodeStatus]) -> int:
     """Return how many scripts the cluster refuses because they ended a node."""
     return max((node.number("ironkv_refused_scripts") for node in nodes), default=0)
+
+
+def fields(text: str) -> dict[str, str]:
+    """Parse an INFO field with several values: `a=1,b=2`."""
+    return dict(pair.split("=", 1) for pair in text.split(",") if "=" in pair)

@@ -29,7 +29,8 @@ class Collected(Collector):
         self._stats = stats
 
     def collect(self) -> Iterator[Metric]:
-        for part in (_node, _raft, _commands, _clients, _keyspace, _journal, _snapshots, _migration, _times):
+        storage = _journal, _snapshots, _archives
+        for part in (_node, _raft, _commands, _clients, _keyspace, *storage, _migration, _times):
             yield from part(self._stats)
 
 
@@ -305,6 +306,21 @@ def _snapshots(stats: Stats) -> Iterator[Metric]:
     yield _count("failed_effects_total", "Effects of scripts that failed here.", snapshot["failed_effects"])
     yield _gauge("state_suspect", "1 while the state may differ and is not served.", snapshot["suspect"])
     yield _gauge("refetching", "1 while the node replaces a state that differed.", snapshot["refetching"])
+
+
+def _archives(stats: Stats) -> Iterator[Metric]:
+    for name, field, what in (
+        (
+            "lag_seconds",
+            "lag_s",
+            "Age of the oldest committed write that is not uploaded; 0 if there is none.",
+        ),
+        ("uploaded_index", "uploaded", "Index of the newest entry that the archive can restore."),
+        ("gap_timestamp_seconds", "gap_s", "Unix time at which the archive began again after a gap, or 0."),
+    ):
+        values = {each["name"]: each[field] for each in stats["archives"]}
+        if values:
+            yield _labelled(GaugeMetricFamily, f"archive_{name}", what, "archive", values)
 
 
 def _migration(stats: Stats) -> Iterator[Metric]:

@@ -59,6 +59,7 @@ def collect_stats(node: Node) -> dict[str, Any]:
         "evicted": node.keyspace.evicted,
         "journal": {**group.persistence.journal.view(), "loading": group.loading},
         "snapshot": _snapshot(node),
+        "archives": [each._asdict() for each in node.features.archives.marks.status()],
         "migration": _migration(node),
         "tls": _tls(node),
         "histograms": _histograms(node),

@@ -22,6 +22,8 @@ STANDBYS: Final = 3
 """Level from which a configuration can name standbys (`raft.configuration`)."""
 SUBSCRIBER_COUNTS: Final = 3
 """Level of nodes that tell each other of their subscribers (`features.pubsub.census`)."""
+ARCHIVE_MARKS: Final = 3
+"""Level from which a node takes the marks of archives from its peers (`replication.archive_marks`)."""
 LEVEL = 3
 """The highest level that this version supports. CONTRIBUTING.md says when to raise it."""
 

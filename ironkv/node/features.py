@@ -8,6 +8,7 @@ from typing import Final
 from ironkv.features.acl.authorization import Authorizer, Guard
 from ironkv.features.acl.commands import AclCommands
 from ironkv.features.acl.protected_mode import ProtectedMode
+from ironkv.features.admin.archive import Archives
 from ironkv.features.admin.client_list import ClientList
 from ironkv.features.admin.config import ConfigCommands
 from ironkv.features.admin.connection import ConnectionCommands
@@ -117,6 +118,7 @@ class Features:
         self.latency = LatencyMonitor(server)
         self.debug = Debug(server)
         self.snapshots = Snapshots(server, self.comparison)
+        self.archives = Archives(server)
         self.sync = Sync(server)
         self.shutdown = Shutdown(server, scripts, stop)
         self.roles = Roles(server)

@@ -14,5 +14,6 @@ Reading order
     read_index, ticks, barriers   reads that must wait
     recovery, persistence     the start of a node, and snapshots
     priority                  the preferred leader
+    archive_marks             the log that archives still need
     membership, comparison    changes of the members, and replicas that differ
 """

@@ -28,6 +28,8 @@ and RESUMEs of that connection. A `ticket` is [session, slot, run] (`keyspace.se
         SUBSCRIBERS  number, all, [change, …]   The sender's subscriptions: all, or the latest changes.
         COUNTED      number           Reply: the subscriptions count on this node.
         RECOUNT      number           Reply after a missing message, or 0 at any time: send all subscriptions.
+    between any two nodes (`archive_marks`)
+        ARCHIVED* name, uploaded, needed   An uploader has reported. The name alone removes the mark.
     from the leader; `index` is its applied index, and only present for a run with a record
         PART     remote, serial, bytes, index*   Part of large replies.
         DONE     remote, serial, refused, bytes, index*
@@ -71,6 +73,7 @@ COUNTED: Final = 21
 RECOUNT: Final = 22
 OFFER: Final = 32
 CHOSEN: Final = 33
+ARCHIVED: Final = 64
 TO_LEADER: Final = (RUN, ACK, UNWATCH, EOF, UNBLOCK, CLOSE, LEFT, OPEN, RESUME)
 FROM_LEADER: Final = (PART, DONE, REFUSED, CLOSED, LEAVING, OPENED, RESUMED, INTERRUPTED)
 

@@ -134,6 +134,8 @@ class Persistence:
         self._worker = IoThread("snapshots")
         self.on_hashed: Callable[[int, bytes], None] = lambda index, digest: None
         """Called with the index and the digest of the state after each check."""
+        self.archived: Callable[[], int] = lambda: transfer.LATEST
+        """Returns the last entry that no archive needs (`replication.archive_marks`)."""
         self._snapshotting = SnapshotWriter(
             self,
             machine,
@@ -212,8 +214,8 @@ class Persistence:
         if due and not (self._snapshotting.checking and (self.lacking is None or self._is_awaited)):
             self.begin()
         matched = core.lowest_match(now) if self.disk.keeps_for_followers else transfer.LATEST
-        goal = self.compaction.trim_to(self._snapshotting.pinned, matched, keep_tail=self.lacking is None)
-        self.writer.trim_to(min(goal, core.durable_index))
+        goal = self.compaction.trim_to(self._sending.offered, matched, keep_tail=self.lacking is None)
+        self.writer.trim_to(min(goal, core.durable_index, self.archived()))
 
     def begin(self, *, checked: bool = False) -> bool:
         """Begin a snapshot now. Return False if one is in progress or there are no new entries.

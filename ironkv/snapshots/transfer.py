@@ -106,9 +106,13 @@ class SnapshotSender:
 
     @property
     def pinned(self) -> int:
-        """Index of the oldest snapshot that is still needed, together with the log after it."""
-        held = [offer.manifest.index for offer in self._offered.values()]
-        return min([*held, *self._pinned], default=LATEST)
+        """Index of the oldest snapshot that is still needed, by a follower or for a backup."""
+        return min([self.offered, *self._pinned])
+
+    @property
+    def offered(self) -> int:
+        """Index of the oldest snapshot for a follower, which also needs the log after it."""
+        return min([offer.manifest.index for offer in self._offered.values()], default=LATEST)
 
     def pin(self, manifest: Manifest) -> None:
         """Keep a snapshot for a client that backs it up, while the client continues to read."""

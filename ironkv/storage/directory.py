@@ -5,6 +5,7 @@ DIR/identity   JSON: format, node, cluster, members, birth, and addresses if the
                cluster; written once, before anything else
 DIR/journal/   LMDB environment of the log
 DIR/journal.mark  number of the journal's last write (`storage.high_water`)
+DIR/archives   JSON: how far each archive is uploaded (`replication.archive_marks`); optional
 DIR/snapshots/ LMDB environment of the snapshots
 """
 

@@ -9,9 +9,10 @@ from typing import Any
 
 import pytest
 
+from ironkv.archive.backup_file import Writer
+from ironkv.archive.objects import stamp_of
 from ironkv.cli.__main__ import main
-from ironkv.cli.offline import restore
-from ironkv.cli.offline.backup_file import Writer, opened
+from ironkv.cli.backups import opened
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.client.connection import Client, ErrorReply
 from ironkv.errors import Fault
@@ -108,7 +109,7 @@ def test_backup_and_journal_restore_a_point_in_time(
         assert json.loads(capsys.readouterr().out)["index"] == index + 4
         assert counter(tmp_path / "r1") == b"4"
         with OfflineNode(node.data_dir) as stopped:
-            stamps = [stamp for entry in stopped.entries(index + 1) if (stamp := restore._stamp(entry))]
+            stamps = [stamp for entry in stopped.entries(index + 1) if (stamp := stamp_of(entry))]
         assert (
             main(["restore", str(file), *words, "--into", f"n={tmp_path / 'r2'}", "--at", str(stamps[6])])
             == 0

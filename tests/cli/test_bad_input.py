@@ -32,7 +32,7 @@ Run = Callable[..., tuple[int, str]]
 ONLINE = {
     "status": "", "doctor": "", "members": "", "members add": "n4 127.0.0.1 1 2", "members remove": "n4 -y",
     "members promote": "n4", "members transfer": "n4", "snapshot": "", "backup": "new", "import": "rdb",
-    "migrate": "redis://127.0.0.1:{port} --finish",
+    "migrate": "redis://127.0.0.1:{port} --finish", "archive forget": "s3://bucket/prefix",
 }  # fmt: skip
 """Arguments with which a subcommand gets as far as the node."""
 OFFLINE = {
@@ -41,6 +41,8 @@ OFFLINE = {
     "skip": "data --index 9 --term 1 --checksum 0", "completion": "nosuch",
     "cluster start": "n1 --dir new --port {port}", "cluster stop": "n1", "cluster restart": "n1",
     "cluster status": "", "cluster test": "", "cluster logs": "n1",
+    "archive run": "file:///dev/null/archive --once", "archive list": "file:///dev/null/archive",
+    "archive verify": "file:///dev/null/archive",
     "config print": "junk", "config convert": "junk new",
 }  # fmt: skip
 LINES = {name: f"{words} -p {{port}}" for name, words in ONLINE.items()} | OFFLINE
@@ -104,7 +106,7 @@ def line(name: str, port: int) -> list[str]:
 
 
 def test_every_subcommand_is_tried() -> None:
-    assert PARSERS.keys() - {"cluster", "config", "serve"} == LINES.keys()
+    assert PARSERS.keys() - {"archive", "cluster", "config", "serve"} == LINES.keys()
 
 
 @pytest.mark.parametrize("name", LINES)

@@ -118,6 +118,34 @@ backup:
   resources:
     requests: {cpu: 100m, memory: 256Mi}
 
+archive:
+  # Continuous backup to s3://BUCKET/PREFIX, gs://... or az://... (docs/guides/archive.md). Empty: none. A restored
+  # cluster needs a new prefix.
+  url: ""
+  # A Secret whose keys become environment variables, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+  existingSecret: ""
+  # More variables, such as {AWS_REGION: eu-west-1} or AWS_ENDPOINT_URL.
+  env: {}
+  # An existing ServiceAccount, if your cloud grants access to the bucket by that.
+  serviceAccountName: ""
+  # Public keys of age (age1...). With any, the archive is encrypted.
+  recipients: []
+  # Days for which every point can be restored; 0: for ever.
+  keepDays: 7
+  snapshotEverySeconds: 86400
+  resources:
+    requests: {cpu: 100m, memory: 256Mi}
+  verify:
+    # A CronJob that runs `ironkv archive verify`.
+    enabled: false
+    schedule: "43 4 * * *"
+    # Begin at the snapshot before the newest, instead of replaying all kept days.
+    latest: false
+    # For an encrypted archive: a Secret whose key `identity` has the private key. Only this job gets it.
+    identitySecret: ""
+    # It needs as much memory as a node. Default: the resources of a node.
+    resources: {}
+
 serviceMonitor:
   # Create a ServiceMonitor for the Prometheus operator.
   enabled: false

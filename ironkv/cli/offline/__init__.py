@@ -5,7 +5,7 @@ create          new directories, which are either complete or rejected
 dump, verify    show and check a directory (`key_listing`)
 compact, skip   the two subcommands that change a directory
 export_rdb      write a file for Redis
-restore         new directories from a backup (`backup_file`)
+restore         new directories from a backup or an archive
 recover         a new directory from a survivor of a lost cluster
 append_only     reads the append-only files of Redis for `ironkv import`
 """

@@ -30,12 +30,14 @@ from ironkv.replication.state_machine import StateMachine
 from ironkv.snapshots import slot_codec
 from ironkv.snapshots.capture import Capture
 from ironkv.snapshots.chunks import Chunker, Digests, extras
-from ironkv.snapshots.store import Chunk, Manifest, SnapshotStore
+from ironkv.snapshots.store import Chunk, Manifest, Record, SnapshotStore
 from ironkv.storage.directory import locked, release, write_identity
 from ironkv.storage.journal import Journal
 
 BATCH: Final = 32
 """Snapshot chunks in one transaction."""
+COPY_BYTES: Final = 4 << 20
+"""Bytes of a snapshot that are copied in one transaction. Each transaction waits for the disk."""
 PARTS: Final = ("identity", "journal.mark", "journal", "snapshots")
 """Files and folders with a node's data."""
 SCRATCH: Final = "create.new"
@@ -151,8 +153,15 @@ def _write_parts(path: Path, members: Configuration, source: Path, manifest: Man
     """Write the snapshot, and an empty journal that continues it."""
     old, new = SnapshotStore(source, readonly=True), SnapshotStore(path / "snapshots")
     try:
+        records: list[Record] = []
+        size = 0
         for group, index in old.plan(manifest):
-            new.put_records(old.records(group, index))
+            records += (image := old.records(group, index))
+            size += sum(len(value) for _, value in image)
+            if size >= COPY_BYTES:
+                new.put_records(records)
+                records, size = [], 0
+        new.put_records(records)
         new.finish(replace(manifest, membership=(0, members)))
     finally:
         old.close()
@@ -220,7 +229,7 @@ def verify_parts(path: Path, index: int, digest: bytes, report: Report) -> None:
         if newest is None or newest.index != index:
             raise Fault(f"{path}: the new snapshot is missing; nothing was changed")
         for done in snapshots.load(newest, keyspace):
-            report("verifying", done)
+            report(f"verifying {path}", done)
         if slot_codec.digest_of_keyspace(keyspace) != digest:
             raise Fault(f"{path}: the new snapshot holds another state; nothing was changed")
         if journal.first_index != index + 1:

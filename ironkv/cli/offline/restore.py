@@ -1,46 +1,71 @@
-"""`ironkv restore`: make data directories for a new cluster from a backup and, if given, a later journal."""
+"""`ironkv restore`: make data directories for a new cluster from a snapshot and the entries after it.
+
+The snapshot is a backup file or part of an archive. The entries come from a journal or from that archive.
+"""
 
 from __future__ import annotations
 
 import argparse
 import shlex
-from collections.abc import Mapping
+import sys
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack
 from dataclasses import replace
-from datetime import datetime
+from datetime import UTC, datetime, timedelta
+from itertools import takewhile
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
-from ironkv.cli import arguments, output
+from ironkv.archive.backup_file import Header, Reader
+from ironkv.archive.bucket import is_url
+from ironkv.archive.catalog import UNLIMITED, Catalog
+from ironkv.archive.objects import Archive, stamp_of
+from ironkv.cli import arguments, backups, output
 from ironkv.cli.failure import Refused, WrongUsage
-from ironkv.cli.offline.backup_file import Reader, opened
 from ironkv.cli.offline.create import founders, lay_out, must_be_empty, scratch_in, write_snapshot
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.output import Report, as_json, counted, line
-from ironkv.raft.messages import Entry, EntryKind
-from ironkv.replication import entry_codec
+from ironkv.raft.messages import Entry
 from ironkv.replication.state_machine import StateMachine
 from ironkv.snapshots.store import Manifest, SnapshotStore
 
-UNLIMITED: Final = 1 << 62
+
+class Limit(NamedTuple):
+    """Last entry and last timestamp in ms to restore."""
+
+    entry: int = UNLIMITED
+    time_ms: int = UNLIMITED
+
+
+class Later(NamedTuple):
+    """Entries after a snapshot, up to entry `last` and the timestamp `time_ms` at most."""
+
+    entries: Iterator[Entry]
+    last: int
+    time_ms: int
+
+
+NEWEST: Final = Limit()
 
 EPILOG = """\
 examples:
   ironkv restore monday.backup --cluster shop2 --into a=data/a --into b=data/b --into c=data/c
+  ironkv restore s3://backups/shop --cluster shop2 --into a=data/a --at 2026-11-23T10:15:00Z
   ironkv restore monday.backup --cluster shop2 --into a=data/a --journal old/a --at 2026-11-23T10:15:00Z
 
 The new cluster needs another name, so that no node of the old cluster can join it. Set `cluster.name` and the
-nodes' ids accordingly. A single --into makes a node that runs alone. --journal names the data directory of a
-stopped node. Its entries after the backup that are known to be committed are added, up to --at (an entry or a
-time)."""
+nodes' ids accordingly. A single --into makes a node that runs alone. An archive is restored to its newest
+point, or to --at (an entry or a time). For a file, --journal names the data directory of a stopped node. Its
+entries after the backup that are known to be committed are added, up to --at."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.epilog = EPILOG
     parser.add_argument(
         "file",
-        type=arguments.path_or_stream,
-        metavar="FILE",
-        help="file of `ironkv backup`; - for standard input",
+        type=lambda text: backups.url(text) if is_url(text) else arguments.path_or_stream(text),
+        metavar="FILE|URL",
+        help="file of `ironkv backup`, - for standard input, or the URL of `ironkv archive`",
     )
     parser.add_argument(
         "--into", action=arguments.NodeDirectories, required=True, metavar="ID=DIR",
@@ -56,30 +81,43 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--journal", type=arguments.path, metavar="DIR", help="a stopped node with entries after the backup"
     )
     parser.add_argument(
-        "--at", type=_limit, metavar="INDEX|TIME", help="with --journal: the last entry or time to restore"
+        "--at",
+        type=_limit,
+        metavar="INDEX|TIME",
+        help="with a URL or --journal: the last entry or time to restore",
     )
+    backups.add_identities(parser)
     arguments.add_json(parser)
     arguments.add_quiet(parser)
 
 
 def run(options: argparse.Namespace) -> int:
-    if options.at is not None and not options.journal:
+    is_archive = isinstance(options.file, str)
+    if is_archive and options.journal:
+        raise WrongUsage("--journal is for a backup file: an archive has its own log")
+    if options.at is not None and not (is_archive or options.journal):
         raise WrongUsage("--at needs --journal: a backup holds the state as of one entry only")
     nodes: dict[str, Path] = options.into
     must_be_empty(nodes)
-    with opened(options.file) as reader, output.progress(options.quiet) as report:
-        header = reader.header
-        if header.cluster == options.cluster and not options.same_name:
+    keys, limit = backups.identities(options), options.at or NEWEST
+    with ExitStack() as stack:
+        if is_archive:
+            archive, catalog = backups.listed(options.file, keys)
+            backup, later = from_archive(archive, catalog, limit)
+            for problem in catalog.problems():  # none of them concerns this point
+                print(f"{options.program}: warning: {arguments.one_line(problem)}", file=sys.stderr)
+        else:
+            backup, later = stack.enter_context(backups.opened(options.file, keys)), None
+        if backup.header.cluster == options.cluster and not options.same_name:
             raise Refused(
                 f"the backup is of a cluster named {options.cluster!r} too, and its nodes could join: choose "
                 "another name (or --same-name if the old cluster is gone)"
             )
-        with scratch_in(nodes) as scratch:
-            source = scratch / "snapshots"
-            manifest = _unpack(reader, source, report)
-            if options.journal:
-                manifest, source = _replay_journal(source, manifest, header.cluster, options, scratch, report)
-            lay_out(nodes, options.cluster, founders(nodes), source, manifest, report)
+        if options.journal:
+            later = _from_journal(stack.enter_context(OfflineNode(options.journal)), backup.header, limit)
+        manifest = create(
+            backup, later, nodes, options.cluster, stack.enter_context(output.progress(options.quiet))
+        )
     if options.json:
         directories = {name: str(path) for name, path in nodes.items()}
         as_json({"index": manifest.index, "digest": manifest.digest.hex(), "directories": directories})
@@ -90,6 +128,49 @@ def run(options: argparse.Namespace) -> int:
         line(f"state {manifest.digest.hex()}")
         line(_next_step(options.cluster, nodes))
     return 0
+
+
+def create(
+    backup: Reader, later: Later | None, nodes: dict[str, Path], cluster: str, report: Report
+) -> Manifest:
+    """Make the directories from a backup and the entries after it. Raises Fault, OSError."""
+    with scratch_in(nodes) as scratch:
+        source = scratch / "snapshots"
+        manifest = _unpack(backup, source, report)
+        if later is not None and later.last > manifest.index:
+            manifest = _replay(source, manifest, later, scratch / "later", report)
+            source = scratch / "later"
+        lay_out(nodes, cluster, founders(nodes), source, manifest, report)
+    return manifest
+
+
+def from_archive(archive: Archive, catalog: Catalog, limit: Limit) -> tuple[Reader, Later]:
+    """Return what `create` needs for a point of an archive. Raises Fault, OSError."""
+    snapshot, last = catalog.plan(*limit)
+    entries = archive.entries(catalog, snapshot.point.entry, last)
+    return archive.backup(snapshot), Later(entries, last, limit.time_ms)
+
+
+def _from_journal(node: OfflineNode, header: Header, limit: Limit) -> Later:
+    """Return the entries of a stopped node that follow a backup. Raises Refused."""
+    manifest, journal = header.manifest, node.journal
+    if node.identity.get("cluster") != header.cluster:
+        raise Refused(
+            f"{node.path} is of cluster {node.identity.get('cluster')!r}, the backup of {header.cluster!r}"
+        )
+    if journal.first_index > manifest.index + 1:
+        raise Refused(
+            f"{node.path} begins at entry {journal.first_index}, the backup ends at {manifest.index}: "
+            "entries are missing between them"
+        )
+    if journal.last_index >= manifest.index and journal.term(manifest.index) != manifest.term:
+        raise Refused(f"{node.path} and the backup have different entries {manifest.index}")
+    if limit.entry < manifest.index or limit.time_ms < manifest.stamp_ms:
+        raise Refused("--at is before the backup: use an older backup")
+    if node.committed < limit.entry < UNLIMITED:
+        raise Refused(f"{node.path} is committed only up to {node.committed}: {limit.entry} is out of reach")
+    last = min(limit.entry, node.committed)
+    return Later(node.entries(manifest.index + 1, last), last, limit.time_ms)
 
 
 def _next_step(cluster: str, nodes: Mapping[str, Path]) -> str:
@@ -130,63 +211,27 @@ def _load(path: Path, manifest: Manifest, report: Report) -> StateMachine:
         snapshots.close()
 
 
-def _replay_journal(
-    source: Path,
-    manifest: Manifest,
-    cluster: str,
-    options: argparse.Namespace,
-    scratch: Path,
-    report: Report,
-) -> tuple[Manifest, Path]:
-    """Apply later entries from a stopped node's journal, up to an index or a time.
-
-    Returns the manifest and the path of the new snapshot. Raises Refused, Fault.
-    """
-    machine = _load(source, manifest, report)
-    term = manifest.term
-    with OfflineNode(options.journal) as node:
-        if node.identity.get("cluster") != cluster:
-            raise Refused(
-                f"{options.journal} is of cluster {node.identity.get('cluster')!r}, the backup of {cluster!r}"
-            )
-        if node.journal.first_index > manifest.index + 1:
-            raise Refused(
-                f"{options.journal} begins at entry {node.journal.first_index}, the backup ends at "
-                f"{manifest.index}: entries are missing between them"
-            )
-        if node.journal.last_index >= manifest.index and node.journal.term(manifest.index) != manifest.term:
-            raise Refused(f"{options.journal} and the backup have different entries {manifest.index}")
-        index, until_ms = options.at or (UNLIMITED, UNLIMITED)
-        if index < manifest.index or until_ms < manifest.stamp_ms:
-            raise Refused("--at is before the backup: use an older backup")
-        if node.committed < index < UNLIMITED:
-            raise Refused(
-                f"{options.journal} is committed only up to {node.committed}: {index} is out of reach"
-            )
-        for entry in node.entries(manifest.index + 1, min(index, node.committed)):
-            if _stamp(entry) > until_ms:
-                break
-            machine.apply(entry)
-            term = entry.term
-            report(f"replaying the journal: entry {entry.index:,}", None)
-    path = scratch / "later"
-    return write_snapshot(path, machine, term, report), path
+def _replay(source: Path, manifest: Manifest, later: Later, path: Path, report: Report) -> Manifest:
+    """Apply entries to the snapshot in `source`, and write the result as a snapshot in `path`."""
+    machine, term, entries = _load(source, manifest, report), manifest.term, later.entries
+    if later.time_ms != UNLIMITED:
+        entries = takewhile(lambda entry: stamp_of(entry) <= later.time_ms, entries)
+    for entry in entries:
+        machine.apply(entry)
+        term = entry.term
+        done = (entry.index - manifest.index) / (later.last - manifest.index)
+        report(f"replaying the log: entry {entry.index:,}", done)
+    return write_snapshot(path, machine, term, report)
 
 
-def _stamp(entry: Entry) -> int:
-    return entry_codec.decode(entry.data)[0] if entry.kind is EntryKind.BATCH else 0
-
-
-def _limit(at: str) -> tuple[int, int]:
-    """Return (last index, last timestamp in ms).
-
-    A number below 10^11 is an index. A larger number is a time in ms.
-    """
+def _limit(at: str) -> Limit:
+    """Parse --at. A number below 10^11 is an index, and a larger one is a time in ms."""
     if at.isdecimal() and at.isascii():
-        return (int(at), UNLIMITED) if int(at) < 10**11 else (UNLIMITED, int(at))
+        return Limit(entry=int(at)) if int(at) < 10**11 else Limit(time_ms=min(int(at), UNLIMITED - 1))
     try:
-        return UNLIMITED, int(datetime.fromisoformat(at).timestamp() * 1000)
+        since_epoch = datetime.fromisoformat(at).astimezone(UTC) - datetime.fromtimestamp(0, UTC)
     except (ValueError, OverflowError):
         raise argparse.ArgumentTypeError(
             "must be a log index, or a time such as 2026-11-23T10:15:00Z"
         ) from None
+    return Limit(time_ms=since_epoch // timedelta(milliseconds=1))  # a float could lose a millisecond

@@ -101,8 +101,3 @@ def call_leader(access: Access, *command: Argument, timeout: float = 60.0) -> An
             raise
     with leader.connect(timeout=timeout) as client:
         return client.call(*command)
-
-
-def fields(text: str) -> dict[str, str]:
-    """Parse an INFO field with several values: `a=1,b=2`."""
-    return dict(pair.split("=", 1) for pair in text.split(",") if "=" in pair)

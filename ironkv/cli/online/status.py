@@ -18,9 +18,9 @@ from rich.text import Text
 from ironkv.cli import arguments, output
 from ironkv.cli.online import migrate
 from ironkv.cli.online.connection import access, add_options
-from ironkv.cli.online.node_status import fields, read_status
+from ironkv.cli.online.node_status import read_status
 from ironkv.client.access import Access, Unreachable
-from ironkv.diagnosis.node_status import LEADER, NodeStatus, leader_of, refused_scripts, remark
+from ironkv.diagnosis.node_status import LEADER, NodeStatus, fields, leader_of, refused_scripts, remark
 
 COLUMNS: Final = (
     "node", "address", "role", ">term", ">applied", ">lag", ">ops/s", ">clients", ">keys", ">memory",

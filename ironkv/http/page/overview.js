@@ -1,6 +1,7 @@
 // Overview tab: what is wrong, the nodes, the leaders over time, and four charts.
 
 import { consoleOf, endpoint } from "/console/address.js";
+import { drawArchives } from "/console/archive.js";
 import { drawCharts, periodOf, reigns } from "/console/charts.js";
 import { sentence } from "/console/dialog.js";
 import { byId, dot, figures, make, update } from "/console/dom.js";
@@ -49,6 +50,7 @@ function drawTimeline(state) {
 export function draw(state) {
   drawFindings();
   drawMigration(state.nodes);
+  drawArchives(state.nodes);
   update(byId("nodes"), state.nodes.map((node) => card(node, state.mine.id)));
   drawTimeline(state);
   drawCharts(state, "rates", "commits", "memory", "failures");

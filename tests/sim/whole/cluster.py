@@ -24,6 +24,7 @@ from ironkv.raft.configuration import Configuration
 from tests import versions
 from tests.sim.checks import Violation, must
 from tests.sim.whole import scenes, seeds, serial_clients, source, subscribers, threads, troubles
+from tests.sim.whole.archiver import Archiver
 from tests.sim.whole.callers import FIRST_PORT, Caller, Request
 from tests.sim.whole.checks import Checks
 from tests.sim.whole.clients import CACHE, CACHED_KEYS, Client
@@ -419,6 +420,8 @@ class Cluster:
                 self.world.after(300, self.serial.go_on)
             for number in range(scenes.STAGES * self.has_scenes):
                 self.world.after(600, scenes.Stage(self, number).go_on)
+            if self.seed not in seeds.FAILED and self.knobs.chance("archive").random() < 0.3:
+                self.world.after(500, Archiver(self).go_on)
             if self.knobs.encodings:
                 self.world.after(1200, self._limit_encodings)
             if self.planting:

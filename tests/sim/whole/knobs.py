@@ -129,6 +129,9 @@ CONSTANTS: Final[Table] = {
     "replication.comparison.SUSPECT_MS": (700.0,),
     "replication.comparison.RETRY_MS": (100.0, 300.0),
     "replication.state_refetch.READ_BYTES": (1, 300),
+    # archives
+    "replication.archive_marks.READ_BYTES": (1, 300),
+    "replication.archive_marks.READ_ENTRIES": (1, 3),
 }
 """Constants by their module below `ironkv`. They also change in the modules that import them by name."""
 
@@ -138,6 +141,7 @@ SETTINGS: Final[Table] = {
     "server.failover_timeout_ms": (300, 1_500),
     "limits.max_write_work_ms": (0, 2_000),
     "limits.max_read_work_ms": (0, 500),
+    "journal.max_archive_backlog": (0,),
 }
 """Settings of the nodes, as `section.name`."""
 

@@ -10,23 +10,30 @@ bodies  = msgpack {manifest, cluster, version, made_ms}    first body
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from hashlib import sha256
+from itertools import chain, groupby
 from pathlib import Path
 from struct import Struct
-from typing import TYPE_CHECKING, Any, BinaryIO, Final
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from isal.isal_zlib import crc32
 
-from ironkv.cli.files import reading
+from ironkv.client.connection import Client, ErrorReply, ProtocolFault
 from ironkv.errors import Fault
+from ironkv.keyspace.keyspace import Keyspace
 from ironkv.message_pack import UnpackError, pack, unpack
-from ironkv.snapshots.store import Manifest, Record
+from ironkv.snapshots.slot_codec import GROUPS
+from ironkv.snapshots.store import Group, Manifest, Record, SnapshotStore, check_whole, loading
 
 if TYPE_CHECKING:
-    from _typeshed import SupportsWrite
+    from _typeshed import SupportsRead, SupportsWrite
+
+Report: TypeAlias = Callable[[str, float | None], None]
+"""Receiver of progress, as in `cli.output`."""
+TIMEOUT_S: Final = 600.0
+"""Maximum seconds that a node may take for a snapshot."""
 MAGIC: Final = b"IRONKV BACKUP 1\n"
 _HEAD: Final = Struct(">II")
 FRAME_MAX: Final = 1 << 30
@@ -39,6 +46,7 @@ class Header:
     version: str
     """Version of the node that was backed up."""
     made_ms: int
+    """Wall-clock time in ms. It only tells people when the backup was made."""
 
 
 class Writer:
@@ -77,7 +85,7 @@ class Reader:
     It reads `stream` once and in order, so that may be a pipe. `name` is for messages.
     """
 
-    def __init__(self, stream: BinaryIO, name: str) -> None:
+    def __init__(self, stream: SupportsRead[bytes], name: str) -> None:
         self.name = name
         self._file = stream
         self._sum = sha256()
@@ -127,13 +135,49 @@ class Reader:
             raise Fault(f"{self.name} holds more data after its last frame")
 
 
-@contextmanager
-def opened(path: Path | None) -> Iterator[Reader]:
-    """Open a backup; None: standard input. Raises Fault, Refused, OSError."""
-    with reading(path) as stream:
-        yield Reader(stream, "standard input" if path is None else str(path))
+def fetch(client: Client, out: SupportsWrite[bytes], report: Report) -> Manifest:
+    """Let a node take a snapshot, and write it as a backup. Raises ErrorReply, ProtocolFault, OSError."""
+    report("waiting for the snapshot", None)
+    begun = _begin(client)
+    if not isinstance(begun, list) or len(begun) != 3:
+        raise ProtocolFault(f"not a reply to IRONKV BACKUP: {begun!r:.80}")
+    packed, cluster, version = begun
+    manifest = Manifest.unpacked(packed)
+    writer = Writer(out, Header(manifest, cluster.decode(), version.decode(), time.time_ns() // 1_000_000))
+    after = b""
+    while True:
+        flat: Any = client.call("IRONKV", "RECORDS", manifest.index, after)
+        if not flat:
+            break
+        writer.add(flat)
+        after = flat[-2]
+        report("reading the snapshot", min(0.99, after[0] / 255 + int.from_bytes(after[1:3], "big") / 2048))
+    writer.finish()
+    return manifest
 
 
-def now_ms() -> int:
-    """Return the wall-clock time in ms. It only tells people when a backup was made."""
-    return time.time_ns() // 1_000_000
+def _begin(client: Client) -> Any:
+    deadline = time.monotonic() + TIMEOUT_S
+    while True:
+        try:
+            return client.call("IRONKV", "BACKUP")
+        except ErrorReply as error:
+            if "in progress" not in str(error) or time.monotonic() > deadline:
+                raise
+        time.sleep(0.2)
+
+
+def load(reader: Reader, keyspace: Keyspace, report: Report) -> None:
+    """Fill an empty keyspace from a backup, and check its digest. Raises Fault."""
+    manifest, path = reader.header.manifest, Path(reader.name)
+    images = groupby(chain.from_iterable(reader.records()), lambda record: SnapshotStore.group_of(record[0]))
+    held = (_whole(path, group, list(records)) for group, records in images)
+    for done, _ in enumerate(loading(path, manifest, held, keyspace, {})):
+        report("verifying", min(0.99, done / (GROUPS * max(len(keyspace.used()), 1))))
+    if (keys := sum(map(len, keyspace.used()))) != manifest.keys:
+        raise Fault(f"{reader.name} holds {keys} keys, but was made with {manifest.keys}")
+
+
+def _whole(path: Path, group: Group, records: list[Record]) -> list[Record]:
+    check_whole(path, group, records)
+    return records

@@ -1,0 +1,18 @@
+"""Archive: continuous backup of a cluster to an object store, and the backup files that it is made of.
+
+It reaches the nodes as a client does, and runs in a process of its own (docs/decisions/0034).
+
+Guarantees
+    An archive holds the committed log of one cluster, with snapshots. No object ever changes its meaning, so
+    uploaders may be killed or run side by side. A reader returns exactly what the cluster committed, or
+    names the object that is missing, damaged or foreign.
+
+Reading order
+    backup_file, encryption   one snapshot as a file, and age
+    bucket                    the object store
+    catalog                   the names of the objects, and what can be restored from them
+    objects                   the contents of the objects: writing, checking and reading
+    source                    the nodes
+    uploader, upkeep          the process `ironkv archive`: entries each second, and the chores beside that
+    verification              replays an archive, and compares it with the cluster's digests
+"""

@@ -1,0 +1,174 @@
+"""Encryption with age (https://age-encryption.org): a writer needs only public keys."""
+
+from __future__ import annotations
+
+import importlib
+import os
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, Any, BinaryIO, Final, TypeAlias
+
+from ironkv.errors import Fault
+
+if TYPE_CHECKING:
+    from _typeshed import SupportsRead, SupportsWrite
+
+Keys: TypeAlias = Sequence[Any]
+"""Public keys (recipients) or private keys (identities), as objects of pyrage."""
+MAGIC: Final = b"age-encryption.org/"
+
+
+class NotInstalled(OSError):
+    """Error: an optional package is missing."""
+
+
+def optional(package: str) -> Any:
+    """Import a package of the extra `archive`. Raises NotInstalled."""
+    try:
+        return importlib.import_module(package)
+    except ImportError:
+        raise NotInstalled(f"this needs the package {package}: pip install 'ironkv[archive]'") from None
+
+
+def _lines(text: str) -> list[str]:
+    return [line.strip() for line in text.splitlines() if line.strip() and not line.startswith("#")]
+
+
+def recipients(text: str) -> Keys:
+    """Parse public keys of age or SSH, one on each line. Raises ValueError."""
+    age = optional("pyrage")
+    with suppress(age.RecipientError):
+        if keys := [
+            (age.ssh if k.startswith("ssh-") else age.x25519).Recipient.from_str(k) for k in _lines(text)
+        ]:
+            return keys
+    raise ValueError("not a public key of age (age1...) or SSH")
+
+
+def identities(text: str) -> Keys:
+    """Parse a file of age-keygen, or a private SSH key without a passphrase. Raises ValueError."""
+    age = optional("pyrage")
+    with suppress(age.IdentityError):
+        if text.startswith("-----BEGIN"):
+            return [age.ssh.Identity.from_buffer(text.encode())]
+        if keys := [age.x25519.Identity.from_str(line) for line in _lines(text)]:
+            return keys
+    raise ValueError("not a private key of age (AGE-SECRET-KEY-...) or SSH")
+
+
+def encrypt(data: bytes, keys: Keys) -> bytes:
+    encrypted: bytes = optional("pyrage").encrypt(data, list(keys))
+    return encrypted
+
+
+def decrypt(data: bytes, keys: Keys, name: str) -> bytes:
+    """Raise PermissionError without a fitting key, and Fault for damage. `name` is for messages."""
+    with _decryption(keys, name) as age:
+        plain: bytes = age.decrypt(data, list(keys))
+    return plain
+
+
+@contextmanager
+def _decryption(keys: Keys, name: str) -> Iterator[Any]:
+    if not keys:
+        raise PermissionError(f"{name} is encrypted: name the file of its private key with --identity")
+    age = optional("pyrage")
+    try:
+        yield age
+    except BrokenPipeError:
+        raise
+    except (age.DecryptError, OSError) as error:
+        if "No matching keys" in str(error):
+            raise PermissionError(f"{name} is encrypted for another key than that of --identity") from None
+        raise Fault(f"{name} is damaged, and cannot be decrypted: {error}") from None
+
+
+@contextmanager
+def encrypting(out: SupportsWrite[bytes], keys: Keys) -> Iterator[SupportsWrite[bytes]]:
+    """Yield a stream whose data reaches `out` as one file of age; without keys, `out` itself."""
+    if not keys:
+        yield out
+        return
+    age = optional("pyrage")
+
+    def work(plain: BinaryIO) -> None:
+        try:
+            age.encrypt_io(plain, out, list(keys))
+        except age.EncryptError as error:  # it keeps only the text of an error of `out`
+            raise OSError(f"the encrypted file cannot be written: {error}") from None
+
+    with _pipe(work, "wb") as stream:
+        yield stream
+
+
+@contextmanager
+def decrypting(stream: BinaryIO, keys: Keys, name: str) -> Iterator[SupportsRead[bytes]]:
+    """Yield the plain data of a stream, which may be a file of age. Raises as `decrypt` does."""
+    head = stream.read(len(MAGIC))
+    whole = Joined(iter([head]), stream)
+    if head != MAGIC:
+        yield whole
+        return
+
+    def work(plain: BinaryIO) -> None:
+        with _decryption(keys, name) as age:
+            age.decrypt_io(whole, plain, list(keys))
+
+    with _pipe(work, "rb") as plain:
+        yield plain
+
+
+@contextmanager
+def _pipe(work: Callable[[BinaryIO], object], mode: str) -> Iterator[BinaryIO]:
+    """Yield one end of a pipe, while `work` uses the other in a thread: pyrage wants to drive both streams.
+
+    An error of `work` replaces the one that it causes at this end.
+    """
+    reading, writing = os.pipe()
+    ends: list[BinaryIO] = [open(reading, "rb"), open(writing, "wb")]  # noqa: SIM115
+    mine, theirs = ends if mode == "rb" else reversed(ends)
+    errors: list[Exception] = []
+
+    def run() -> None:
+        try:
+            work(theirs)
+        except Exception as error:
+            if not (mode == "rb" and mine.closed):
+                errors.append(error)
+        finally:
+            with suppress(BrokenPipeError):
+                theirs.close()
+
+    thread = threading.Thread(target=run, name="age", daemon=True)
+    thread.start()
+    try:
+        yield mine
+    finally:
+        with suppress(BrokenPipeError):
+            mine.close()
+        thread.join()
+        if errors:
+            raise errors[0]
+
+
+class Joined:
+    """Readable stream of some pieces, followed by the stream `rest`."""
+
+    def __init__(self, pieces: Iterator[bytes], rest: SupportsRead[bytes] | None = None) -> None:
+        self._pieces, self._rest = pieces, rest
+        self._piece = memoryview(b"")
+
+    def read(self, size: int, /) -> bytes:
+        """Return `size` bytes, or fewer at the end."""
+        found: list[bytes | memoryview] = []
+        while size > 0:
+            if not self._piece:
+                if (piece := next(self._pieces, None)) is None:
+                    found.append(self._rest.read(size) if self._rest else b"")
+                    break
+                self._piece = memoryview(piece)
+            found.append(self._piece[:size])
+            self._piece = self._piece[size:]
+            size -= len(found[-1])
+        return b"".join(found)

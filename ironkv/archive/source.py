@@ -1,0 +1,136 @@
+"""Source: the nodes of a cluster, of which the uploader reads one at a time."""
+
+from __future__ import annotations
+
+import ssl
+from collections import deque
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from typing import IO, Final, NamedTuple
+
+from ironkv.archive import backup_file
+from ironkv.archive.catalog import Point
+from ironkv.archive.objects import stamp_of, unpack_entries
+from ironkv.client.access import Access, Unreachable
+from ironkv.client.connection import Argument, Client, ErrorReply, ProtocolFault, Reply, maps
+from ironkv.keyspace.migration import NO_EXPIRY_MS
+from ironkv.message_pack import Mismatch
+from ironkv.raft.messages import Entry
+
+ANSWER_S: Final = 5.0
+
+
+class NodeError(Unreachable):
+    """Error: the current node cannot serve the uploader now. Another one may."""
+
+    @property
+    def is_rejected_login(self) -> bool:
+        return any(code in str(self) for code in ("NOAUTH", "WRONGPASS", "NOPERM"))
+
+
+class WrongCluster(OSError):
+    """Error: the nodes and the archive do not belong together. An operator must decide what to do."""
+
+
+class Reading(NamedTuple):
+    """Reply to IRONKV ENTRIES."""
+
+    is_current: bool
+    """Whether a majority has confirmed that the node has applied all that was committed before."""
+    first_index: int
+    applied: int
+    entries: list[Entry]
+
+
+class Source:
+    """Connection to one node, for one thread. Its methods raise NodeError and WrongCluster."""
+
+    def __init__(
+        self, seeds: Sequence[Access], tls: Callable[[], ssl.SSLContext | None] = lambda: None
+    ) -> None:
+        """`seeds` are the nodes that the operator has named. The other members are learned from them.
+
+        `tls` makes the context for each connection anew, because certificates are renewed meanwhile.
+        """
+        self._seeds, self._tls = seeds, tls
+        self.nodes = deque(seeds)
+        """Known nodes, the current one first."""
+        self.cluster_id = ""
+        """Id that the nodes must have; empty until the first reply."""
+        self.connections = 0
+        self._client: Client | None = None
+
+    @property
+    def address(self) -> str:
+        return f"{self.nodes[0].host}:{self.nodes[0].port}"
+
+    def close(self) -> None:
+        if self._client is not None:
+            self._client.close()
+            self._client = None
+
+    def switch(self) -> None:
+        """Use the next node from now on."""
+        self.close()
+        self.nodes.rotate(-1)
+
+    def _connected(self) -> Client:
+        if self._client is None:
+            current = self.nodes[0]
+            self._client = replace(current, context=self._tls()).connect(timeout=ANSWER_S)
+            self.connections += 1
+            with suppress(ErrorReply):  # NOPERM: the seeds must do
+                members = [
+                    replace(current, host=each["host"], port=each["port"], name=each["id"])
+                    for each in maps(self._client.call("RAFT", "MEMBERS"))
+                ]
+                known = {(each.host, each.port): each for each in (*self._seeds, *members)}
+                here = current.host, current.port
+                order = sorted(
+                    known.keys() - {here}, key=lambda at: (at < here, at)
+                )  # the same ring each time
+                self.nodes = deque([known.get(here, current), *(known[at] for at in order)])
+        return self._client
+
+    def _failed(self, error: Exception) -> NodeError:
+        self.close()
+        reason = getattr(error, "strerror", None) or error
+        return NodeError(str(error) if isinstance(error, Unreachable) else f"{self.address}: {reason}")
+
+    def call(self, *command: Argument) -> Reply:
+        try:
+            return self._connected().call(*command)
+        except (OSError, ErrorReply, ProtocolFault) as error:
+            raise self._failed(error) from None
+
+    def read(self, first: int) -> Reading:
+        """Return some committed entries from `first` on; none if the node does not have that one."""
+        match self.call("IRONKV", "ENTRIES", first):
+            case [bytes(cluster_id), int(is_current), int(first_index), int(applied), bytes(packed)]:
+                self.cluster_id = self.cluster_id or cluster_id.decode()
+                if cluster_id.decode() != self.cluster_id:
+                    raise WrongCluster(
+                        f"{self.address} is now of cluster {cluster_id.decode()}, the archive of "
+                        f"{self.cluster_id}. A new or restored cluster needs a new prefix"
+                    )
+                with suppress(ValueError, Mismatch):
+                    return Reading(bool(is_current), first_index, applied, unpack_entries(packed))
+        raise self._failed(ProtocolFault("not a reply to IRONKV ENTRIES"))
+
+    def snapshot(self, file: IO[bytes]) -> Point:
+        """Write a backup of the node to a file, and return its point.
+
+        A local file takes it quickly. So the node never has to keep a snapshot for a slow bucket.
+        """
+        try:
+            client = self._connected()
+            client.socket.settimeout(backup_file.TIMEOUT_S)
+            manifest = backup_file.fetch(client, file, lambda doing, done: None)
+            client.socket.settimeout(ANSWER_S)
+        except (OSError, ErrorReply, ProtocolFault) as error:
+            raise self._failed(error) from None
+        entries = self.read(manifest.index).entries  # this also checks the cluster's id
+        # During a migration, and before the first write, the state has no time of its own.
+        time_ms = max(manifest.stamp_ms, stamp_of(entries[0]) if entries else 0)
+        return Point(manifest.index, manifest.term, time_ms if time_ms > NO_EXPIRY_MS else manifest.taken_ms)

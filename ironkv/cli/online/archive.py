@@ -1,0 +1,194 @@
+"""`ironkv archive`: back up a cluster continuously to an object store, and list or verify such an archive."""
+
+from __future__ import annotations
+
+import argparse
+import signal
+import threading
+from contextlib import closing
+from dataclasses import replace
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+from ironkv import exit_status
+from ironkv.archive import verification
+from ironkv.archive.bucket import Bucket
+from ironkv.archive.catalog import Catalog, Point, shown_time
+from ironkv.archive.objects import Archive
+from ironkv.archive.source import Source
+from ironkv.archive.upkeep import Policy
+from ironkv.archive.uploader import INTERVAL_S, Uploader
+from ironkv.cli import arguments, backups, output
+from ironkv.cli.arguments import add_command
+from ironkv.cli.failure import Refused
+from ironkv.cli.offline import restore
+from ironkv.cli.online import connection
+from ironkv.cli.output import counted, line, size
+from ironkv.system import log_format
+
+EPILOG = """\
+examples:
+  ironkv archive s3://backups/shop -p 7000 --recipient age1...
+  ironkv archive list s3://backups/shop
+  ironkv archive verify s3://backups/shop --identity key.txt
+
+`ironkv archive URL` is short for `ironkv archive run URL`, and `ironkv restore URL` makes data directories \
+from an archive. A URL is s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or file:///PATH. \
+Credentials come from the usual environment variables, such as AWS_ACCESS_KEY_ID and AWS_ENDPOINT_URL."""
+
+RUN_EPILOG = """\
+It runs until SIGTERM or Ctrl-C, and goes on through failures of nodes and of the store. It may be killed at \
+any moment, and several may write to the same archive. It needs temporary space for one snapshot in TMPDIR."""
+
+VERIFY_EPILOG = """\
+It reads every object, replays the log from each snapshot to the next, and compares the result with the \
+digest that the cluster had there. Then it restores the newest point into a temporary directory in TMPDIR. \
+This needs as much memory as a node."""
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.epilog = EPILOG
+    actions = parser.add_subparsers(title="commands", metavar="COMMAND", parser_class=arguments.Parser)
+    running = add_command(actions, "run", "Upload each committed write within a second or two", run)
+    listing = add_command(actions, "list", "Show the points that can be restored", show)
+    verifying = add_command(actions, "verify", "Check that an archive restores the cluster's data", verify)
+    forgetting = add_command(actions, "forget", "Tell the nodes that an archive is no longer written", forget)
+    for each in (running, listing, verifying, forgetting):
+        each.add_argument("archive", type=backups.url, metavar="URL", help="location of the archive")
+    running.epilog, verifying.epilog = RUN_EPILOG, VERIFY_EPILOG
+    defaults = Policy()
+    running.add_argument(
+        "--node", type=_address, action="append", default=[], metavar="HOST:PORT",
+        help="a further node, in case the first is down at the start; may be repeated",
+    )  # fmt: skip
+    running.add_argument(
+        "--keep-days", type=arguments.integer(0, 36_500), default=defaults.keep_days, metavar="DAYS",
+        help="keep every point of so many days; 0: for ever (default: %(default)s)",
+    )  # fmt: skip
+    running.add_argument(
+        "--snapshot-every", type=arguments.seconds, default=defaults.snapshot_every_s, metavar="SECONDS",
+        help="maximum time between two snapshots (default: %(default).0f)",
+    )  # fmt: skip
+    running.add_argument(
+        "--interval", type=arguments.seconds, default=INTERVAL_S, metavar="SECONDS",
+        help="time between two uploads (default: %(default).0f)",
+    )  # fmt: skip
+    running.add_argument("--once", action="store_true", help="upload what is committed now, and exit")
+    running.add_argument("--json", action="store_true", help="write the log as JSON, one object on each line")
+    backups.add_recipients(running)
+    verifying.add_argument(
+        "--latest", action="store_true", help="begin at the snapshot before the newest, which takes less time"
+    )
+    backups.add_identities(verifying)
+    arguments.add_quiet(verifying)
+    for each in (parser, listing, verifying, forgetting):
+        arguments.add_json(each)
+    for each in (running, forgetting):
+        connection.add_options(each)
+
+
+def _address(text: str) -> tuple[str, int]:
+    host, _, port = text.rpartition(":")
+    if not host:
+        raise argparse.ArgumentTypeError("must have the form HOST:PORT")
+    return connection.host(host.strip("[]")), arguments.port(port)
+
+
+def run(options: argparse.Namespace) -> int:
+    first, keys = connection.access(options), backups.recipients(options)
+    seeds = [first, *(replace(first, host=host, port=port) for host, port in options.node)]
+    archive = Archive(Bucket(options.archive, create=True), recipients=keys)
+    options.askpass = False  # it has been asked
+    policy = Policy(options.snapshot_every, options.keep_days)
+    uploader = Uploader(archive, lambda: Source(seeds, lambda: connection.access(options).context), policy)
+    log_format.begin("info", "json" if options.json else "text")
+    with closing(uploader):
+        if options.once:
+            uploader.run_once()
+            return 0
+        for number in (signal.SIGTERM, signal.SIGINT):
+            # In a thread, because the handler may interrupt code that holds the event's lock.
+            signal.signal(number, lambda *_: threading.Thread(target=uploader.stopping.set).start())
+        uploader.run(options.interval)
+    return 0
+
+
+def forget(options: argparse.Namespace) -> int:
+    with connection.access(options).connect() as client:
+        if not client.call("IRONKV", "FORGET-ARCHIVE", options.archive):
+            raise Refused(f"this node does not know {options.archive}: `ironkv doctor` names the archives")
+    text = f"{options.archive}: the nodes no longer keep entries for it; its objects remain"
+    output.result(options, text, url=options.archive)
+    return 0
+
+
+def show(options: argparse.Namespace) -> int:
+    archive, catalog = backups.listed(options.archive)
+    problems, is_encrypted = catalog.problems(), bool(archive.description and archive.description.encrypted)
+    if options.json:
+        output.as_json({**_facts(archive, catalog, problems), "encrypted": is_encrypted})
+    else:
+        contents = f"{counted(catalog.objects, 'object')}, {size(catalog.size)}{', encrypted' * is_encrypted}"
+        line(f"{options.archive}: cluster {archive.cluster_id or 'unknown'}, {contents}")
+        rows = output.table("", "from", "to", ">first entry", ">last entry", ">snapshots")
+        for one in catalog.ranges:
+            times = shown_time(one.begin.time_ms), shown_time(one.end.time_ms)
+            output.row(rows, *times, str(one.begin.entry), str(one.end.entry), str(len(one.snapshots)))
+        output.report(rows) if catalog.ranges else line("nothing can be restored")
+        _print_flaws(catalog, problems)
+    return exit_status.FAILED if problems else 0
+
+
+def verify(options: argparse.Namespace) -> int:
+    archive, catalog = backups.listed(options.archive, backups.identities(options))
+    manifest = None
+    with output.progress(options.quiet) as report:
+        verdict = verification.verify(archive, catalog, report, latest=options.latest)
+        with verdict.noting(), TemporaryDirectory(prefix="ironkv-verify-") as folder:
+            backup, entries = restore.from_archive(archive, catalog, restore.NEWEST)
+            manifest = restore.create(backup, entries, {"node1": Path(folder) / "node1"}, "verify", report)
+    problems = verdict.problems
+    if options.json:
+        state = (
+            {"index": manifest.index, "keys": manifest.keys, "digest": manifest.digest.hex()}
+            if manifest
+            else {}
+        )
+        output.as_json({**_facts(archive, catalog, problems), "compared": verdict.compared, **state})
+    else:
+        _print_flaws(catalog, problems)
+        if problems or manifest is None:
+            line(f"{options.archive}: {counted(len(problems), 'problem')}")
+        else:
+            state_text = (
+                f"entry {manifest.index:,}, {counted(manifest.keys, 'key')}, state {manifest.digest.hex()}"
+            )
+            line(f"{options.archive}: ok; {state_text}")
+            line(f"replays that gave the cluster's digest: {verdict.compared}")
+    return exit_status.FAULT if problems else 0
+
+
+def _print_flaws(catalog: Catalog, problems: list[str]) -> None:
+    for before, after in catalog.gaps():
+        line(f"gap: the points between {before} and {after} were not uploaded")
+    for problem in problems:
+        line(f"problem: {arguments.one_line(problem)}")
+
+
+def _facts(archive: Archive, catalog: Catalog, problems: list[str]) -> dict[str, Any]:
+    def span(begin: Point, end: Point) -> dict[str, Any]:
+        return {
+            name: {"index": each.entry, "time": shown_time(each.time_ms)}
+            for name, each in (("from", begin), ("to", end))
+        }
+
+    return {
+        "url": archive.bucket.url,
+        "cluster_id": archive.cluster_id,
+        "objects": catalog.objects,
+        "bytes": catalog.size,
+        "ranges": [{**span(one.begin, one.end), "snapshots": len(one.snapshots)} for one in catalog.ranges],
+        "gaps": [span(*each) for each in catalog.gaps()],
+        "problems": problems,
+    }

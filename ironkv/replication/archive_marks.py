@@ -1,0 +1,185 @@
+"""Archive marks: how far each archive has got, as its uploader last reported (docs/decisions/0034).
+
+A mark is like a replication slot of PostgreSQL. The journal keeps the entries after it, up to a limit, and
+the node reports the age of the oldest of them. So an uploader that has died shows in the nodes' metrics.
+
+Marks are not replicated state, because an entry for each upload would itself have to be uploaded. The node
+that gets a report passes it on to the others, and each keeps its marks in the file `archives`. A mark that is
+lost or stale only makes the node keep more and report a larger lag, until the next report a second later.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+import msgspec
+
+from ironkv.keyspace import feature_level
+from ironkv.message_pack import pack_fast
+from ironkv.raft.messages import BATCH, Entry
+from ironkv.replication import entry_codec, messages
+from ironkv.replication.group import Group
+from ironkv.snapshots.transfer import LATEST
+from ironkv.storage.directory import replacing
+
+log = logging.getLogger(__name__)
+
+FILE: Final = "archives"
+MARKS_MAX: Final = 8
+SAVE_EVERY_S: Final = 5.0
+READ_BYTES: Final = 1 << 20
+READ_ENTRIES: Final = 4_096
+"""Maximum bytes and entries of one read, which then takes a few milliseconds."""
+
+
+class Mark(msgspec.Struct):
+    """Progress of one archive."""
+
+    uploaded: int
+    """Newest entry that the archive can restore; 0 before its first snapshot."""
+    needed: int
+    """Oldest entry that the uploader may still read. It is above `uploaded` while the archive begins anew."""
+    since_ms: int = 0
+    """Timestamp of the first batch after `uploaded`; 0 if none is known."""
+    gap_ms: int = 0
+    """Time at which the archive last began anew after a gap; 0 if it never did."""
+
+
+class ArchiveStatus(NamedTuple):
+    name: str
+    uploaded: int
+    lag_s: float
+    """Age of the oldest committed write that the archive lacks; 0 if it lacks none."""
+    gap_s: int
+    """Unix time of the last gap; 0 without one."""
+
+
+class ArchiveMarks:
+    """Marks of this node, by the names of their archives."""
+
+    def __init__(self, group: Group) -> None:
+        self._group = group
+        self._file = group.persistence.directory.path / FILE
+        self.marks = self._load()
+        self._saved = msgspec.json.encode(self.marks)
+        group.persistence.archived = self._may_trim_to
+        group.channel.on((messages.ARCHIVED,), lambda peer, message: self._set(*message[1:]))
+        group.cron.every(SAVE_EVERY_S, self._save)
+
+    def _load(self) -> dict[str, Mark]:
+        try:
+            return msgspec.json.decode(self._file.read_bytes(), type=dict[str, Mark])
+        except FileNotFoundError:
+            return {}
+        except (OSError, msgspec.MsgspecError) as error:
+            log.warning("%s cannot be read, so no archive is known until it reports: %s", self._file, error)
+            return {}
+
+    def _save(self) -> None:
+        data = msgspec.json.encode(self.marks)
+        if data == self._saved:
+            return
+        self._saved = data
+
+        def write() -> None:
+            with replacing(self._file) as out:
+                out.write(data)
+
+        def written(error: BaseException | None) -> None:
+            if error is not None:
+                self._saved = b""
+                log.warning("%s cannot be written: %s", self._file, error)
+
+        self._group.persistence.in_thread(write, written)
+
+    # -- reports
+
+    def report(self, name: str, *progress: int) -> None:
+        """Set a mark on all reachable nodes. `progress` is (uploaded, needed), or empty to remove it."""
+        group = self._group
+        self._set(name, *progress)
+        for peer in group.reachable():
+            if group.links.feature_levels.get(peer, 0) >= feature_level.ARCHIVE_MARKS:
+                group.channel.send(peer, [messages.ARCHIVED, name, *progress])
+
+    def has_room_for(self, name: str) -> bool:
+        return name in self.marks or len(self.marks) < MARKS_MAX
+
+    def _set(self, name: str, *progress: int) -> None:
+        """Raise TypeError or ValueError for a malformed message of a peer."""
+        if type(name) is not str or any(type(each) is not int or each < 0 for each in progress):
+            raise TypeError("not an archive mark")
+        count = len(self.marks)
+        if not progress:
+            self.marks.pop(name, None)
+        elif self.has_room_for(name):
+            uploaded, needed = progress
+            mark = self.marks.setdefault(name, Mark(uploaded, needed))
+            if uploaded != mark.uploaded:
+                mark.since_ms = 0
+            if 0 < uploaded < needed:
+                mark.gap_ms = self._group.clock_us() // 1000
+            mark.uploaded, mark.needed = uploaded, needed
+        if len(self.marks) != count:
+            self._save()
+
+    # -- the log
+
+    @property
+    def first_index(self) -> int:
+        """Oldest entry that `packed_entries` can return."""
+        return self._group.driver.core.log.first_index
+
+    def packed_entries(self, first: int) -> bytes:
+        """Return the next entries for an uploader, as MessagePack."""
+        return pack_fast(self._entries(first, READ_BYTES))
+
+    def _entries(self, first: int, max_bytes: int) -> Sequence[Entry]:
+        """Return some applied entries from `first` on; none if that entry is trimmed or not applied yet."""
+        last = min(self._group.machine.applied, first + READ_ENTRIES - 1)
+        if not self.first_index <= first <= last:
+            return ()
+        # Not from the journal itself: until a write ends, it may have another entry at a committed index.
+        return self._group.driver.core.log.slice(first, last, max_bytes)
+
+    def _may_trim_to(self) -> int:
+        """Return the last entry that the journal may drop. A full disk matters more than a gap."""
+        self.status()  # finds `since_ms` while its entry is still in the journal
+        persistence = self._group.persistence
+        journal, disk = persistence.journal, persistence.disk
+        needed = sorted(mark.needed for mark in self.marks.values() if mark.needed >= journal.first_index - 1)
+        if not needed or disk.lacking is not None or not disk.keeps_for_followers:
+            return LATEST
+        if needed[0] <= journal.first_index and not journal.trimming:  # the journal holds only the backlog
+            sizes = journal.view()
+            if sizes["bytes_used"] - sizes["bytes_free"] > self._group.settings.journal.max_archive_backlog:
+                needed = [index for index in needed if index > journal.first_index]
+        return needed[0] - 1 if needed else LATEST
+
+    # -- status
+
+    def status(self) -> list[ArchiveStatus]:
+        """Return the state of each archive; of none while the node loads."""
+        if self._group.loading or not self.marks:
+            return []
+        now_ms, found = self._group.clock_us() // 1000, []
+        for name, mark in sorted(self.marks.items()):
+            mark.since_ms = mark.since_ms or self._first_stamp_after(mark.uploaded, now_ms)
+            lag_s = max(now_ms - mark.since_ms, 0) / 1000 if mark.since_ms else 0.0
+            found.append(ArchiveStatus(name, mark.uploaded, lag_s, mark.gap_ms // 1000))
+        return found
+
+    def _first_stamp_after(self, index: int, now_ms: int) -> int:
+        """Return the timestamp of the oldest batch after entry `index` that this node has; 0 if none exists.
+
+        Other entries hold no writes, and have no timestamp.
+        """
+        is_trimmed = index + 1 < self.first_index
+        index = max(index, self.first_index - 1)
+        while entries := self._entries(index + 1, max_bytes=1):
+            if entries[0].kind is BATCH:
+                return entry_codec.decode(entries[0].data)[0]
+            index += 1
+        return now_ms if is_trimmed else 0
