@@ -159,8 +159,10 @@ class Joined:
         self._pieces, self._rest = pieces, rest
         self._piece = memoryview(b"")
 
-    def read(self, size: int, /) -> bytes:
-        """Return `size` bytes, or fewer at the end."""
+    def read(self, size: int = -1, /) -> bytes:
+        """Return `size` bytes, or fewer at the end. Without a size, return all that is left."""
+        if size < 0:
+            return b"".join(iter(lambda: self.read(1 << 20), b""))
         found: list[bytes | memoryview] = []
         while size > 0:
             if not self._piece:
