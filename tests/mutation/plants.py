@@ -6,6 +6,7 @@ from typing import Final, NamedTuple
 
 STORIES, CORE, WHOLE = "stories", "core", "whole"
 RAFT: Final = (STORIES, CORE, WHOLE)
+SESSIONS = ("tests/features/sessions", "tests/features/forwarding/test_failover.py")
 READS: Final = ("tests/replication/test_linearizable_reads.py", WHOLE, "tests/server/test_pipelines.py")
 WRITES: Final = (
     "tests/replication/test_step_down_and_trimming.py",
@@ -624,24 +625,102 @@ PLANTS: Final = (
     # -- forwarded writes
     Plant(
         "a forwarded write is sent again though it may have happened",
-        "features/forwarding/follower.py",
-        "        if not any(logged) and",
-        "        if logged and",
+        "features/forwarding/relay.py",
+        "return run.recorded > 0 or any(",
+        "return any(",
         ("tests/features/forwarding/test_forwarding.py", WHOLE),
     ),
     Plant(
         "the reply to a forwarded write comes before this node has applied the write",
-        "features/forwarding/follower.py",
-        "if not forwarded.held and not any(writes(command) for command, _ in forwarded.commands):",
-        "if not forwarded.held:",
+        "features/forwarding/relay.py",
+        "if not run.held and not run.recorded:",
+        "if not run.held:",
         ("tests/features/forwarding/test_forwarding.py",),
     ),
     Plant(
         "the leader does not check the permissions of forwarded requests",
         "features/forwarding/leader.py",
-        "        self._authorizer.renew_guard(session)\n",
+        "        self._authorizer.renew_guard(remote)\n",
         "",
         ("tests/features/forwarding/test_forwarding.py",),
+    ),
+    # -- sessions
+    Plant(
+        "a run is accepted in another term than its own",
+        "features/sessions/sessions.py",
+        "if term != group.driver.core.term:",
+        "if False:",
+        SESSIONS,
+    ),
+    Plant(
+        "a run that arrives after its resumption still happens",
+        "features/sessions/sessions.py",
+        "max(self._fences.get(place, 0), before",
+        "max(0, before",
+        SESSIONS,
+    ),
+    Plant(
+        "a resumed run goes on",
+        "features/sessions/sessions.py",
+        "if active is not None and active.number <= ticket.run:",
+        "if False:",
+        SESSIONS,
+    ),
+    Plant(
+        "a session that has ended says that nothing has happened",
+        "features/sessions/sessions.py",
+        "if ticket.session not in sessions.reply_limits or (run is not None",
+        "if (run is not None",
+        SESSIONS,
+    ),
+    Plant(
+        "a kept reply reaches another user",
+        "features/sessions/sessions.py",
+        "if run.user == user else",
+        "if True else",
+        SESSIONS,
+    ),
+    Plant(
+        "requests run behind a head that a gate has refused",
+        "features/sessions/commands.py",
+        "if heads_run(args):",
+        "if False:",
+        SESSIONS,
+    ),
+    Plant(
+        "a blocking pop that finds nothing counts as answered",
+        "replication/receipts.py",
+        "elif form >= 0 or not _is_nothing(results[~form]):",
+        "else:",
+        SESSIONS,
+    ),
+    Plant(
+        "a read between two writes is not kept",
+        "server/reads.py",
+        "if client.recorder is not None and client.is_recorded:",
+        "if False:",
+        SESSIONS,
+    ),
+    Plant(
+        "a snapshot lacks the sessions",
+        "snapshots/slot_codec.py",
+        "if keyspace.sessions.reply_limits:",
+        "if False:",
+        SESSIONS,
+    ),
+    Plant(
+        "a waiting run of a deleted user is sent as the default user",
+        "features/forwarding/relay.py",
+        "about = [run.user,",
+        "about = [client.user,",
+        SESSIONS,
+    ),
+    Plant(
+        "an entry behind the end of the new leader's log stays undecided",
+        "replication/in_flight.py",
+        "batch.index > entry.index and batch.term < entry.term",
+        "False",
+        SESSIONS,
     ),
     # -- writes and their replies
     Plant(
