@@ -267,8 +267,8 @@ def _pairs(out: list[bytes], value: Pairs, proto: int) -> None:
         _array(out, flat, proto)
     elif has_scores and {*map(type, flat[::2])} == _ONLY_BYTES and max(map(len, flat)) <= LONG:
         out.append(b"*%d\r\n" % len(value))
-        for at in range(0, len(flat), _PIECE):
-            piece = flat[at : at + _PIECE]
+        for at in range(0, len(flat), 2 * _PIECE):
+            piece = flat[at : at + 2 * _PIECE]
             formats = b",%b\r\n*2\r\n".join([_FORMATS[len(member)] for member in piece[::2]])
             out.append((b"*2\r\n" + formats + b",%b\r\n") % (*piece,))
     else:

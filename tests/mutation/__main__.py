@@ -32,14 +32,15 @@ SUITES: dict[str, tuple[int, tuple[str, ...]]] = {
 """Maximum seconds and arguments of each suite. Other names of suites are files for pytest."""
 
 
-def planted(plant: Plant, place: Path) -> None:
-    """Plant the bug in the copy. Raises SystemExit unless its text is found exactly once."""
+def planted(plant: Plant) -> dict[str, str]:
+    """Return the text of each file with the bug. Raises SystemExit unless its text is found exactly once."""
+    texts: dict[str, str] = {}
     for name, old, new in ((plant.file, plant.old, plant.new), *plant.also):
-        file = place / "ironkv" / name
-        text = file.read_text()
+        text = texts.get(name) or (ROOT / "ironkv" / name).read_text()
         if text.count(old) != 1:
             sys.exit(f"stale: {plant.name!r} is found {text.count(old)} times in {name}")
-        file.write_text(text.replace(old, new))
+        texts[name] = text.replace(old, new)
+    return texts
 
 
 def ask(suite: str, place: Path) -> str | None:
@@ -96,7 +97,7 @@ def copy(place: Path) -> None:
     for name in COPIED:
         source = ROOT / name
         if source.is_dir():
-            shutil.copytree(source, place / name, ignore=shutil.ignore_patterns("__pycache__"))
+            shutil.copytree(source, place / name, ignore=shutil.ignore_patterns("__pycache__", "node_modules"))
         else:
             shutil.copy(source, place / name)
 
@@ -117,12 +118,14 @@ def main() -> int:
     for number, plant in enumerate(chosen, 1):
         started = time.monotonic()
         print(f"{number}/{len(chosen)} {plant.name} ({plant.file})", flush=True)
+        texts = planted(plant)
+        if asked.list:
+            continue
         with tempfile.TemporaryDirectory(prefix="ironkv-mutate-") as directory:
             place = Path(directory)
             copy(place)
-            planted(plant, place)
-            if asked.list:
-                continue
+            for name, text in texts.items():
+                (place / "ironkv" / name).write_text(text)
             if not judge(plant, place, every=asked.every):
                 survivors.append(plant.name)
                 print("    SURVIVES", flush=True)
