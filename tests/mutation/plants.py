@@ -726,8 +726,8 @@ PLANTS: Final = (
     Plant(
         "an overwritten batch is answered as done",
         "replication/in_flight.py",
-        "mine = [batch for batch in here if batch.term == entry.term]",
-        "mine = here",
+        "if batch.index == entry.index and batch.term == entry.term]",
+        "if batch.index == entry.index]",
         ("tests/replication/test_proposals.py", WHOLE),
     ),
     Plant(
