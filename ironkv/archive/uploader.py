@@ -108,6 +108,7 @@ class Uploader:
             try:
                 if self._found is not None:
                     self._resume(self._found)
+                    before = self.position
                 if self.position is None:
                     return self._begin()
                 if (is_complete := self._copy_entries(self.position)) is not None:

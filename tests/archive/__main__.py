@@ -74,32 +74,37 @@ class Load(threading.Thread):
             client.close()
 
 
-class Supervised:
-    """`ironkv archive` as a process, which `keep_running` starts again as systemd would."""
+class Supervised(threading.Thread):
+    """`ironkv archive` as a process, which is started again half a second after its end, as by systemd."""
 
-    def __init__(self, url: str, cluster: Cluster, log: Path, *words: str) -> None:
-        self._start = lambda: start_uploader(url, cluster.nodes, log, *words)
-        self.process = self._start()
+    def __init__(self, url: str, cluster: Cluster, log: Path) -> None:
+        super().__init__(daemon=True)
+        self._launch = lambda: start_uploader(url, cluster.nodes, log)
+        self._stopping = threading.Event()
+        self.process = self._launch()
+        self.start()
 
-    def keep_running(self) -> None:
-        if self.process.poll() is not None:
-            self.process = self._start()
+    def run(self) -> None:
+        while not self._stopping.wait(0.5):
+            if self.process.poll() is not None:
+                self.process = self._launch()
 
     def close(self) -> None:
+        self._stopping.set()
+        self.join()
         self.process.kill()
         self.process.wait()
 
 
 @contextlib.contextmanager
-def archived(cluster: Cluster, url: str, path: Path, *words: str) -> Iterator[Supervised]:
-    with contextlib.closing(Supervised(url, cluster, path / "uploader.log", *words)) as uploader:
-        wait_until_uploaded(cluster, uploader)
+def archived(cluster: Cluster, url: str, path: Path) -> Iterator[Supervised]:
+    with contextlib.closing(Supervised(url, cluster, path / "uploader.log")) as uploader:
+        wait_until_uploaded(cluster)
         yield uploader
 
 
-def wait_until_uploaded(cluster: Cluster, uploader: Supervised) -> None:
+def wait_until_uploaded(cluster: Cluster) -> None:
     def is_uploaded() -> bool:
-        uploader.keep_running()
         mark = mark_of(cluster.wait_for_leader())
         return mark.get("lag_seconds") == "0.0" and mark["uploaded_index"] != "0"
 
@@ -126,7 +131,7 @@ def destroyed(path: Path, s3: S3Server, scale: float) -> Result:
             Load(cluster, 5000, small) as load,
         ):
             time.sleep(seconds := max(30 * scale, 4) + random.random())
-            uploader.process.kill()
+            uploader.close()
             ended = time.monotonic()
             cluster.kill_all()
         restore(url, path / f"destroyed{turn}").json  # noqa: B018
@@ -152,19 +157,18 @@ def endurance(path: Path, s3: S3Server, scale: float) -> Result:
     settings = {
         **CALM,
         "snapshot": {name: max(int(mb * scale), 1) << 20 for name, mb in thresholds.items()},
-        "journal": {"max_archive_backlog": int((1 << 30) * scale)},
     }
     keys = int(100_000 * scale)
     with Cluster(parent=path, settings=settings) as cluster, archived(cluster, url, path) as uploader:
         states, kills = [], {"leader": 0, "uploader": 0}
 
         def kill_leader() -> None:
-            cluster.kill_leader()
-            cluster.start()
+            cluster.kill_leader().start()
+            cluster.wait_for_leader()
             kills["leader"] += 1
 
         def kill_uploader() -> None:
-            uploader.close()
+            uploader.process.kill()
             kills["uploader"] += 1
 
         def note_state() -> None:
@@ -172,23 +176,22 @@ def endurance(path: Path, s3: S3Server, scale: float) -> Result:
 
         troubles = [kill_leader, kill_uploader] * max(round(20 * scale), 4)
         events = [(random.uniform(0, seconds), each) for each in (*troubles, *[note_state] * 20)]
-        events += [(seconds / 2, s3.stop), (seconds / 2 + away_s, s3.start), (seconds, lambda: None)]
+        outage = threading.Timer(away_s, s3.start)
+        events += [(seconds / 2, s3.stop), (seconds / 2, outage.start), (seconds, outage.join)]
         with Load(
             cluster, 2e9 / 1800 / 1000, lambda number: (f"key:{number % keys}", os.urandom(1000))
         ) as load:
             began = time.monotonic()
             for at, event in sorted(events, key=lambda each: each[0]):
-                while time.monotonic() < began + at:
-                    uploader.keep_running()
-                    time.sleep(0.2)
+                time.sleep(max(began + at - time.monotonic(), 0))
                 event()
             wait_for(lambda: load.count * 1000 >= 2e9 * scale, "all is written", 600, pause=0.2)
             took_s = time.monotonic() - began
-        wait_until_uploaded(cluster, uploader)
+        wait_until_uploaded(cluster)
         facts = ironkv("archive", "verify", url, "--json", "-q").json
         uploader.close()
         inside = _overflow(cluster, url)
-        wait_until_uploaded(cluster, uploader)
+        assert ironkv("archive", url, "-p", cluster.nodes[0].port, "--once").status == 0
     right = 0
     for state in states:
         right += restore(url, path / "point", "--at", state.index).json["digest"] == state.digest.hex()

@@ -74,7 +74,7 @@ def state_of(node: Node) -> Manifest:
     found: list[Any] = []
 
     def is_taken() -> bool:
-        with contextlib.suppress(ErrorReply), node.connect(timeout=120) as client:
+        with contextlib.suppress(ErrorReply, OSError), node.connect(timeout=120) as client:
             found.append(client.call("IRONKV", "BACKUP"))
         return bool(found)
 
