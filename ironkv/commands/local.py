@@ -361,7 +361,7 @@ declare("BGSAVE", -1, "admin noscript no_async_loading")
 declare("BGREWRITEAOF", 1, "admin noscript no_async_loading")
 declare("LASTSAVE", 1, "loading stale fast @admin @dangerous +describes_node +harmless")
 _OF_SENDERS: Final = "noscript loading stale fast no_auth allow_busy skip_monitor skip_slowlog +not_queued"
-declare("IRONKV|LEADER", -2, f"{_OF_SENDERS} +harmless", secrets_from=2)
+declare("IRONKV|LEADER", -2, f"{_OF_SENDERS} +harmless +direct_only", secrets_from=2)
 declare("IRONKV|SESSION-OPEN", 2, f"{_OF_SENDERS} +needs_connection +direct_only")
 declare("IRONKV|SESSION-RESUME", 5, f"{_OF_SENDERS} +needs_connection +direct_only", secrets_from=2)
 declare("IRONKV|SESSION-RUN", 7, f"{_OF_SENDERS} +needs_connection +direct_only +heads_run", secrets_from=2)

@@ -13,7 +13,6 @@ from itertools import islice
 from typing import Final
 
 from ironkv.commands.table import Args, Command
-from ironkv.keyspace.feature_level import SESSIONS
 from ironkv.proxy import replies
 from ironkv.proxy.link import encode
 from ironkv.proxy.proxy import Proxy
@@ -110,6 +109,7 @@ class Connection(Upstream):
         self._awaits_header = False
         self._remove(count)
         self._transport.write(data)
+        self.proxy.grown += len(data)
         self.advance()
         return True
 
@@ -233,7 +233,7 @@ class Connection(Upstream):
     def _needs_session(self) -> bool:
         """Return whether a run with writes must wait until the session is open."""
         proxy, session = self.proxy, self.proxy.session
-        if session.id or proxy.leader.level < SESSIONS or not self._may_write():
+        if session.id or not self._may_write():
             return False
         if proxy.now >= session.retry_at:
             session.opener, session.retry_at = self, proxy.now + RETRY_S
@@ -296,7 +296,7 @@ class Connection(Upstream):
         """Return whether an error only says that the first request needs another leader."""
         run = self.run
         if run is not None and run.session:
-            return replies.is_not_served(error) or error == UNKNOWN
+            return replies.is_not_served(error) or replies.is_unknown(error)
         if not replies.is_not_served(error) or (run is not None and run.count - run.answered > 1):
             return False
         self.end_run()

@@ -2,6 +2,9 @@
 
 A node counts as the leader only if it says so itself, and no node knows a leader of a later term. The watch
 asks all nodes all the time, because a leader that is stopped or cut off sends no sign of that.
+
+The addresses of the members are those by which the nodes know each other. From the proxy's machine, one may
+lead to another server, as 127.0.0.1 does. So a member counts only with the right id and cluster.
 """
 
 from __future__ import annotations
@@ -12,7 +15,7 @@ from typing import Final, NamedTuple
 
 from ironkv.commands.table import Args
 from ironkv.proxy.link import Address, Link, Network, Receiver
-from ironkv.proxy.replies import decode
+from ironkv.proxy.replies import decode, text_of
 
 ASK_EVERY_S: Final = 0.1
 """Seconds between two questions to a node while the leader is known. Otherwise each tick asks."""
@@ -38,13 +41,15 @@ class _Answer(NamedTuple):
     node: str
     level: int
     members: list[Address]
+    cluster: int
+    """Id of its cluster; 0 while the node is loading or new."""
 
 
 def _parse(wire: bytes) -> _Answer | None:
     try:
-        term, leader, node, level, members, *_ = decode(wire)
+        term, leader, node, level, members, cluster, *_ = decode(wire)
         addresses = [Address(host.decode(), int(port), name.decode()) for name, host, port, *_ in members]
-        return _Answer(int(term), leader.decode(), node.decode(), int(level), addresses)
+        return _Answer(int(term), leader.decode(), node.decode(), int(level), addresses, int(cluster, 16))
     except (TypeError, ValueError, AttributeError):
         return None
 
@@ -55,6 +60,8 @@ class _Probe(Receiver):
     def __init__(self, watch: LeaderWatch, address: Address) -> None:
         self._watch = watch
         self.address = address
+        self.cluster = 0
+        """Id of the cluster that has named this address as a member's; 0 if that node did not know it."""
         self.answer: _Answer | None = None
         self.answered = 0
         """Number of the question that `answer` answers."""
@@ -80,11 +87,17 @@ class _Probe(Receiver):
     def _on_answer(self, number: int, wire: bytes) -> None:
         self._is_asking = False
         answer = _parse(wire)
-        if answer is None:  # a rate limit says nothing about the node's role
-            self.problem = wire[1:100].decode(errors="replace").strip()
+        watch, address = self._watch, self.address
+        if answer is None:
+            self.problem = text_of(wire)
+            if watch.current is not None and watch.current.address == address:
+                watch.heard_at = watch.now  # a rate limit says nothing about its role, but it is alive
+            return
+        if address.node and (answer.node != address.node or self.cluster not in (0, answer.cluster)):
+            self.answer, self.problem = None, f"this is not the cluster's {address.node}"
         else:
             self.answer, self.answered, self.problem = answer, number, ""
-            self._watch.choose(self)
+        watch.choose(self)
 
     def on_lost(self, error: Exception | None) -> None:
         self.close()
@@ -152,29 +165,38 @@ class LeaderWatch:
         """Choose the leader, after a probe has got or lost its answer."""
         answers = [(probe, probe.answer) for probe in self._probes.values() if probe.answer is not None]
         term = max((answer.term for _, answer in answers if answer.leader), default=0)
-        leading = [probe for probe, answer in answers if answer.leader == answer.node and answer.term == term]
-        # A member's own address comes first, because a seed may be a load balancer.
+        if changed.answer is not None and changed.answer.term >= term:
+            self._add(changed.answer)
+        # A seed may be a load balancer, so it serves only if the member's own address does not.
+        promising = {probe.address.node for probe in self._probes.values() if not probe.problem}
+        leading = [
+            probe
+            for probe, answer in answers
+            if (answer.leader, answer.term) == (answer.node, term)
+            and (probe.address.node or answer.node not in promising)
+        ]
         best = max(leading, key=lambda probe: bool(probe.address.node), default=None)
         if best is None or best.answer is None:
             self.current = None
-            if changed.answer is not None:
-                self._add(changed.answer.members)
             return
         answer, current = best.answer, self.current
         if current is None or (current.address, current.term) != (best.address, term):
             self.current = Leader(best.address, answer.node, term)
         elif changed is not best:
             return
-        self.level, self.heard_at, self.confirmed = answer.level, self.now, best.answered
-        self._add(answer.members)
+        self.level, self.heard_at, self.confirmed = max(self.level, answer.level), self.now, best.answered
         for address in sorted(self._probes.keys() - self._seeds - {*answer.members, best.address}):
             self._probes.pop(address).close()
         self._on_confirmed()
 
-    def _add(self, members: list[Address]) -> None:
-        for address in members:
-            if address not in self._probes and address.host and address.port:
-                self._probes[address] = _Probe(self, address)
+    def _add(self, answer: _Answer) -> None:
+        """Ask the members that a node names, unless it is alone: a standalone node has no cluster id."""
+        for address in answer.members if len(answer.members) > 1 else ():
+            if address.host and address.port:
+                if address not in self._probes:
+                    self._probes[address] = _Probe(self, address)
+                probe = self._probes[address]
+                probe.cluster = answer.cluster or probe.cluster
 
     def close(self) -> None:
         for probe in self._probes.values():

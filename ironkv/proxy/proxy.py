@@ -72,8 +72,8 @@ class Proxy:
         self._term = 0
         """Term of the last leader; 0 if there was none within the failover timeout."""
         self._has_warned = self._is_draining = self._is_stopped = False
-        self._grown = 0
-        """Bytes that buffers may have taken since the last check."""
+        self.grown = 0
+        """Bytes that buffers may have taken since the last check. Each tick looks at this, too."""
 
     def start(self) -> None:
         self._tick()
@@ -110,6 +110,7 @@ class Proxy:
             log.warning("no leader for %.1f s (%s)", silent_s, self.leader.problems())
         if self._term and silent_s >= self.options.failover_timeout_s:
             self._change_term(0)
+        self.grew(0)
         self.wake()
 
     def _on_leader(self) -> None:
@@ -148,10 +149,10 @@ class Proxy:
 
     def grew(self, size: int) -> None:
         """Note that a buffer has taken `size` bytes. Above the bound, close the clients that hold most."""
-        self._grown += size
-        if self._grown < self.options.maxmemory_clients // 16:
+        self.grown += size
+        if self.grown < self.options.maxmemory_clients // 16:
             return
-        self._grown = 0
+        self.grown = 0
         excess = self.memory - self.options.maxmemory_clients
         for client in sorted(self.clients, key=lambda each: -each.memory) if excess > 0 else ():
             excess -= client.memory

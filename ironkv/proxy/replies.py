@@ -27,8 +27,8 @@ DENIED: Final = (
 INVALIDATE_CHANNEL: Final = b"__redis__:invalidate"
 
 _NOT_SERVED: Final = re.compile(
-    rb"-(?:%b: )?(?:CLUSTERDOWN (?:no leader is known|this node is not|the leader was lost)"
-    rb"|NOTLEADER |LOADING Redis is|MOVED \d+ \S+:\d+\r|REDIRECT \S+:\d+\r|TRYAGAIN leadership"
+    rb"-(?:%b: )?(?:CLUSTERDOWN |NOTLEADER |LOADING Redis is|MOVED \d+ \S+:\d+\r|REDIRECT \S+:\d+\r"
+    rb"|TRYAGAIN (?:leadership|too many writes)"
     rb"|READONLY You can't write against a read only replica\.\r|UNBLOCKED force unblock)" % ABORTED.encode()
 )
 
@@ -36,9 +36,14 @@ _NOT_SERVED: Final = re.compile(
 def is_not_served(wire: bytes) -> bool:
     """Return whether a node has refused a request because it does not lead, or has no state to serve.
 
-    The texts count, not only the codes, because a script may return an error with any code.
+    Where an application's script might return the same code, the text counts, too.
     """
     return wire[0] == ERROR and _NOT_SERVED.match(wire) is not None
+
+
+def is_unknown(wire: bytes) -> bool:
+    """Return whether a node does not know the outcome of a write. The next leader may."""
+    return wire.startswith((UNKNOWN, b"-UNKNOWN this node may differ"))
 
 
 def decode(wire: bytes) -> Any:

@@ -143,14 +143,15 @@ class Upstream(Client, Receiver):
         self.proxy.by_id.pop(self.id, None)
         self.id, is_open = decode(answers[0])
         self.proxy.by_id[self.id] = self
-        if is_new:
-            state.is_open = state.is_logged_in = self.parser.trusted = bool(is_open)
-            if is_open and self.proxy.options.protected_mode and not self.is_local:
+        state.is_open = bool(is_open)
+        if is_open and not state.is_logged_in:
+            state.is_logged_in = self.parser.trusted = True
+            if self.proxy.options.protected_mode and not self.is_local:
                 self.proxy.statistics.rejected_connections += 1
                 self.close(replies.DENIED)
         elif state.is_logged_in and not (is_open or state.login()):
             self.give_up("the default user has a password now")
-        else:
+        elif not is_new:
             self._invalidate_caches()  # again: the kept replies may have been cached since
         self.phase = READY
 

@@ -53,13 +53,14 @@ class Cluster(NodeSet):
 
     @property
     def url(self) -> str:
-        """URL of a proxy for the nodes, so that its clients stay connected through `kill_leader`.
+        """URL of a proxy for the nodes, so that its clients stay connected through `kill_leader`."""
+        return self.proxy().url
 
-        The first use starts the proxy, and raises RuntimeError with its log if that fails.
-        """
+    def proxy(self) -> Proxy:
+        """Return the cluster's proxy. The first call starts it, and raises RuntimeError if that fails."""
         if self._proxy is None:
             self._proxy = Proxy(self._workspace, self.nodes)
-        return self._proxy.url
+        return self._proxy
 
     @property
     def addresses(self) -> list[tuple[str, int]]:

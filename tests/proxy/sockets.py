@@ -43,8 +43,9 @@ class End:
         return self.peer._unread
 
     def write(self, data: bytes) -> None:
-        assert self.is_open, "written after close"
-        assert not self._has_ended, "written after write_eof"
+        assert not self._has_ended, "written after close or write_eof"
+        if not self.is_open:  # the protocol does not know it yet
+            return
         if data:
             self.peer._take(bytes(data))
         if self.peer._unread > self._high and not self._is_full:
@@ -64,11 +65,15 @@ class End:
         self.peer._take(b"")
 
     def close(self) -> None:
+        self._has_ended = True
+        self._end()
+
+    abort = close
+
+    def _end(self) -> None:
         if self.is_open:
             self.vanish()
             self._post(lambda: self.protocol.connection_lost(None))
-
-    abort = close
 
     def vanish(self) -> None:
         """Close the connection without a word to the protocol, as the end of its process does."""
@@ -121,7 +126,7 @@ class End:
             if self.peer._is_full:
                 self.peer._post(self.peer._check_drained)
         elif not self._has_eof(data):
-            self.close()
+            self._end()
         self.wake()
 
     def _has_eof(self, data: bytes | None) -> bool:

@@ -88,6 +88,16 @@ def test_protected_mode(cluster: Cluster, is_protected: bool) -> None:
     assert remote.received.startswith(b"-DENIED") == is_protected
 
 
+def test_protected_mode_holds_for_a_client_that_has_never_logged_in(
+    proxy: VirtualProxy, app: Application
+) -> None:
+    app.ask("ACL SETUSER default resetpass >secret")
+    remote = proxy.client("192.0.2.1")
+    app.ask("ACL SETUSER default nopass")
+    proxy.fail_over()
+    assert remote.received.startswith(b"-DENIED")
+
+
 def test_a_client_that_the_node_closes_is_closed(proxy: VirtualProxy, app: Application) -> None:
     other = proxy.client()
     assert app.ask(f"CLIENT KILL ID {other.ask('CLIENT ID')[0]}") == [1]

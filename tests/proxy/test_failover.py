@@ -124,7 +124,8 @@ def test_errors_come_only_after_the_timeout(cluster: Cluster) -> None:
 def test_without_sessions_only_writes_in_flight_are_unknown(
     proxy: VirtualProxy, app: Application, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ironkv.proxy.connection.SESSIONS", 99)
+    monkeypatch.setattr("ironkv.features.sessions.sessions.SESSIONS_MAX", 0)
+    app.ask("SET k v")
     proxy.mute("node2")
     app.send("INCR n", "GET n")
     proxy.fail_over()
@@ -206,3 +207,24 @@ def test_a_lost_login_within_a_transaction_closes_the_client(proxy: VirtualProxy
     proxy.fail_over()
     assert app.take()[0][0] == 1
     assert app.is_closed
+
+
+def test_the_first_write_waits_for_a_session_during_a_transfer(
+    cluster: Cluster, proxy: VirtualProxy, app: Application
+) -> None:
+    cluster.cut.add(("node2", "node3"))
+    cluster.leader().client().ask("RAFT TRANSFER node3")
+    app.send("INCR n", "INCR n")
+    cluster.heal()
+    cluster.advance(500)
+    assert app.take() == [1, 2]
+
+
+def test_a_cluster_below_level_3_is_served(
+    cluster: Cluster, proxy: VirtualProxy, app: Application, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("ironkv.features.sessions.sessions.SESSIONS", 99)
+    assert app.ask("INCR n") == [], "the level may be raised in a moment"
+    cluster.leader().group.keyspace.outdated_members = ("node3",)
+    cluster.advance(100)
+    assert app.take() == [1]

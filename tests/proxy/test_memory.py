@@ -48,6 +48,17 @@ def test_the_largest_client_is_closed(cluster: Cluster) -> None:
     assert (small.is_closed, large.is_closed) == (False, True)
 
 
+def test_small_replies_count(cluster: Cluster) -> None:
+    proxy = VirtualProxy(cluster, maxmemory_clients=100_000)
+    app = proxy.client()
+    app.ask("SETRANGE k 10000 x")
+    app.end.pause_reading()
+    for _ in range(15):
+        app.send("GET k")
+    cluster.advance(50)
+    assert proxy.proxy.statistics.evicted_clients == 1
+
+
 def test_maxclients(cluster: Cluster) -> None:
     proxy = VirtualProxy(cluster, maxclients=1)
     assert [proxy.client().take() for _ in range(2)] == [[], ["-ERR max number of clients reached"]]

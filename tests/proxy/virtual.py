@@ -22,13 +22,21 @@ FIRST_PORT = 7000
 class VirtualProxy:
     """A proxy that knows node1 at first, and its network."""
 
-    def __init__(self, cluster: Cluster, **options: Any) -> None:
+    def __init__(
+        self,
+        cluster: Cluster,
+        seed: int = FIRST_PORT,
+        routes: dict[int, Callable[[], VirtualNode]] | None = None,
+        **options: Any,
+    ) -> None:
         self.cluster = cluster
         self.ends: list[tuple[VirtualNode, End]] = []
         """The proxy's ends of its connections."""
         self.muted: set[str] = set()
         """Nodes from which nothing reaches the proxy."""
-        self.proxy = Proxy(Options((Address("10.0.0.1", FIRST_PORT),), **options), self)
+        self.routes = routes or {}
+        """Functions that return the node behind a port, in place of the member that has it."""
+        self.proxy = Proxy(Options((Address("10.0.0.1", seed),), **options), self)
         self.proxy.start()
         cluster.advance(300)
 
@@ -44,17 +52,22 @@ class VirtualProxy:
         self.cluster.at(0, work)
 
     def connect(self, address: Address, protocol: asyncio.Protocol) -> None:
-        self.post(lambda: self._connect(self.cluster.names[address.port - FIRST_PORT], protocol))
+        self.post(lambda: self._connect(address.port, protocol))
 
-    def _connect(self, name: str, protocol: asyncio.Protocol) -> None:
-        node = self.cluster.nodes.get(name)
+    def _connect(self, port: int, protocol: asyncio.Protocol) -> None:
+        cluster = self.cluster
+        node = (
+            self.routes[port]()
+            if port in self.routes
+            else cluster.nodes.get(cluster.names[port - FIRST_PORT])
+        )
         if node is None:
             protocol.connection_lost(OSError("Connection refused"))
             return
         mine: Any = End(protocol, self.post)
         theirs: Any = End(Connection(node.server), node.loop.call_soon)
         joined(mine, theirs)
-        mine.is_cut = name in self.muted
+        mine.is_cut = node.id in self.muted
         self.ends.append((node, mine))
         node.do(lambda: theirs.protocol.connection_made(theirs))
         protocol.connection_made(mine)

@@ -33,7 +33,7 @@ class SessionCommands(Feature):
 
     @serves("IRONKV|LEADER")
     def leader(self, client: Client, args: Args) -> Reply:
-        """Return [term, leader or "", this node, feature level, [[member, host, port], ...]].
+        """Return [term, leader or "", this node, feature level, [[member, host, port], ...], cluster id].
 
         IRONKV LEADER [session]: the session of an idle proxy does not end while that proxy asks.
         """
@@ -46,8 +46,8 @@ class SessionCommands(Feature):
         members = [
             [node.encode(), host.encode(), port] for node, (host, port) in group.address_book.clients.items()
         ]
-        me = self.settings.node.id
-        return [term, (leader or "").encode(), me.encode(), self.keyspace.feature_level, members]
+        me, cluster = self.settings.node.id, b"%x" % group.machine.membership[1].cluster_id
+        return [term, (leader or "").encode(), me.encode(), self.keyspace.feature_level, members, cluster]
 
     @serves("IRONKV|SESSION-OPEN")
     def open(self, client: Client, args: Args) -> Reply:

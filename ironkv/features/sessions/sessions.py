@@ -112,6 +112,8 @@ class Sessions(Feature):
         error: ReplyError | None = self._unavailable()
         if error is None and self.keyspace.feature_level < SESSIONS:
             error = CommandError(f"ERR sessions need feature level {SESSIONS}: upgrade all nodes")
+            if not (for_member or self.keyspace.outdated_members):  # a new leader, or a new cluster
+                error = NotAvailable("CLUSTERDOWN the feature level is not known yet, try again")
         is_full = len(self.keyspace.sessions.reply_limits) + self._opening >= SESSIONS_MAX
         if error is None and is_full and not for_member:
             error = CommandError("ERR max number of sessions reached")

@@ -118,16 +118,19 @@ class Proxies:
             self.world.after(delay, end.peer.vanish)
 
     def _trouble(self) -> None:
-        """Hold back a leader's replies for a while, or break one connection."""
+        """Hold back a leader's replies for a while, and then break some of its connections."""
         if not self.cluster.stormy:
             return
-        self.world.after(self.chance.expovariate(1 / 400), self._trouble)
+        self.world.after(self.chance.expovariate(1 / 300), self._trouble)
         for computer in self.cluster.leaders():
+            self._mute(computer, is_muted=True)
+            self.world.after(self.chance.expovariate(1 / 80), partial(self._break_some, computer))
+
+    def _break_some(self, computer: Computer) -> None:
+        for end in self._ends_to(computer):
             if self.chance.random() < 0.4:
-                self._mute(computer, is_muted=True)
-                self.world.after(self.chance.uniform(0, 400), partial(self._mute, computer, is_muted=False))
-            elif ends := self._ends_to(computer):
-                self.chance.choice(ends).reset(TimeoutError())  # the node does not notice
+                end.reset(TimeoutError())  # the node does not notice
+        self._mute(computer, is_muted=False)
 
     def _mute(self, computer: Computer, *, is_muted: bool) -> None:
         (self._muted.add if is_muted else self._muted.discard)(computer)

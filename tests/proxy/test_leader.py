@@ -1,0 +1,67 @@
+"""The proxy finds the leader of its own cluster."""
+
+from __future__ import annotations
+
+from itertools import cycle
+from typing import Any
+
+import pytest
+
+from ironkv.errors import CommandError
+from ironkv.proxy.link import Address
+from tests.node.virtual import Cluster
+from tests.proxy.virtual import VirtualProxy
+
+
+def test_a_load_balancer_only_names_the_members(cluster: Cluster) -> None:
+    nodes = cycle([cluster.nodes[name] for name in ("node2", "node3", "node1")])
+    proxy = VirtualProxy(cluster, 6379, {6379: nodes.__next__})
+    assert proxy.proxy.leader.current is not None
+    assert proxy.proxy.leader.current.address == Address("10.0.0.1", 7001, "node2")
+    assert proxy.client().ask("INCR n") == [1]
+    assert next(nodes).id == "node3", "the balancer has got only one connection"
+
+
+@pytest.mark.parametrize("field", [2, 5], ids=["another node", "another cluster"])
+def test_a_stranger_at_the_address_of_a_member_is_ignored(cluster: Cluster, field: int) -> None:
+    handlers = cluster.nodes["node3"].server.loop.handlers
+    answer = handlers["IRONKV|LEADER"]
+
+    def as_a_stranger(*args: Any) -> list[object]:
+        reply = [99, b"node3", *answer(*args)[2:]]
+        reply[field] = b"1"
+        reply[1] = reply[2]
+        return reply
+
+    handlers["IRONKV|LEADER"] = as_a_stranger
+    leader = VirtualProxy(cluster).proxy.leader.current
+    assert leader is not None
+    assert leader.id == "node2"
+
+
+def test_a_rate_limit_is_no_lost_leader(cluster: Cluster) -> None:
+    proxy = VirtualProxy(cluster, failover_timeout_s=1.0)
+    blocked = proxy.client().send("BLPOP list 0")
+
+    def limited(*args: object) -> None:
+        raise CommandError("LIMITED too many requests")
+
+    cluster.leader().server.loop.handlers["IRONKV|LEADER"] = limited
+    cluster.advance(1500)
+    assert blocked.take() == []
+
+
+def test_it_stays_ready_through_an_election(cluster: Cluster, proxy: VirtualProxy) -> None:
+    proxy.kill("node2")
+    cluster.advance(100)
+    assert proxy.proxy.is_ready
+    proxy.kill("node3")
+    cluster.advance(5100)
+    assert not proxy.proxy.is_ready
+
+
+def test_a_node_that_does_not_know_its_cluster_yet_names_the_members(cluster: Cluster) -> None:
+    handlers = cluster.nodes["node1"].server.loop.handlers
+    answer = handlers["IRONKV|LEADER"]
+    handlers["IRONKV|LEADER"] = lambda *args: [0, b"", *answer(*args)[2:5], b"0"]  # type: ignore[index]
+    assert VirtualProxy(cluster).client().ask("INCR n") == [1]
