@@ -12,6 +12,7 @@ from typing import Final
 from ironkv.commands.table import Args
 from ironkv.errors import CommandError, SyntaxFault
 from ironkv.features.acl.authorization import Authorizer
+from ironkv.features.pubsub.subscriptions import ServedByFeeds, Subscriptions
 from ironkv.features.transactions.transactions import Transactions
 from ironkv.resp.replies import Reply
 from ironkv.server.client import Client
@@ -52,7 +53,7 @@ class Attachment(Feature):
         options, by_id = {word.upper() for word in args[3:]}, self.server.clients.by_id
         if not options <= {b"RESUMED", b"WATCHING"}:
             raise SyntaxFault
-        if client.state(Attached) is not None or by_id.get(client.id) is not client:
+        if client.state(Attached) or client.state(Subscriptions) or by_id.get(client.id) is not client:
             raise CommandError("ERR this connection cannot be attached")
         digest = hashlib.sha256(args[2]).digest()
         id_ = FIRST_ID + int.from_bytes(digest[:8]) % FIRST_ID
@@ -63,6 +64,7 @@ class Attachment(Feature):
             del by_id[client.id]
             client.id, by_id[id_] = id_, client
         client.enter(Attached(digest, self.group.driver.core.last_index if b"RESUMED" in options else 0))
+        client.enter(ServedByFeeds())
         if b"WATCHING" in options:
             self._transactions.fail_watch(client)
         return [client.id, int(self._accounts.open)]

@@ -14,6 +14,9 @@ can say which of them took effect, and with which replies. Nothing is ever execu
     connection      sends a client's runs, and continues them at the next leader
     state           what a connection has set up, and the requests that restore it
     subscriptions   a client's subscriptions
+    feeds           holds them at two nodes, and replaces a node that fails
+    feed            the link to one of these nodes
+    merge           drops the messages that the client already has
     requests        how each request travels
     replies         replies that the proxy recognizes or changes
     link            a connection to a node

@@ -81,7 +81,7 @@ class Connection(Upstream):
     def memory(self) -> int:
         transaction = self.state.transaction
         held = (transaction.memory if transaction else 0) + (self._size if self._requests else 0)
-        return super().memory + held + (self.link.memory if self.link else 0)
+        return super().memory + held + (self.link.memory if self.link else 0) + self.subscriptions.memory
 
     # -- one read at a time, which is what most clients send
 
@@ -129,6 +129,8 @@ class Connection(Upstream):
             if self._sent:
                 if self.ending and self.is_blocked:
                     self._leave_blocked()
+                return
+            if self.subscriptions.is_changing:
                 return
             if not self._requests and (self.has_input or not self.parser.idle) and self.id:
                 self._take_requests()
@@ -276,7 +278,7 @@ class Connection(Upstream):
 
     def on_reply(self, wire: bytes) -> None:
         if self.subscriptions.is_message(wire):
-            if self.subscriptions.on_message(wire):
+            if self.subscriptions.on_message(wire) and not self.closing:
                 self.state.wants_reply()
                 self._remove(1)
         elif self.is_push(wire):
@@ -319,7 +321,7 @@ class Connection(Upstream):
         self.parser.trusted = self.state.is_logged_in
         self.note_target()
         if command is not None and command.changes_subscriptions:
-            self.subscriptions.refused()
+            self.subscriptions.abandon()
         elif command is not None and command.name == "RESET" and wire[0] != ERROR:
             self.subscriptions.clear()
 

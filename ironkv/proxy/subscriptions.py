@@ -1,4 +1,9 @@
-"""Subscriptions of one client. They are held on its link to the leader, and end with that link."""
+"""Subscriptions of one client.
+
+A request that changes them goes to the leader like any other. The leader checks it, writes its confirmations
+and puts the connection into the subscriber's mode. But it sends only invalidations on that link. Published
+messages come from `feeds`, and the client gets the confirmations once these have made the same change.
+"""
 
 from __future__ import annotations
 
@@ -7,6 +12,8 @@ from typing import Final
 
 from ironkv.commands.table import Args
 from ironkv.proxy.client import Client
+from ironkv.proxy.feeds import Feeds
+from ironkv.proxy.merge import Name
 from ironkv.proxy.replies import INVALIDATE_CHANNEL, decode
 from ironkv.proxy.state import ConnectionState
 
@@ -16,20 +23,31 @@ _MESSAGE: Final = re.compile(rb"[*>][34]\r\n\$\d+\r\n(?:[ps]?message|([ps]?)(un)
 class Subscriptions:
     """Subscriptions of one client."""
 
-    __slots__ = ("_client", "_due", "_is_amid_request", "_names", "_state")
+    __slots__ = ("_client", "_confirmations", "_due", "_feeds", "_names", "_state")
 
     def __init__(self, client: Client, state: ConnectionState) -> None:
         self._client, self._state = client, state
-        self._names: set[tuple[bytes, bytes]] = set()
-        """Each subscription's kind (the prefix of its command) and name."""
+        self._names: set[Name] = set()
+        """Subscriptions that the leader has confirmed."""
         self._due = 0
         """Number of confirmations that the request in flight lacks."""
-        self._is_amid_request = False
-        """Whether the client has some of them."""
+        self._confirmations: list[bytes] = []
+        """Those that it has."""
+        self._feeds: Feeds | None = None
 
     @property
     def is_active(self) -> bool:
         return bool(self._names)
+
+    @property
+    def is_changing(self) -> bool:
+        """Whether confirmations wait for the feeds. `Client.advance` is called once they are sent."""
+        return self._feeds is not None and self._feeds.is_changing
+
+    @property
+    def memory(self) -> int:
+        """Bytes of the messages that wait here."""
+        return 0 if self._feeds is None else self._feeds.memory
 
     @property
     def is_for_invalidations(self) -> bool:
@@ -40,9 +58,9 @@ class Subscriptions:
         kind = args[0].lower().removesuffix(b"unsubscribe")
         self._due = len(args) - 1 or max(1, sum(each == kind for each, _ in self._names))
 
-    def refused(self) -> None:
-        """Note that the request has got an error instead."""
-        self._due = 0
+    def abandon(self) -> None:
+        """Forget the request in flight, because it has got an error or has lost its link."""
+        self._due, self._confirmations = 0, []
 
     def is_message(self, wire: bytes) -> bool:
         """Return whether this is a message, or a confirmation for the client."""
@@ -56,28 +74,29 @@ class Subscriptions:
         return match is not None and match[1] is not None
 
     def on_message(self, wire: bytes) -> bool:
-        """Pass on what `is_message` has accepted. Return whether it completes the request in flight."""
+        """Handle what `is_message` has accepted. Return whether it completes the request in flight."""
         match = _MESSAGE.match(wire)
         assert match is not None
         kind, is_end = match.groups()
-        if kind is not None:
-            (self._names.discard if is_end else self._names.add)((kind, decode(wire)[1]))
-            self._due -= 1
-            self._is_amid_request = self._due > 0
-        self._client.push(wire)
-        return kind is not None and not self._due
-
-    def survives_link(self) -> bool:
-        """Handle the end of the link. Return False if the client may miss a message.
-
-        Invalidations need not be complete, because the client is told to drop all that it has cached.
-        """
-        is_amid_request, self._due = self._is_amid_request, 0
-        return not is_amid_request and self._names <= {(b"", INVALIDATE_CHANNEL)}
+        if kind is None:
+            self._client.push(wire)
+            return False
+        self._confirmations.append(wire)
+        self._due -= 1
+        if self._due:
+            return False
+        confirmations, self._confirmations = self._confirmations, []
+        names = [(kind, decode(each)[1]) for each in confirmations]
+        (self._names.difference_update if is_end else self._names.update)(names)
+        self._feeds = self._feeds or Feeds(self._client, self._state)
+        self._feeds.change(names, confirmations, is_end=bool(is_end))
+        return True
 
     def restore(self) -> list[Args]:
         """Return the last requests that prepare the next link. Each has one reply."""
-        return [[b"SUBSCRIBE", INVALIDATE_CHANNEL]] if self._names else []
+        return [[kind + b"subscribe", name] for kind, name in sorted(self._names)]
 
     def clear(self) -> None:
         self._names.clear()
+        if self._feeds is not None:
+            self._feeds.close()

@@ -185,8 +185,7 @@ class Upstream(Client, Receiver):
         if self.partial is not None:
             self.partial.restart()
         self._invalidate_caches()
-        if not self.subscriptions.survives_link():
-            self.give_up("it may have missed a message")
+        self.subscriptions.abandon()
         self.on_link_end()
 
     def on_close(self) -> None:

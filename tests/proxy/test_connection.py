@@ -161,7 +161,10 @@ def test_subscriptions(proxy: VirtualProxy, app: Application, proto: int) -> Non
     assert app.ask("RPUSH list message a b", "LRANGE list 0 -1") == [3, [b"message", b"a", b"b"]]
     app.ask("SUBSCRIBE a")
     proxy.fail_over()
-    assert app.is_closed
+    assert app.ask("PING", "UNSUBSCRIBE") == [
+        [b"pong", b""] if proto == 2 else b"PONG",
+        [b"unsubscribe", b"a", 0],
+    ]
 
 
 def test_it_is_one_standalone_master(make_cluster: Maker) -> None:

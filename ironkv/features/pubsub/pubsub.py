@@ -23,7 +23,7 @@ from ironkv.commands.patterns import compile_ns, match_ns, matcher
 from ironkv.commands.table import Args, Command
 from ironkv.features.pubsub.census import Census
 from ironkv.features.pubsub.exchange import Exchange
-from ironkv.features.pubsub.subscriptions import Feed, Kind, Subscriber, Subscriptions
+from ironkv.features.pubsub.subscriptions import Feed, Kind, ServedByFeeds, Subscriber, Subscriptions
 from ironkv.replication.events import Event
 from ironkv.replication.items import Deferred
 from ironkv.resp.positions import LOG, Position
@@ -87,20 +87,23 @@ class PubSub(Feature):
         kind, heard = Kind(word.removesuffix(b"subscribe")), self.heard
         if kind is Kind.PATTERN:
             check_local(sum(map(compile_ns, args[1:])), self.settings.limits.max_read_work_ms)
-            self._matchers |= {name: matcher(name) for name in args[1:] if name not in self._matchers}
         subscriptions = client.state(Subscriptions) or client.enter(Subscriptions(self._remove))
         names, confirmations = subscriptions.names[kind], Pushes()
-        is_feed = client.state(Feed) is not None
+        is_feed, is_served = client.state(Feed) is not None, client.state(ServedByFeeds) is not None
+        counts = not (is_feed or is_served)
         for name in args[1:]:
             if name not in names:
-                names[name] = None if is_feed else client.id
-                self._by_kind[kind].setdefault(name, {})[client] = is_feed
-                if not is_feed:
+                names[name] = client.id if counts else None
+                if not is_served:
+                    self._by_kind[kind].setdefault(name, {})[client] = is_feed
+                    if kind is Kind.PATTERN and name not in self._matchers:
+                        self._matchers[name] = matcher(name)
+                if counts:
                     self.census.change(kind, name, client.id, 1)
             confirmations.append(Push([word, name, subscriptions.count(kind)]))
         if heard != self.heard:
             self.audience_changed()
-        if not is_feed:
+        if counts:
             self.hold_until_counted(client)
         return confirmations
 
@@ -123,6 +126,8 @@ class PubSub(Feature):
     def _remove(self, client: Client, kind: Kind, name: bytes, counted_as: Subscriber | None) -> None:
         """Remove a client from the audience of one of its subscriptions."""
         heard, audience = self.heard, self._by_kind[kind]
+        if client not in audience.get(name, ()):  # it is `ServedByFeeds`
+            return
         del audience[name][client]
         if not audience[name]:
             del audience[name]

@@ -66,3 +66,13 @@ class Feed(State):
     """State of a proxy's connection after IRONKV FEED (`feeds`)."""
 
     __slots__ = ()
+
+
+class ServedByFeeds(State):
+    """State of the connection on which a proxy sends its client's requests.
+
+    Its subscriptions are checked and listed as usual. But they neither count nor get published messages.
+    """
+
+    __slots__ = ()
+    survives_reset = True

@@ -92,6 +92,8 @@ CONSTANTS: Final[Table] = {
     "features.sessions.sessions.CHECK_S": (0.1,),
     "features.sessions.sessions.FENCES_MAX": (0, 2),
     # the proxy
+    "proxy.feeds.SILENT_S": (0.03, 0.2),
+    "proxy.feeds.ASK_EVERY_S": (0.2, 1.0),
     "proxy.link.HOLD_MAX": (1, 20),
     "proxy.client.CHUNK_MAX": (0, 100),
     "proxy.client.INPUT_MAX": (1, 100),

@@ -24,6 +24,7 @@ from tests.node.virtual import Error
 from tests.proxy.sockets import End, joined
 from tests.sim.checks import must
 from tests.sim.whole.callers import FIRST_PORT, encode
+from tests.sim.whole.subscribers import Listener, Publisher
 
 if TYPE_CHECKING:
     from tests.sim.whole.cluster import Cluster
@@ -54,6 +55,8 @@ class Proxies:
         nodes = tuple(Address("10.0.0.1", FIRST_PORT + place) for place in range(len(cluster.founders)))
         self.proxy = Proxy(Options(nodes, self.timeout_s), self)
         self.applications = [Application(self, number) for number in range(APPLICATIONS)]
+        self.listener = Listener(self)
+        self.publisher = Publisher(self, self.listener)
         self.queued: dict[bytes, bool] = {}
         """Values for the shared queue -> whether their push was acknowledged."""
         self.popped: list[bytes] = []
@@ -63,6 +66,8 @@ class Proxies:
         self.proxy.start()
         for each in self.applications:
             each.go_on()
+        self.listener.go_on()
+        self.publisher.go_on()
         self._trouble()
 
     # -- the proxy's network
@@ -141,6 +146,7 @@ class Proxies:
     # -- the end
 
     def stop(self) -> None:
+        self.listener.is_stopped = self.publisher.is_stopped = True
         for each in self.applications:
             each.is_stopped = True
 
@@ -156,6 +162,7 @@ class Proxies:
 
         for each in self.applications:
             each.check(values(each.key))
+        self.listener.check()
         seen = Counter(self.popped + values(QUEUE))
         must(max(seen.values(), default=1) == 1, f"an element was pushed twice: {seen.most_common(1)}")
         must(seen.keys() <= self.queued.keys(), "the queue had an element whose push was refused")

@@ -1,16 +1,34 @@
-"""Subscribers: checks of pub/sub across the nodes."""
+"""Subscribers: checks of pub/sub across the nodes.
+
+Behind the proxy, a listener changes its subscriptions all the time, while series of numbered messages are
+published through the proxy and at the nodes. A subscription must get each series without a gap or a double.
+"""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+import asyncio
+from collections import Counter
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import hiredis
 
 from ironkv.features.pubsub.subscriptions import Kind
 from ironkv.keyspace.feature_level import SUBSCRIBER_COUNTS
+from ironkv.proxy.connection import Connection
+from tests.node.virtual import Error
+from tests.proxy.sockets import End, joined
 from tests.sim.checks import must
 from tests.sim.whole.bystanders import Actor
+from tests.sim.whole.callers import encode
 
 if TYPE_CHECKING:
     from tests.sim.whole.cluster import Cluster
+    from tests.sim.whole.computer import Computer
+    from tests.sim.whole.proxies import Proxies
+
+CHANNEL = b"numbers"
+SUBSCRIPTIONS = ((b"", CHANNEL), (b"p", b"num*"), (b"p", b"*bers"))
 
 
 def subscribe_everywhere(cluster: Cluster, members: list[str]) -> None:
@@ -37,3 +55,140 @@ def check_counts(cluster: Cluster, members: list[str]) -> None:
     for counts in counted:
         must(counts == counted[0], f"the nodes count different subscribers after the storm: {counted}")
         must(counts.get((Kind.CHANNEL, b"last")) == len(counted), f"subscribers are missing: {counts}")
+
+
+class _Client(asyncio.Protocol):
+    """A client of the proxy with one request at a time. It reconnects when it is closed."""
+
+    def __init__(self, proxies: Proxies, pause_ms: float) -> None:
+        self.proxies, self.chance = proxies, proxies.cluster.knobs.chance(type(self).__name__)
+        self._pause_ms = pause_ms
+        self._end: End | None = None
+        self._reader: Any = None
+        self.is_waiting = self.is_stopped = False
+
+    def go_on(self) -> None:
+        if self.is_stopped:
+            return
+        proxies = self.proxies
+        proxies.world.after(self.chance.expovariate(1 / self._pause_ms), self.go_on)
+        if self._end is None:
+            self._end, self._reader = End(self, proxies.post), hiredis.Reader(replyError=Error)
+            theirs: Any = End(Connection(proxies.proxy), proxies.post)
+            joined(self._end, theirs)
+            theirs.protocol.connection_made(theirs)
+        if self._end.is_open and not self.is_waiting:
+            self.is_waiting, request = True, self.next_request()
+            proxies.cluster.tell(f"the {type(self).__name__} → the proxy {request}")
+            self._end.write(encode(request))
+
+    def next_request(self) -> list[bytes]:
+        raise NotImplementedError
+
+    def take(self, reply: Any) -> None:
+        raise NotImplementedError
+
+    def data_received(self, data: bytes) -> None:
+        self.proxies.cluster.note(data)
+        self._reader.feed(data)
+        while (reply := self._reader.gets()) is not False:
+            self.take(reply)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._end, self.is_waiting = None, False
+
+
+class _Subscription:
+    """A confirmed subscription of the listener."""
+
+    def __init__(self) -> None:
+        self.heard: dict[bytes, int] = {}
+        """Last number of each series."""
+        self.due: dict[bytes, int] = {}
+        """Last number of each series that was sent after the confirmation, and acknowledged."""
+
+
+class Listener(_Client):
+    def __init__(self, proxies: Proxies) -> None:
+        super().__init__(proxies, 300)
+        self.subscriptions: dict[tuple[bytes, bytes], _Subscription] = {}
+
+    def next_request(self) -> list[bytes]:
+        prefix, name = self.chance.choice(SUBSCRIPTIONS)
+        ends = (prefix, name) in self.subscriptions and self.chance.random() < 0.4
+        return [prefix + b"un" * ends + b"subscribe", name]
+
+    def take(self, reply: Any) -> None:
+        if isinstance(reply, Error):
+            self.is_waiting = False
+        elif reply[0].endswith(b"unsubscribe"):
+            self.is_waiting = False
+            del self.subscriptions[reply[0].removesuffix(b"unsubscribe"), reply[1]]
+        elif reply[0].endswith(b"subscribe"):
+            self.is_waiting = False
+            self.subscriptions.setdefault((reply[0].removesuffix(b"subscribe"), reply[1]), _Subscription())
+        else:
+            key = reply[0].removesuffix(b"message"), reply[1]
+            must(key in self.subscriptions, f"the listener gets {reply} without a subscription")
+            series, number = reply[-1].split()
+            heard = self.subscriptions[key].heard
+            last, heard[series] = heard.get(series), int(number)
+            must(last in (None, int(number) - 1), f"the listener gets {reply} after number {last}")
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        super().connection_lost(exc)
+        self.proxies.cluster.tell("the listener loses its connection")
+        self.subscriptions = {}
+
+    def check(self) -> None:
+        must(not self.is_waiting, "the listener gets no confirmation after the storm")
+        for key, each in self.subscriptions.items():
+            lost = {series: n for series, n in each.due.items() if each.heard.get(series, 0) < n}
+            must(not lost, f"the listener's subscription {key} lacks {lost}, and is not closed")
+
+
+class Publisher(_Client):
+    """A publisher behind the proxy. After any doubt about a message, it begins a new series."""
+
+    def __init__(self, proxies: Proxies, listener: Listener) -> None:
+        super().__init__(proxies, 60)
+        self._listener = listener
+        self._series = self._number = 0
+        self._session = b""
+        self._receivers: list[_Subscription] = []
+        self._direct: Counter[bytes] = Counter()
+        self._at_nodes = self.chance.random() < 0.5
+        """Whether nodes also publish. The network loses many of their frames, which closes the listener."""
+
+    def next_request(self) -> list[bytes]:
+        session = self.proxies.proxy.session.id
+        self._series += not session or session != self._session  # only a session's messages are logged
+        self._session, self._number = session, self._number + 1
+        self._receivers = [*self._listener.subscriptions.values()] if session else []
+        return [b"PUBLISH", CHANNEL, b"%d %d" % (self._series, self._number)]
+
+    def go_on(self) -> None:
+        super().go_on()
+        if self._at_nodes and not self.is_stopped:
+            computer = self.chance.choice([*self.proxies.cluster.computers.values()])
+            computer.do(partial(self._publish_at, computer))
+
+    def _publish_at(self, computer: Computer) -> None:
+        if computer.process is not None:
+            series = b"%b.%d" % (computer.name.encode(), computer.life)
+            self._direct[series] += 1
+            computer.process.features.pubsub.publish(
+                False, CHANNEL, b"%b %d" % (series, self._direct[series])
+            )
+
+    def take(self, reply: Any) -> None:
+        self.is_waiting = False
+        if isinstance(reply, Error) or self.proxies.proxy.session.id != self._session:
+            self._session = b""
+        else:
+            for subscription in self._receivers:
+                subscription.due[b"%d" % self._series] = self._number
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        super().connection_lost(exc)
+        self._session = b""

@@ -1,0 +1,64 @@
+"""A subscriber of a real proxy, while each node in turn is killed or stopped."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from concurrent.futures import ThreadPoolExecutor
+from threading import Event
+from typing import Any
+
+import pytest
+import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+
+from ironkv.testing import TIMEOUT, Cluster, wait_for
+
+FAULTS = 12
+CHANNELS = (b"numbers", b"num*", b"__keyevent@0__:set")
+
+
+@pytest.mark.nightly
+def test_each_message_arrives_once() -> None:
+    with (
+        Cluster(settings={"server": {"notify_keyspace_events": "E$"}}) as cluster,
+        redis.Redis.from_url(cluster.url, retry=Retry(NoBackoff(), 0), socket_timeout=TIMEOUT) as client,
+        client.pubsub() as pubsub,
+        ThreadPoolExecutor(1) as pool,
+    ):
+        cluster.wait_until_level()
+        pubsub.subscribe(CHANNELS[0], CHANNELS[2])
+        pubsub.psubscribe(CHANNELS[1])
+        assert [pubsub.get_message(timeout=TIMEOUT)["data"] for _ in CHANNELS] == [1, 2, 3]
+        counts: list[int] = []
+        stop = Event()
+
+        def publish() -> None:
+            while not stop.wait(0.02):
+                number = len(counts)
+                replies = client.pipeline(False).publish("numbers", number).set(str(number), "").execute()
+                counts.append(replies[0])
+
+        def publish_more(count: int) -> None:
+            goal = len(counts) + count
+            wait_for(lambda: len(counts) >= goal or publisher.done(), "messages are published")
+
+        publisher = pool.submit(publish)
+        try:
+            for fault in range(FAULTS):
+                leader = cluster.wait_for_leader()
+                victim = [leader, *cluster.followers(leader)][fault % 4 % 3]
+                (victim.pause if fault % 3 == 2 else victim.kill)()
+                publish_more(40)
+                (victim.resume if fault % 3 == 2 else cluster.start)()
+                cluster.wait_until_level()
+                publish_more(40)
+        finally:
+            stop.set()
+        publisher.result()
+        heard: defaultdict[bytes, list[int]] = defaultdict(list)
+        for _ in range(len(CHANNELS) * len(counts)):
+            message: Any = pubsub.get_message(timeout=TIMEOUT)
+            heard[message["pattern"] or message["channel"]].append(int(message["data"]))
+        assert heard == {channel: [*range(len(counts))] for channel in CHANNELS}
+        assert set(counts) == {2}

@@ -1,0 +1,269 @@
+"""Subscribers of the proxy: each message once while a node fails, and a closed connection at a gap."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from ironkv.client.connection import encode
+from ironkv.features.pubsub.subscriptions import Feed
+from ironkv.proxy import feeds
+from tests.node.virtual import Cluster, Maker
+from tests.proxy.virtual import Application, VirtualProxy
+
+# node2 leads, so a subscriber's feeds are at node2 and node1.
+
+
+def texts(app: Application) -> list[Any]:
+    return [message[-1] for message in app.take()]
+
+
+def feeds_at(cluster: Cluster) -> list[str]:
+    nodes = sorted(cluster.nodes.items())
+    return [name for name, node in nodes for client in node.server.clients.all if client.state(Feed)]
+
+
+def counts(cluster: Cluster, channel: str = "a") -> set[int]:
+    return {node.client().ask(f"PUBSUB NUMSUB {channel}")[0][1] for node in cluster.nodes.values()}
+
+
+def notify(cluster: Cluster, *names: str) -> None:
+    for name in names:
+        cluster.nodes[name].client().ask("CONFIG SET notify-keyspace-events KE$")
+
+
+@pytest.mark.parametrize("proto", [2, 3])
+def test_bytes_are_those_of_a_node(proxy: VirtualProxy, app: Application, proto: int) -> None:
+    direct = proxy.cluster.leader().client()
+    for client in (app, direct):
+        client.ask(f"HELLO {proto}")
+    app.received.clear()
+    direct.transport.sent.clear()
+    for requests in (["SUBSCRIBE a a b", "PSUBSCRIBE a* *", "SSUBSCRIBE a"], ["UNSUBSCRIBE a c"], ["RESET"]):
+        direct.send(*requests)
+        app.send(*requests)
+        publisher = proxy.client()
+        publisher.raw(encode(["PUBLISH", "a", "x\r\n:1\r\n:2"]) + encode(["SPUBLISH", "a", ""]))
+    assert b"smessage" in app.received
+    assert app.received == direct.transport.sent
+    assert feeds_at(proxy.cluster) == []
+
+
+def test_every_node_dies_in_turn(proxy: VirtualProxy, app: Application) -> None:
+    cluster, publisher = proxy.cluster, proxy.client()
+    notify(cluster, *cluster.names)
+    app.ask("SUBSCRIBE a __keyspace@0__:k", "PSUBSCRIBE a*", "SSUBSCRIBE a")
+    for victim in ("node2", "node1", "node3", "node2"):
+        survivor = next(node for node in cluster.nodes.values() if node.id != victim)
+        proxy.mute(victim)
+        publisher.send("PUBLISH a 1", "SPUBLISH a 2", "SET k v", "PUBLISH a 3", "PUBLISH a 3")
+        proxy.kill(victim)
+        assert counts(cluster) == {1}
+        cluster.elect()
+        cluster.advance(300)
+        assert survivor.client().ask("PUBLISH a 4") == [2]
+        assert publisher.take() == [2, 1, b"OK", 2, 2]
+        assert texts(app) == [b"1", b"1", b"2", b"set", *[b"3"] * 4, b"4", b"4"]
+        cluster.boot(victim)
+        notify(cluster, victim)
+        cluster.advance(500)
+    assert len(feeds_at(cluster)) == 2
+    assert app.ask("PING") == [[b"pong", b""]]
+
+
+def test_new_feed_waits_for_the_messages_that_a_lagging_one_owes(
+    proxy: VirtualProxy, app: Application
+) -> None:
+    cluster = proxy.cluster
+    app.ask("SUBSCRIBE a")
+    publisher = cluster.nodes["node3"].client()
+    cluster.cut = {("node3", "node1")}
+    proxy.mute("node2")
+    publisher.ask("PUBLISH a 1")
+    proxy.kill("node2")
+    cluster.settle()
+    assert feeds_at(cluster) == ["node1", "node3"]
+    publisher.ask("PUBLISH a 2")
+    assert texts(app) == []
+    cluster.heal()
+    cluster.advance(100)
+    proxy.kill("node1")
+    publisher.ask("PUBLISH a 3")
+    assert texts(app) == [b"1", b"2", b"3"]
+
+
+@pytest.mark.parametrize("reached", ["node1", "node2"])
+def test_publishers_node_dies_having_reached_one_feed(
+    proxy: VirtualProxy, app: Application, reached: str
+) -> None:
+    cluster = proxy.cluster
+    app.ask("SUBSCRIBE a")
+    cluster.cut = {("node3", name) for name in cluster.names if name != reached}
+    cluster.nodes["node3"].client().ask("PUBLISH a last")
+    proxy.kill("node3")
+    cluster.heal(lose=True)
+    cluster.advance(12_000)
+    assert (texts(app), app.is_closed) == ([b"last"], False)
+
+
+def test_message_that_has_reached_no_feed_closes_only_earlier_subscribers(
+    proxy: VirtualProxy, app: Application
+) -> None:
+    cluster = proxy.cluster
+    app.ask("SUBSCRIBE a")
+    cluster.cut = {("node2", "node1")}
+    proxy.mute("node2")
+    cluster.nodes["node2"].client().ask("PUBLISH a lost")
+    proxy.kill("node2")
+    cluster.heal(lose=True)
+    cluster.elect()
+    cluster.boot("node2").elect("node1")
+    cluster.advance(300)
+    later = proxy.client()
+    later.ask("SUBSCRIBE a")
+    proxy.kill("node2")
+    cluster.advance(11_000)
+    assert (texts(app), app.is_closed, later.is_closed) == ([], True, False)
+
+
+def test_missed_messages_close_the_client_only_if_both_feeds_lack_them(
+    proxy: VirtualProxy, app: Application
+) -> None:
+    cluster = proxy.cluster
+    app.ask("SUBSCRIBE a")
+    publisher = cluster.nodes["node3"].client()
+    cluster.cut = {("node3", "node1"), ("node3", "node2")}
+    other = proxy.client()
+    publisher.ask("PUBLISH a lost")
+    cluster.heal(lose=True)
+    publisher.ask("PUBLISH a next")
+    assert (texts(app), app.is_closed) == ([], True)
+    other.ask("SUBSCRIBE a")
+    cluster.cut = {("node3", "node1")}
+    publisher.ask("PUBLISH a 1")
+    cluster.heal(lose=True)
+    publisher.ask("PUBLISH a 2")
+    assert (texts(other), other.is_closed) == ([b"1", b"2"], False)
+
+
+def test_snapshot_that_jumps_over_messages(make_cluster: Maker) -> None:
+    cluster = make_cluster().boot()
+    cluster.elect("node2")
+    proxy = VirtualProxy(cluster)
+    app = proxy.client()
+    app.ask("SUBSCRIBE a")
+    cluster.nodes["node1"].group.events.state_replaced()
+    cluster.settle()
+    assert feeds_at(cluster) == ["node2", "node3"]
+    for name in ("node2", "node3"):
+        cluster.nodes[name].group.events.state_replaced()
+    cluster.settle()
+    assert app.is_closed
+
+
+def test_new_subscription_gets_no_old_messages_from_a_lagging_node(
+    proxy: VirtualProxy, app: Application
+) -> None:
+    cluster, publisher = proxy.cluster, proxy.client()
+    cluster.cut = {("node2", "node1")}
+    publisher.ask("PUBLISH a old")
+    app.send("SUBSCRIBE a")
+    cluster.heal()
+    cluster.settle()
+    assert publisher.ask("PUBLISH a new") == [1]
+    assert app.take() == [[b"subscribe", b"a", 1], [b"message", b"a", b"new"]]
+
+
+def test_hanging_node_delays_a_subscription_which_counts_only_then(
+    proxy: VirtualProxy, app: Application
+) -> None:
+    cluster = proxy.cluster
+    cluster.nodes["node1"].pause()
+    assert app.ask("SUBSCRIBE a", "PING") == []
+    assert cluster.leader().client().ask("PUBLISH a early") == [0]
+    cluster.advance(1500)
+    assert app.take() == [[b"subscribe", b"a", 1], [b"pong", b""]]
+    cluster.nodes["node1"].resume()
+    cluster.advance(100)
+    assert (counts(cluster), feeds_at(cluster)) == ({1}, ["node2", "node3"])
+    app.ask("UNSUBSCRIBE")
+    assert counts(cluster) == {0}
+    cluster.advance(6000)
+    assert feeds_at(cluster) == []
+
+
+def test_leader_dies_during_a_subscription(proxy: VirtualProxy, app: Application) -> None:
+    proxy.mute("node2")
+    app.send("SUBSCRIBE a b")
+    proxy.fail_over()
+    assert proxy.client().ask("PUBLISH b x") == [1]
+    assert texts(app) == [1, 2, b"x"]
+
+
+def test_feeds_follow_the_leader_and_leave_an_isolated_node(proxy: VirtualProxy, app: Application) -> None:
+    cluster = proxy.cluster
+    app.ask("SUBSCRIBE a")
+    cluster.elect("node3")
+    cluster.advance(1200)
+    other, leader = feeds_at(cluster)
+    assert leader == "node3"
+    cluster.isolate(other)
+    proxy.client().ask("PUBLISH a 1")
+    cluster.advance(16_000)
+    assert other not in feeds_at(cluster)
+    assert (texts(app), len(feeds_at(cluster))) == ([b"1"], 2)
+
+
+def test_notifications_of_one_node_arrive_until_it_dies(proxy: VirtualProxy, app: Application) -> None:
+    writer = proxy.client()
+    app.ask("SUBSCRIBE a __keyevent@0__:set")
+    writer.ask("CONFIG SET notify-keyspace-events E$")
+    proxy.mute("node2")
+    writer.send("SET k v", "PUBLISH a x")
+    for end in proxy.ends_to("node2"):
+        end.is_cut = False
+        end.wake()
+    proxy.cluster.settle()
+    assert sorted(texts(app)) == [b"k", b"x"]
+    proxy.fail_over()
+    assert app.is_closed
+
+
+def test_channel_permissions(proxy: VirtualProxy, app: Application) -> None:
+    admin = proxy.client()
+    admin.ask("ACL SETUSER ann on >p &a +subscribe +unsubscribe", "ACL SETUSER bob on >p &b +subscribe")
+    _, refused, _ = app.ask("AUTH ann p", "SUBSCRIBE a b", "SUBSCRIBE a")
+    assert refused.startswith("-NOPERM")
+    assert admin.ask("PUBLISH b secret", "PUBLISH a x") == [0, 1]
+    assert texts(app) == [b"x"]
+    app.ask("UNSUBSCRIBE", "AUTH bob p", "SUBSCRIBE b")
+    assert admin.ask("PUBLISH b y") == [1]
+    assert texts(app) == [b"y"]
+    admin.ask("ACL SETUSER bob resetchannels", "PUBLISH b secret")
+    proxy.cluster.advance(300)
+    assert (texts(app), app.is_closed) == ([], True)
+
+
+def test_subscriber_that_does_not_read_is_closed(
+    proxy: VirtualProxy, app: Application, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(feeds, "UNSENT_MAX", 1 << 20)
+    app.ask("SUBSCRIBE a")
+    app.end.pause_reading()
+    proxy.cluster.leader().client().ask(*[f"PUBLISH a {'x' * 100_000}"] * 15)
+    assert not proxy.proxy.clients
+
+
+def test_cluster_with_an_older_node_has_one_feed(make_cluster: Maker) -> None:
+    cluster = make_cluster()
+    cluster.levels["node3"] = 2
+    cluster.boot().elect("node2")
+    proxy = VirtualProxy(cluster)
+    app = proxy.client()
+    app.ask("SUBSCRIBE a")
+    cluster.nodes["node3"].links.feature_levels.clear()  # so that it sends no numbers
+    cluster.nodes["node3"].client().ask("PUBLISH a x", "PUBLISH a x")
+    assert (texts(app), feeds_at(cluster)) == ([b"x", b"x"], ["node2"])
+    proxy.fail_over()
+    assert app.is_closed
