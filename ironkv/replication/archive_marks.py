@@ -146,17 +146,16 @@ class ArchiveMarks:
 
     def _may_trim_to(self) -> int:
         """Return the last entry that the journal may drop. A full disk matters more than a gap."""
-        self.status()  # finds `since_ms` while its entry is still in the journal
-        persistence = self._group.persistence
-        journal, disk = persistence.journal, persistence.disk
+        journal, disk = self._group.persistence.journal, self._group.persistence.disk
         needed = sorted(mark.needed for mark in self.marks.values() if mark.needed >= journal.first_index - 1)
-        if not needed or disk.lacking is not None or not disk.keeps_for_followers:
-            return LATEST
-        if needed[0] <= journal.first_index and not journal.trimming:  # the journal holds only the backlog
+        kept = needed if disk.lacking is None and disk.keeps_for_followers else []
+        if kept and kept[0] <= journal.first_index and not journal.trimming:  # it holds only the backlog
             sizes = journal.view()
             if sizes["bytes_used"] - sizes["bytes_free"] > self._group.settings.journal.max_archive_backlog:
-                needed = [index for index in needed if index > journal.first_index]
-        return needed[0] - 1 if needed else LATEST
+                kept = [index for index in needed if index > journal.first_index]
+        if kept != needed:
+            self.status()  # finds `since_ms` while its entry is still in the journal
+        return kept[0] - 1 if kept else LATEST
 
     # -- status
 

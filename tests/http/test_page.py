@@ -302,6 +302,16 @@ def test_overview_shows_a_migration(page: Page, tmp_path: Path) -> None:
         page.wait("document.getElementById('migration').hidden")
 
 
+def test_overview_shows_an_archive(page: Page, cluster: Cluster) -> None:
+    leader = cluster.wait_for_leader()
+    page.log_in(url(leader), TOKEN)
+    with leader.connect() as client:
+        client.call("IRONKV", "ARCHIVED", "s3://backups/shop", 1, 1)
+        page.find("#archives", "behind, up to entry 1")
+        client.call("IRONKV", "FORGET-ARCHIVE", "s3://backups/shop")
+    page.wait("document.getElementById('archives').hidden")
+
+
 def test_leadership_is_transferred_after_a_confirmation(page: Page, cluster: Cluster) -> None:
     leader = cluster.wait_for_leader()
     to = cluster.followers(leader)[0]
