@@ -201,7 +201,7 @@ class Upkeep:
                     self.source.switch()
                     if not untried:
                         raise
-            self.source.close()
+            self.source.switch()  # a node that is cut off would offer the same old state for ever
             # A snapshot beyond the segments would look as if these were lost.
             while self.uploaded < point.entry:
                 self.wait_for_entries()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import http.server
 import io
 import secrets
 import shutil
@@ -14,6 +15,7 @@ from typing import Any
 
 import pyrage
 import pytest
+import trustme
 
 from ironkv.archive import upkeep
 from ironkv.archive.bucket import Bucket, Unavailable
@@ -23,6 +25,7 @@ from ironkv.archive.objects import Archive
 from ironkv.archive.upkeep import DAY_MS, HOUR_MS, Policy
 from ironkv.client.connection import Client, info
 from ironkv.testing import Cluster, Node, Server, wait_for
+from ironkv.testing.ports import free_ports
 from tests.archive.helpers import catch_up, ironkv, mark_of, restore, start_uploader, state_of, uploader_of
 from tests.archive.s3 import S3Server
 
@@ -365,6 +368,43 @@ def test_failure_of_the_destination_of_an_encrypted_backup_is_reported() -> None
     with pytest.raises(OSError, match="No space"), encrypting(Full(), keys) as out:
         out.write(bytes(1 << 20))
     assert "age" not in [thread.name for thread in threading.enumerate()]
+
+
+def test_large_object_is_one_plain_request(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Some stores refuse uploads in chunks or in parts."""
+    seen = []
+
+    class Strict(http.server.BaseHTTPRequestHandler):
+        def do_PUT(self) -> None:
+            encodings = self.headers["Transfer-Encoding"], self.headers["Content-Encoding"]
+            seen.append((self.path, len(self.rfile.read(int(self.headers["Content-Length"]))), encodings))
+            self.wfile.write(b'HTTP/1.0 200 OK\r\nETag: "1"\r\nContent-Length: 0\r\n\r\n')
+
+    with http.server.HTTPServer(("127.0.0.1", 0), Strict) as server:
+        monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://127.0.0.1:{server.server_port}")
+        monkeypatch.setenv("AWS_ACCESS_KEY_ID", "id")
+        monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "secret")
+        threading.Thread(target=server.handle_request, daemon=True).start()
+        Bucket("s3://bucket/prefix").put("name", bytes(9 << 20))
+    assert seen == [("/bucket/prefix/name", 9 << 20, (None, None))]
+
+
+def test_uploader_works_with_tls_and_the_permissions_of_the_guide(url: str, tmp_path: Path) -> None:
+    authority, (port,) = trustme.CA(), free_ports(1)
+    authority.cert_pem.write_to_path(ca := str(tmp_path / "ca.pem"))
+    authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(
+        pem := str(tmp_path / "pem")
+    )
+    rules = "+ironkv|entries +ironkv|archived +ironkv|backup +ironkv|records +raft|members"
+    with Server(
+        settings={"tls": {"port": port, "cert_file": pem, "key_file": pem, "auth_clients": "no"}}
+    ) as node:
+        node_words = "-p", port, "--tls", "--cacert", ca, "--user", "archive"
+        with node.connect() as client:
+            client.call("ACL", "SETUSER", "archive", "on", ">secret", *rules.split())
+        assert ironkv("archive", url, *node_words, "-a", "secret", "--once").status == 0
+        assert ironkv("archive", url, *node_words, "-a", "wrong", "--once").status == 77
+        assert_restores_the_node(url, node)
 
 
 @pytest.mark.parametrize("wrong", ["backups", "ftp://a/b", "s3://", "file://relative", "s3://me:secret@b/p"])
