@@ -139,15 +139,21 @@ declare("CLIENT|NO-EVICT", 3, "admin noscript loading stale @connection +changes
 declare("CLIENT|NO-TOUCH", 3, "noscript loading stale @connection +changes_connection")
 declare("CLIENT|INFO", 2, "noscript loading stale @connection +text_reply")
 declare("CLIENT|LIST", -2, "admin noscript loading stale @connection +text_reply")
-declare("CLIENT|KILL", -3, "admin noscript loading stale @connection +not_repeated")
+declare(
+    "CLIENT|KILL", -3, "admin noscript loading stale @connection +not_repeated +audited +audits_arguments"
+)
 declare("CLIENT|UNBLOCK", -3, "admin noscript loading stale @connection")
-declare("CLIENT|PAUSE", -3, "admin noscript loading stale @connection +not_repeated")
-declare("CLIENT|UNPAUSE", 2, "admin noscript loading stale @connection")
+declare(
+    "CLIENT|PAUSE", -3, "admin noscript loading stale @connection +not_repeated +audited +audits_arguments"
+)
+declare("CLIENT|UNPAUSE", 2, "admin noscript loading stale @connection +audited")
 declare("CLIENT|TRACKING", -3, "noscript loading stale @connection +after_pending +changes_connection")
 declare("CLIENT|CACHING", 3, "noscript loading stale @connection")
 declare("CLIENT|GETREDIR", 2, "noscript loading stale @connection")
 declare("CLIENT|TRACKINGINFO", 2, "noscript loading stale @connection")
-declare("MONITOR", 1, "admin noscript loading stale +needs_connection +changes_connection +after_pending")
+declare(
+    "MONITOR", 1, "admin noscript loading stale +needs_connection +changes_connection +after_pending +audited"
+)
 declare(
     "IRONKV|ATTACH",
     -3,
@@ -251,10 +257,10 @@ declare("IRONKV|FEED-COUNT", 3, "noscript stale no_auth no_multi skip_monitor al
 
 # -- scripts
 
-declare("SCRIPT|KILL", 2, "noscript allow_busy @scripting")
+declare("SCRIPT|KILL", 2, "noscript allow_busy @scripting +audited")
 declare("SCRIPT|DEBUG", 3, "noscript @scripting +changes_connection")
 declare("FUNCTION|STATS", 2, "noscript allow_busy @scripting")
-declare("FUNCTION|KILL", 2, "noscript allow_busy @scripting")
+declare("FUNCTION|KILL", 2, "noscript allow_busy @scripting +audited")
 declare("IRONKV|REFUSED-SCRIPTS", 2, "admin noscript @scripting")
 
 # -- users
@@ -264,7 +270,7 @@ declare("ACL|LIST", 2, "admin noscript loading stale +after_pending")
 declare("ACL|USERS", 2, "admin noscript loading stale +after_pending")
 declare("ACL|WHOAMI", 2, "noscript loading stale +after_pending")
 declare("ACL|DRYRUN", -4, "admin noscript loading stale +after_pending")
-declare("ACL|LOG", -2, "admin noscript loading stale +after_pending")
+declare("ACL|LOG", -2, "admin noscript loading stale +after_pending +audited +audits_arguments")
 
 # -- settings and statistics
 
@@ -282,9 +288,9 @@ REWRITE
 """,
 )
 declare("CONFIG|GET", -3, "admin noscript loading stale")
-declare("CONFIG|SET", -4, "admin noscript loading stale +after_pending")
-declare("CONFIG|RESETSTAT", 2, "admin noscript loading stale")
-declare("CONFIG|REWRITE", 2, "admin noscript loading stale")
+declare("CONFIG|SET", -4, "admin noscript loading stale +after_pending +audited")
+declare("CONFIG|RESETSTAT", 2, "admin noscript loading stale +audited")
+declare("CONFIG|REWRITE", 2, "admin noscript loading stale +audited")
 declare("INFO", -1, "loading stale @dangerous +describes_node +harmless +text_reply +shows_role")
 declare("ROLE", 1, "noscript loading stale fast @admin @dangerous +harmless +shows_role")
 declare("TIME", 1, "loading stale fast +any_node +harmless")
@@ -365,17 +371,21 @@ declare("IRONKV|LEADER", -2, f"{_OF_SENDERS} +harmless +direct_only", secrets_fr
 declare("IRONKV|SESSION-OPEN", 2, f"{_OF_SENDERS} +needs_connection +direct_only")
 declare("IRONKV|SESSION-RESUME", 5, f"{_OF_SENDERS} +needs_connection +direct_only", secrets_from=2)
 declare("IRONKV|SESSION-RUN", 7, f"{_OF_SENDERS} +needs_connection +direct_only +heads_run", secrets_from=2)
-declare("IRONKV|BACKUP", 2, "admin noscript no_multi")
+declare("IRONKV|BACKUP", 2, "admin noscript no_multi +audited")
 declare("IRONKV|RECORDS", 4, "admin noscript no_multi")
 declare("IRONKV|ENTRIES", 3, "admin noscript no_multi")
 declare("IRONKV|ARCHIVED", 5, "admin noscript no_multi")
 declare("IRONKV|FORGET-ARCHIVE", 3, "admin noscript no_multi")
 declare("REPLCONF", -1, "admin noscript loading stale allow_busy +direct_only")
-declare("SYNC", 1, "admin noscript no_async_loading no_multi +after_pending +direct_only")
-declare("PSYNC", -3, "admin noscript no_async_loading no_multi +after_pending +direct_only")
-declare("SHUTDOWN", -1, "admin noscript loading stale no_multi allow_busy +after_pending +not_repeated")
-declare("FAILOVER", -1, "admin noscript stale +not_repeated")
-declare("DEBUG", -2, "admin noscript loading stale +after_pending +not_repeated")
+declare("SYNC", 1, "admin noscript no_async_loading no_multi +after_pending +direct_only +audited")
+declare("PSYNC", -3, "admin noscript no_async_loading no_multi +after_pending +direct_only +audited")
+declare(
+    "SHUTDOWN",
+    -1,
+    "admin noscript loading stale no_multi allow_busy +after_pending +not_repeated +audited +audits_arguments",
+)
+declare("FAILOVER", -1, "admin noscript stale +not_repeated +audited +audits_arguments")
+declare("DEBUG", -2, "admin noscript loading stale +after_pending +not_repeated +audited")
 
 # -- the cluster
 
@@ -419,10 +429,10 @@ TRANSFER [<id>] [FORCE]
 )
 declare("RAFT|STATUS", 2, "admin noscript loading stale allow_busy +reports_roles +harmless")
 declare("RAFT|MEMBERS", 2, "admin noscript loading stale allow_busy +reports_roles +harmless")
-declare("RAFT|TRANSFER", -2, "admin noscript stale allow_busy +not_repeated")
-declare("RAFT|ADD", -6, "admin noscript no_multi stale +not_repeated")
-declare("RAFT|PROMOTE", 3, "admin noscript no_multi stale +not_repeated")
-declare("RAFT|REMOVE", 3, "admin noscript no_multi stale +not_repeated")
+declare("RAFT|TRANSFER", -2, "admin noscript stale allow_busy +not_repeated +audited +audits_arguments")
+declare("RAFT|ADD", -6, "admin noscript no_multi stale +not_repeated +audited +audits_arguments")
+declare("RAFT|PROMOTE", 3, "admin noscript no_multi stale +not_repeated +audited +audits_arguments")
+declare("RAFT|REMOVE", 3, "admin noscript no_multi stale +not_repeated +audited +audits_arguments")
 declare("RAFT|SNAPSHOT", 2, "admin noscript no_async_loading no_multi")
 container(
     "SENTINEL",

@@ -200,7 +200,9 @@ class Command(Traits):
         """ACL categories, without `@`."""
         self.blocks = "blocking" in self.flags and bool(keys[0] or find_keys)
         """Whether the command may wait for one of its keys."""
-        self.is_simple = route in (READ, WRITE) and not self.blocks and "noscript" not in self.flags
+        self.is_simple = route in (READ, WRITE) and not (
+            self.blocks or self.audited or "noscript" in self.flags
+        )
         """Whether scripts may call this READ or WRITE without special rules. It is no container."""
         self.handler = self.timed = handler
         """`timed` is `handler`, or a wrapper that times each call of a heavy command."""

@@ -100,6 +100,12 @@ class Traits:
     describes_node: bool = False
     """LOCAL: whether scripts may call it and its subcommands, because they only describe the node."""
 
+    # -- the audit log
+    audited: bool = False
+    """Whether the audit log records it."""
+    audits_arguments: bool = False
+    """Whether that record shows its arguments, up to `secrets_from`. They must not hold keys or values."""
+
     # -- the console's command line
     harmless: bool = False
     """Whether it has no keys and changes nothing, so that it needs no token."""

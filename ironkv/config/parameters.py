@@ -243,6 +243,8 @@ class EventClasses(Changeable):
 
 
 READ_AT_START: Final = (
+    "audit.file",
+    "audit.max_size",
     "http.bind",
     "http.enabled",
     "http.port",

@@ -275,6 +275,11 @@ class LogSection(Struct):
     file: FileName = ""
 
 
+class AuditSection(Struct):
+    file: FileName = ""
+    max_size: Annotated[Size, Meta(ge=1 << 20, le=1 << 40)] = 64 << 20
+
+
 LIVE: Final = frozenset(
     {
         "server.requirepass",
@@ -366,6 +371,7 @@ class Settings(Struct, dict=True):
     latency: LatencySection = field(default_factory=LatencySection)
     http: HttpSection = field(default_factory=HttpSection)
     log: LogSection = field(default_factory=LogSection)
+    audit: AuditSection = field(default_factory=AuditSection)
 
     config_file = ""
     """Path of the settings file; empty without one."""

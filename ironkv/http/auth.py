@@ -40,6 +40,8 @@ def auth_middleware(settings: HttpSection, source: NodeApi) -> Middleware:
         if headers:
             given = request.headers.get("Authorization", "").encode("utf-8", "surrogateescape")
             if not any(hmac.compare_digest(given, each) for each in headers):
+                if given:
+                    source.note_wrong_token(f"console:{request.remote}")
                 raise web.HTTPUnauthorized(
                     text="this request needs the token from the setting http.token\n",
                     headers={"WWW-Authenticate": 'Bearer realm="ironkv"'},

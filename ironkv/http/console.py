@@ -186,7 +186,8 @@ class Console:
         words = [request.query.get(name, "").strip() for name in CHANGES[change]]
         if not all(words):
             raise web.HTTPBadRequest(text=f"this needs {', '.join(CHANGES[change])}\n")
-        under_way = await self._ask(lambda: self._source.change_members([change, *words]))
+        client = f"console:{request.remote}"
+        under_way = await self._ask(lambda: self._source.change_members([change, *words], client))
         try:
             refused = await asyncio.wait_for(asyncio.wrap_future(under_way), CHANGE_TIMEOUT_S)
         except TimeoutError:

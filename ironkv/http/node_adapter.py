@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from ironkv.commands.reply_future import ReplyFuture
 from ironkv.errors import ReplyError
+from ironkv.features.audit.audit import result_of
 from ironkv.features.cluster import raft
 from ironkv.http import health
 from ironkv.http.findings import facts_of
@@ -131,16 +132,17 @@ class NodeAdapter:
             "events": list(node.group.stats.events),
         }
 
-    def change_members(self, words: list[str]) -> Future[str]:
+    def change_members(self, words: list[str], client: str) -> Future[str]:
         future: Future[str] = Future()
+        encoded = [word.encode("utf-8", "surrogateescape") for word in words]
 
         def done(reply: object) -> None:
+            name = f"RAFT {words[0].upper()}"
+            self._node.features.audit.record(b"default", client, name, encoded[1:], result_of(reply))
             future.set_result(str(reply) if isinstance(reply, ReplyError) else "")
 
         try:
-            reply = raft.change_members(
-                self._node.group, [word.encode("utf-8", "surrogateescape") for word in words]
-            )
+            reply = raft.change_members(self._node.group, encoded)
         except ReplyError as error:
             reply = error
         if isinstance(reply, ReplyFuture):
@@ -148,6 +150,9 @@ class NodeAdapter:
         else:
             done(reply)
         return future
+
+    def note_wrong_token(self, client: str) -> None:
+        self._node.features.audit.record_refusal(b"", client, "HTTP", "WRONGPASS")
 
     def is_open(self) -> bool:
         return self._node.features.authorizer.accounts.wide_open

@@ -53,11 +53,14 @@ class NodeApi(Protocol):
         Call this and `change_members` on the node's loop.
         """
 
-    def change_members(self, words: list[str]) -> Future[str]:
+    def change_members(self, words: list[str], client: str) -> Future[str]:
         """Run RAFT ADD, PROMOTE, REMOVE or TRANSFER. The result is "" on success, otherwise the error.
 
         The change may need the agreement of other nodes, so it can take long.
         """
+
+    def note_wrong_token(self, client: str) -> None:
+        """Record a request with a wrong token in the audit log. Any thread may call this."""
 
     def is_open(self) -> bool:
         """Return True if clients have all permissions without a password. Any thread may call this."""

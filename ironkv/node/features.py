@@ -22,6 +22,7 @@ from ironkv.features.admin.snapshots import Snapshots
 from ironkv.features.admin.sync import Sync
 from ironkv.features.announcements import Announcements
 from ironkv.features.attachment import Attachment
+from ironkv.features.audit.audit import Audit
 from ironkv.features.blocking.blocking import Blocking
 from ironkv.features.cluster.cluster import ClusterCommands
 from ironkv.features.cluster.raft import RaftCommands
@@ -129,3 +130,5 @@ class Features:
         # Forwarding comes last, because it wraps the steps of commands that only the leader can answer.
         self.forwarding = Forwarding(server, authorizer, transactions) if server.settings.forwards else None
         self.forwarded = RemoteConnections(server, authorizer, transactions, self.sessions, self.forwarding)
+        # The audit log wraps the finished steps, those of forwarding included.
+        self.audit = Audit(server, authorizer, scripts.runner)

@@ -42,6 +42,8 @@ and RESUMEs of that connection. A `ticket` is [session, slot, run] (`keyspace.se
         OPENED*  0, session             Empty if the leader cannot log one, and nil if the node does not lead.
         RESUMED* remote, serial, [reply, …], index   The kept replies, or nil if the session has ended.
         INTERRUPTED* remote             The connection has ended, and its run must be resumed.
+        AUDIT*   0, user, address, command, [argument, …], result
+                 A script of the receiver's client has called an audited command (`features.audit`).
 """
 
 from __future__ import annotations
@@ -74,6 +76,7 @@ RECOUNT: Final = 22
 OFFER: Final = 32
 CHOSEN: Final = 33
 ARCHIVED: Final = 64
+AUDIT: Final = 48
 TO_LEADER: Final = (RUN, ACK, UNWATCH, EOF, UNBLOCK, CLOSE, LEFT, OPEN, RESUME)
 FROM_LEADER: Final = (PART, DONE, REFUSED, CLOSED, LEAVING, OPENED, RESUMED, INTERRUPTED)
 

@@ -11,13 +11,13 @@ from __future__ import annotations
 import logging
 from abc import abstractmethod
 from collections import deque
-from collections.abc import Iterator, Sequence
-from typing import Final, TypeVar
+from collections.abc import Callable, Iterator, Sequence
+from typing import Final, NamedTuple, TypeVar
 
 from ironkv.commands.reply_future import ReplyFuture
 from ironkv.commands.table import Args, Command, Refused
 from ironkv.commands.transactions import EXEC, aborted
-from ironkv.errors import OutcomeUnknown, ReplyError
+from ironkv.errors import UNKNOWN, OutcomeUnknown, ReplyError
 from ironkv.keyspace.users import DEFAULT_NAME
 from ironkv.replication.items import KnownReply
 from ironkv.replication.receipts import Recorder
@@ -43,6 +43,12 @@ HELD: Final = "held"
 """Reason for `pause_reading` that also keeps all output from being sent."""
 
 
+class Encoded(NamedTuple):
+    """Replies that arrive in the protocol's form, or their first part."""
+
+    wire: bytes
+
+
 class Client(Sender):
     """One client. `server.connection.Connection` adds the socket."""
 
@@ -52,7 +58,8 @@ class Client(Sender):
         "created", "db_index", "dirty", "ending", "fd", "follows_redirects", "gates", "id", "in_exec",
         "is_amid_reply", "is_confirmed", "is_current", "is_running", "largest_write", "last_active",
         "last_command", "later", "lib_name", "lib_version", "listens", "local_address", "lost", "no_evict",
-        "out", "output_bytes", "parser", "proto", "queue_bytes", "readonly", "replies", "user", "waits_for",
+        "on_reply", "out", "output_bytes", "parser", "proto", "queue_bytes", "readonly", "replies", "user",
+        "waits_for",
     )  # fmt: skip
 
     def __init__(self, clients: Clients) -> None:
@@ -92,6 +99,8 @@ class Client(Sender):
         """Whether a round has confirmed the state for this turn; whether they may read it for any reason."""
         # Its replies.
         self.out: list[bytes] = []
+        self.on_reply: Callable[[object], None] | None = None
+        """Called once with the next reply, even if it is not sent. It gets OutcomeUnknown if none comes."""
         self.output_bytes = 0
         """Bytes of large replies in `out`. Above `OUT_SLICE`, no request runs until the client has read."""
         self.largest_write = 0
@@ -112,6 +121,11 @@ class Client(Sender):
         """Whether no more requests run. The connection closes after the replies so far."""
         self.lost = False
         """Whether further replies are discarded."""
+
+    @property
+    def origin_node(self) -> str:
+        """Node that forwards the requests of this client; empty if the client is connected here."""
+        return ""
 
     # -- states
 
@@ -159,6 +173,8 @@ class Client(Sender):
         self._queue.clear()
         if (future := self.future) is not None:
             future.cancel()
+        if self.on_reply is not None and not self.pending:
+            self._show(OutcomeUnknown(UNKNOWN))
         for kind in [*self._states]:
             self.leave(kind)
         self.clients.by_id.pop(self.id, None)
@@ -352,6 +368,8 @@ class Client(Sender):
         count, clients = len(settled), self.clients
         self.pending_bytes -= self.pending_bytes * count // self.pending
         self.pending -= count
+        if self.on_reply is not None:
+            self._show(settled[0])
         if settled[0] is replies.OK and settled.count(replies.OK) == count and self.replies == "on":
             self.out.append(replies.OK.wire * count)
         elif count < replies.MANY or self.replies != "on" or not replies.append_repeated(self.out, settled):

@@ -78,7 +78,7 @@ def check_setuser(args: Args) -> None:
     "ACL|SETUSER",
     -3,
     Route.WRITE,
-    "admin noscript loading stale +heavy +changes_users +has_password",
+    "admin noscript loading stale +heavy +changes_users +has_password +audited",
     check=check_setuser,
 )
 def acl_setuser(db: Database, args: Args, now_ms: int) -> Reply:
@@ -96,7 +96,13 @@ def check_deluser(args: Args) -> None:
         raise CommandError("ERR The 'default' user cannot be removed")
 
 
-@command("ACL|DELUSER", -3, Route.WRITE, "admin noscript loading stale +changes_users", check=check_deluser)
+@command(
+    "ACL|DELUSER",
+    -3,
+    Route.WRITE,
+    "admin noscript loading stale +changes_users +audited +audits_arguments",
+    check=check_deluser,
+)
 def acl_deluser(db: Database, args: Args, now_ms: int) -> Reply:
     """ACL DELUSER username [username ...]."""
     check_deluser(args)

@@ -70,7 +70,11 @@ def parse_encoding_limits(args: Args) -> dict[str, int]:
 
 
 @command(
-    "IRONKV|THRESHOLDS", -4, Route.WRITE, "write admin noscript no_multi +heavy", check=parse_encoding_limits
+    "IRONKV|THRESHOLDS",
+    -4,
+    Route.WRITE,
+    "write admin noscript no_multi +heavy +audited",
+    check=parse_encoding_limits,
 )
 def set_encoding_limits(db: Database, args: Args, now_ms: int) -> Reply:
     """Apply a logged CONFIG SET: IRONKV THRESHOLDS parameter value [parameter value ...]."""

@@ -225,7 +225,7 @@ def check_flush(args: Args) -> None:
         raise SyntaxFault
 
 
-@command("FLUSHALL", -1, Route.WRITE, "write @keyspace @dangerous +heavy", check=check_flush)
+@command("FLUSHALL", -1, Route.WRITE, "write @keyspace @dangerous +heavy +audited", check=check_flush)
 def flushall(db: Database, args: Args, now_ms: int) -> Reply:
     """Delete all keys of all databases: FLUSHALL [ASYNC | SYNC]. Both options do the same here."""
     check_flush(args)
@@ -233,7 +233,7 @@ def flushall(db: Database, args: Args, now_ms: int) -> Reply:
     return OK
 
 
-@command("FLUSHDB", -1, Route.WRITE, "write @keyspace @dangerous +heavy", check=check_flush)
+@command("FLUSHDB", -1, Route.WRITE, "write @keyspace @dangerous +heavy +audited", check=check_flush)
 def flushdb(db: Database, args: Args, now_ms: int) -> Reply:
     """Delete all keys of the database: FLUSHDB [ASYNC | SYNC]. Both options do the same here."""
     check_flush(args)
@@ -254,7 +254,7 @@ def parse_swapdb(args: Args) -> tuple[int, int]:
     "SWAPDB",
     3,
     Route.WRITE,
-    "write fast @keyspace @dangerous +heavy",
+    "write fast @keyspace @dangerous +heavy +audited +audits_arguments",
     check=parse_swapdb,
     fills=fills.swapped,
 )

@@ -296,7 +296,7 @@ def check_script_flush(args: Args) -> None:
         raise CommandError("ERR SCRIPT FLUSH only support SYNC|ASYNC option")
 
 
-@command("SCRIPT|FLUSH", -2, Route.WRITE, "noscript @scripting +heavy", check=check_script_flush)
+@command("SCRIPT|FLUSH", -2, Route.WRITE, "noscript @scripting +heavy +audited", check=check_script_flush)
 def script_flush(db: Database, args: Args, now_ms: int) -> Reply:
     """SCRIPT FLUSH [ASYNC | SYNC]: both modes do the same."""
     db.keyspace.clear_scripts()

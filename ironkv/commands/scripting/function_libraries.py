@@ -174,7 +174,11 @@ def parse_load(args: Args) -> bool:
 
 
 @command(
-    "FUNCTION|LOAD", -3, Route.WRITE, "write denyoom noscript @scripting +runs_on_leader", check=parse_load
+    "FUNCTION|LOAD",
+    -3,
+    Route.WRITE,
+    "write denyoom noscript @scripting +runs_on_leader +audited",
+    check=parse_load,
 )
 def function_load(db: Database, args: Args, now_ms: int, context: Context) -> Reply:
     """Load a library: FUNCTION LOAD [REPLACE] function-code."""
@@ -185,7 +189,7 @@ def function_load(db: Database, args: Args, now_ms: int, context: Context) -> Re
     return library.name
 
 
-@command("FUNCTION|DELETE", 3, Route.WRITE, "write noscript @scripting")
+@command("FUNCTION|DELETE", 3, Route.WRITE, "write noscript @scripting +audited +audits_arguments")
 def function_delete(db: Database, args: Args, now_ms: int) -> Reply:
     """Delete a library: FUNCTION DELETE library-name."""
     if not db.keyspace.own_libraries().remove(args[2]):
@@ -201,7 +205,7 @@ def check_flush(args: Args) -> None:
         raise CommandError("ERR FUNCTION FLUSH only supports SYNC|ASYNC option")
 
 
-@command("FUNCTION|FLUSH", -2, Route.WRITE, "write noscript @scripting +heavy", check=check_flush)
+@command("FUNCTION|FLUSH", -2, Route.WRITE, "write noscript @scripting +heavy +audited", check=check_flush)
 def function_flush(db: Database, args: Args, now_ms: int) -> Reply:
     """Delete all libraries: FUNCTION FLUSH [ASYNC | SYNC]. Both modes do the same."""
     db.keyspace.own_libraries().clear()
@@ -272,7 +276,7 @@ def parse_restore(args: Args) -> bytes:
     "FUNCTION|RESTORE",
     -3,
     Route.WRITE,
-    "write denyoom noscript @scripting +heavy +runs_on_leader",
+    "write denyoom noscript @scripting +heavy +runs_on_leader +audited",
     check=parse_restore,
 )
 def function_restore(db: Database, args: Args, now_ms: int, context: Context) -> Reply:

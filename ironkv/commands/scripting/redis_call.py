@@ -161,6 +161,14 @@ class Context(Struct):
     """Messages to publish after the commit instead: (whether to a shard channel, channel, message)."""
     errors: list[CommandError] = field(default_factory=list)
     """Errors of failed commands for INFO errorstats, at most `ERRORS_MAX`."""
+    audited: dict[tuple[str, str], tuple[Command, Args, int, CommandError | None]] | None = None
+    """First call of each audited command with each result: (command, request, database, error)."""
+
+    def audit(self, command: Command, args: Args, database: int, error: CommandError | None) -> None:
+        """Record a call of an audited command."""
+        self.audited = self.audited or {}
+        key = command.name, str(error).partition(" ")[0]
+        self.audited.setdefault(key, (command, args, database, error))
 
     def changed(self, database: int, command: list[Any]) -> None:
         """Record a command that changed something."""
@@ -295,6 +303,8 @@ class ScriptCalls:
                         if command.route is READ
                         else self._answer_local(command, args)
                     )
+                if command.audited:
+                    return self._write_audited(command, args)
             if command.route is READ:
                 if command.cost is not None and run.meter is not None:
                     check_read(run.meter.limits, command, self.db, args)
@@ -345,8 +355,10 @@ class ScriptCalls:
         command = _command_of(args)
         try:
             self._check(command, args)
-        except CommandError:
+        except CommandError as error:
             command.usage.rejected += 1
+            if command.audited:
+                run.audit(command, args, self.db.index, error)
             raise
         if run.shown is not None:
             run.shown.append((self.db.index, list(args)))
@@ -367,6 +379,19 @@ class ScriptCalls:
             raise CommandError("ERR Write commands are not allowed from read-only scripts.")
         if not self._may_add and command.is_refused_for(self._context.no_room):
             raise CommandError(str(self._context.no_room))
+
+    def _write_audited(self, command: Command, args: Args) -> Reply:
+        """Run a write as `call` does, and record it for the audit log."""
+        try:
+            if command.is_checked:
+                command.verify(args, self.db.keyspace)
+            args[0], self._may_add = command.wire_name, True
+            reply = carry_out_write(self._context, command, self.db, args, self.now_ms)
+        except CommandError as error:
+            self._context.audit(command, args, self.db.index, error)
+            raise
+        self._context.audit(command, args, self.db.index, None)
+        return reply
 
     def _answer_local(self, command: Command, args: Args) -> Reply:
         answer = _OF_THE_CONNECTION.get(command.name)

@@ -47,7 +47,7 @@ def check_sha(args: Args) -> None:
         raise CommandError("ERR the SHA-1 of a script must have 40 hexadecimal digits")
 
 
-@command("IRONKV|REFUSE-SCRIPT", 4, Route.WRITE, "write admin noscript @scripting", check=check_sha)
+@command("IRONKV|REFUSE-SCRIPT", 4, Route.WRITE, "write admin noscript @scripting +audited", check=check_sha)
 def refuse_script(db: Database, args: Args, now_ms: int) -> Reply:
     """IRONKV REFUSE-SCRIPT sha1 report."""
     check_sha(args)
@@ -58,7 +58,13 @@ def refuse_script(db: Database, args: Args, now_ms: int) -> Reply:
     return OK
 
 
-@command("IRONKV|ALLOW-SCRIPT", 3, Route.WRITE, "write admin noscript @scripting", check=check_sha)
+@command(
+    "IRONKV|ALLOW-SCRIPT",
+    3,
+    Route.WRITE,
+    "write admin noscript @scripting +audited +audits_arguments",
+    check=check_sha,
+)
 def allow_script(db: Database, args: Args, now_ms: int) -> Reply:
     """IRONKV ALLOW-SCRIPT sha1."""
     sha = args[2].lower()

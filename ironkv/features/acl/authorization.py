@@ -17,6 +17,7 @@ from ironkv.commands.table import Args, Command
 from ironkv.errors import CommandError, ReplyError
 from ironkv.features.pubsub.subscriptions import Kind, Subscriptions
 from ironkv.keyspace.users import DEFAULT_NAME, User
+from ironkv.replication.events import Event
 from ironkv.resp.quoting import decode_text
 from ironkv.server.client import Client
 from ironkv.server.client_line import line_of
@@ -85,6 +86,8 @@ class Authorizer(Feature):
         self.accounts = Accounts(self.keyspace, lambda: self.settings.server.passwords)
         self.keyspace.on_users = self._users_changed
         self._is_loading = self.group.loading
+        self.login_failed: Event[[Client, bytes]] = Event()
+        """A client has given a wrong password for the user of this name."""
         server.clients.connected.subscribe(self._reset_user)
         server.clients.was_reset.subscribe(self._reset_user)
         server.clients.refused.subscribe(self._on_refusal)

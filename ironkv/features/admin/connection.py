@@ -99,6 +99,7 @@ class ConnectionCommands(Feature):
 
     def _authenticate(self, client: Client, user: bytes, password: bytes) -> None:
         if not self._authorizer.authenticate(client, user, password):
+            self._authorizer.login_failed(client, user)
             if self._users_may_be_old():
                 raise CommandError("LOADING Redis is loading the dataset in memory")
             raise CommandError(_WRONG_PASSWORD)

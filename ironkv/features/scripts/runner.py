@@ -35,6 +35,7 @@ from ironkv.features.tracking.tracked_client import CachedRead
 from ironkv.keyspace import encoding_limits
 from ironkv.keyspace.draft import Draft
 from ironkv.keyspace.keyspace import Database, ExpiryNotLogged
+from ironkv.replication.events import Event
 from ironkv.replication.item_keys import named_keys
 from ironkv.replication.items import Later, NeedsState, Outcome, Prepared, Transaction
 from ironkv.resp.replies import Reply, size_of
@@ -147,6 +148,8 @@ class Runner:
         """Current run in a thread, or None."""
         self.context: Context | None = None
         """Context of the current run, on the event loop or in a thread."""
+        self.audited: Event[[Client, Command, Args, int, object]] = Event()
+        """A script has called an audited command in a database. The last argument is its error, or None."""
         self._calls = CallStats()
         """Calls by scripts on the event loop that the statistics lack. They are added once for a batch."""
         server.group.cron.every(1.0, self._calls.publish)  # those of batches that have failed
@@ -305,6 +308,12 @@ class Runner:
             stats.note_slow(run.command, run.request, result.ns, run.client)
         for error in context.errors:
             self._server.statistics.count_error(error)
+        if context.audited:
+            is_discarded = result.is_void and isinstance(reply, ReplyError)
+            for command, args, database, failure in context.audited.values():
+                self.audited(
+                    run.client, command, args, database, failure or (reply if is_discarded else None)
+                )
         for database, args in context.shown or ():
             self._monitors.show_script(database, args)
         if type(run.command) is CachedRead:

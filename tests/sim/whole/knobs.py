@@ -138,6 +138,7 @@ CONSTANTS: Final[Table] = {
 """Constants by their module below `ironkv`. They also change in the modules that import them by name."""
 
 SETTINGS: Final[Table] = {
+    "audit.file": ("/dev/null",),
     "limits.max_proposal_bytes": (1 << 20,),
     "limits.max_kept_reply": (0, 12),
     "server.failover_timeout_ms": (300, 1_500),

@@ -1,0 +1,179 @@
+"""Audit: records commands with the trait `audited`, failed logins and denied requests.
+
+Such a command waits until its client is owed nothing. The client's next reply is then its result, whether it
+comes from this node, from the log or from the leader. The same holds for EXEC. Only the leader sees what a
+script calls, so it reports these calls to the client's node.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Sequence
+from functools import partial
+from typing import Final, TypeAlias
+
+from ironkv.commands.table import Args, Command, every
+from ironkv.errors import ReplyError
+from ironkv.features.acl.authorization import Authorizer, Denied
+from ironkv.features.audit.audit_file import STANDARD_OUTPUT, AuditFile
+from ironkv.features.scripts.runner import Runner
+from ironkv.features.transactions.queue import TransactionQueue
+from ironkv.replication import messages
+from ironkv.resp.spans import items_of
+from ironkv.server.client import Client, Encoded
+from ironkv.server.feature import Feature
+from ironkv.server.server import Server
+from ironkv.server.states import Step
+
+Record: TypeAlias = dict[str, object]
+
+OK: Final = "OK"
+WORDS_MAX: Final = 64
+WORD_BYTES: Final = 128
+OMITTED_EVERY_S: Final = 10.0
+_CODE: Final = re.compile(r"[A-Z]{2,24}\b")
+
+
+class Audit(Feature):
+    """Audit log of this node. Without `audit.file`, it only reports the calls of scripts to other nodes."""
+
+    def __init__(self, server: Server, authorizer: Authorizer, runner: Runner) -> None:
+        """Wrap the steps of audited commands, so all other features must exist already. Raises Fault."""
+        super().__init__(server)
+        self._accounts = authorizer.accounts
+        self._file: AuditFile | None = None
+        runner.audited.subscribe(self._on_script_call)
+        name = self.settings.audit.file
+        if not name:
+            return
+        path = name if name == STANDARD_OUTPUT else os.path.join(self.settings.node.data_dir, name)
+        self._file = AuditFile(path, self.settings.audit.max_size)
+        steps = server.loop.steps
+        for command in every():
+            if command.audited or command.name == "EXEC":
+                steps[command.name] = partial(self._run, steps[command.name])
+        server.clients.refused.subscribe(self._on_refusal)
+        authorizer.login_failed.subscribe(self._on_failed_login)
+        self.group.channel.on((messages.AUDIT,), self._on_message)
+        self.group.cron.every(OMITTED_EVERY_S, self._file.write_omitted)
+
+    def record(self, user: bytes, address: str, name: str, words: Args, result: str, via: str = "") -> None:
+        """Record a command that has run. `words` count only after a success: a typo may hold a password."""
+        if self._file is not None:
+            self._file.write(self._record(user, address, name, words if result == OK else [], result, via))
+
+    def record_refusal(self, user: bytes, address: str, name: str, result: str, via: str = "") -> None:
+        """Record a request that was not allowed to run. Any thread may call this, and `record`."""
+        if self._file is not None:
+            self._file.write_refusal(self._record(user, address, name, [], result, via))
+
+    def _record(self, user: bytes, address: str, name: str, words: Args, result: str, via: str) -> Record:
+        record: Record = {
+            "node": self.settings.node.id, "user": _text(user), "address": address, "command": name,
+            "arguments": [_text(word) for word in words[:WORDS_MAX]], "result": result,
+        }  # fmt: skip
+        return record | {"via": via} if via else record
+
+    # -- commands and transactions
+
+    def _run(self, step: Step, client: Client, command: Command, args: Args) -> bool:
+        """Run a request, and record its audited commands once it is answered. This is a `Step`."""
+        queue = client.state(TransactionQueue) if command.name == "EXEC" else None
+        requests = [(command, args)] if queue is None else queue.commands
+        audited = [
+            (position, each.name.replace("|", " "), _shown(each, words, client.db_index))
+            for position, (each, words) in enumerate(requests)
+            if each.audited
+        ]
+        if not audited or client.origin_node:
+            return step(client, command, args)
+        if client.pending:
+            return False
+        user, count = client.user, len(requests)
+
+        def answered(reply: object) -> None:
+            results = [result_of(reply)] if queue is None else _results_of_exec(reply, count)
+            for position, name, words in audited:
+                via = "" if queue is None else "transaction"
+                self.record(user, client.address, name, words, results[position], via)
+
+        client.on_reply = answered
+        has_run = step(client, command, args)
+        if not has_run:
+            client.on_reply = None
+        return has_run
+
+    def _on_refusal(self, client: Client, command: Command | None, args: Args, error: ReplyError) -> None:
+        is_concerned = command is not None and (command.audited or type(error) is Denied)
+        if command is not None and is_concerned and client.on_reply is None and not client.origin_node:
+            user = client.user if client.authenticated else b""
+            self.record_refusal(user, client.address, command.name.replace("|", " "), result_of(error))
+
+    def _on_failed_login(self, client: Client, name: bytes) -> None:
+        user = b"" if self._accounts.user(name) is None else name  # an unknown name may be a password
+        self.record_refusal(user, client.address, "AUTH", "WRONGPASS")
+
+    # -- scripts
+
+    def _on_script_call(
+        self, client: Client, command: Command, args: Args, database: int, reply: object
+    ) -> None:
+        call = [client.user, client.address, command.name, _shown(command, args, database), result_of(reply)]
+        if client.origin_node in ("", self.settings.node.id):
+            self._record_call(*call)  # type: ignore[arg-type]
+        else:
+            self.group.channel.send(client.origin_node, [messages.AUDIT, 0, *call])
+
+    def _on_message(self, peer: str, message: messages.Message) -> None:
+        _, _, user, address, name, words, result = message
+        if self.group.is_member(peer):
+            self._record_call(
+                b"" + user, "" + address, "" + name, [b"" + each for each in words], "" + result
+            )
+
+    def _record_call(self, user: bytes, address: str, name: str, words: Args, result: str) -> None:
+        if result == "NOPERM":
+            self.record_refusal(user, address, name, result, "script")
+        else:
+            self.record(user, address, name, words, result, "script")
+
+
+def _shown(command: Command, args: Args, database: int) -> Args:
+    """Return the arguments that say what a command concerns. None of them is a value or a password."""
+    first = 1 + command.name.count("|")
+    match command.name:
+        case "CONFIG|SET":
+            return args[first::2]
+        case "ACL|SETUSER" | "DEBUG":  # the user, or the subcommand
+            return args[first : first + 1]
+        case "FLUSHDB":
+            return [b"%d" % database]
+    return args[first : command.secrets_from or None] if command.audits_arguments else []
+
+
+def result_of(reply: object) -> str:
+    """Return `OK`, or the code of an error. The text of an error may repeat arguments."""
+    if isinstance(reply, Encoded):
+        reply = ReplyError(reply.wire[1:40].decode("latin-1")) if reply.wire[:1] == b"-" else None
+    if not isinstance(reply, Exception):
+        return OK
+    code = _CODE.match(str(reply))  # a script can end with any text
+    return code[0] if code and code[0] != OK else "ERR"
+
+
+def _results_of_exec(reply: object, count: int) -> Sequence[str]:
+    """Return the result of each command of a transaction."""
+    if isinstance(reply, Encoded) and reply.wire[:1] == b"*" and reply.wire[:2] != b"*-":
+        try:
+            reply = [Encoded(item) for item in items_of(reply.wire)]
+        except ValueError:  # the first part of a long reply
+            return ["UNKNOWN"] * count
+    if type(reply) is list:
+        return [result_of(each) for each in reply]
+    result = result_of(reply)
+    return ["EXECABORT" if result == OK else result] * count  # nil: a watched key has changed
+
+
+def _text(word: bytes) -> str:
+    return word[:WORD_BYTES].decode("utf-8", "backslashreplace")

@@ -1,0 +1,85 @@
+"""Audit file: JSON lines in two files of bounded size. Any thread may write to it.
+
+Everybody can cause refusals, even without a password. So these have a rate limit, which keeps a flood of them
+from pushing the other records out of the files.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import os
+import sys
+import threading
+import time
+from datetime import UTC, datetime
+from typing import Final
+
+from ironkv.errors import Fault
+
+log = logging.getLogger(__name__)
+
+STANDARD_OUTPUT: Final = "-"
+REFUSALS_BURST: Final = 100
+REFUSALS_PER_S: Final = 1.0
+
+
+class AuditFile:
+    """The file `path`, and `path.1` with older records. Both together hold at most `max_bytes`."""
+
+    def __init__(self, path: str, max_bytes: int) -> None:
+        """Create the file if it is missing. Raises Fault."""
+        self._path, self._max_bytes = path, max_bytes
+        self._lock = threading.Lock()
+        self._credit, self._credited_s = float(REFUSALS_BURST), time.monotonic()
+        self._omitted = 0
+        """Number of records that were not written, since the last line that said so."""
+        self._is_failing = False
+        try:
+            self._append(b"")
+        except OSError as error:
+            raise Fault(f"cannot open {path} (audit.file): {error.strerror}") from error
+
+    def write(self, record: dict[str, object]) -> None:
+        with self._lock:
+            self._omitted += not self._written(record)
+
+    def write_refusal(self, record: dict[str, object]) -> None:
+        """Write a record, or only count it if there are too many."""
+        with self._lock:
+            now_s = time.monotonic()
+            self._credit = min(self._credit + REFUSALS_PER_S * (now_s - self._credited_s), REFUSALS_BURST)
+            self._credited_s = now_s
+            is_allowed = self._credit >= 1
+            self._credit -= is_allowed
+            self._omitted += not (is_allowed and self._written(record))
+
+    def write_omitted(self) -> None:
+        """Write the number of omitted records, if there are any."""
+        with self._lock:
+            if self._omitted and self._written({"omitted": self._omitted}):
+                self._omitted = 0
+
+    def _written(self, record: dict[str, object]) -> bool:
+        now = datetime.fromtimestamp(time.time(), UTC).isoformat(timespec="milliseconds")
+        try:
+            self._append(json.dumps({"time": now, **record}).encode() + b"\n")
+        except OSError as error:  # a full disk must not prevent the FLUSHALL that would free it
+            if not self._is_failing:
+                log.error("audit records are lost: %s (audit.file): %s", self._path, error.strerror)
+            self._is_failing = True
+        else:
+            self._is_failing = False
+        return not self._is_failing
+
+    def _append(self, line: bytes) -> None:
+        """Append a line. The file is opened each time, so that other programs may move it."""
+        if self._path == STANDARD_OUTPUT:
+            print(line.decode(), end="", file=sys.stdout, flush=True)
+            return
+        with open(self._path, "ab") as file:
+            if not (file.seekable() and file.tell()) or file.tell() + len(line) <= self._max_bytes // 2:
+                file.write(line)
+                return
+        os.replace(self._path, f"{self._path}.1")
+        self._append(line)
