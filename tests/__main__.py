@@ -49,6 +49,7 @@ NIGHT = {
     "a large migration from Redis": (sys.executable, "-m", "tests.migration"),
     "an archive under kills and an absent bucket": (sys.executable, "-m", "tests.archive"),
     "benchmarks, time limits and builds": ("tools/test", "-m", "nightly"),
+    "the Helm chart on a real kubelet": ("tools/kubernetes-test",),
     "planted bugs": ("tools/mutate",),
     "the whole suite with more and fresh examples": ("tools/test",),
     "every state of the disk in a power cut": ("tools/test", "tests/storage/test_power_cuts.py"),

@@ -64,7 +64,7 @@ spec:
                   file=/backup/ironkv-$(date -u +%Y%m%dT%H%M%SZ).backup
                   ironkv backup "$file" --leader --host ironkv.ironkv.svc
                   ironkv backup "$file" --verify
-                  find /backup -name 'ironkv-*.backup' ! -path "$file" -mtime +14 -delete
+                  find /backup -maxdepth 1 -name 'ironkv-*.backup' ! -path "$file" -mtime +14 -delete
               resources:
                 requests:
                   cpu: 100m
@@ -92,6 +92,9 @@ metadata:
 data:
   ironkv-0.toml: |
     # Settings of pod ironkv-0, which gets its name from IRONKV_NODE_ID.
+
+    [audit]
+    file = "audit.log"
 
     [cluster]
     enabled = true
@@ -134,6 +137,9 @@ data:
   ironkv-1.toml: |
     # Settings of pod ironkv-1, which gets its name from IRONKV_NODE_ID.
 
+    [audit]
+    file = "audit.log"
+
     [cluster]
     enabled = true
     name = "ironkv"
@@ -174,6 +180,9 @@ data:
     http_port = 8379
   ironkv-2.toml: |
     # Settings of pod ironkv-2, which gets its name from IRONKV_NODE_ID.
+
+    [audit]
+    file = "audit.log"
 
     [cluster]
     enabled = true
@@ -303,6 +312,7 @@ metadata:
     app.kubernetes.io/name: ironkv
     app.kubernetes.io/instance: ironkv
     app.kubernetes.io/version: "0.3.0"
+  annotations: {ironkv/volume-size: "20Gi"}
 spec:
   serviceName: ironkv-nodes
   replicas: 3
@@ -323,7 +333,7 @@ spec:
         app.kubernetes.io/version: "0.3.0"
       annotations:
         # Without the list of nodes: new nodes need no restart of the others.
-        checksum/config: 6a66cba8de0c975b48bd71200dc6759b18e2e9600ba02c9e027b37575285028d
+        checksum/config: ea437ccfa65a476c88cb882fab25c7002af102835c8388c377253e2740ab9453
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
@@ -356,10 +366,18 @@ spec:
               valueFrom: {secretKeyRef: {name: ironkv, key: password}}
             - name: IRONKV_HTTP_TOKEN
               valueFrom: {secretKeyRef: {name: ironkv, key: http-token}}
+            - name: IRONKV_CLUSTER_PREVIOUS_SECRET
+              valueFrom: {secretKeyRef: {name: ironkv, key: previous-cluster-secret, optional: true}}
+            - name: IRONKV_HTTP_PREVIOUS_TOKEN
+              valueFrom: {secretKeyRef: {name: ironkv, key: previous-http-token, optional: true}}
+            - name: IRONKV_SERVER_PREVIOUS_REQUIREPASS
+              valueFrom: {secretKeyRef: {name: ironkv, key: previous-password, optional: true}}
           ports:
             - {name: redis, containerPort: 6379}
             - {name: cluster, containerPort: 6380}
             - {name: http, containerPort: 8379}
+          # The service must learn that this pod ends before the node refuses new connections.
+          lifecycle: {preStop: {exec: {command: [sleep, "3"]}}}
           # Succeeds during recovery, without a majority and with a full disk, because a restart would not help.
           livenessProbe:
             httpGet: {path: /livez, port: http, scheme: HTTP}

@@ -382,7 +382,7 @@ declare("PSYNC", -3, "admin noscript no_async_loading no_multi +after_pending +d
 declare(
     "SHUTDOWN",
     -1,
-    "admin noscript loading stale no_multi allow_busy +after_pending +not_repeated +audited +audits_arguments",
+    "admin noscript loading stale no_multi allow_busy +after_pending +not_repeated +audited",
 )
 declare("FAILOVER", -1, "admin noscript stale +not_repeated +audited +audits_arguments")
 declare("DEBUG", -2, "admin noscript loading stale +after_pending +not_repeated +audited")

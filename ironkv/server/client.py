@@ -173,7 +173,7 @@ class Client(Sender):
         self._queue.clear()
         if (future := self.future) is not None:
             future.cancel()
-        if self.on_reply is not None and not self.pending:
+        if self.on_reply is not None and not (self.pending and self.clients.group.leading):
             self._show(OutcomeUnknown(UNKNOWN))
         for kind in [*self._states]:
             self.leave(kind)
@@ -290,6 +290,8 @@ class Client(Sender):
 
     def answer(self, reply: Reply) -> int:
         """Add the next reply to the output, as CLIENT REPLY allows. Return its bytes, or 0 if it is short."""
+        if self.on_reply is not None:
+            self._show(reply)
         if self.replies != "on" and not self._sends(reply):
             return 0
         kind = type(reply)
@@ -337,6 +339,11 @@ class Client(Sender):
         self._count_silenced()
         return False
 
+    def _show(self, reply: object) -> None:
+        on_reply, self.on_reply = self.on_reply, None
+        if on_reply is not None:
+            on_reply(reply)
+
     def close_after_replies(self) -> None:
         """Run no further request, and close the connection once it is owed nothing."""
         self.closing = True
@@ -352,6 +359,8 @@ class Client(Sender):
 
     def answer_encoded(self, wire: bytes) -> None:
         """Add encoded replies. While CLIENT REPLY drops replies, `wire` must answer one request."""
+        if self.on_reply is not None and wire:
+            self._show(Encoded(wire))
         if self.replies in ("on", "recorded"):
             self.out.append(wire)
         else:

@@ -85,7 +85,7 @@ class KubernetesApi:
         if method == "POST":
             path = f"{path}/{body['metadata']['name']}"
         if method in ("POST", "PATCH", "PUT"):
-            body = {**self.objects.get(path, {}), **body}
+            body = _merged(self.objects.get(path, {}), body) if method == "PATCH" else body
             body["metadata"] = {
                 "namespace": namespace,
                 "uid": path,
@@ -100,6 +100,14 @@ class KubernetesApi:
         if path not in self.objects:
             return 404, _status(404, "NotFound", path)
         return 200, self.objects.pop(path) if method == "DELETE" else self.objects[path]
+
+
+def _merged(old: Any, patch: Any) -> Any:
+    """Apply a merge patch (RFC 7386). A whole object, as for server-side apply, replaces the old one."""
+    if not (isinstance(old, dict) and isinstance(patch, dict)) or "apiVersion" in patch:
+        return patch
+    changed = {key: _merged(old.get(key), value) for key, value in patch.items()}
+    return {key: value for key, value in (old | changed).items() if value is not None}
 
 
 def _parts(path: str) -> tuple[str, str, str, str]:

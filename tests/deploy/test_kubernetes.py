@@ -23,7 +23,7 @@ from tests.deploy.test_deploy import image_environment
 
 REQUIRED: dict[str, Any] = {
     "image": {"repository": "registry.example/ironkv"},
-    "auth": {"password": "clients", "clusterSecret": "nodes, 16 bytes", "httpToken": "console"},
+    "auth": {"password": "clients", "clusterSecret": "secret of the nodes", "httpToken": "console"},
 }
 """Values without defaults. Random secrets need access to Kubernetes: test_kubernetes_api.py."""
 EVERYTHING: dict[str, Any] = {
@@ -36,7 +36,7 @@ EVERYTHING: dict[str, Any] = {
         "server": {"timeout": 300},
     },
     "tls": {
-        "enabled": True, "authClients": "optional",
+        "enabled": True, "authClients": "optional", "caConfigMap": "bundle",
         "certManager": {"enabled": True, "issuerRef": {"name": "ca", "kind": "Issuer"}},
     },
     "persistence": {"storageClass": "fast"},
@@ -157,7 +157,7 @@ def test_ports_selectors_and_volumes_match(values: dict[str, Any]) -> None:
 def test_secrets_can_be_supplied() -> None:
     given = one(objects(REQUIRED), "Secret")["data"]
     assert {key: base64.b64decode(text).decode() for key, text in given.items()} == {
-        "password": "clients", "cluster-secret": "nodes, 16 bytes", "http-token": "console"
+        "password": "clients", "cluster-secret": "secret of the nodes", "http-token": "console"
     }  # fmt: skip
     assert of_kind(objects({**REQUIRED, "auth": {"existingSecret": "there"}}), "Secret") == []
     assert of_kind(list(yaml.safe_load_all(PLAIN.read_text())), "Secret") == []
@@ -171,6 +171,7 @@ def test_secrets_can_be_supplied() -> None:
             REQUIRED | {"auth": {}},
             r"cannot keep random passwords: create a Secret and set auth\.existingSecret",
         ),
+        (REQUIRED | {"restore": {"from": "s3://b/p"}}, r"restore\.from fills a single node"),
         (REQUIRED | {"replicas": 1}, r"replicas \(1\) is less than founders \(3\)"),
     ],
 )
@@ -212,6 +213,21 @@ def test_single_founder_joins_once_there_are_other_nodes() -> None:
     assert all('join = "ironkv.ironkv.svc:6379"' in file for file in more.values())
 
 
+def test_restore_from_an_archive_needs_no_volume() -> None:
+    restore = {"from": "s3://b/p", "at": 12_000_000, "identitySecret": "age"}
+    values = {"founders": 1, "replicas": 1, "restore": restore, "archive": {"existingSecret": "bucket"}}
+    stateful = one(objects(REQUIRED | values), "StatefulSet")
+    pytest.importorskip("kubernetes_validate").validate(stateful, "1.37", strict=True)
+    pod = stateful["spec"]["template"]["spec"]
+    (container,) = pod["initContainers"]
+    assert container["command"][4:] == [
+        "s3://b/p", "--cluster=ironkv", "--into=ironkv-0=/data", "--joinable", "--at=12000000",
+        "--identity=/etc/ironkv/age/identity",
+    ]  # fmt: skip
+    assert container["envFrom"] == [{"secretRef": {"name": "bucket"}}]
+    assert "persistentVolumeClaim" not in str(pod["volumes"])
+
+
 def test_service_monitor_uses_the_token() -> None:
     found = objects(EVERYTHING)
     monitor = one(found, "ServiceMonitor")
@@ -239,7 +255,9 @@ def test_command_of_the_backup_job_writes_a_backup(tmp_path: Path) -> None:
         script = script.replace("/backup/", f"{tmp_path}/").replace("find /backup", f"find {tmp_path}")
         script = script.replace("ironkv.ironkv.svc", f"127.0.0.1 --port {node.port}")
         old, kept = tmp_path / "ironkv-20200101T000000Z.backup", tmp_path / "other"
-        for path in (old, kept):
+        unseen = tmp_path / "lost+found" / old.name  # a pod may not even list this folder
+        unseen.parent.mkdir()
+        for path in (old, kept, unseen):
             path.touch()
             os.utime(path, (0, 0))
         environ = {**os.environ, "IRONKV_PASSWORD": "secret"}
@@ -250,6 +268,7 @@ def test_command_of_the_backup_job_writes_a_backup(tmp_path: Path) -> None:
         assert done.returncode == 0, done.stderr
         (file,) = tmp_path.glob("*.backup")
     assert kept.exists()
+    assert unseen.exists()
     assert main(["backup", str(file), "--verify"]) == 0
 
 

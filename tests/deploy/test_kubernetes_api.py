@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import base64
 import copy
+from collections.abc import Iterator
+from typing import Any
 
 import pytest
 
@@ -44,3 +46,95 @@ def test_fewer_replicas_need_a_confirmation_that_the_nodes_were_removed() -> Non
             connected.upgrade(CHART, "ironkv", fewer, namespace="prod")
         connected.upgrade(CHART, "ironkv", {**fewer, "shrinkTo": 3}, namespace="prod")
         assert api.objects["/apis/apps/v1/namespaces/prod/statefulsets/ironkv"]["spec"]["replicas"] == 3
+
+
+SET = "/apis/apps/v1/namespaces/prod/statefulsets/ironkv"
+OLD, NEW, THIRD = (f"the {which} secret of all nodes" for which in ("old", "new", "third"))
+
+
+class Installed:
+    """A release on the small API server. No controller runs there, so the test ends each rollout."""
+
+    def __init__(self, api: KubernetesApi, connected: Any) -> None:
+        self.objects, self._connected = api.objects, connected
+
+    def apply(self, **values: Any) -> None:
+        action = self._connected.upgrade if SET in self.objects else self._connected.install
+        action(CHART, "ironkv", {**VALUES, "backup": {"enabled": True}, **values}, namespace="prod")
+        self.objects[SET]["status"] = {}
+
+    def refuses(self, reason: str, **values: Any) -> None:
+        with pytest.raises(helm().HelmError, match=reason):
+            self.apply(**values)
+
+    def finish_rollout(self) -> None:
+        self.objects[SET]["status"] = {"updatedReplicas": 3}
+
+    @property
+    def secrets(self) -> dict[str, str]:
+        return {key: base64.b64decode(text).decode() for key, text in self.objects[SECRET]["data"].items()}
+
+    @property
+    def pod(self) -> Any:
+        return copy.deepcopy(self.objects[SET]["spec"]["template"]["metadata"])
+
+
+@pytest.fixture
+def release() -> Iterator[Installed]:
+    with (
+        KubernetesApi() as api,
+        helm().Config(
+            kubeconfig_content=api.kubeconfig, namespace="prod", storage_driver="memory"
+        ) as connected,
+    ):
+        yield Installed(api, connected)
+
+
+def test_rotation_keeps_the_old_secrets_until_all_pods_have_restarted(release: Installed) -> None:
+    release.apply(auth={"clusterSecret": OLD})
+    first, password = release.pod, release.secrets["password"]
+    release.apply()
+    assert release.pod == first, "random values restart nothing"
+    new = {"clusterSecret": NEW, "password": "new"}
+    release.refuses("at least 16 characters", auth={"clusterSecret": "short"})
+    release.refuses("dropPrevious=false", auth={**new, "dropPrevious": True})
+    release.apply(auth=new)
+    second = release.pod
+    assert (release.secrets["previous-cluster-secret"], release.secrets["previous-password"]) == (
+        OLD,
+        password,
+    )
+    assert "previous-password" in str(
+        release.objects["/apis/batch/v1/namespaces/prod/cronjobs/ironkv-backup"]
+    )
+    release.refuses("is not finished", auth={"clusterSecret": THIRD})
+    release.refuses("rollout status", auth={**new, "dropPrevious": True})
+    release.finish_rollout()
+    release.apply(auth={**new, "dropPrevious": True})
+    assert set(release.secrets) == {"cluster-secret", "password", "http-token"}
+    assert first != second != release.pod
+
+
+def test_own_secret_must_keep_the_value_of_the_running_pods(release: Installed) -> None:
+    def store(current: str, previous: str = "") -> None:
+        data = {"cluster-secret": current} | ({"previous-cluster-secret": previous} if previous else {})
+        encoded = {key: base64.b64encode(text.encode()).decode() for key, text in data.items()}
+        metadata = {"name": "own"}
+        release.objects["/api/v1/namespaces/prod/secrets/own"] = {
+            "apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": encoded
+        }  # fmt: skip
+
+    auth = {"existingSecret": "own"}
+    store(OLD)
+    release.apply(auth=auth)
+    first = release.pod
+    store(NEW)
+    release.refuses("would lock out", auth=auth)
+    store(NEW, OLD + "\n")
+    release.apply(auth=auth)
+    assert release.pod != first
+    store(NEW)
+    release.refuses("rollout status", auth=auth)
+    release.finish_rollout()
+    release.apply(auth=auth)
+    release.refuses("--cascade=orphan", auth=auth, persistence={"size": "40Gi"})

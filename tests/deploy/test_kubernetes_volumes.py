@@ -4,11 +4,16 @@ from __future__ import annotations
 
 import re
 import shutil
+import subprocess
+import sys
 from pathlib import Path
 
+import pytest
+
+from ironkv.cli.__main__ import main
 from ironkv.client.connection import ErrorReply, maps
 from ironkv.local.nodes import Node, Settings
-from ironkv.testing import NodeSet, free_ports, surroundings, wait_for
+from ironkv.testing import NodeSet, Server, free_ports, surroundings, wait_for
 from tests.deploy.test_kubernetes import REQUIRED, objects, one
 
 PASSWORD = "of the clients"
@@ -17,15 +22,16 @@ PASSWORD = "of the clients"
 class Release(NodeSet):
     """Nodes with the settings of the chart's pods. Only addresses, paths and ports differ."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, **values: str) -> None:
         super().__init__([])
+        self._values = values
         self.directory = directory
         self._ports = [free_ports(3) for _ in range(5)]
         (directory / "secret").write_text("a secret of the nodes")
 
     def upgrade(self, replicas: int, founders: int) -> None:
         """Write the pods' files for this number of pods, and start the new pods."""
-        values = {**REQUIRED, "replicas": replicas, "founders": founders}
+        values = {**REQUIRED, **self._values, "replicas": replicas, "founders": founders}
         for name, text in sorted(one(objects(values), "ConfigMap")["data"].items()):
             path = self.directory / name
             path.write_text(self._local(path.stem, text))
@@ -106,5 +112,40 @@ def test_single_founder_with_an_empty_volume_begins_no_second_cluster(tmp_path: 
         release.wait_for_voters(3)
         with release["ironkv-0"].connect() as client:
             assert client.call("GET", "kept") == b"yes"
+    finally:
+        release.kill_all()
+
+
+@pytest.mark.nightly
+def test_restored_pod_keeps_its_data_and_becomes_a_cluster(tmp_path: Path) -> None:
+    with Server(parent=tmp_path) as old, old.connect() as client:
+        client.call("SET", "kept", "yes")
+        assert main(["backup", str(tmp_path / "old.backup"), "--port", str(old.port)]) == 0
+    values = {
+        **REQUIRED,
+        "founders": 1,
+        "replicas": 1,
+        "restore": {"from": "old.backup"},
+        "clusterName": "new",
+    }
+    (container,) = one(objects(values), "StatefulSet")["spec"]["template"]["spec"]["initContainers"]
+    volume = tmp_path / "data" / "ironkv-0"
+    for left in ("lost+found", "create.new", "snapshots"):  # the last two by a restore that was killed
+        (volume / left).mkdir(parents=True)
+    program = f"exec {sys.executable} -m ironkv.cli"
+    command = [
+        word.replace("/data", str(volume)).replace("exec ironkv", program) for word in container["command"]
+    ]
+    for said in ("1 key", "nothing is restored"):
+        assert said in subprocess.check_output(command, cwd=tmp_path, env=surroundings(), text=True)
+    release = Release(tmp_path, clusterName="new")
+    try:
+        release.upgrade(replicas=1, founders=1)
+        release.wait_until_level()
+        release.upgrade(replicas=3, founders=1)
+        release.wait_for_voters(3)
+        release.restart_empty("ironkv-0")
+        release.wait_for_voters(3)
+        assert release.write("GET", "kept") == b"yes"
     finally:
         release.kill_all()

@@ -40,10 +40,13 @@ auth:
   # `http-token` (metrics and console). Default: the chart creates one with random values, and keeps it at upgrades.
   # `helm template` and Argo CD cannot do that, so they need your own Secret.
   existingSecret: ""
-  # Values for the Secret that the chart creates. Default: random values.
+  # Values for the Secret that the chart creates. Default: random values. To rotate one, upgrade with the new value. The
+  # pods then restart, and accept the old value as well.
   password: ""
   clusterSecret: ""
   httpToken: ""
+  # End a rotation: remove the old values, once all clients have the new ones (docs/guides/kubernetes.md).
+  dropPrevious: false
 
 tls:
   # TLS for clients, between nodes, and for the HTTP port. No port then accepts unencrypted connections.
@@ -51,6 +54,9 @@ tls:
   # A Secret of type kubernetes.io/tls with ca.crt. Its certificate must be valid for *.<fullname>-nodes.<namespace>.svc
   # and for <fullname>.<namespace>.svc, the name for clients and for nodes that join. Default: <fullname>-tls.
   existingSecret: ""
+  # A ConfigMap whose key ca.crt replaces that of the Secret, such as a bundle of trust-manager. It can hold two
+  # authorities while you change from one to the other.
+  caConfigMap: ""
   # Client certificates: no, optional or yes.
   authClients: "no"
   certManager:
@@ -61,6 +67,7 @@ tls:
 
 persistence:
   # Size for the journal and snapshots of one node. Use local or block storage, because LMDB does not work on NFS.
+  # docs/guides/kubernetes.md shows how to enlarge it.
   size: 20Gi
   # Default: the default class of the Kubernetes cluster.
   storageClass: ""
@@ -145,6 +152,17 @@ archive:
     identitySecret: ""
     # It needs as much memory as a node. Default: the resources of a node.
     resources: {}
+
+restore:
+  # Begin a new cluster with the data of a backup: the name of a file in the volume `claim`, or the URL of an archive,
+  # whose credentials are those of `archive`. It needs founders=1, replicas=1 and another clusterName than the backup has.
+  from: ""
+  # Default: <fullname>-backup, the volume of the backups above.
+  claim: ""
+  # For an archive: the last entry or time to restore. Default: the newest.
+  at: ""
+  # For an encrypted source: a Secret whose key `identity` has the private key.
+  identitySecret: ""
 
 serviceMonitor:
   # Create a ServiceMonitor for the Prometheus operator.

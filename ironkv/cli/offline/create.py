@@ -54,9 +54,9 @@ def must_be_empty(nodes: dict[str, Path]) -> None:
             raise FileExistsError(f"{path} is not empty{unfinished}")
 
 
-def founders(nodes: dict[str, Path]) -> Configuration:
-    """Return the members of the new cluster. A single node gets an empty configuration."""
-    return Configuration(frozenset(nodes)) if len(nodes) > 1 else ALONE
+def founders(nodes: dict[str, Path], *, joinable: bool = False) -> Configuration:
+    """Return the members of the new cluster. A single node gets none, unless others are to join it."""
+    return Configuration(frozenset(nodes)) if len(nodes) > 1 or joinable else ALONE
 
 
 @contextlib.contextmanager

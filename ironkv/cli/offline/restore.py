@@ -78,6 +78,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--same-name", action="store_true", help="allow the old cluster's name for the new one"
     )
     parser.add_argument(
+        "--joinable", action="store_true", help="with one --into: make a cluster that other nodes can join"
+    )
+    parser.add_argument(
         "--journal", type=arguments.path, metavar="DIR", help="a stopped node with entries after the backup"
     )
     parser.add_argument(
@@ -115,9 +118,8 @@ def run(options: argparse.Namespace) -> int:
             )
         if options.journal:
             later = _from_journal(stack.enter_context(OfflineNode(options.journal)), backup.header, limit)
-        manifest = create(
-            backup, later, nodes, options.cluster, stack.enter_context(output.progress(options.quiet))
-        )
+        report = stack.enter_context(output.progress(options.quiet))
+        manifest = create(backup, later, nodes, options.cluster, report, joinable=options.joinable)
     if options.json:
         directories = {name: str(path) for name, path in nodes.items()}
         as_json({"index": manifest.index, "digest": manifest.digest.hex(), "directories": directories})
@@ -126,12 +128,18 @@ def run(options: argparse.Namespace) -> int:
         keys = counted(manifest.keys, "key")
         line(f"cluster {options.cluster}: {names}; entry {manifest.index:,}, {keys}")
         line(f"state {manifest.digest.hex()}")
-        line(_next_step(options.cluster, nodes))
+        line(_next_step(options.cluster, nodes, options.joinable))
     return 0
 
 
 def create(
-    backup: Reader, later: Later | None, nodes: dict[str, Path], cluster: str, report: Report
+    backup: Reader,
+    later: Later | None,
+    nodes: dict[str, Path],
+    cluster: str,
+    report: Report,
+    *,
+    joinable: bool = False,
 ) -> Manifest:
     """Make the directories from a backup and the entries after it. Raises Fault, OSError."""
     with scratch_in(nodes) as scratch:
@@ -140,7 +148,7 @@ def create(
         if later is not None and later.last > manifest.index:
             manifest = _replay(source, manifest, later, scratch / "later", report)
             source = scratch / "later"
-        lay_out(nodes, cluster, founders(nodes), source, manifest, report)
+        lay_out(nodes, cluster, founders(nodes, joinable=joinable), source, manifest, report)
     return manifest
 
 
@@ -173,9 +181,9 @@ def _from_journal(node: OfflineNode, header: Header, limit: Limit) -> Later:
     return Later(node.entries(manifest.index + 1, last), last, limit.time_ms)
 
 
-def _next_step(cluster: str, nodes: Mapping[str, Path]) -> str:
+def _next_step(cluster: str, nodes: Mapping[str, Path], joinable: bool) -> str:
     """Say how to start the nodes, which refuse their directories under another id or cluster name."""
-    if len(nodes) > 1:
+    if len(nodes) > 1 or joinable:
         return (
             f'To start the nodes, set cluster.name = "{cluster}" and node.data_dir in the settings of each.'
         )

@@ -73,6 +73,10 @@ class RemoteConnection(Connection):
         self._mixed = False
         """True if another reply came after one of these."""
 
+    @property
+    def origin_node(self) -> str:
+        return self.peer
+
     def begin(self, run: int, requests: list[Args], size: int) -> None:
         """Run requests of `size` bytes. The previous run must be finished."""
         self.run, self._refused, self._mixed, self.unread = run, 0, False, 0

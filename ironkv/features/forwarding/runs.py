@@ -32,6 +32,8 @@ def _joining(client: Client, args: Args) -> Command | None:
         return None
     if command.route is LOCAL or command.blocks or command.has_password or command.name == "EXEC":
         return None
+    if command.audited:  # its step must see it
+        return None
     for gate in client.gates:
         verdict = gate.admit(client, command, args)
         if not isinstance(verdict, Command):

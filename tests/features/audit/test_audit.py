@@ -105,6 +105,16 @@ def test_failed_logins_and_denials_are_recorded(node: VirtualNode) -> None:
     assert told(node)[2:] == ["FLUSHALL NOAUTH", "bob AUTH WRONGPASS", "AUTH WRONGPASS", "bob GET NOPERM"]
 
 
+def test_command_that_meets_a_failover_has_one_record(cluster: Cluster) -> None:
+    node = cluster.nodes["node2"]
+    client = node.client()
+    ask(client, "SET a 1")
+    cluster.isolate("node1")
+    client.send("FLUSHALL")
+    cluster.advance(3000)
+    assert (client.take(), told(node)) == ([b"OK"], ["default FLUSHALL OK"])
+
+
 def test_client_that_vanishes_leaves_a_record(node: VirtualNode) -> None:
     node.client().send("FLUSHALL").vanish()
     node.cluster.advance(200)

@@ -62,6 +62,7 @@ seccompProfile: {type: RuntimeDefault}
   "server" (dict "bind" "0.0.0.0" "port" 6379 "on_follower_write" .Values.onFollowerWrite)
   "cluster" (dict "enabled" true "name" .Values.clusterName "secret_file" "/etc/ironkv/secret/cluster-secret")
   "http" (dict "bind" "0.0.0.0" "port" 8379 "tls" .Values.tls.enabled)
+  "audit" (dict "file" "audit.log")
   "log" (dict "format" "json")
   "tls" $tls -}}
 {{- mustMergeOverwrite $sections (deepCopy .Values.settings) | toJson -}}

@@ -1,4 +1,4 @@
-{{- if .Values.archive.url }}
+{{- if (.Values.archive).url }}
 {{- $name := include "ironkv.fullname" . -}}
 {{- $selector := include "ironkv.archiveSelector" (dict "root" . "name" "archive") -}}
 apiVersion: apps/v1
@@ -21,7 +21,7 @@ spec:
         - name: archive
           {{- include "ironkv.archiveContainer" . | nindent 10 }}
             - name: IRONKV_PASSWORD
-              valueFrom: {secretKeyRef: {name: {{ include "ironkv.secret" . }}, key: password}}
+              valueFrom: {secretKeyRef: {{ include "ironkv.clientSecret" (list . "password") }}}
           command:
             - ironkv
             - archive
@@ -48,6 +48,6 @@ spec:
       volumes:
         - {name: tmp, emptyDir: {}}
         {{- if .Values.tls.enabled }}
-        - {name: tls, secret: {secretName: {{ include "ironkv.tlsSecret" . }}, defaultMode: 0440}}
+        - {{ include "ironkv.tlsVolume" . }}
         {{- end }}
 {{- end }}

@@ -45,7 +45,7 @@ spec:
               imagePullPolicy: {{ .Values.image.pullPolicy }}
               env:
                 - name: IRONKV_PASSWORD
-                  valueFrom: {secretKeyRef: {name: {{ include "ironkv.secret" . }}, key: password}}
+                  valueFrom: {secretKeyRef: {{ include "ironkv.clientSecret" (list . "password") }}}
               command:
                 - sh
                 - -euc
@@ -56,7 +56,7 @@ spec:
                   {{- if .Values.backup.verify }}
                   ironkv backup "$file" --verify
                   {{- end }}
-                  find /backup -name '{{ $name }}-*.backup' ! -path "$file" -mtime +{{ .Values.backup.keepDays }} -delete
+                  find /backup -maxdepth 1 -name '{{ $name }}-*.backup' ! -path "$file" -mtime +{{ .Values.backup.keepDays }} -delete
               resources: {{- toYaml .Values.backup.resources | nindent 16 }}
               securityContext: {{- include "ironkv.securityContext" . | nindent 16 }}
               volumeMounts:
@@ -69,6 +69,6 @@ spec:
             - {name: backup, persistentVolumeClaim: {claimName: {{ $name }}-backup}}
             - {name: tmp, emptyDir: {}}
             {{- if .Values.tls.enabled }}
-            - {name: tls, secret: {secretName: {{ include "ironkv.tlsSecret" . }}, defaultMode: 0440}}
+            - {{ include "ironkv.tlsVolume" . }}
             {{- end }}
 {{- end }}

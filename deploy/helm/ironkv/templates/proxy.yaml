@@ -101,7 +101,7 @@ spec:
           volumeMounts:
             - {name: tls, mountPath: /etc/ironkv/tls, readOnly: true}
       volumes:
-        - {name: tls, secret: {secretName: {{ include "ironkv.tlsSecret" . }}, defaultMode: 0440}}
+        - {{ include "ironkv.tlsVolume" . }}
           {{- end }}
 ---
 apiVersion: v1

@@ -19,11 +19,15 @@ spec:
       path: /metrics
       interval: {{ .Values.serviceMonitor.interval }}
       authorization:
-        credentials: {name: {{ include "ironkv.secret" . }}, key: http-token}
+        credentials: {{ include "ironkv.clientSecret" (list . "http-token") }}
       {{- if .Values.tls.enabled }}
       scheme: https
       tlsConfig:
+        {{- with .Values.tls.caConfigMap }}
+        ca: {configMap: {name: {{ . }}, key: ca.crt}}
+        {{- else }}
         ca: {secret: {name: {{ include "ironkv.tlsSecret" . }}, key: ca.crt}}
+        {{- end }}
         serverName: {{ include "ironkv.fullname" . }}.{{ .Release.Namespace }}.svc
       {{- end }}
 {{- end }}

@@ -1,17 +1,25 @@
 {{- $name := include "ironkv.fullname" . -}}
+{{- $image := include "ironkv.image" . -}}
 {{- $scheme := ternary "HTTPS" "HTTP" .Values.tls.enabled -}}
 {{- /* Without access to Kubernetes, as in `helm template`, the present number is unknown. */ -}}
-{{- $now := int (dig "spec" "replicas" 0 (lookup "apps/v1" "StatefulSet" .Release.Namespace $name)) -}}
+{{- $present := lookup "apps/v1" "StatefulSet" .Release.Namespace $name -}}
+{{- $now := int (dig "spec" "replicas" 0 $present) -}}
 {{- $replicas := int .Values.replicas -}}
 {{- if and (lt $replicas $now) (ne $replicas (int .Values.shrinkTo)) -}}
 {{- fail (printf "first remove the last %d nodes from the cluster, %s-%d first: `ironkv members remove`. Otherwise they stay members, and the others could lose their majority. Then add --set shrinkTo=%d" (sub $now $replicas) $name (sub $now 1) $replicas) -}}
 {{- end -}}
+{{- $size := toString .Values.persistence.size -}}
+{{- if ne $size (dig "metadata" "annotations" "ironkv/volume-size" $size $present) -}}
+{{- fail (printf "Kubernetes cannot change the volumes of a StatefulSet. Enlarge each claim with `kubectl patch pvc`, run `kubectl -n %s delete statefulset %s --cascade=orphan`, which keeps the pods running, and repeat this upgrade (docs/guides/kubernetes.md)" .Release.Namespace $name) -}}
+{{- end -}}
+{{- $restores := (.Values.restore | default dict).from -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $name }}
   namespace: {{ .Release.Namespace }}
   labels: {{- include "ironkv.labels" . | nindent 4 }}
+  annotations: {ironkv/volume-size: {{ quote $size }}}
 spec:
   serviceName: {{ $name }}-nodes
   replicas: {{ .Values.replicas }}
@@ -28,6 +36,10 @@ spec:
       annotations:
         # Without the list of nodes: new nodes need no restart of the others.
         checksum/config: {{ include "ironkv.sections" . | sha256sum }}
+        {{- with include "ironkv.clusterSecrets" . }}
+        checksum/secret: {{ include "ironkv.secretData" $ | sha256sum }}
+        ironkv/cluster-secrets: {{ quote . }}
+        {{- end }}
         {{- with .Values.podAnnotations }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
@@ -64,9 +76,16 @@ spec:
       {{- with .Values.tolerations }}
       tolerations: {{- toYaml . | nindent 8 }}
       {{- end }}
+      {{- if $restores }}
+      {{- with .Values.archive.serviceAccountName }}
+      serviceAccountName: {{ . }}
+      {{- end }}
+      initContainers:
+        - {{ include "ironkv.restoreContainer" . | indent 10 | trim }}
+      {{- end }}
       containers:
         - name: ironkv
-          image: {{ include "ironkv.image" . }}
+          image: {{ $image }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           args: ["--config", "/etc/ironkv/nodes/$(IRONKV_NODE_ID).toml"]
           env:
@@ -76,10 +95,16 @@ spec:
               valueFrom: {secretKeyRef: {name: {{ include "ironkv.secret" . }}, key: password}}
             - name: IRONKV_HTTP_TOKEN
               valueFrom: {secretKeyRef: {name: {{ include "ironkv.secret" . }}, key: http-token}}
+            {{- range $variable, $key := dict "CLUSTER_PREVIOUS_SECRET" "cluster-secret" "SERVER_PREVIOUS_REQUIREPASS" "password" "HTTP_PREVIOUS_TOKEN" "http-token" }}
+            - name: IRONKV_{{ $variable }}
+              valueFrom: {secretKeyRef: {name: {{ include "ironkv.secret" $ }}, key: previous-{{ $key }}, optional: true}}
+            {{- end }}
           ports:
             - {name: redis, containerPort: 6379}
             - {name: cluster, containerPort: 6380}
             - {name: http, containerPort: 8379}
+          # The service must learn that this pod ends before the node refuses new connections.
+          lifecycle: {preStop: {exec: {command: [sleep, "3"]}}}
           # Succeeds during recovery, without a majority and with a full disk, because a restart would not help.
           livenessProbe:
             httpGet: {path: /livez, port: http, scheme: {{ $scheme }}}
@@ -111,7 +136,17 @@ spec:
             items: [{key: cluster-secret, path: cluster-secret}]
             defaultMode: 0440
         {{- if .Values.tls.enabled }}
-        - {name: tls, secret: {secretName: {{ include "ironkv.tlsSecret" . }}, defaultMode: 0440}}
+        - {{ include "ironkv.tlsVolume" . }}
+        {{- end }}
+        {{- if $restores }}
+        {{- with include "ironkv.restoreClaim" . }}
+        - {name: restore, persistentVolumeClaim: {claimName: {{ . }}, readOnly: true}}
+        {{- else }}
+        - {name: restore, emptyDir: {}}
+        {{- end }}
+        {{- with .Values.restore.identitySecret }}
+        - {name: age, secret: {secretName: {{ . }}, defaultMode: 0440}}
+        {{- end }}
         {{- end }}
   volumeClaimTemplates:
     - metadata: {name: data}

@@ -1,0 +1,287 @@
+"""The steps of docs/guides/kubernetes.md, one after the other, while a client writes through the service."""
+
+from __future__ import annotations
+
+import base64
+import json
+import secrets
+import ssl
+import threading
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, Final
+
+import pytest
+import trustme
+
+from ironkv.client.connection import Client, ErrorReply, ProtocolFault, info, maps
+from ironkv.testing import wait_for
+from tests.deploy.chart import CHART
+from tests.kubernetes.api import apply, get, run
+from tests.kubernetes.image import REPOSITORY
+
+WAIT_S: Final = 400
+VALUES: Final = {
+    "image.repository": REPOSITORY, "antiAffinity": "preferred", "resources.requests.cpu": "10m",
+    "resources.requests.memory": "10Mi", "persistence.storageClass": "local", "persistence.size": "1Gi",
+    "tls.enabled": "true", "tls.existingSecret": "tls", "tls.caConfigMap": "authorities",
+    "settings.raft.election_timeout_ms": 2000, "settings.raft.heartbeat_ms": 200,
+}  # fmt: skip
+
+
+def until(reached: Callable[[], object], what: str) -> None:
+    wait_for(reached, what, WAIT_S, 1.0)
+
+
+class Release:
+    """One release of the chart, and what its clients know."""
+
+    def __init__(self, name: str, namespace: str, context: ssl.SSLContext) -> None:
+        self.name, self.namespace, self._context = name, namespace, context
+        self.password = self.service = ""
+
+    def get(self, resource: str, name: str = "", group: str = "api/v1") -> Any:
+        return get(f"/{group}/namespaces/{self.namespace}/{resource}/{name or self.name}")
+
+    def kubectl(self, *words: object) -> str:
+        return run("kubectl", "-n", self.namespace, *words)
+
+    def helm(self, action: str, values: dict[str, Any]) -> None:
+        options = [f"--set={name}={value}" for name, value in values.items()]
+        options += ["--reuse-values"] if action == "upgrade" else []
+        run("helm", action, self.name, CHART, "-n", self.namespace, *options)
+
+    def install(self, values: dict[str, Any]) -> None:
+        self.helm("install", {**VALUES, "fullnameOverride": self.name, **values})
+        self.password = base64.b64decode(self.get("secrets")["data"]["password"]).decode()
+        self.service = self.get("services")["spec"]["clusterIP"]
+        self.wait_for_rollout()
+
+    def upgrade(self, values: dict[str, Any]) -> None:
+        self.helm("upgrade", values)
+        self.wait_for_rollout()
+
+    def wait_for_rollout(self) -> None:
+        def is_done() -> bool:
+            found = self.get("statefulsets", group="apis/apps/v1")
+            status, count = found["status"], found["spec"]["replicas"]
+            seen = status.get("observedGeneration") == found["metadata"]["generation"]
+            return seen and status.get("updatedReplicas") == status.get("availableReplicas") == count
+
+        until(is_done, f"the rollout of {self.name}")
+
+    def pods(self) -> list[Any]:
+        count = self.get("statefulsets", group="apis/apps/v1")["spec"]["replicas"]
+        return [self.get("pods", f"{self.name}-{number}") for number in range(count)]
+
+    def connect(self, pod: Any = None) -> Client:
+        """Connect to a pod, or to the service."""
+        host = pod["status"]["podIP"] if pod else self.service
+        client = Client(host, 6379, 30, self._context, f"{self.name}.{self.namespace}.svc")
+        client.authenticate(self.password)
+        return client
+
+    def call(self, *words: str, pod: Any = None) -> Any:
+        with self.connect(pod) as client:
+            return client.call(*words)
+
+    def wait_for_voters(self, count: int) -> None:
+        def votes() -> list[str]:
+            return [each["vote"] for each in maps(self.call("RAFT", "MEMBERS"))]
+
+        until(lambda: votes() == ["voter"] * count, f"{count} voters")
+
+
+class Writer(threading.Thread):
+    """Client that opens a new connection for every five writes, and repeats nothing."""
+
+    def __init__(self, release: Release) -> None:
+        super().__init__(daemon=True)
+        self._release = release
+        self.stop = threading.Event()
+        self.keys: list[str] = []
+        self.errors: list[str] = []
+
+    def run(self) -> None:
+        while not self.stop.wait(0.25):
+            try:
+                with self._release.connect() as client:
+                    for key in (secrets.token_hex(8) for _ in range(5)):
+                        client.call("SET", key, 1)
+                        self.keys.append(key)
+            except (OSError, ErrorReply, ProtocolFault) as error:
+                self.errors.append(f"{time.strftime('%X')} {error!r}")
+
+
+class Operator:
+    """The steps. Each run has a namespace of its own, so that it can be repeated after `--keep`."""
+
+    def __init__(self) -> None:
+        self.namespace = f"test-{secrets.token_hex(2)}"
+        self.first, self.second = trustme.CA(), trustme.CA()
+        context = ssl.create_default_context()
+        for authority in (self.first, self.second):
+            authority.configure_trust(context)
+        self.shop, self.copy = (Release(name, self.namespace, context) for name in ("shop", "copy"))
+        self.writer = Writer(self.shop)
+
+    def _object(self, kind: str, name: str, **more: object) -> dict[str, Any]:
+        metadata = {"name": name, "namespace": self.namespace}
+        return {"apiVersion": "v1", "kind": kind, "metadata": metadata, **more}
+
+    def _path(self, claim: str) -> Path:
+        return Path("/var/lib/volumes") / self.namespace / claim
+
+    def _volume(self, claim: str) -> dict[str, Any]:
+        """Mount a file system that looks like a new disk, and return its PersistentVolume."""
+        path = self._path(claim)
+        path.mkdir(parents=True)
+        size = 2 if claim in ("data-shop-3", "data-shop-4") else 1  # claimed after the growth
+        run("mount", "-t", "tmpfs", "-o", f"size={size}g,uid=10001,gid=10001,mode=0750", "tmpfs", path)
+        (path / "lost+found").mkdir(0o700)
+        spec = {
+            "capacity": {"storage": f"{size}Gi"}, "accessModes": ["ReadWriteOnce"],
+            "storageClassName": "local", "hostPath": {"path": str(path)},
+            "claimRef": {"namespace": self.namespace, "name": claim},
+        }  # fmt: skip
+        return self._object("PersistentVolume", f"{self.namespace}-{claim}", spec=spec)
+
+    def _issue(self, authority: trustme.CA) -> bytes:
+        """Replace the TLS Secret as cert-manager does, and return the certificate in DER."""
+        domain = f"{self.namespace}.svc"
+        made = authority.issue_cert(
+            *(f"{name}.{domain}" for name in ("shop", "*.shop-nodes", "copy", "*.copy-nodes"))
+        )
+        certificate = made.cert_chain_pems[0].bytes().decode()
+        files = {"tls.crt": certificate, "tls.key": made.private_key_pem.bytes().decode()}
+        apply(self._object("Secret", "tls", type="kubernetes.io/tls", stringData=files))
+        return ssl.PEM_cert_to_DER_cert(certificate)
+
+    def _trust(self, *authorities: trustme.CA) -> None:
+        bundle = "".join(each.cert_pem.bytes().decode() for each in authorities)
+        apply(self._object("ConfigMap", "authorities", data={"ca.crt": bundle}))
+
+    def _back_up(self, job: str) -> str:
+        """Run the CronJob once, and return the name of its file."""
+        self.shop.kubectl("create", "job", job, "--from=cronjob/shop-backup")
+
+        def status() -> Any:
+            return self.shop.get("jobs", job, "apis/batch/v1")["status"]
+
+        until(lambda: status().get("succeeded") or status().get("failed"), "the backup")
+        assert not status().get("failed"), "the backup has failed"
+        return max(each.name for each in self._path("shop-backup").glob("*.backup"))
+
+    def install(self) -> None:
+        local = {"provisioner": "kubernetes.io/no-provisioner", "allowVolumeExpansion": True}
+        claims = ["shop-backup", *(f"data-shop-{n}" for n in range(5)), *(f"data-copy-{n}" for n in range(3))]
+        apply(
+            self._object("Namespace", self.namespace),
+            self._object("StorageClass", "local", apiVersion="storage.k8s.io/v1", **local),
+            *map(self._volume, claims),
+        )
+        self._trust(self.first)
+        self._issue(self.first)
+        self.shop.install({"backup.enabled": "true", "backup.storageClass": "local", "backup.size": "1Gi"})
+        self.writer.start()
+
+    def rolling_upgrade(self) -> None:
+        self.shop.upgrade({"settings.limits.maxclients": 500})
+        for pod in self.shop.pods():
+            assert self.shop.call("CONFIG", "GET", "maxclients", pod=pod)[1] == b"500"
+
+    def renew_certificate_and_authority(self) -> None:
+        pods = self.shop.pods()
+
+        def reloads(pod: Any) -> int:
+            (log,) = Path("/var/log/pods").glob(f"*_{pod['metadata']['uid']}/ironkv/*.log")
+            return log.read_text().count("certificates reloaded")
+
+        def served(pod: Any) -> bytes | None:
+            with self.shop.connect(pod) as client:
+                assert isinstance(client.socket, ssl.SSLSocket)
+                return client.socket.getpeercert(binary_form=True)
+
+        def issue(authority: trustme.CA) -> None:
+            certificate = self._issue(authority)
+            until(lambda: all(served(pod) == certificate for pod in pods), "the new certificate")
+
+        def trust(*authorities: trustme.CA) -> None:
+            before = [(pod, reloads(pod)) for pod in pods]
+            self._trust(*authorities)
+            until(lambda: all(reloads(pod) > count for pod, count in before), "the new authorities")
+
+        issue(self.first)
+        trust(self.first, self.second)
+        issue(self.second)
+        trust(self.second)
+
+    def rotate_secrets(self) -> None:
+        shop, old = self.shop, self.shop.password
+        new = {
+            f"auth.{name}": f"x{secrets.token_hex(16)}" for name in ("password", "clusterSecret", "httpToken")
+        }
+        shop.helm("upgrade", new)
+        with pytest.raises(RuntimeError, match="some pods may still need the previous secrets"):
+            shop.helm("upgrade", {"auth.dropPrevious": "true"})
+        shop.wait_for_rollout()
+        self._back_up("between")
+        shop.password = new["auth.password"]
+        shop.upgrade({"auth.dropPrevious": "true"})
+        for pod in shop.pods():
+            with pytest.raises(ErrorReply, match="WRONGPASS"):
+                shop.call("AUTH", old, pod=pod)
+            lines = (self._path(f"data-{pod['metadata']['name']}") / "audit.log").read_text().splitlines()
+            assert json.loads(lines[-1])["result"] == "WRONGPASS"
+
+    def enlarge_volumes(self) -> None:
+        shop, larger = self.shop, {"persistence.size": "2Gi"}
+        with pytest.raises(RuntimeError, match="--cascade=orphan"):
+            shop.helm("upgrade", larger)
+        before = [pod["metadata"]["uid"] for pod in shop.pods()]
+        request = json.dumps({"spec": {"resources": {"requests": {"storage": "2Gi"}}}})
+        for claim in (f"data-shop-{number}" for number in range(3)):
+            shop.kubectl("patch", "pvc", claim, "-p", request)
+            run("mount", "-o", "remount,size=2g", self._path(claim))  # the work of a storage driver
+        shop.kubectl("delete", "statefulset", "shop", "--cascade=orphan")
+        shop.upgrade(larger)
+        assert [pod["metadata"]["uid"] for pod in shop.pods()] == before, "pods have restarted"
+        for pod in shop.pods():
+            assert info(shop.call("INFO", "host", pod=pod))["host_disk_total"] == str(2 << 30)
+
+    def add_nodes(self) -> None:
+        self.shop.upgrade({"replicas": 5})
+        self.shop.wait_for_voters(5)
+
+    def back_up_and_restore(self) -> None:
+        keys, file = [*self.writer.keys], self._back_up("last")
+        self.writer.stop.set()
+        self.writer.join()
+        assert self.shop.call("EXISTS", *self.writer.keys) == len(self.writer.keys), "writes are lost"
+        run("helm", "uninstall", "shop", "-n", self.namespace)
+        source = {"restore.from": file, "restore.claim": "shop-backup"}
+        self.copy.install({**source, "clusterName": "copy", "founders": 1, "replicas": 1})
+        self.copy.upgrade({"restore.from": "", "replicas": 3})
+        self.copy.wait_for_voters(3)
+        for pod in self.copy.pods():
+            assert self.copy.call("EXISTS", *keys, pod=pod) == len(keys), "the backup lacks writes"
+
+
+def main() -> None:
+    operator, began = Operator(), time.monotonic()
+    writer = operator.writer
+    for step in (
+        operator.install, operator.rolling_upgrade, operator.renew_certificate_and_authority,
+        operator.rotate_secrets, operator.enlarge_volumes, operator.add_nodes, operator.back_up_and_restore,
+    ):  # fmt: skip
+        step()
+        what, seconds = step.__name__.replace("_", " "), time.monotonic() - began
+        print(
+            f"{seconds:4.0f} s  {what}: {len(writer.keys):,} writes, {len(writer.errors)} errors", flush=True
+        )
+    assert not writer.errors, "\n".join(writer.errors)
+
+
+if __name__ == "__main__":
+    main()
