@@ -11,6 +11,7 @@
     collections        lists, sets, sorted sets and hashes: throughput, access to a large one, memory
     overload           misbehaving and idle clients; cost of metrics, ACL, rate limits and TLS
     busy               elections and errors during heavy commands, with all cores busy
+    proxy              processor time, memory and failover pause of `ironkv proxy`
     report, targets    targets, tables, JSON
     plot               the SVG
 

@@ -19,6 +19,7 @@ from ironkv.proxy.proxy import Proxy
 from ironkv.proxy.replies import ERROR, OK, UNKNOWN, decode
 from ironkv.proxy.requests import (
     INVALID,
+    PLAIN,
     READS,
     WRITES,
     Way,
@@ -168,10 +169,10 @@ class Connection(Upstream):
         size, recorded, ways = extent(self._requests)
         wire = self._wire if size == len(self._requests) else b""
         self._wire = b""
-        if Way.ALONE in ways:
+        if ways is not PLAIN and Way.ALONE in ways:
             return self._send_alone(self._requests[0], recorded)
         if not (recorded and self._needs_session()):
-            self._is_plain = not ways and self._passes_unseen()
+            self._is_plain = ways is PLAIN and self._passes_unseen()
             self._send(wire or encode(islice(self._requests, size)), size, recorded)
         return False
 

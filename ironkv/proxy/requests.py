@@ -28,7 +28,8 @@ class Way(Flag):
     """It is a run of its own."""
 
 
-_PLAIN: Final = Way(0)
+PLAIN: Final = Way(0)
+"""No flag. Compare it with `is`, because each operation of a `Flag` is a slow call."""
 
 
 def command_of(args: Args) -> Command | None:
@@ -40,7 +41,7 @@ def command_of(args: Args) -> Command | None:
 
 
 def _way_of(command: Command) -> Way:
-    way = Way.RECORDED if command.route is WRITE or command.publishes else _PLAIN
+    way = Way.RECORDED if command.route is WRITE or command.publishes else PLAIN
     is_alone = (
         command.not_repeated
         or command.direct_only
@@ -57,7 +58,7 @@ def _way_of(command: Command) -> Way:
 
 def way_of(args: Args) -> Way:
     if args[0] in READS:
-        return _PLAIN
+        return PLAIN
     if args[0] in WRITES:
         return Way.RECORDED
     command = command_of(args)
@@ -72,7 +73,7 @@ def _names(way: Way) -> frozenset[bytes]:
     return frozenset(name for name, each in TABLE.items() if not each.subcommands and _way_of(each) == way)
 
 
-READS: Final = _names(_PLAIN)
+READS: Final = _names(PLAIN)
 WRITES: Final = _names(Way.RECORDED)
 """Names of the commands whose replies pass unseen."""
 
@@ -80,7 +81,7 @@ WRITES: Final = _names(Way.RECORDED)
 def extent(requests: Iterable[Args]) -> tuple[int, int, Way]:
     """Return the size of the next run, how many of its requests are recorded, and all their ways."""
     size = recorded = 0
-    ways = _PLAIN
+    ways = PLAIN
     for args in requests:
         if args[0] in WRITES:
             recorded = size + 1

@@ -79,7 +79,7 @@ def test_every_subcommand_has_the_common_options(name: str, capsys: pytest.Captu
     assert capsys.readouterr().out == f"ironkv {full_version()}\n"
     actions = PARSERS[name]._actions
     assert all(action.help for action in actions if not isinstance(action.choices, dict))
-    if name not in ("serve", "completion", "cluster", "cluster logs", "config", "config convert"):
+    if name not in ("serve", "proxy", "completion", "cluster", "cluster logs", "config", "config convert"):
         assert any("--json" in action.option_strings for action in actions)
 
 

@@ -722,6 +722,13 @@ PLANTS: Final = (
         "False",
         SESSIONS,
     ),
+    Plant(
+        "the proxy sends a write again although its reply was kept",
+        "proxy/connection.py",
+        "else kept[run.answered :]:",
+        "else []:",
+        ("tests/proxy/test_failover.py", WHOLE),
+    ),
     # -- writes and their replies
     Plant(
         "an overwritten batch is answered as done",
