@@ -138,7 +138,8 @@ def run(options: argparse.Namespace) -> int:
     own = [files] if options.tls_port else []
     if options.tls and options.cert:
         own.append(tls.Files(options.cert, options.key or options.cert, options.cacert or ""))
-    maxclients = max(1, raise_open_files_limit(2 * options.maxclients) // 2)  # each also has one to a node
+    # Each client also has a connection to the leader, and a subscriber has two more.
+    maxclients = max(1, min(options.maxclients, raise_open_files_limit(4 * options.maxclients) // 2))
     if maxclients < options.maxclients:
         log.warning("--maxclients is reduced to %d: raise `ulimit -n` for more", maxclients)
     proxy = Options(

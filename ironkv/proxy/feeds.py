@@ -23,8 +23,7 @@ from ironkv.proxy.state import ConnectionState
 from ironkv.resp.positions import EVENTS, LOG
 
 CHECK_S: Final = 0.5
-HURRIED_S: Final = 0.05
-"""Seconds between two checks while a feed is not trusted, or a change is under way."""
+"""Seconds between two checks. Thousands of subscribers may lose a node at once, so none asks more often."""
 ASK_EVERY_S: Final = 5.0
 """Seconds between the questions that find a dead connection, or a node that the log no longer reaches."""
 SILENT_S: Final = 1.0
@@ -58,7 +57,6 @@ class Feeds:
         self._asked_at, self._log_then = self._proxy.now, 0
         """Time of the last regular question, and the index that the log had reached before it."""
         self._timer: object = None
-        self._is_hurried = False
 
     @property
     def is_changing(self) -> bool:
@@ -205,18 +203,14 @@ class Feeds:
                 return
             self._drop_lagging()
             self._ask_trusted()
-        is_hurried = bool(self._confirmations) or len(self._trusted()) < len(self._feeds)
-        if self._timer is None or (is_hurried and not self._is_hurried):
+        if self._timer is None:
             timer = self._timer = object()
-            self._is_hurried = is_hurried
-            self._proxy.network.call_later(
-                HURRIED_S if is_hurried else CHECK_S, lambda: self._on_timer(timer)
-            )
+            self._proxy.network.call_later(CHECK_S, lambda: self._on_timer(timer))
 
     def _on_timer(self, timer: object) -> None:
         if timer is self._timer:
             self._timer = None
-            if len(self._trusted()) < len(self._feeds):
+            if any(feed.start and not feed.is_trusted for feed in self._feeds.values()):
                 self._ask_trusted()
             self._check()
             self._client.flush()

@@ -82,7 +82,10 @@ class Upstream(Client, Receiver):
         """Whether the client needs a link even while it sends nothing."""
         state = self.state
         return (
-            self.is_target or state.is_monitor or state.tracking is not None or self.subscriptions.is_active
+            self.is_target
+            or state.is_monitor
+            or state.tracking is not None
+            or self.subscriptions.is_for_invalidations
         )
 
     def connect(self) -> None:

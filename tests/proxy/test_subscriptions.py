@@ -87,7 +87,7 @@ def test_new_feed_waits_for_the_messages_that_a_lagging_one_owes(
     publisher.ask("PUBLISH a 2")
     assert texts(app) == []
     cluster.heal()
-    cluster.advance(100)
+    cluster.advance(600)
     proxy.kill("node1")
     publisher.ask("PUBLISH a 3")
     assert texts(app) == [b"1", b"2", b"3"]
@@ -182,7 +182,7 @@ def test_hanging_node_delays_a_subscription_which_counts_only_then(
     cluster.nodes["node1"].pause()
     assert app.ask("SUBSCRIBE a", "PING") == []
     assert cluster.leader().client().ask("PUBLISH a early") == [0]
-    cluster.advance(1500)
+    cluster.advance(2000)
     assert app.take() == [[b"subscribe", b"a", 1], [b"pong", b""]]
     cluster.nodes["node1"].resume()
     cluster.advance(100)

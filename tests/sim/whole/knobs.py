@@ -92,6 +92,7 @@ CONSTANTS: Final[Table] = {
     "features.sessions.sessions.CHECK_S": (0.1,),
     "features.sessions.sessions.FENCES_MAX": (0, 2),
     # the proxy
+    "proxy.feeds.CHECK_S": (0.05,),
     "proxy.feeds.SILENT_S": (0.03, 0.2),
     "proxy.feeds.ASK_EVERY_S": (0.2, 1.0),
     "proxy.link.HOLD_MAX": (1, 20),
