@@ -58,7 +58,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     },
     # These reach a node through its socket, as any client does, or its directory once it is stopped.
     "client": {"system.tls"},
-    "proxy": {"commands", "errors", "resp", "system"},
+    "proxy": {"commands", "errors", "keyspace.feature_level", "resp", "system"},
     "archive": {
         "__version__", "client", "errors", "keyspace", "message_pack", "raft.log", "raft.messages",
         "replication.entry_codec", "replication.state_machine", "snapshots", "storage.flush",

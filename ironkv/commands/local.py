@@ -155,6 +155,11 @@ declare(
     "MONITOR", 1, "admin noscript loading stale +needs_connection +changes_connection +after_pending +audited"
 )
 declare(
+    "IRONKV|WATCHED-SINCE",
+    5,
+    "noscript stale no_auth no_multi skip_monitor @transaction +direct_only +needs_connection",
+)
+declare(
     "IRONKV|ATTACH",
     -3,
     "noscript stale fast no_auth no_multi allow_busy skip_monitor @connection +direct_only +needs_connection",

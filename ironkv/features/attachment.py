@@ -2,6 +2,10 @@
 
 The proxy gives each of its clients a secret token. The client's id is derived from the token, so CLIENT ID
 stays the same through a failover, and CLIENT UNBLOCK or a REDIRECT of invalidations still finds the client.
+
+A watch moves with the client. WATCH answers it `+OK term index expires_at_ms`: up to that entry the keys are
+unchanged, and none expires before that time (0: never). At the next leader, the proxy repeats the WATCH and
+passes these numbers to IRONKV WATCHED-SINCE, which searches the later entries for the keys.
 """
 
 from __future__ import annotations
@@ -9,12 +13,17 @@ from __future__ import annotations
 import hashlib
 from typing import Final
 
+from ironkv.commands.arguments import integer
 from ironkv.commands.table import Args
 from ironkv.errors import CommandError, SyntaxFault
 from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.pubsub.subscriptions import ServedByFeeds, Subscriptions
 from ironkv.features.transactions.transactions import Transactions
-from ironkv.resp.replies import Reply
+from ironkv.features.transactions.watched_keys import Watching
+from ironkv.raft.log import size_of
+from ironkv.raft.messages import Entry
+from ironkv.replication.item_keys import may_have_touched
+from ironkv.resp.replies import OK, Reply, Status
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
@@ -22,6 +31,8 @@ from ironkv.server.states import State
 
 FIRST_ID: Final = 1 << 52
 """Lowest id of an attached client. No counter reaches it, and a float still holds twice as much exactly."""
+SEARCHED_BYTES: Final = 1 << 20
+"""Maximum bytes of entries to search for watched keys. Among more, the keys count as changed."""
 
 
 class Attached(State):
@@ -37,18 +48,19 @@ class Attached(State):
 
 
 class Attachment(Feature):
-    """IRONKV ATTACH."""
+    """IRONKV ATTACH and WATCHED-SINCE."""
 
     def __init__(self, server: Server, authorizer: Authorizer, transactions: Transactions) -> None:
         super().__init__(server)
         self._accounts = authorizer.accounts
         self._transactions = transactions
+        server.loop.handlers["WATCH"] = self._watch
 
     @serves("IRONKV|ATTACH")
     def attach(self, client: Client, args: Args) -> Reply:
         """IRONKV ATTACH token [RESUMED] [WATCHING]: reply the id, and 1 if the default user has no password.
 
-        RESUMED says that the client has had other connections, and WATCHING that it has watched keys there.
+        RESUMED says that the client has had other connections, and WATCHING that it has lost a watch there.
         """
         options, by_id = {word.upper() for word in args[3:]}, self.server.clients.by_id
         if not options <= {b"RESUMED", b"WATCHING"}:
@@ -68,3 +80,33 @@ class Attachment(Feature):
         if b"WATCHING" in options:
             self._transactions.fail_watch(client)
         return [client.id, int(self._accounts.open)]
+
+    def _watch(self, client: Client, args: Args) -> Reply:
+        reply = self._transactions.watch(client, args)
+        watching, index = client.state(Watching), self.group.machine.applied
+        if client.state(Attached) is None or watching is None or watching.watch.dirty:
+            return reply
+        expires_at_ms = self._transactions.watches.expires_at_ms(watching.watch)
+        return Status(b"OK %d %d %d" % (self.group.driver.applied_term, index, expires_at_ms))
+
+    @serves("IRONKV|WATCHED-SINCE")
+    def watched_since(self, client: Client, args: Args) -> Reply:
+        """IRONKV WATCHED-SINCE term index expires_at_ms: fail the watch if a key may have changed since."""
+        term, index, expires_at_ms = map(integer, args[2:])
+        if (watching := client.state(Watching)) is not None:
+            watch, now_ms = watching.watch, max(self.keyspace.stamp_ms, self.group.leader_time_ms())
+            entries = None if 0 < expires_at_ms <= now_ms else self._entries_after(term, index)
+            watch.dirty |= entries is None or may_have_touched(entries, {name for _, name in watch.keys})
+        return OK
+
+    def _entries_after(self, term: int, index: int) -> list[Entry] | None:
+        """Return the applied entries behind this one; None if they are gone or too large."""
+        log, applied = self.group.driver.core.log, self.group.machine.applied
+        if not (0 < index <= applied and log.knows(index) and log.term(index) == term):
+            return None
+        entries, left = list[Entry](), SEARCHED_BYTES
+        while index + len(entries) < applied and left > 0:
+            more = log.slice(index + len(entries) + 1, applied, left)
+            entries += more
+            left -= size_of(more)
+        return entries if left > 0 else None

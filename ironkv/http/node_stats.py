@@ -163,10 +163,10 @@ def forwarded(node: Node) -> dict[str, int]:
     if forwarding is None:
         return {"sessions": 0, "waiting": 0, "requests": 0, "unknown": 0, "sessions_here": here}
     return {
-        "sessions": len(forwarding.relay.connections),
-        "waiting": len(forwarding.relay.waiting),
-        "requests": forwarding.relay.requests,
-        "unknown": forwarding.relay.unknown,
+        "sessions": len(forwarding.forwarder.connections),
+        "waiting": len(forwarding.forwarder.waiting),
+        "requests": forwarding.forwarder.requests,
+        "unknown": forwarding.forwarder.unknown,
         "sessions_here": here,
     }
 

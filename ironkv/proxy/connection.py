@@ -313,6 +313,8 @@ class Connection(Upstream):
             if command is not None and command.shows_role:
                 wire = replies.as_standalone(command, wire)
             self._observe(command, args, wire)
+            if command is not None and command.name == "WATCH" and wire[0] != ERROR:
+                wire = OK  # without the position
         self._remove(1)
         if state.wants_reply():
             self.write(wire)

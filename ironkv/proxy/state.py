@@ -16,6 +16,9 @@ from ironkv.resp.spans import items_of
 
 _HARMLESS_IN_MULTI: Final = (b"-ERR MULTI calls can not be nested", b"-ERR WATCH inside MULTI")
 """The only errors that do not fail a transaction."""
+WATCHED_MAX: Final = 256
+WATCHED_KEY_BYTES: Final = 1024
+"""Number of watched keys, and bytes of one, above which a watch fails at the next leader."""
 
 
 class Transaction:
@@ -55,12 +58,34 @@ class Tracking:
         return [request, [b"CLIENT", b"CACHING", b"YES"]] if b"OPTIN" in self.options else [request]
 
 
+class Watch:
+    """Watched keys, and where the leader last knew them to be unchanged (`features.attachment`)."""
+
+    __slots__ = ("keys", "position")
+
+    def __init__(self, args: Args, reply: bytes, before: Watch | None) -> None:
+        self.keys: dict[bytes, None] = before.keys if before else {}
+        self.position = reply.split()[1:] if before is None or before.position else []
+        """Arguments of IRONKV WATCHED-SINCE; empty if the watch must fail at the next leader."""
+        self.keys.update(dict.fromkeys(args[1:]))
+        if len(self.keys) > WATCHED_MAX or max(map(len, args)) > WATCHED_KEY_BYTES:
+            self.keys, self.position = {}, []
+
+
 class ConnectionState:
     """State of one client's connection."""
 
     __slots__ = (
-        "_credentials", "_settings", "is_logged_in", "is_monitor", "is_open", "is_watching", "proto",
-        "reply_mode", "tracking", "transaction",
+        "_credentials",
+        "_settings",
+        "is_logged_in",
+        "is_monitor",
+        "is_open",
+        "proto",
+        "reply_mode",
+        "tracking",
+        "transaction",
+        "watch",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -73,7 +98,8 @@ class ConnectionState:
         self.proto = 2
         self.reply_mode = b"ON"
         """Mode of CLIENT REPLY. The node always replies, and the proxy drops the unwanted replies."""
-        self.is_watching = self.is_monitor = False
+        self.is_monitor = False
+        self.watch: Watch | None = None
         self.tracking: Tracking | None = None
         self.transaction: Transaction | None = None
         self._credentials: Args = []
@@ -87,9 +113,9 @@ class ConnectionState:
         transaction = self.transaction
         if transaction is None:
             if command is not None and reply[0] != ERROR:
-                self._apply(command, args)
+                self._apply(command, args, reply)
         elif args[0].upper() == b"EXEC":
-            self.transaction, self.is_watching = None, False
+            self.transaction = self.watch = None
             if transaction.changes_connection and reply[0] == ord("*"):
                 for each, item in zip(transaction.requests, items_of(reply), strict=False):
                     self.observe(command_of(each), each, item)
@@ -100,16 +126,16 @@ class ConnectionState:
         elif reply[0] == ERROR:
             transaction.is_flawed |= not reply.startswith(_HARMLESS_IN_MULTI)
         elif command is not None:
-            self._apply(command, args)
+            self._apply(command, args, reply)
 
-    def _apply(self, command: Command, args: Args) -> None:
+    def _apply(self, command: Command, args: Args, reply: bytes) -> None:
         match command.name:
             case "MULTI":
                 self.transaction = Transaction()
             case "DISCARD" | "UNWATCH":
-                self.transaction, self.is_watching = None, False
+                self.transaction = self.watch = None
             case "WATCH":
-                self.is_watching = True
+                self.watch = Watch(args, reply, self.watch)
             case "RESET":
                 self._reset()
             case "AUTH":
@@ -127,6 +153,8 @@ class ConnectionState:
             case "READONLY" | "READWRITE":
                 self._settings[b"READONLY"] = args
             case _ if command.changes_connection:
+                if self.watch is not None and command.name == "SELECT":  # its keys are in another database
+                    self.watch.position = []
                 self._settings[b" ".join(args[:-1]).upper()] = args
 
     def _log_in(self, user: bytes, password: bytes) -> None:
@@ -160,6 +188,12 @@ class ConnectionState:
         requests += self._settings.values()
         requests += self.tracking.requests() if self.tracking else []
         return [*requests, [b"MONITOR"]] if self.is_monitor else requests
+
+    def watches(self) -> list[Args]:
+        """Return the requests that continue the watch; none if there is none, or if it must fail."""
+        if self.watch is None or not self.watch.position:
+            return []
+        return [[b"WATCH", *self.watch.keys], [b"IRONKV", b"WATCHED-SINCE", *self.watch.position]]
 
     def queued(self) -> list[Args]:
         """Return the requests that follow MULTI. If one is refused now, EXEC will say so."""

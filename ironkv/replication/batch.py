@@ -88,7 +88,7 @@ class ReplyReceiver:
         self.pending -= len(replies)
 
 
-NOBODY: Final = ReplyReceiver()
+TAKEN: Final = ReplyReceiver()
 """Receiver of the replies to items that an observer has taken out of a refused batch."""
 
 

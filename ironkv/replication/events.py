@@ -61,7 +61,7 @@ class GroupEvents:
         self.refused: Event[[list[Batch]]] = Event()
         """The oldest batches were certainly not applied, but a leader could take their items.
 
-        Their errors are delivered next. A callback may put `NOBODY` in the place of receivers.
+        Their errors are delivered next. A callback may put `TAKEN` in the place of receivers.
         """
         self.applied: Event[[int]] = Event()
         """Entries of so many bytes were applied."""

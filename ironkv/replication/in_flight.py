@@ -22,7 +22,7 @@ from typing import Final
 from ironkv.commands.table import Args
 from ironkv.errors import LOADING, UNKNOWN, NoRoom, NotAvailable, OutcomeUnknown, ReplyError
 from ironkv.raft.messages import Entry
-from ironkv.replication.batch import NOBODY, Batch, ReplyReceiver
+from ironkv.replication.batch import TAKEN, Batch, ReplyReceiver
 from ironkv.replication.events import GroupEvents
 from ironkv.replication.items import Deferred, Item
 from ironkv.replication.state_machine import StateMachine
@@ -92,7 +92,7 @@ class InFlight:
             self._events.refused([batch, *failed])
         owned, batch.error = [*batch.owned()], None
         return [
-            self.reply_after_failure(item) if isinstance(item, Deferred) and owner is not NOBODY else error
+            self.reply_after_failure(item) if isinstance(item, Deferred) and owner is not TAKEN else error
             for owner, item, _ in owned
         ]
 

@@ -1,12 +1,16 @@
-"""Keys of items: which keys the batches that are not applied yet may change."""
+"""Keys of items: which keys the batches that are not applied yet, or the latest entries, may change."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from typing import Final
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any, Final
 
-from ironkv.commands.scripting.effects import EVICTIONS
+from ironkv.commands.scripting.effects import EFFECTS, EVICTIONS, REDIS_FORMS
 from ironkv.commands.table import ONE_KEY, TABLE, Args, command_named, find
+from ironkv.commands.transactions import EXEC
+from ironkv.errors import CommandError
+from ironkv.raft.messages import BATCH, Entry
+from ironkv.replication import entry_codec
 from ironkv.replication.batch import Batch
 from ironkv.replication.items import BatchItem, NeedsState, commands_of
 
@@ -55,15 +59,34 @@ def may_touch(batches: Sequence[Batch], keys: set[bytes]) -> bool:
     return False
 
 
+def may_have_touched(entries: Iterable[Entry], keys: set[bytes]) -> bool:
+    """Return whether entries of the log may have changed one of these keys, in any database."""
+    batches = (entry_codec.decode(entry.data)[1] for entry in entries if entry.kind is BATCH)
+    commands = (args for items in batches for args in _logged_commands(items))
+    return any(
+        count >= CHECKED_COMMANDS_MAX or args[0] in REDIS_FORMS or _may_touch(args, keys)
+        for count, args in enumerate(commands)
+    )
+
+
+def _logged_commands(items: list[Any]) -> Iterator[Args]:
+    for item in items:
+        if type(item) is list:
+            yield from _logged_commands(item[-1]) if item[0] in (EXEC, EFFECTS) else (item,)
+
+
 def _may_touch(args: Args, keys: set[bytes]) -> bool:
     if args[0] in EVICTIONS:
         return not keys.isdisjoint(args[1:])
     if args[0] not in TABLE:  # the text of a script or a library
         return False
-    command = find(args)
+    try:
+        command = find(args)
+        named = command.key_args(args)
+    except CommandError:  # an effect that has a form of its own
+        return True
     if "scripting" in command.acl_categories:
         return True
     if "movablekeys" in command.flags and command.find_keys is None:
         return True
-    named = command.key_args(args)
     return not named or not keys.isdisjoint(named)

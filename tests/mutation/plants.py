@@ -625,14 +625,14 @@ PLANTS: Final = (
     # -- forwarded writes
     Plant(
         "a forwarded write is sent again though it may have happened",
-        "features/forwarding/relay.py",
+        "features/forwarding/forwarder.py",
         "return run.recorded > 0 or any(",
         "return any(",
         ("tests/features/forwarding/test_forwarding.py", WHOLE),
     ),
     Plant(
         "the reply to a forwarded write comes before this node has applied the write",
-        "features/forwarding/relay.py",
+        "features/forwarding/forwarder.py",
         "if not run.held and not run.recorded:",
         "if not run.held:",
         ("tests/features/forwarding/test_forwarding.py",),
@@ -710,7 +710,7 @@ PLANTS: Final = (
     ),
     Plant(
         "a waiting run of a deleted user is sent as the default user",
-        "features/forwarding/relay.py",
+        "features/forwarding/forwarder.py",
         "about = [run.user,",
         "about = [client.user,",
         SESSIONS,

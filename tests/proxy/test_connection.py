@@ -35,10 +35,54 @@ def test_a_failed_transaction_stays_failed(proxy: VirtualProxy, app: Application
     assert app.ask("EXEC")[0].startswith("-EXECABORT")
 
 
-def test_a_watch_fails(proxy: VirtualProxy, app: Application) -> None:
+@pytest.mark.parametrize("other", ["SET other v", "EVAL return(redis.call('incr','other')) 0", "PUBLISH c m"])
+def test_a_watch_continues(proxy: VirtualProxy, app: Application, other: str) -> None:
+    assert app.ask("SELECT 1", "WATCH k", "WATCH l", "MULTI") == [b"OK"] * 4
+    proxy.client().ask(other)
+    proxy.fail_over()
+    assert app.ask("INCR k", "EXEC") == [b"QUEUED", [1]]
+
+
+def test_a_continued_watch_sees_later_changes(proxy: VirtualProxy, app: Application) -> None:
     app.ask("WATCH k")
     proxy.fail_over()
-    assert app.ask("MULTI", "SET k v", "EXEC", "WATCH k", "MULTI", "INCR k", "EXEC")[2::4] == [None, [1]]
+    app.ask("PING")
+    proxy.client().ask("SET k v")
+    assert app.ask("MULTI", "DEL k", "EXEC")[-1] is None
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        ["SET k 2", "SET k 1"],
+        ["MULTI", "GET k", "DEL k", "EXEC"],
+        ["MULTI", "DEL k", "EXEC"],
+        ["EVAL return(redis.call('incr','k')) 0"],
+        ["SET other 1", "RENAME other k"],
+        ["FLUSHALL"],
+        ["SWAPDB 0 1"],
+    ],
+)
+def test_a_watch_fails_after_a_change(proxy: VirtualProxy, app: Application, change: list[str]) -> None:
+    app.ask("SET k 1", "WATCH k", "WATCH l")
+    proxy.client().ask(*change)
+    proxy.fail_over()
+    assert app.ask("MULTI", "SET n 5", "EXEC", "WATCH k", "MULTI", "INCR n", "EXEC")[2::4] == [None, [1]]
+
+
+@pytest.mark.parametrize(
+    "before",
+    [
+        ["SET k 1 PX 50", "WATCH k"],
+        ["HSET k a 1 b 2", "HPEXPIRE k 50 FIELDS 1 a", "WATCH k"],
+        ["WATCH k", "SET k 1", "WATCH l"],
+        ["WATCH k", "SELECT 1", "WATCH l"],
+    ],
+)
+def test_a_watch_fails_in_doubt(proxy: VirtualProxy, app: Application, before: list[str]) -> None:
+    app.ask(*before)
+    proxy.fail_over()
+    assert app.ask("MULTI", "SET n 5", "EXEC")[-1] is None
 
 
 def test_a_cache_is_emptied_and_tracked_again(proxy: VirtualProxy, app: Application) -> None:

@@ -6,8 +6,8 @@ Each client has at most one run of requests in progress. A run is a pipeline's w
 them, a single command that may block, or a transaction. Later requests wait in the client's queue and join
 the next run.
 
-`relay` takes a run to the leader. Commands of a transaction that concern this node (CLIENT, CONFIG, INFO …)
-run here, after the leader has done the rest.
+`forwarder` takes a run to the leader. Commands of a transaction that concern this node (CLIENT, CONFIG,
+INFO …) run here, after the leader has done the rest.
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ from ironkv.commands.transactions import Unlogged
 from ironkv.errors import CommandError
 from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.forwarding.forwarded_client import ForwardedClient, Run
+from ironkv.features.forwarding.forwarder import Forwarder
 from ironkv.features.forwarding.handover import Handover
-from ironkv.features.forwarding.relay import Relay
 from ironkv.features.forwarding.runs import CONFIG_SET, take_run
 from ironkv.features.tracking.tracked_client import TrackedClient, keys_read
 from ironkv.features.transactions.parts import LocalCommand, Refusal
@@ -48,8 +48,8 @@ class Forwarding(Feature):
         super().__init__(server)
         self._authorizer = authorizer
         self._transactions = transactions
-        self.relay = Relay(server)
-        Handover(server, self.relay, self._run_of_transaction)
+        self.forwarder = Forwarder(server)
+        Handover(server, self.forwarder, self._run_of_transaction)
         server.writes.to_leader = self._forward
         for command in every():
             if command.needs_leader or command.name == CONFIG_SET:
@@ -136,14 +136,14 @@ class Forwarding(Feature):
 
     def _begin(self, client: Client, run: Run, cached: list[tuple[Command, Args]]) -> None:
         """Suspend a client, and send a run. The client may cache the replies to the commands `cached`."""
-        forwarded, future = self.relay.state_of(client), ReplyFuture()
+        forwarded, future = self.forwarder.state_of(client), ReplyFuture()
         if client.state(TrackedClient) is not None:
             run.cached_keys = keys_read(cached)
         future.waits = run.blocks
         if run.blocks:
-            future.interrupt = partial(self.relay.unblock, forwarded, run)
+            future.interrupt = partial(self.forwarder.unblock, forwarded, run)
         client.suspend(future)
-        self.relay.begin(forwarded, run)
+        self.forwarder.begin(forwarded, run)
 
     def leave(self) -> None:
         """Stop reading requests of this node's clients, because the node is about to stop."""

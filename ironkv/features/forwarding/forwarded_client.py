@@ -34,7 +34,7 @@ class Run:
     cached_keys: list[bytes] = field(default_factory=list)
     """Keys that the client may cache from the replies."""
     user: bytes = b""
-    """User who sent it. The client is no longer that user if it was deleted meanwhile."""
+    """User that sent it. The client is no longer that user if it was deleted meanwhile."""
     began_ms: float = 0.0
     deadline: float = 0.0
     """End of the search for a leader, in steady-clock milliseconds."""

@@ -14,9 +14,9 @@ from typing import TypeAlias
 
 from ironkv.commands.table import Args, Command, find
 from ironkv.features.forwarding.forwarded_client import Run
-from ironkv.features.forwarding.relay import Relay
+from ironkv.features.forwarding.forwarder import Forwarder
 from ironkv.features.tracking.tracked_client import CachedRead, TrackedClient, keys_read
-from ironkv.replication.batch import NOBODY, Batch, ReplyReceiver
+from ironkv.replication.batch import TAKEN, Batch, ReplyReceiver
 from ironkv.replication.items import Item
 from ironkv.resp.replies import NULL_ARRAY
 from ironkv.server.client import Client
@@ -44,9 +44,9 @@ class OwedByFormerLeader(Gate):
 class Handover:
     """Handover of the requests of this node's own clients."""
 
-    def __init__(self, server: Server, relay: Relay, run_of_transaction: RunOf) -> None:
+    def __init__(self, server: Server, forwarder: Forwarder, run_of_transaction: RunOf) -> None:
         self._group, self._clients = server.group, server.clients.by_id
-        self._relay = relay
+        self._forwarder = forwarder
         self._run_of_transaction = run_of_transaction
         self._group.events.stepped_down.subscribe(self._on_step_down)
         self._group.events.refused.subscribe(self._on_refused)
@@ -69,7 +69,7 @@ class Handover:
             for owner, item, database in batch.owned():
                 if owner in taken:
                     taken[owner][1].items += database, item
-            batch.owners[:] = [NOBODY if owner in taken else owner for owner in batch.owners]
+            batch.owners[:] = [TAKEN if owner in taken else owner for owner in batch.owners]
         for owner, (client, rest) in taken.items():
             if owner is not client:
                 client.pending += 1
@@ -113,7 +113,7 @@ class Handover:
                 continue
             if (tracked := client.state(TrackedClient)) is not None:
                 run.cached_keys = keys_read((CachedRead(each, tracked), args) for each, args in run.commands)
-            self._relay.begin(self._relay.state_of(client), run)
+            self._forwarder.begin(self._forwarder.state_of(client), run)
             break
         else:
             client.pending_bytes, rest.items = 0, []

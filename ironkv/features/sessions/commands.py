@@ -1,7 +1,7 @@
 """Commands with which a proxy finds the leader and uses a session, on the connections of its clients.
 
 They need no permission, because a session gives a user no further rights: each request of a run is checked as
-usual, and kept replies go only to the user who sent the run. All but IRONKV LEADER need authentication.
+usual, and kept replies go only to the user that sent the run. All but IRONKV LEADER need authentication.
 """
 
 from __future__ import annotations

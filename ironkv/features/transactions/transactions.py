@@ -47,7 +47,7 @@ class Transactions(Feature):
         self._authorizer = authorizer
         self._scripts = scripts
         self._admission = server.admission
-        self._watches = WatchedKeys(self.group)
+        self.watches = WatchedKeys(self.group)
         self._exec_command = TABLE[EXEC]
         self.elsewhere: Callable[[Client, TransactionQueue], bool] | None = None
         """Returns whether it has taken a transaction for another node. None if this node does not forward."""
@@ -237,8 +237,8 @@ class Transactions(Feature):
 
     def _decide(self, watch: Watch, item: Transaction) -> Reply:
         """End a watch, and return the reply of EXEC if a watched key has changed. This is a `Decision`."""
-        item.expires_at_ms = self._watches.expires_at_ms(watch)
-        self._watches.forget(watch)
+        item.expires_at_ms = self.watches.expires_at_ms(watch)
+        self.watches.forget(watch)
         return NULL_ARRAY if watch.dirty else None
 
     def _command_for(self, client: Client, queue: TransactionQueue) -> Command:
@@ -293,7 +293,7 @@ class Transactions(Feature):
         return reply
 
     def _is_void(self, watch: Watch) -> bool:
-        return watch.dirty or 0 < self._watches.expires_at_ms(watch) <= self.keyspace.now_ms
+        return watch.dirty or 0 < self.watches.expires_at_ms(watch) <= self.keyspace.now_ms
 
     # -- WATCH
 
@@ -313,14 +313,14 @@ class Transactions(Feature):
             raise CommandError("ERR WATCH inside MULTI is not allowed")
         if not self.group.leading:
             raise self.group.redirects.not_leader(TABLE[b"WATCH"].slot_of(args))
-        watch = (client.state(Watching) or client.enter(Watching(self._watches))).watch
+        watch = (client.state(Watching) or client.enter(Watching(self.watches))).watch
         if not watch.dirty:
-            self._watches.add(watch, self.keyspace.database(client.db_index), args[1:], self.keyspace.now_ms)
+            self.watches.add(watch, self.keyspace.database(client.db_index), args[1:], self.keyspace.now_ms)
         return OK
 
     def fail_watch(self, client: Client) -> None:
         """Treat the client as one whose watched keys have changed."""
-        (client.state(Watching) or client.enter(Watching(self._watches))).watch.dirty = True
+        (client.state(Watching) or client.enter(Watching(self.watches))).watch.dirty = True
 
     @serves("UNWATCH")
     def unwatch_command(self, client: Client, args: Args) -> Reply:

@@ -289,11 +289,11 @@ def test_run_of_a_deleted_user_is_not_sent_as_the_default_user(cluster: Cluster)
     admin, client = cluster.nodes["node3"].client(), cluster.nodes["node2"].client()
     admin.ask("ACL SETUSER app on nopass ~n +@all")
     client.ask("AUTH app any")
-    relay = cluster.nodes["node2"].features.forwarding.relay
-    relay._leaving.add("node1")
+    forwarder = cluster.nodes["node2"].features.forwarding.forwarder
+    forwarder._leaving.add("node1")
     client.send("INCR n")
     admin.ask("ACL DELUSER app")
-    relay._leaving.clear()
+    forwarder._leaving.clear()
     cluster.advance(200)
     assert admin.ask("GET n") == [None]
 

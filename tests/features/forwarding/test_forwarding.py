@@ -104,7 +104,7 @@ def test_requests_are_forwarded_at_most_once(cluster: Cluster) -> None:
     assert client.take() == []
     assert len(other.features.forwarded) == 0
     assert other.features.forwarding is not None
-    assert not other.features.forwarding.relay.connections
+    assert not other.features.forwarding.forwarder.connections
     node.group.leader_to_ask = real  # type: ignore[method-assign]
     cluster.advance(100)
     assert client.take() == [1]
@@ -493,7 +493,7 @@ def test_part_of_a_lost_transaction_never_reaches_the_client(without_sessions: C
     client, follower = _client(cluster), cluster.nodes["node2"]
     cluster.leader().client().ask("SETRANGE big 3000000 x")
     client.send("MULTI", "SET a 1", "GET big", "CLIENT ID", "EXEC")
-    (forwarded,) = follower.features.forwarding.relay.connections.values()
+    (forwarded,) = follower.features.forwarding.forwarder.connections.values()
     for _ in range(100):
         if forwarded.run.held:  # the first part waits until this node has applied the write
             break

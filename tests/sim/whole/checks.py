@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from zlib import crc32
 
 from ironkv.errors import CommandError, Fault, NotAvailable
-from ironkv.features.forwarding.relay import Relay
+from ironkv.features.forwarding.forwarder import Forwarder
 from ironkv.keyspace.keyspace import Keyspace
 from ironkv.raft.configuration import Configuration
 from ironkv.raft.messages import AppendReply, Entry, EntryKind, Message, Persist, Vote, VoteReply
@@ -119,7 +119,7 @@ class Checks:
         process.persistence.refetch = watched_refetch  # type: ignore[method-assign]
         process.state_machine.run = watched_run  # type: ignore[method-assign]
         if process.features.forwarding is not None:
-            self._watch_resumed_runs(computer, process.features.forwarding.relay)
+            self._watch_resumed_runs(computer, process.features.forwarding.forwarder)
         process.proposals.in_flight.apply = watched_apply  # type: ignore[method-assign]
         process.persistence.snapshots.finish = watched_finish  # type: ignore[method-assign]
 
@@ -293,9 +293,9 @@ class Checks:
             again = any(computer.name in each.everybody for each in self.ruling())
             must(again, f"{computer.name} serves, though it knows that it is no member")
 
-    def _watch_resumed_runs(self, computer: Computer, relay: Relay) -> None:
+    def _watch_resumed_runs(self, computer: Computer, forwarder: Forwarder) -> None:
         """Check that a resumed run gets all its replies. The history shows whether they are the true ones."""
-        resumed, knobs = relay._resumed, self.cluster.knobs
+        resumed, knobs = forwarder._resumed, self.cluster.knobs
         is_tight = any(
             word in name
             for name in (*knobs.constants, *knobs.settings)
@@ -308,7 +308,7 @@ class Checks:
             must(is_whole or is_tight or self.cluster.planted, f"{computer.name} lacks a kept reply: {kept}")
             resumed(forwarded, run, kept)
 
-        relay._resumed = watched  # type: ignore[method-assign]
+        forwarder._resumed = watched  # type: ignore[method-assign]
 
     def _came_of(self, computer: Computer, index: int, stamp_ms: int, replies: list[Any]) -> None:
         shown = [str(reply) if isinstance(reply, CommandError) else reply for reply in replies]

@@ -85,6 +85,7 @@ CONSTANTS: Final[Table] = {
     "resp.replies.LONG": (1, 4),
     "resp.replies._PIECE": (1, 3),
     # sessions
+    "features.attachment.SEARCHED_BYTES": (1, 300),
     "keyspace.sessions.KEPT_BYTES": (1_500, 4_000),
     "keyspace.sessions.KEPT_MS": (1, 300),
     "replication.receipts.LOGGED_REPLIES": (0, 1),

@@ -1,4 +1,4 @@
-"""Relay: sends runs to the leader, passes on their replies, and follows the leader when it changes.
+"""Forwarder: sends runs to the leader, passes on their replies, and follows the leader when it changes.
 
     not sent, or refused     The next leader is asked, until `Group.patience_ms` is over.
     answered                 The client gets the reply once this node has applied the writes behind it. So
@@ -41,7 +41,7 @@ NO_USER: Final = b" "
 NOT_KEPT: Final = "UNKNOWN the leader changed, and the reply to this request was too large or too old to keep"
 
 
-class Relay:
+class Forwarder:
     """Runs of this node's clients on their way to the leader, which may be this node by then."""
 
     def __init__(self, server: Server) -> None:
@@ -133,7 +133,7 @@ class Relay:
         return leader if leader == self._me or self._group.links.online(leader) else None
 
     def _wait(self, forwarded: ForwardedClient, run: Run) -> None:
-        """Make a run wait for the next leader. A command that may have blocked for long gets new patience."""
+        """Make a run wait for the next leader. A command that may have blocked gets a new deadline."""
         if run.blocks:
             run.deadline = self._group.scheduler.steady_ms() + self._group.patience_ms
         run.term, run.is_done = 0, False
