@@ -32,8 +32,11 @@ class RaftConfig:
     """Maximum bytes of entries in one Append. A single entry may be larger."""
     apply_bytes: int = 4 * MIB
     """Maximum bytes of committed entries in one Ready."""
-    tail_bytes: int = 16 * MIB
-    """Maximum bytes of committed entries kept in memory for followers that lag a little."""
+    tail_bytes: int = 2 * MIB
+    """Maximum bytes of committed entries kept in memory for followers that lag a little.
+
+    Others get theirs from the journal.
+    """
     uncommitted_bytes: int = 64 * MIB
     """Maximum uncommitted bytes. Beyond that, the leader rejects proposals."""
     incarnation: int = 0
