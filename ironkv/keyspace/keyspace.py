@@ -416,6 +416,15 @@ class Database:
             if self.accesses is not None and not self.is_draft:
                 self.accesses.by_slot[slot] = None
 
+    def release_tables(self) -> None:
+        """Free the tables of all slots without keys. A dict keeps its table when its last key is deleted."""
+        for slot, values in enumerate(self.values):
+            if not values:
+                values.clear()
+                self.deadlines[slot] = None
+                if self.accesses is not None:
+                    self.accesses.by_slot[slot] = None
+
     def set_deadline(self, key: bytes, deadline_ms: int) -> None:
         """Set the deadline of a live key. If it has already passed, delete the key."""
         if deadline_ms <= self.keyspace.stamp_ms:

@@ -140,6 +140,10 @@ class RaftCore:
         """Size of the log's newest entries, which stay in memory."""
         return self._log.tail_bytes
 
+    def drop_tail(self) -> None:
+        """Drop the entries from memory that are durable and were returned as committed."""
+        self._log.trim(0)
+
     @property
     def durable_index(self) -> int:
         """Highest index that is durable on this node's disk.

@@ -43,8 +43,12 @@ class Server:
         """Sources of the fields of INFO, by the name of their section."""
         self.statistics_reset: Event[[]] = Event()
         """A client has sent CONFIG RESETSTAT."""
+        self.emptied: Event[[]] = Event()
+        """Most keys are gone. A part that keeps pieces of old requests moves them (`memory.emptied`)."""
         self.clients = clients = Clients(group, statistics, gate_order)
         self.command_stats = clients.command_stats
+        for log in self.command_stats.logs.values():
+            self.emptied.subscribe(log.move)
         self.ticks = Ticks(group)
         self.barriers = Barriers(group)
         self.admission = Admission(group)

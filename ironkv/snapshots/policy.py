@@ -10,6 +10,7 @@ snapshot while clients write would need the next one immediately, and so on.
 
 from __future__ import annotations
 
+import pickle
 from bisect import bisect_left
 from collections import deque
 from math import inf
@@ -87,6 +88,12 @@ class SnapshotPolicy:
         than the writes themselves.
         """
         return max(self._settings.after_journal_bytes, self._size)
+
+    def move(self) -> None:
+        """Replace the marks by equal ones that lie together in memory (`features.memory.emptied`)."""
+        saved = pickle.dumps(self._marks)
+        self._marks.clear()
+        self._marks = pickle.loads(saved)
 
     def _share_since(self, position: LogPosition) -> float:
         """Return the bytes or the work since a position, as a share of what makes a snapshot due.

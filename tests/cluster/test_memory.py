@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 
 from ironkv.client.connection import Client, ErrorReply, info
-from ironkv.commands.admin.process_memory import WORTH_RETURNING
 from ironkv.testing import TIMEOUT, Cluster, Node, NodeSet, Server, wait_for
 
 MB = 1 << 20
@@ -88,7 +87,7 @@ def test_pages_are_returned_after_large_deletes() -> None:
     with Cluster(1) as cluster, cluster.connect_to_leader() as client:
         (alone,) = cluster.nodes
         before = resident(alone)
-        kept = WORTH_RETURNING + 40 * MB  # the journal keeps the newest entries, too
+        kept = 40 * MB
         keys = [f"key:{n}" for n in range(COUNT)]
         for ending in (["DEL", *keys], ["FLUSHALL"]):
             for low in range(0, COUNT, 1_000):
@@ -96,6 +95,24 @@ def test_pages_are_returned_after_large_deletes() -> None:
             assert resident(alone) > before + 180 * MB
             client.call(*ending)
             wait_for(lambda: resident(alone) < before + kept, f"{ending[0]} returns its pages")
+
+
+@pytest.mark.nightly
+def test_an_emptied_node_returns_the_memory_of_small_keys() -> None:
+    """Each entry of the slow log, and each sample of the hot keys, would hold an arena of the allocator."""
+    with Cluster(1) as cluster, cluster.connect_to_leader() as client:
+        (alone,) = cluster.nodes
+        before, keys = resident(alone), [f"key:{n}" for n in range(128_000)]
+        for low in range(0, len(keys), 1_000):
+            client.pipeline([["SET", key, TEXT, "EX", 3600] for key in keys[low : low + 1_000]])
+            slower_than = ["CONFIG", "SET", "slowlog-log-slower-than"]
+            client.pipeline([[*slower_than, 0], ["ECHO", TEXT], [*slower_than, -1]])
+        full = resident(alone)
+        assert full > before + 70 * MB
+        for low in range(0, len(keys), 1_000):
+            client.call("DEL", *keys[low : low + 1_000])
+        wait_for(lambda: resident(alone) < full - 30 * MB, "the memory is returned")
+        assert len(client.call("SLOWLOG", "GET", -1)) == 128
 
 
 def fill(client: Client) -> None:

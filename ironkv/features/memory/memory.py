@@ -10,6 +10,7 @@ from ironkv.commands.table import Args
 from ironkv.errors import OUT_OF_MEMORY
 from ironkv.features.memory import buffers
 from ironkv.features.memory.counted_memory import CountedMemory
+from ironkv.features.memory.emptied import Emptied
 from ironkv.features.memory.eviction import SETTINGS, Eviction
 from ironkv.features.memory.huge_pages import HugePages
 from ironkv.features.memory.lazy_free import LazyFree
@@ -63,6 +64,7 @@ class Memory(Feature):
         cron.every(STORAGE_INTERVAL_S, self.eviction.check)
         cron.every(STORAGE_INTERVAL_S, self.renew_refusal)
         cron.every(1.0, process_memory.return_unused)
+        cron.every(1.0, Emptied(server).check)
         cron.every(1.0, self.check)
         cron.every(HUGE_PAGES_INTERVAL_S, HugePages().check)
 
