@@ -205,7 +205,7 @@ class Group:
         """Call `done` with True once the state has every write that was acknowledged before this call.
 
         This is a ReadIndex round (Raft thesis, section 6.4). If no leader confirms it, it is repeated for
-        `patience_ms`, and then `done` gets False.
+        `patience_ms`, and then `done` gets False. A node that is not a member does not wait.
         """
         until_ms = self.scheduler.steady_ms() + patience_ms
 
@@ -214,7 +214,7 @@ class Group:
             self.wake()
 
         def ended(is_current: bool) -> None:
-            if is_current or self.scheduler.steady_ms() >= until_ms:
+            if is_current or self.scheduler.steady_ms() >= until_ms or self.address_book.is_removed:
                 done(is_current)
             else:
                 self.scheduler.call_later(ASK_AGAIN_S, begin)

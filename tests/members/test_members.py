@@ -136,7 +136,7 @@ def test_cluster_grows_from_three_to_five_nodes_and_shrinks_back(cluster: Cluste
 
 def says(node: Node) -> str:
     try:
-        with node.connect() as client:
+        with node.connect(60.0) as client:  # without a leader, the error comes after 10 s
             return str(client.call("GET", "count"))
     except ErrorReply as error:
         return str(error)

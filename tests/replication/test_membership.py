@@ -27,6 +27,17 @@ def test_removed_node_rejects_local_reads(make_cluster: Maker) -> None:
     assert reply.startswith("-CLUSTERDOWN")
 
 
+def test_removed_node_that_forwards_does_not_wait_for_a_leader(make_cluster: Maker) -> None:
+    cluster = make_cluster(on_follower_write="forward").boot()
+    leader = cluster.elect()
+    gone = cluster.followers()[0]
+    leader.client().send(f"RAFT REMOVE {gone.id}")
+    cluster.advance(200)
+    client = gone.client().send("GET a", "SET a 1")
+    cluster.advance(1000)
+    assert client.take() == ["-CLUSTERDOWN this node is not a member of the cluster"] * 2
+
+
 def test_interrupted_membership_request_is_answered_unknown(make_cluster: Maker) -> None:
     """The next leader may have the entry and complete the change."""
     cluster = make_cluster().boot()

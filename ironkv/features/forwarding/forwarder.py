@@ -329,7 +329,7 @@ class Forwarder:
         for forwarded, run in [*self.waiting.items()]:
             if self.waiting.get(forwarded) is not run:
                 continue
-            if now < run.deadline:
+            if now < run.deadline and not self._group.address_book.is_removed:
                 self._ask(forwarded, run)
                 continue
             del self.waiting[forwarded]
