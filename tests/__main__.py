@@ -46,6 +46,8 @@ NIGHT = {
     "the Raft core in virtual time": (sys.executable, "-m", "tests.sim", "1", "20000"),
     "real nodes under kills, beside one Redis": (sys.executable, "-m", "tests.serial", "--minutes", "30"),
     "real nodes under faults": ("tools/chaos", "--minutes", "30"),
+    "faults that no client may notice": (sys.executable, "-m", "tests.chaos.unnoticed"),
+    "applications behind the proxy, under kills": (sys.executable, "-m", "tests.applications"),
     "a large migration from Redis": (sys.executable, "-m", "tests.migration"),
     "an archive under kills and an absent bucket": (sys.executable, "-m", "tests.archive"),
     "benchmarks, time limits and builds": ("tools/test", "-m", "nightly"),

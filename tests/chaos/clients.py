@@ -91,7 +91,7 @@ class Client:
         """Read each key once more, after the faults have ended."""
         for key in keys:
             kind = key.split(b" ")[0].decode()
-            while not await self._do(Op(KINDS[kind][-1], key, b"", _now())):  # noqa: ASYNC110
+            while not await self._do(Op(KINDS[kind][-1], key, b"", now_ms())):  # noqa: ASYNC110
                 await asyncio.sleep(0.05)
         await self.hang_up()
 
@@ -107,17 +107,17 @@ class Client:
         if history.open_of(key) > OPEN_MAX or history.size_of(key) > OPS_MAX:
             return None
         self._made += 1
-        return Op(chance.choice(KINDS[kind]), key, b"%d.%d;" % (self._number, self._made), _now())
+        return Op(chance.choice(KINDS[kind]), key, b"%d.%d;" % (self._number, self._made), now_ms())
 
     async def _do(self, op: Op) -> bool:
         """Send an operation, and return whether it was answered."""
         record = self._record
-        parts = [{b"K": op.key, b"V": op.value}.get(part, part) for part in COMMANDS[op.kind]]
+        parts = request_of(op)
         request = b"*%d\r\n" % len(parts) + b"".join([b"$%d\r\n%b\r\n" % (len(p), p) for p in parts])
         if self._streams is None and not await self._connect():
             return False
         assert self._streams is not None
-        op.began = _now()
+        op.began = now_ms()
         record.history.began(op)
         try:
             async with asyncio.timeout(ANSWER_S):
@@ -135,7 +135,7 @@ class Client:
             if code != b"UNKNOWN":
                 raise AssertionError(f"{op}: {reply}")
             return self._unanswered(op, "unknown")
-        op.ended, op.reply = _now(), _meaning(op.kind, reply)
+        op.ended, op.reply = now_ms(), meaning(op.kind, reply)
         record.outcomes["answered"] += 1
         if op.kind not in READS:
             record.acked.append(time.monotonic())
@@ -180,11 +180,15 @@ class Client:
             self._streams = None
 
 
-def _meaning(kind: str, reply: Any) -> Any:
+def request_of(op: Op) -> list[bytes]:
+    return [{b"K": op.key, b"V": op.value}.get(part, part) for part in COMMANDS[op.kind]]
+
+
+def meaning(kind: str, reply: Any) -> Any:
     return frozenset(reply) if kind == "members" else reply
 
 
-def _now() -> float:
+def now_ms() -> float:
     return time.monotonic() * 1000.0
 
 

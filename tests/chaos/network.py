@@ -74,6 +74,9 @@ class Network:
     def cut(self, sender: int, receiver: int) -> None:
         self._rule(sender, "-A", "-d", self.addresses[receiver])
 
+    def cut_from_clients(self, sender: int) -> None:
+        self._rule(sender, "-A", "-d", BRIDGE)
+
     def heal(self) -> None:
         for host in range(len(self.hosts)):
             _run(*self.inside(host), "iptables", "-F", "OUTPUT")

@@ -40,7 +40,7 @@ def run(command: Sequence[str], directory: Path, stdin: bytes = b"", limit_s: fl
     process = subprocess.Popen(
         command,
         cwd=directory,
-        env=_surroundings(),
+        env=surroundings(),
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
@@ -68,7 +68,7 @@ def _tail(printed: bytes) -> str:
     return printed[-_SHOWN:].decode(errors="replace")
 
 
-def _surroundings() -> Mapping[str, str]:
+def surroundings() -> Mapping[str, str]:
     """Return the environment without settings of the user or of a nearby Django project."""
     foreign = ("IRONKV_", "DJANGO_", "CELERY_", "RQ_", "REDISCLI_", "NODE_OPTIONS")
     return {name: value for name, value in os.environ.items() if not name.startswith(foreign)}

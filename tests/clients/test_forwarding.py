@@ -2,24 +2,16 @@
 
 from __future__ import annotations
 
-import signal
 import socket
 import threading
-from collections.abc import Callable, Iterator
-from pathlib import Path
+from collections.abc import Iterator
 from typing import Any
 
 import pytest
 import redis
 
 from ironkv.testing import Cluster, Node, wait_for
-from tests.clients.test_finding_the_leader import CALM, NodeWriter
-from tests.clients.test_libraries import node_complaint
-from tests.redis_programs import lacking
-
-ENOUGH = 5
-UNKNOWN = "leadership moved while this write was in flight: it may or may not have happened"
-LOST = "the leader was lost before this was read"
+from tests.clients.test_finding_the_leader import CALM
 
 
 @pytest.fixture(scope="module")
@@ -177,120 +169,3 @@ def test_messages_reach_every_node(client: Any, forwarding: Cluster) -> None:
             client.publish("c", "from a follower")
             assert listener.get_message(timeout=30)["data"] == "from a follower"
         assert client.wait(1, 30_000) >= 1
-
-
-# -- leader failures and restarts
-
-
-class Counter:
-    """A client that increments a number. `done` counts successes, and `unknown` counts unknown outcomes."""
-
-    def __init__(self, name: str, node: Node, step: Callable[[Any, str], list[Any]]) -> None:
-        self.name = name
-        self.done = self.unknown = 0
-        self.errors: list[str] = []
-        self._client = redis.Redis(port=node.port, decode_responses=True)
-        self._step = step
-        self._over = threading.Event()
-        self._thread = threading.Thread(target=self._run)
-        self._thread.start()
-
-    def _run(self) -> None:
-        while not self._over.is_set():
-            last = 0
-            for reply in self._step(self._client, self.name):
-                if isinstance(reply, redis.WatchError):
-                    continue
-                if isinstance(reply, Exception):
-                    self.unknown += str(reply).endswith(UNKNOWN)
-                    if not str(reply).endswith((UNKNOWN, LOST)):
-                        self.errors.append(repr(reply))
-                else:
-                    self.done += 1
-                    if reply <= last:
-                        self.errors.append(f"{reply} after {last}")
-                    last = reply
-
-    def wait_for_more(self) -> None:
-        wanted = self.done + ENOUGH
-        wait_for(lambda: self.done >= wanted, f"{self.name} counts")
-
-    def end(self) -> None:
-        self._over.set()
-        self._thread.join()
-        self._client.close()
-
-
-def one_by_one(client: Any, name: str) -> list[Any]:
-    try:
-        return [client.incr(name)]
-    except redis.RedisError as error:
-        return [error]
-
-
-def in_pipelines(client: Any, name: str) -> list[Any]:
-    pipeline = client.pipeline(transaction=False)
-    for _ in range(10):
-        pipeline.incr(name)
-    return list(pipeline.execute(raise_on_error=False))
-
-
-def watching(client: Any, name: str) -> list[Any]:
-    try:
-        with client.pipeline() as pipeline:
-            pipeline.watch(name)
-            number = int(pipeline.get(name) or 0) + 1
-            pipeline.multi()
-            pipeline.set(name, number)
-            pipeline.execute()
-            return [number]
-    except redis.RedisError as error:
-        return [error]
-
-
-def popping(client: Any, name: str) -> list[Any]:
-    """Increment a number, push it to a list and pop it from there with BLPOP."""
-    try:
-        number = client.incr(name)
-        client.rpush(f"{name} list", number)
-        popped = client.blpop(f"{name} list", timeout=1)
-        return [number] if popped is not None else []
-    except redis.RedisError as error:
-        return [error]
-
-
-@pytest.mark.parametrize("way", ["killed", "stopped"])
-def test_no_write_is_lost_or_repeated_when_the_leader_goes_down(
-    forwarding: Cluster, tmp_path: Path, way: str
-) -> None:
-    leader = forwarding.wait_for_leader()
-    one, other = forwarding.followers(leader)
-    counters: list[Counter] = []
-    writers: list[NodeWriter] = []
-    try:
-        for step, node in ((one_by_one, one), (in_pipelines, other), (watching, one), (popping, other)):
-            counters.append(Counter(f"{way} {step.__name__}", node, step))
-        if way == "killed" and node_complaint() is None:
-            writers.append(NodeWriter("ioredis", "alone", [one.port], tmp_path))
-        for each in (*counters, *writers):
-            each.wait_for_more()
-        leader.stop(signal.SIGKILL if way == "killed" else signal.SIGTERM)
-        for each in (*counters, *writers):
-            each.wait_for_more()
-    finally:
-        for each in (*counters, *writers):
-            each.end()
-        leader.start()
-        forwarding.wait_until_level()
-    with forwarding.connect_to_leader() as client:
-        for counter in counters:
-            assert counter.errors == [], counter.name
-            value = int(client.call("GET", counter.name))  # type: ignore[arg-type]
-            if counter.name != "killed popping":  # its unknown outcomes may be those of list commands
-                assert counter.done <= value <= counter.done + counter.unknown, counter.name
-            assert way == "killed" or counter.unknown == 0, counter.name
-        for writer in writers:
-            keys = [f"{writer.name}:{i}" for i in writer.done]
-            assert client.call("EXISTS", *keys) == len(keys)
-    if (complaint := node_complaint()) is not None:
-        lacking(complaint)

@@ -1,0 +1,49 @@
+"""Job queues, sessions and chat servers behind `ironkv proxy`, while nodes are killed."""
+
+from __future__ import annotations
+
+import argparse
+import shutil
+import statistics
+import sys
+import tempfile
+import time
+
+from ironkv.testing import Cluster
+from tests import fork_server
+from tests.applications import campaign, catalog
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m tests.applications", description=__doc__)
+    parser.add_argument("names", nargs="*", metavar="NAME", help=f"{', '.join(catalog.ALL)} (all)")
+    parser.add_argument("--kills", type=int, default=20, help="two of three hit the leader (20)")
+    parser.add_argument("--interval", type=float, default=0.1, help="seconds between two jobs (0.1)")
+    parser.add_argument("--seed", type=int, default=int(time.time()))
+    asked = parser.parse_args()
+    if unknown := set(asked.names) - set(catalog.ALL):
+        parser.error(f"no application is named {unknown.pop()}")
+    chosen = {name: catalog.ALL[name] for name in asked.names or catalog.ALL}
+    if chosen.keys() - catalog.IN_SUITE.keys():
+        catalog.install()
+    fork_server.install()
+    with Cluster() as cluster:
+        verdicts = campaign.run(chosen, cluster, asked.kills, asked.seed, interval_s=asked.interval)
+        has_failed = any(each.problems for each in verdicts.values())
+        if has_failed:
+            kept = tempfile.mkdtemp(prefix="ironkv-applications-")
+            for log in cluster.directory.glob("*.log"):
+                shutil.copy(log, kept)
+            print(f"the logs are kept in {kept}")
+    for name, verdict in verdicts.items():
+        print(f"{name:16}{verdict}")
+    if pauses := [pause for each in verdicts.values() for pause in each.pauses_s]:
+        print(f"median pause of all applications: {statistics.median(pauses):.2f} s")
+    print(
+        "✗ applications have noticed" if has_failed else "✓ no error in any log, and each job was done once"
+    )
+    return int(has_failed)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

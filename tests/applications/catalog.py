@@ -1,0 +1,74 @@
+"""The applications, and their installation.
+
+Those that only the nightly campaign runs are installed in build/applications. They cannot share the packages
+of the suite, because arq needs an older redis-py.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+from typing import Final, NamedTuple
+
+ROOT: Final = Path(__file__).resolve().parents[2]
+PROGRAMS: Final = Path(__file__).with_name("programs")
+OWN: Final = ROOT / "build" / "applications"
+OWN_PYTHON: Final = str(OWN / "venv" / "bin" / "python")
+NODE_PATH: Final = f"{ROOT}/tests/clients/node/node_modules{os.pathsep}{OWN}/node_modules"
+
+FROM_PYPI: Final = ("arq>=0.26,<1", "channels-redis>=4.2,<5")
+FROM_NPM: Final = ("bull@4", "socket.io@4", "socket.io-client@4", "@socket.io/redis-adapter@8")
+FROM_DEBIAN: Final = ("ruby-sidekiq", "php-cli", "php-redis")
+
+
+class Application(NamedTuple):
+    """Command lines of an application, which run in the folder of the programs."""
+
+    producer: tuple[str, ...]
+    worker: tuple[str, ...] = ()
+    """Empty if the producer's process also carries out the jobs."""
+
+
+IN_SUITE: Final = {
+    "BullMQ": Application(("node", "bullmq.cjs")),
+    "Celery": Application(
+        (sys.executable, "celery_jobs.py"), (sys.executable, "-m", "celery", "-A", "celery_jobs", "worker")
+    ),
+    "RQ": Application((sys.executable, "rq_jobs.py"), (sys.executable, "-m", "rq.cli", "worker")),
+}
+"""Applications whose packages the suite has anyway."""
+ALL: Final = IN_SUITE | {
+    "Bull": Application(("node", "bull.cjs")),
+    "arq": Application((OWN_PYTHON, "arq_jobs.py"), (OWN_PYTHON, "-m", "arq", "arq_jobs.WorkerSettings")),
+    "Sidekiq": Application(("ruby", "sidekiq_jobs.rb"), ("sidekiq", "-r", "./sidekiq_jobs.rb")),
+    "PHP": Application(("php", "sessions.php")),
+    "Socket.IO": Application(("node", "socket_io.cjs")),
+    "channels": Application((OWN_PYTHON, "channel_layer.py", "core.RedisChannelLayer")),
+    "channels-pubsub": Application((OWN_PYTHON, "channel_layer.py", "pubsub.RedisPubSubChannelLayer")),
+}
+
+
+def install() -> None:
+    """Install what is missing of the applications outside the suite. Raises CalledProcessError."""
+    if not (shutil.which("sidekiq") and shutil.which("php") and _php_has_redis()):
+        as_root = [] if os.geteuid() == 0 else ["sudo", "-n"]
+        _run(*as_root, "apt-get", "update", "-qq")
+        _run(*as_root, "apt-get", "install", "-y", "-qq", "--no-install-recommends", *FROM_DEBIAN)
+    installed, wanted = OWN / "installed", " ".join((*FROM_PYPI, *FROM_NPM))
+    if not installed.exists() or installed.read_text() != wanted:
+        _run(sys.executable, "-m", "venv", str(OWN / "venv"))
+        _run(OWN_PYTHON, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", *FROM_PYPI)
+        _run("npm", "install", "--ignore-scripts", "--no-audit", "--no-fund", "--prefix", str(OWN), *FROM_NPM)
+        installed.write_text(wanted)
+
+
+def _php_has_redis() -> bool:
+    return subprocess.run(["php", "--ri", "redis"], capture_output=True, check=False).returncode == 0
+
+
+def _run(*words: str) -> None:
+    print("·", *words, flush=True)
+    subprocess.run(words, check=True)

@@ -1,0 +1,143 @@
+"""A running application: its processes, the jobs that it was given, and what became of them."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import signal
+import subprocess
+import threading
+import time
+from collections import Counter
+from collections.abc import Sequence
+from itertools import count
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from tests.applications.catalog import NODE_PATH, PROGRAMS, Application
+from tests.clients.crew import surroundings
+
+COMPLAINT: Final = re.compile(
+    r"error|exception|traceback|warn(?!.*performing extremely poorly)|fail(?!ed=0)|refused|lost|reconnect|retrying|stalled|timed out",
+    re.IGNORECASE,
+)
+"""What a library logs when something has gone wrong.
+
+arq's periodic report says `j_failed=0`, and Sidekiq warns of round trips above 50 ms, as on a busy machine.
+"""
+BACKLOG_MAX: Final = 5
+"""Number of jobs by which a worker may lag before its producer waits."""
+ELECTION_S: Final = 0.3
+"""Seconds after a leader's death in which no request can succeed: the shortest election timeout."""
+
+
+class Submission(NamedTuple):
+    """Monotonic times in seconds at which a job was given to the producer, and at which it was accepted."""
+
+    began: float
+    ended: float
+
+
+class Running:
+    """Application that is given a job, and `interval_s` after its acceptance the next one."""
+
+    def __init__(
+        self, name: str, application: Application, url: str, directory: Path, interval_s: float
+    ) -> None:
+        self.name = name
+        self.submitted: list[Submission] = []
+        self._interval_s = interval_s
+        self._log, self._done = directory / f"{name}.log", directory / f"{name}.done"
+        self._done.touch()
+        self._banner_bytes = 0
+        self._has_ended = False
+        self._over = threading.Event()
+        environment = {
+            **surroundings(), "URL": url, "REDIS_URL": url, "RQ_REDIS_URL": url, "DONE": str(self._done),
+            "NODE_PATH": NODE_PATH, "PYTHONUNBUFFERED": "1",
+        }  # fmt: skip
+        with self._log.open("ab") as log:
+
+            def start(words: Sequence[str], stdin: int, stdout: int) -> subprocess.Popen[bytes]:
+                return subprocess.Popen(
+                    words, bufsize=0, cwd=PROGRAMS, env=environment, stdin=stdin, stdout=stdout, stderr=log,
+                    start_new_session=True,
+                )  # fmt: skip
+
+            self._processes = [start(application.producer, subprocess.PIPE, subprocess.PIPE)]
+            if application.worker:
+                self._processes.append(start(application.worker, subprocess.DEVNULL, log.fileno()))
+        self._feeder = threading.Thread(target=self._feed, name=name)
+        self._feeder.start()
+
+    def _feed(self) -> None:
+        producer = self._processes[0]
+        assert producer.stdin is not None
+        assert producer.stdout is not None
+        for number in count(1):
+            began, line = time.monotonic(), b"%d\n" % number
+            with contextlib.suppress(BrokenPipeError):
+                producer.stdin.write(line)
+            if producer.stdout.readline() != line:
+                self._has_ended = True
+                return
+            self.submitted.append(Submission(began, time.monotonic()))
+            while not self._over.wait(self._interval_s) and number > self.newest_done + BACKLOG_MAX:
+                pass
+            if self._over.is_set():
+                return
+
+    def done(self) -> list[int]:
+        """Return the numbers of the jobs that were carried out."""
+        return [int(word) for word in self._done.read_text().split()]
+
+    @property
+    def newest_done(self) -> int:
+        return max(self.done(), default=0)
+
+    @property
+    def is_broken(self) -> bool:
+        return self._has_ended or any(process.poll() is not None for process in self._processes)
+
+    @property
+    def is_finished(self) -> bool:
+        """Whether all jobs are carried out after `stop_feeding`."""
+        return not self._feeder.is_alive() and len(set(self.done())) >= len(self.submitted)
+
+    def skip_banner(self) -> None:
+        """Ignore the log so far: at their start, workers warn about running as root and the like."""
+        self._banner_bytes = self._log.stat().st_size
+
+    def stop_feeding(self) -> None:
+        self._over.set()
+
+    def pause_after(self, kill_s: float) -> float | None:
+        """Return the seconds from a leader's death until the request that met it had its reply."""
+        met = [each for each in self.submitted if each.ended > kill_s and each.began < kill_s + ELECTION_S]
+        return met[-1].ended - kill_s if met else None
+
+    def problems(self) -> list[str]:
+        """Return all that the application has noticed, or that went wrong with its jobs."""
+        lines = self._log.read_bytes()[self._banner_bytes :].decode(errors="replace").splitlines()
+        found = [f"it logs: {line[:200]}" for line in lines if COMPLAINT.search(line)][:10]
+        if self.is_broken:
+            found.append("a process has ended: " + "\n".join(lines[-15:]))
+        elif self._feeder.is_alive():
+            found.append(f"job {len(self.submitted) + 1} is never accepted")
+        times = Counter(self.done())
+        if lost := [number for number in range(1, len(self.submitted) + 1) if number not in times]:
+            found.append(f"{len(lost)} jobs were not done: {lost[:10]}")
+        if repeated := [number for number, how_often in times.items() if how_often > 1]:
+            found.append(f"{len(repeated)} jobs were done more than once: {repeated[:10]}")
+        return found
+
+    def close(self) -> None:
+        """Kill the processes and their children, which share their sessions."""
+        self._over.set()
+        for process in self._processes:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+        self._feeder.join()
+        for process in self._processes:
+            process.communicate()

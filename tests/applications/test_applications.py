@@ -1,0 +1,18 @@
+"""A short form of `python -m tests.applications`."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from ironkv.testing import Cluster
+from tests.applications import campaign, catalog
+from tests.clients.test_libraries import node_complaint
+from tests.redis_programs import lacking
+
+
+def test_job_queues_behind_the_proxy_notice_no_kill(tmp_path: Path) -> None:
+    if (complaint := node_complaint()) is not None:
+        lacking(complaint)
+    with Cluster(parent=tmp_path, settings={"raft": {"election_timeout_ms": 600}}) as cluster:
+        verdicts = campaign.run(catalog.IN_SUITE, cluster, kills=3, seed=1, interval_s=0.3)
+    assert {name: each.problems for name, each in verdicts.items() if each.problems} == {}

@@ -1,0 +1,37 @@
+"""`ironkv proxy` as a process, for the campaigns."""
+
+from __future__ import annotations
+
+import contextlib
+import subprocess
+import sys
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+from ironkv.client.connection import Client, ErrorReply
+from ironkv.testing import free_ports, surroundings, wait_for
+
+
+@contextlib.contextmanager
+def running_proxy(nodes: Sequence[tuple[str, int]], log_path: Path) -> Iterator[int]:
+    """Run a proxy with its default settings in front of these nodes, and yield its port once it serves."""
+    (port,) = free_ports(1)
+    words = [sys.executable, "-m", "ironkv.cli", "proxy", "--port", str(port)]
+    with log_path.open("ab") as log:
+        process = subprocess.Popen(
+            [*words, *(f"{host}:{each}" for host, each in nodes)],
+            env=surroundings(), stdin=subprocess.DEVNULL, stdout=log, stderr=log,
+        )  # fmt: skip
+
+    def serves() -> bool:
+        assert process.poll() is None, log_path.read_text()
+        with contextlib.suppress(OSError, ErrorReply), Client("127.0.0.1", port, 10.0) as client:
+            return client.call("EXISTS", "is anybody there") == 0
+        return False
+
+    try:
+        wait_for(serves, "the proxy serves")
+        yield port
+    finally:
+        process.kill()
+        process.wait()
