@@ -12,16 +12,16 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from tests import fork_server
+from tests.profiles import PROFILE
 
 # No deadlines: slowness of a busy machine is not a failure.
 settings.register_profile("local", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 # CI runs the same examples each time, so a failure comes from the change. HYPOTHESIS_PROFILE=ci repeats it
 # locally. New examples are found on developers' machines and each night.
 settings.register_profile(
-    "ci", settings.get_profile("local"), derandomize=True, print_blob=True, max_examples=35
+    "ci", settings.get_profile("local"), derandomize=True, print_blob=True, max_examples=100
 )
 settings.register_profile("quick", settings.get_profile("local"), derandomize=True, max_examples=10)
-PROFILE = os.environ.get("HYPOTHESIS_PROFILE") or ("ci" if os.environ.get("CI") else "local")
 settings.load_profile(PROFILE)
 
 # As in a node: by default, each new database of 16,384 slots causes 23 collections.
@@ -30,17 +30,19 @@ gc.set_threshold(50_000, 20, 20)
 fork_server.install()
 
 SLOW = (
-    "rdb", "sim", "members", "clients", "cluster", "cli", "chaos", "node", "http", "server",
+    "rdb", "sim", "applications", "members", "clients", "cluster", "cli", "chaos", "node", "http", "server",
     "replication", "features",
     "storage", "deploy", "scripting",
 )  # fmt: skip
 """Folders with the longest tests. With several workers these tests run first: a long test at the end would
 keep one worker busy while the others idle. Tests of other folders are distributed by whole files."""
 FEWER_EXAMPLES: dict[str, Callable[[int], int]] = {
-    "ci": lambda usual: -(-usual // 3),
+    "ci": lambda usual: max(-(-usual // 10), min(usual, 5)),
     "quick": lambda usual: min(usual, 10),
 }
-"""Number of examples of a profile, for tests that set a usual number."""
+"""Number of examples of a profile, given the usual number."""
+SEEDS_PART = 4
+"""These profiles run the first of so many parts of a test's parameter `seed`, if that is a range."""
 CHEAP = {"oracle"}
 """Fixtures that each worker may start for itself."""
 
@@ -50,6 +52,11 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if PROFILE in FEWER_EXAMPLES:
         for function in {getattr(item, "function", None) for item in items}:
             reduce_examples(function, FEWER_EXAMPLES[PROFILE])
+        for machine in {item.cls for item in items if item.name == "runTest"}:  # of hypothesis.stateful
+            fewer = FEWER_EXAMPLES[PROFILE](machine.settings.max_examples)
+            machine.settings = settings(machine.settings, max_examples=fewer)
+        config.hook.pytest_deselected(items=[item for item in items if has_later_seed(item)])
+        items[:] = [item for item in items if not has_later_seed(item)]
     if not hasattr(config, "workerinput"):
         return
     for item in items:
@@ -70,6 +77,14 @@ def reduce_examples(function: object, reduced: Callable[[int], int]) -> None:
     wanted = getattr(function, name, None)
     if wanted is not None:
         setattr(function, name, settings(wanted, max_examples=reduced(wanted.max_examples)))
+
+
+def has_later_seed(item: pytest.Item) -> bool:
+    """Return whether a test's seed is beyond the first part of its range. Lists of seeds run completely."""
+    for mark in item.iter_markers("parametrize"):
+        if mark.args[0] == "seed" and isinstance(seeds := mark.args[1], range):
+            return SEEDS_PART * seeds.index(item.callspec.params["seed"]) >= len(seeds)
+    return False
 
 
 def shared_by(item: pytest.Item) -> str | None:

@@ -20,11 +20,16 @@ from dataclasses import dataclass, field
 
 from ironkv.client.connection import Client, ErrorReply, ProtocolFault
 from ironkv.local.nodes import Node
+from tests.profiles import PROFILE
 
 # Errors that guarantee that nothing was done, so the same write may be sent again.
 NOTHING_DONE = frozenset({"NOTLEADER", "CLUSTERDOWN", "TRYAGAIN", "LOADING"})
 _HINT = re.compile(r" at (\S+):(\d+)(?: |$)")
 _CHUNK = 500
+REST_S = 0.0 if PROFILE == "local" else 0.02
+"""Seconds between two writes while a test waits for something else. Full speed takes a whole core."""
+RUSH_S = 0.3
+"""Seconds of full speed after `wait_acknowledged`, so that the fault which follows meets writes in flight."""
 
 
 @dataclass(slots=True)
@@ -42,7 +47,7 @@ class Ledger:
 
 
 class Writer(threading.Thread):
-    """Thread that writes over one connection as fast as replies arrive, and follows the leader."""
+    """Thread that writes over one connection at a time, and follows the leader."""
 
     def __init__(self, nodes: Sequence[Node], prefix: str, number: int, stop: threading.Event) -> None:
         super().__init__(name=f"writer {number}", daemon=True)
@@ -52,12 +57,16 @@ class Writer(threading.Thread):
         self._stop_asked = stop
         self._client: Client | None = None
         self._target = number % len(nodes)
+        self.rush_until = 0.0
+        """Monotonic time in seconds up to which this writer does not rest."""
 
     def run(self) -> None:
         turn = 0
         try:
             while not self._stop_asked.is_set():
                 turn += 1
+                if REST_S and time.monotonic() > self.rush_until:
+                    time.sleep(REST_S)
                 if turn % 4:
                     self._set(f"{self._prefix}{turn}", f"value {turn} of {self.name}")
                 else:
@@ -166,6 +175,8 @@ class WriteLoad:
         goal = self.acknowledged + count
         deadline = time.monotonic() + timeout
         while self.acknowledged < goal:
+            for writer in self.writers:
+                writer.rush_until = time.monotonic() + RUSH_S
             if time.monotonic() > deadline:
                 raise AssertionError(f"{goal - self.acknowledged} of {count} writes still not acknowledged")
             time.sleep(0.005)

@@ -19,7 +19,8 @@ from tests.applications.catalog import NODE_PATH, PROGRAMS, Application
 from tests.clients.crew import surroundings
 
 COMPLAINT: Final = re.compile(
-    r"error|exception|traceback|warn(?!.*performing extremely poorly)|fail(?!ed=0)|refused|lost|reconnect|retrying|stalled|timed out",
+    r"error|exception|traceback|warn(?!.*performing extremely poorly)"
+    r"|fail(?!ed=0)|refused|lost|reconnect|retrying|stalled|timed out",
     re.IGNORECASE,
 )
 """What a library logs when something has gone wrong.

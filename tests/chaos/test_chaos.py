@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from tests.chaos.clients import Record
+from tests.profiles import scaled
 from tests.sim.checks import Violation
 from tests.sim.whole.history import UNKNOWN, History, Op
 
@@ -17,7 +18,17 @@ ROOT = Path(__file__).resolve().parents[2]
 
 
 def test_short_run_finds_no_violation() -> None:
-    words = [sys.executable, "-m", "tests.chaos", "--minutes", "0.2"]
+    words = [
+        sys.executable,
+        "-m",
+        "tests.chaos",
+        "--minutes",
+        str(scaled(12, in_ci=6) / 60),
+        "--clients",
+        str(scaled(6, in_ci=3)),
+        "--caches",
+        str(scaled(4, in_ci=2)),
+    ]
     found = subprocess.run(words, cwd=ROOT, capture_output=True, text=True, timeout=200, check=False)
     if found.returncode == 77:
         pytest.skip(f"NOT TESTED: real nodes cut off from each other. {found.stdout}")

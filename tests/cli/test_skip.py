@@ -119,14 +119,14 @@ def test_entry_that_kills_or_blocks_the_process_is_found(
 ) -> None:
     builder.write("SET later 1", commit=False)
     builder.crash()
-    decode = entry_codec.decode
+    decode = entry_codec.decode_all
 
-    def poisoned(data: bytes) -> tuple[int, list[entry_codec.Item]]:
+    def poisoned(data: bytes) -> object:
         if b"key3" in data:
             exec(f"import os, time; {work}")
         return decode(data)
 
-    monkeypatch.setattr(entry_codec, "decode", poisoned)
+    monkeypatch.setattr(entry_codec, "decode_all", poisoned)
     failure = skip.first_failure(builder.path, 1.0)
     assert failure is not None
     assert failure.index == 4

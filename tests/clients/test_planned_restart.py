@@ -12,6 +12,7 @@ import redis
 
 from ironkv.local.nodes import Node, Settings
 from ironkv.testing import NodeSet, free_ports, surroundings, wait_for
+from tests.write_load import REST_S
 
 HOSTS = [f"127.0.0.{number}" for number in (1, 2, 3)]
 PAUSE_MAX_S = 2.0
@@ -96,6 +97,7 @@ def test_redis_py_sees_no_error(cluster: NodeSet) -> None:
                     counted.add(client.incr("redis-py"))
                 except redis.RedisError as error:
                     counted.add(repr(error))
+                time.sleep(REST_S / 4)
 
     thread = threading.Thread(target=run)
     thread.start()

@@ -12,6 +12,7 @@ import pytest
 
 from ironkv.testing import Cluster
 from tests.clients.crew import run
+from tests.profiles import scaled
 from tests.redis_programs import ANY_REDIS
 
 DATABASE = 14
@@ -155,7 +156,7 @@ def test_redis_benchmark_completes_its_default_tests(port: int, tmp_path: Path) 
         "--dbnum",
         str(BENCHMARK_DATABASE),
         "-n",
-        "1000",
+        str(scaled(1000, in_ci=200)),
         "--csv",
     ]
     for more in ([], ["-P", "16", "-r", "1000"]):

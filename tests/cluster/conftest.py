@@ -15,6 +15,8 @@ from ironkv.testing import Cluster
 
 CALM = {"raft": {"election_timeout_ms": 1_000}}
 VERY_CALM = {"raft": {"election_timeout_ms": 3_000}}
+REJECTING = {"server": {"on_follower_write": "reject"}}
+"""Mode for clients that follow the leader. With `forward`, they stay at a node until it stops."""
 
 
 @pytest.fixture

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from ironkv.testing import Cluster, surroundings, wait_for
-from tests.cluster.conftest import CALM
+from tests.cluster.conftest import CALM, REJECTING
 from tests.write_load import WriteLoad
 
 
@@ -23,7 +23,7 @@ def restart_with(cluster: Cluster, load: WriteLoad, **settings: str) -> None:
 
 def test_a_running_cluster_gets_a_secret(tmp_path: Path) -> None:
     secret = "the first secret of all"
-    open_to_all = {**CALM, "cluster": {"allow_insecure": True}}
+    open_to_all = {**CALM, **REJECTING, "cluster": {"allow_insecure": True}}
     with Cluster(parent=tmp_path, settings=open_to_all) as cluster:
         with WriteLoad(cluster.nodes) as load:
             load.wait_acknowledged(50)

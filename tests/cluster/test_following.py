@@ -11,13 +11,12 @@ import pytest
 from ironkv.client.connection import Client
 from ironkv.local.nodes import FOLLOWER, LEADER
 from ironkv.testing import Cluster, wait_for
-from tests.cluster.conftest import CALM, VERY_CALM
+from tests.cluster.conftest import CALM, REJECTING, VERY_CALM
 
 
 @pytest.fixture(scope="module")
 def shared_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    settings = {**VERY_CALM, "server": {"on_follower_write": "reject"}}
-    with Cluster(parent=tmp_path_factory.mktemp("rejecting"), settings=settings) as running:
+    with Cluster(parent=tmp_path_factory.mktemp("rejecting"), settings=VERY_CALM | REJECTING) as running:
         yield running
 
 

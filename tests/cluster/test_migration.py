@@ -19,10 +19,13 @@ from ironkv.testing import Cluster, free_ports, wait_for
 from tests.cluster.conftest import CALM
 from tests.migration.source_server import PASSWORD, SourceServer, running_source
 from tests.migration.workload import VOLATILE_S, Load, differences, fill, wait_until_replaceable
+from tests.profiles import scaled
 from tests.server.test_tls import Authority
 
 KEYS = 30_000
 """Keys before the load begins. The transfer takes long enough to kill a leader in its middle."""
+RATE = scaled(5_000, in_ci=500)
+"""Writes per second at the source."""
 SOON_S = 3
 """Maximum seconds until a key expires that does not outlive the migration."""
 
@@ -64,7 +67,7 @@ def test_nothing_is_lost_or_doubled_when_leaders_die(
     monkeypatch.setenv("IRONKV_SOURCE_PASSWORD", PASSWORD)
     expired_at = fill(source, KEYS, SOON_S)
     address = f"redis://127.0.0.1:{source.port}"
-    with Load(source, cluster, KEYS) as load:
+    with Load(source, cluster, KEYS, RATE) as load:
         leader = cluster.wait_for_leader()
         cluster.write("IRONKV", "FOLLOW", "127.0.0.1", source.port, "AUTH", "default", PASSWORD)
         with leader.connect() as client:
@@ -82,7 +85,7 @@ def test_nothing_is_lost_or_doubled_when_leaders_die(
         assert ctl(cluster, address, "--finish") == 0
         wait_for(lambda: load.error, "the source refuses writes")
         assert "NOREPLICAS" in load.error
-    assert load.writes > 5_000
+    assert load.writes > RATE
     check_equality(source, cluster, load, expired_at)
     with source.connect() as theirs:
         assert ctl(cluster, "--release-source", address) == 0

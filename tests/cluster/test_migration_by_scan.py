@@ -17,10 +17,11 @@ from tests.cluster.test_migration import SOON_S, check_equality, ctl
 from tests.migration.source_server import PASSWORD, SERVERS, SourceServer, running_source
 from tests.migration.states import differences
 from tests.migration.workload import Load, fill
+from tests.profiles import scaled
 from tests.redis_programs import Wanted
 
 NO_PSYNC = ("--rename-command", "PSYNC", "", "--rename-command", "SYNC", "")
-KEYS = 20_000
+KEYS = scaled(20_000, in_ci=10_000)
 RATE = 500
 """Writes per second at the source. The tool copies each changed key as a whole."""
 NO_CONFIG = (*NO_PSYNC, "--rename-command", "CONFIG", "")

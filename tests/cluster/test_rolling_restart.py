@@ -9,15 +9,17 @@ import subprocess
 import sys
 import threading
 import time
+from collections.abc import Iterator
 from pathlib import Path
 
+import pytest
 import redis
 from redis.backoff import ConstantBackoff
 from redis.retry import Retry
 
 from ironkv.testing import Cluster, Node, wait_for
-from tests.cluster.conftest import CALM
-from tests.write_load import WriteLoad
+from tests.cluster.conftest import CALM, REJECTING
+from tests.write_load import REST_S, WriteLoad
 
 ROOT = Path(__file__).resolve().parents[2]
 SSH = """\
@@ -66,6 +68,12 @@ def restart_all(cluster: Cluster, programs: Path) -> None:
     )
 
 
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[Cluster]:
+    with Cluster(parent=tmp_path, settings=CALM | REJECTING) as running:
+        yield running
+
+
 def test_rolling_restart_loses_no_writes(cluster: Cluster, tmp_path: Path) -> None:
     with WriteLoad(cluster.nodes) as load:
         load.wait_acknowledged(200)
@@ -93,6 +101,7 @@ class Stayer(threading.Thread):
             try:
                 client.incr(self.name)
                 self.done += 1
+                time.sleep(REST_S)
             except redis.BusyLoadingError:
                 continue
             except redis.ConnectionError:

@@ -12,6 +12,7 @@ import pytest
 
 from ironkv.client.connection import ErrorReply
 from ironkv.testing import Cluster, Node, wait_for
+from tests.profiles import scaled
 from tests.write_load import WriteLoad
 
 BUSY = {
@@ -98,7 +99,7 @@ def holds_all(node: Node, load: WriteLoad) -> bool:
 
 def test_no_write_is_lost_when_all_nodes_are_killed_during_snapshots(cluster: Cluster) -> None:
     loads = []
-    for crash in range(3):
+    for crash in range(scaled(3, in_ci=2)):
         with WriteLoad(cluster.nodes, writers=16, prefix=f"crash{crash}:") as load:
             for _ in range(3):
                 load.wait_acknowledged(700)
@@ -131,7 +132,7 @@ def test_restart_from_a_snapshot_restores_all_data(cluster: Cluster) -> None:
     assert min(fact(node, "ironkv_snapshot_index") for node in cluster.nodes) > 0
 
 
-@pytest.mark.parametrize("wiped", [False, True])
+@pytest.mark.parametrize("wiped", [pytest.param(False, marks=pytest.mark.nightly), True])
 def test_follower_behind_the_trimmed_log_receives_a_snapshot(cluster: Cluster, wiped: bool) -> None:
     fill(cluster)
     leader = cluster.wait_for_leader()

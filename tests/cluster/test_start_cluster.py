@@ -106,7 +106,7 @@ def test_nodes_keep_the_generated_secret_beside_a_node_elsewhere(script: Script)
 
 
 def test_a_leader_without_a_file_is_named(script: Script) -> None:
-    assert script.run("start").returncode == 0
+    script.cluster.start()
     leader = script.cluster.wait_for_leader()
     leader.settings.config.unlink()
     here = next(node for node in script.nodes if node is not leader)
@@ -175,7 +175,7 @@ def test_preferred_node_leads_after_start_and_forward_overrides_the_files(tmp_pa
 
 
 def test_restart_keeps_the_data(script: Script) -> None:
-    assert script.run("start").returncode == 0
+    script.cluster.start()
     pids = script.pids()
     script.cluster.write("SET", "kept", "yes")
     restarted = script.run("restart")
@@ -185,7 +185,7 @@ def test_restart_keeps_the_data(script: Script) -> None:
 
 
 def test_status_reports_stopped_nodes_and_start_restarts_them(script: Script) -> None:
-    assert script.run("start").returncode == 0
+    script.cluster.start()
     script.nodes[2].kill()
     script.cluster.wait_for_leader()
     shown = script.run("status")
@@ -198,7 +198,7 @@ def test_status_reports_stopped_nodes_and_start_restarts_them(script: Script) ->
 
 
 def test_status_fails_while_a_removed_node_is_running(script: Script) -> None:
-    assert script.run("start").returncode == 0
+    script.cluster.start()
     leader = script.cluster.wait_for_leader()
     removed = script.cluster.followers(leader)[0]
     with leader.connect(60.0) as client:
@@ -209,7 +209,7 @@ def test_status_fails_while_a_removed_node_is_running(script: Script) -> None:
 
 
 def test_status_waits_for_a_new_leader_after_a_crash(script: Script) -> None:
-    assert script.run("start").returncode == 0
+    script.cluster.start()
     leader = script.cluster.wait_for_leader()
     leader.kill()
     shown = script.run("status")
@@ -247,7 +247,7 @@ def test_process_with_a_reused_pid_is_not_killed(script: Script) -> None:
 
 
 def test_node_that_does_not_stop_in_time_is_killed(script: Script) -> None:
-    assert script.run("start").returncode == 0
+    script.cluster.start()
     script.nodes[0].pause()  # SIGTERM stays pending, so the node cannot exit by itself
     stopped = script.run("stop", "--timeout", "1")
     assert stopped.returncode == 0
@@ -328,7 +328,9 @@ def test_commands_work_with_a_tls_only_client_port(tmp_path: Path) -> None:
         script.run("stop")
 
 
-@pytest.mark.parametrize("mode", ["reject", "redirect", "readonly"])
+@pytest.mark.parametrize(
+    "mode", ["reject", *(pytest.param(mode, marks=pytest.mark.nightly) for mode in ("redirect", "readonly"))]
+)
 def test_checks_pass_in_every_on_follower_write_mode(tmp_path: Path, mode: str) -> None:
     settings = {**CALM, "server": {"on_follower_write": mode}}
     with Cluster(parent=tmp_path, settings=settings) as cluster:

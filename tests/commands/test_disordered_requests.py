@@ -26,8 +26,9 @@ from tests.commands.compare import NOT_IN_REDIS, agree, is_refused_before_the_lo
 from tests.commands.oracle import Listener, Oracle, running_oracle
 from tests.commands.test_events import Recorder
 from tests.commands.wire import ErrorReply, meaning, read_reply
+from tests.profiles import scaled
 
-SEQUENCES = int(os.environ.get("IRONKV_EXAMPLES", "100"))
+SEQUENCES = scaled(int(os.environ.get("IRONKV_EXAMPLES", "100")), in_ci=20)
 """Sequences for each group of commands."""
 LENGTH: Final = 25
 

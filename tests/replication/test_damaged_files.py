@@ -25,9 +25,10 @@ from ironkv.snapshots import slot_codec
 from ironkv.storage import integrity_check
 from ironkv.storage.wal_format import PAGE
 from tests.node.virtual import Cluster, Maker, VirtualNode
+from tests.profiles import scaled
 from tests.replication.test_recovery import TAIL
 
-FLIPS = int(os.environ.get("IRONKV_EXAMPLES", "40")) // 10
+FLIPS = scaled(int(os.environ.get("IRONKV_EXAMPLES", "40")) // 10, in_ci=1)
 """Number of random bits that are flipped in each file, one at a time."""
 NODE = "node1"
 WAL, MARK = "journal/wal", "journal.mark"

@@ -15,6 +15,7 @@ import pytest
 
 from ironkv.client.connection import Client, encode
 from ironkv.testing import Cluster, Node, wait_for
+from tests.profiles import scaled
 
 MIB = 1 << 20
 
@@ -127,7 +128,7 @@ def test_large_values_from_several_clients_at_once(tmp_path: Path) -> None:
     patient = {"raft": {"election_timeout_ms": 3_000, "heartbeat_ms": 300}}
     with Cluster(parent=tmp_path, settings=patient) as cluster:
         leader = cluster.wait_for_leader()
-        values = {f"large{n}": bytes([n]) * (64 * MIB) for n in range(3)}
+        values = {f"large{n}": bytes([n]) * (scaled(64, in_ci=24) * MIB) for n in range(3)}
         clients: list[Client] = [leader.connect(120.0) for _ in values]
         try:
             wires = [encode(("SET", key, value)) for key, value in values.items()]

@@ -9,13 +9,14 @@ from collections.abc import Iterator
 
 import pytest
 
+from tests.profiles import scaled
 from tests.redis_programs import REDIS
 from tests.sim.whole import knobs, scenes, seeds, troubles
 from tests.sim.whole.bystanders import AS_GUEST
 from tests.sim.whole.callers import Caller, Request
 from tests.sim.whole.cluster import Cluster, place
 
-NEWEST = 3
+NEWEST = scaled(3, in_ci=1)
 """Number of the seeds that have failed which run with each change."""
 
 

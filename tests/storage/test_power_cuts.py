@@ -22,10 +22,11 @@ from ironkv.keyspace.keyspace import Keyspace
 from ironkv.snapshots import slot_codec
 from ironkv.storage.journal import Journal
 from tests.node.virtual import Cluster, make_time_virtual
+from tests.profiles import scaled
 from tests.storage.lossy.disk import Disk, Step, compiled, recorded
 
 ROOT = Path(__file__).resolve().parents[2]
-CUTS = int(os.environ.get("POWER_CUTS", "20"))
+CUTS = int(os.environ.get("POWER_CUTS", scaled(20, in_ci=8)))
 """Number of power cuts per record."""
 
 
@@ -95,7 +96,12 @@ class Marked:
 
 @pytest.mark.parametrize(
     ("what", "node", "seed"),
-    [("serve", "node1", 1), ("serve", "node1", 2), ("install", "node2", 3), ("fold", "node1", 4)],
+    [
+        ("serve", "node1", 1),
+        pytest.param("serve", "node1", 2, marks=pytest.mark.nightly),
+        ("install", "node2", 3),
+        ("fold", "node1", 4),
+    ],
 )
 def test_durable_entries_survive_a_power_cut(
     recorder: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, what: str, node: str, seed: int
