@@ -117,6 +117,10 @@ class Client(asyncio.Protocol):
         """Do whatever can be done next."""
 
     @abstractmethod
+    def connect(self) -> None:
+        """Make a link to the leader, if there is none and the leader is known."""
+
+    @abstractmethod
     def on_term(self, term: int) -> None:
         """Handle a new leader. The term is 0 if there has been none for too long."""
 
@@ -301,6 +305,7 @@ class Client(asyncio.Protocol):
         if not self.closing:
             self.closing = True
             self.proxy.clients.pop(self, None)
+            self.proxy.idle.pop(self, None)
             self._input.clear()
             self.parser.clear()
             self.on_close()

@@ -31,7 +31,7 @@ from ironkv.proxy.requests import (
 )
 from ironkv.proxy.session import RETRY_S, Run
 from ironkv.proxy.splitter import Splitter
-from ironkv.proxy.upstream import READY, WAITING, Upstream
+from ironkv.proxy.upstream import READY, Upstream
 from ironkv.resp.parser import SINGLE
 
 SETTLED_S: Final = 1.0
@@ -417,15 +417,11 @@ class Connection(Upstream):
         self.end_run()
 
     def _wait_for_link(self) -> None:
-        proxy = self.proxy
-        proxy.waiting[self] = None
-        if self.phase is not WAITING:
-            return
         if self._requests or self.listens or not self.id:
+            self.proxy.waiting[self] = None
             self.connect()
-        elif proxy.idle_connects > 0 and proxy.leader.current is not None:
-            proxy.idle_connects -= 1
-            self.connect()
+        elif self.link is None:
+            self.proxy.idle[self] = None
 
     def _is_out_of_time(self) -> bool:
         """Return whether the first request has waited too long for a leader, or the proxy has."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from dataclasses import dataclass
+from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from ironkv.proxy.leader import LeaderWatch
@@ -20,6 +21,8 @@ STEP_MAX_S: Final = 0.25
 """Maximum seconds that a tick counts. The time in which the proxy itself stood still is no node's silence."""
 IDLE_PER_TICK: Final = 50
 """Maximum idle clients that reconnect in a tick, so that they do not delay those that wait for a reply."""
+IDLE_DELAY_S: Final = 0.5
+"""Seconds for which they leave a new leader to those clients."""
 READY_S: Final = 5.0
 """Seconds without a leader for which the proxy is still ready. An election is no reason to avoid it."""
 
@@ -66,8 +69,9 @@ class Proxy:
         """Clients that get one `on_tick` at the next tick, or earlier if the leader answers."""
         self.now = 0.0
         """Seconds for which the proxy has been running, as of the last tick."""
-        self.idle_connects = IDLE_PER_TICK
-        """Number of idle clients that may still reconnect in this tick."""
+        self.idle: dict[Client, None] = {}
+        """Clients without a link that wait for nothing. They reconnect a few at a time."""
+        self._idle_from = 0.0
         self._ticked_at = network.now()
         self._term = 0
         """Term of the last leader; 0 if there was none within the failover timeout."""
@@ -102,7 +106,6 @@ class Proxy:
         self.network.call_later(TICK_S, self._tick)
         before, self._ticked_at = self._ticked_at, self.network.now()
         self.now += min(self._ticked_at - before, STEP_MAX_S)
-        self.idle_connects = IDLE_PER_TICK
         self.leader.tick(self.now, self.session.id)
         silent_s = self.now - self.leader.heard_at
         if silent_s >= min(READY_S, self.options.failover_timeout_s) and not self._has_warned:
@@ -112,6 +115,11 @@ class Proxy:
             self._change_term(0)
         self.grew(0)
         self.wake()
+        if self.idle and self.leader.current is not None and self.now >= self._idle_from:
+            for client in [*islice(self.idle, IDLE_PER_TICK)]:
+                self.idle.pop(client, None)
+                client.connect()
+                client.advance()
 
     def _on_leader(self) -> None:
         leader = self.leader.current
@@ -125,7 +133,7 @@ class Proxy:
         self.wake()
 
     def _change_term(self, term: int) -> None:
-        self._term = term
+        self._term, self._idle_from = term, self.now + IDLE_DELAY_S
         for client in [*self.clients]:
             client.on_term(term)
 

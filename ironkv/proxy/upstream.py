@@ -89,10 +89,9 @@ class Upstream(Client, Receiver):
         )
 
     def connect(self) -> None:
-        """Make a link, if the leader is known."""
         watch = self.proxy.leader
         leader = watch.current
-        if leader is None or watch.confirmed < self._after:
+        if self.link is not None or self.closing or leader is None or watch.confirmed < self._after:
             return
         if leader is self._closed_by:
             self.close()

@@ -108,8 +108,8 @@ def test_a_changed_password_closes_the_connection(proxy: VirtualProxy, app: Appl
     app.ask("ACL SETUSER ann on >old ~* +@all", "AUTH ann old", "ACL SETUSER ann <old >new")
     assert app.ask("PING") == [b"PONG"]
     proxy.fail_over()
+    assert app.ask("PING") == []
     assert app.is_closed
-    assert app.take() == []
 
 
 def test_the_node_checks_each_client(proxy: VirtualProxy, app: Application) -> None:
@@ -122,6 +122,7 @@ def test_the_node_checks_each_client(proxy: VirtualProxy, app: Application) -> N
     ann.send("SET a 2 NX")
     proxy.fail_over()
     assert ann.take() == [None]
+    proxy.cluster.advance(500)
     assert app.is_closed  # it has never given a password
 
 
@@ -139,13 +140,14 @@ def test_protected_mode_holds_for_a_client_that_has_never_logged_in(
     remote = proxy.client("192.0.2.1")
     app.ask("ACL SETUSER default nopass")
     proxy.fail_over()
+    remote.send("GET k")
     assert remote.received.startswith(b"-DENIED")
 
 
 def test_a_client_that_the_node_closes_is_closed(proxy: VirtualProxy, app: Application) -> None:
     other = proxy.client()
     assert app.ask(f"CLIENT KILL ID {other.ask('CLIENT ID')[0]}") == [1]
-    proxy.cluster.advance(100)
+    proxy.cluster.advance(500)
     assert other.is_closed
     assert not app.is_closed
 
