@@ -65,7 +65,7 @@ class Watch:
 
     def __init__(self, args: Args, reply: bytes, before: Watch | None) -> None:
         self.keys: dict[bytes, None] = before.keys if before else {}
-        self.position = reply.split()[1:] if before is None or before.position else []
+        self.position: list[bytes] = reply.split()[1:] if before is None or before.position else []
         """Arguments of IRONKV WATCHED-SINCE; empty if the watch must fail at the next leader."""
         self.keys.update(dict.fromkeys(args[1:]))
         if len(self.keys) > WATCHED_MAX or max(map(len, args)) > WATCHED_KEY_BYTES:
