@@ -41,7 +41,7 @@ from ironkv.replication.events import GroupEvents
 from ironkv.replication.in_flight import InFlight
 from ironkv.replication.items import Deferred, Effects, Item, KnownReply, NeedsState
 from ironkv.replication.preparation import Preparation
-from ironkv.replication.receipts import Recorder
+from ironkv.replication.receipts import Recorder, receipts_of
 from ironkv.replication.state_machine import PURGE_MAX, StateMachine
 from ironkv.replication.stats import ReplicationStats
 
@@ -225,8 +225,7 @@ class Proposals:
             try:
                 items = batch.logged() if batch.typed else batch.items
                 if recorded:
-                    receipts = (recorder.receipt(its) for recorder, its in recorded.items())
-                    batch.receipts = [receipt for receipt in receipts if receipt[-1]]
+                    batch.receipts = receipts_of(recorded)
                 entry = log.append(entry_codec.encode(batch.stamp_ms, items, batch.receipts))
             except Overloaded:
                 self.closed.insert(0, batch)  # this is not an error for clients: propose it later

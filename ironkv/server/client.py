@@ -358,12 +358,15 @@ class Client(Sender):
         self.out.clear()
 
     def answer_encoded(self, wire: bytes) -> None:
-        """Add encoded replies. While CLIENT REPLY drops replies, `wire` must answer one request."""
+        """Add encoded replies. While CLIENT REPLY drops replies, `wire` must answer one request.
+
+        It is only a part of that answer while `is_amid_reply` is set.
+        """
         if self.on_reply is not None and wire:
             self._show(Encoded(wire))
         if self.replies in ("on", "recorded"):
             self.out.append(wire)
-        else:
+        elif not self.is_amid_reply:
             self._count_silenced()
 
     def _count_silenced(self) -> None:
@@ -443,7 +446,8 @@ class Client(Sender):
         """Approximate bytes of all its requests and replies that wait on this node."""
         queued = self.queue_bytes + REQUEST_BYTES * len(self._queue) if self._queue else 0
         held = sum(state.memory for state in self._states.values())
-        return sum(self.buffer_sizes()) + queued + held + self.parser.overhead
+        recorded = 0 if self.recorder is None else self.recorder.memory
+        return sum(self.buffer_sizes()) + queued + held + recorded + self.parser.overhead
 
     @property
     def is_slow(self) -> bool:

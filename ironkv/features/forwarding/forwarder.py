@@ -266,17 +266,16 @@ class Forwarder:
         if run.queue is not None and kept and kept[0] is not None:
             self._complete(forwarded, run, kept[0][run.passed :])
             return
+        client.is_amid_reply = False
         for wire in kept:
             if wire is not None:
-                if len(wire) > run.passed:
-                    client.answer_encoded(wire[run.passed :])
+                client.answer_encoded(wire[run.passed :])
                 run.passed = max(0, run.passed - len(wire))
             elif not run.passed:
                 self.unknown += 1
                 client.answer(OutcomeUnknown(NOT_KEPT))
             else:
                 break
-        client.is_amid_reply = False
         if run.passed:  # the rest of a reply that the client has begun to read is lost
             client.kill()
         elif len(kept) == run.count:
@@ -297,6 +296,7 @@ class Forwarder:
             for position, own in run.own.items():
                 items[position] = encode(own.answer(self._group.keyspace.database(0), 0), client.proto)
             data = b"*%d\r\n%b" % (len(items), b"".join(items))
+        client.is_amid_reply = False
         client.answer_encoded(data)
         if run.queue is None:
             forwarded.watching |= run.commands[0][0].name == "WATCH"

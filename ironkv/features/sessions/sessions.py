@@ -36,6 +36,8 @@ IDLE_MS: Final = 60_000
 CHECK_S: Final = 1.0
 SESSIONS_MAX: Final = 10_000
 """Number of sessions from which only members can open another one."""
+RUN_MAX: Final = 1 << 20
+"""Maximum number of recorded replies of a run. One receipt may have to hold them all."""
 FENCES_MAX: Final = 200_000
 """Number of slots with a resumed run in one term, from which a further one ends its session."""
 
@@ -179,7 +181,8 @@ class Sessions(Feature):
             return NO_SESSION if group.driver.applied_term == term else group.redirects.no_quorum()
         place, before = ticket[:2], self._active.get(ticket[:2])
         newest = max(self._fences.get(place, 0), before.number if before else 0)
-        if ticket.run <= newest or not 0 <= ticket.slot < SLOTS or count < 1 or client.recorder is not None:
+        is_valid = 0 <= ticket.slot < SLOTS and 0 < count <= RUN_MAX and client.recorder is None
+        if ticket.run <= newest or not is_valid:
             return CommandError("ERR the run is invalid, or was resumed already")
         self._interrupt(before)
         recorder = Recorder(ticket, client.user, client.proto, count, limit)

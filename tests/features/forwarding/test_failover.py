@@ -308,3 +308,16 @@ def test_write_through_a_follower_takes_two_round_trips(cluster: Cluster) -> Non
             for pair, count in [(pair, len(frames)) for pair, frames in cluster.wires.items()]:
                 cluster.deliver(*pair, count)
     assert hops == 4
+
+
+@pytest.mark.parametrize("fails_over", [False, True])
+def test_skipped_reply_is_dropped_with_all_its_parts(make_cluster: Maker, fails_over: bool) -> None:
+    cluster = _boot(make_cluster, max_kept_reply=4_000_000)
+    client = cluster.nodes["node2"].client()
+    client.ask("SETRANGE big 3000000 x")
+    before = len(client.transport.sent)
+    client.send("CLIENT REPLY SKIP", "GETDEL big", "PING")
+    if fails_over:
+        _commit_without_reply(cluster)
+    cluster.advance(2_000)
+    assert client.transport.sent[before : before + 100] == b"+PONG\r\n"

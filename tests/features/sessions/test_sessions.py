@@ -7,6 +7,7 @@ import pytest
 from ironkv.features.sessions import sessions
 from ironkv.keyspace import sessions as table
 from ironkv.keyspace.sessions import Sessions, Ticket
+from ironkv.replication import receipts
 from tests.node.virtual import Client, Cluster, Maker
 
 
@@ -169,3 +170,37 @@ def test_dropped_replies_leave_their_number(monkeypatch: pytest.MonkeyPatch) -> 
         kept.keep(Ticket(b"s", slot, 8), b"user", 0, [None], 3)
     kept.trim(3)
     assert (kept.reply_limits, kept.bytes) == ({}, 0), "counts alone exceed the limit"
+
+
+def test_replicas_copy_no_more_replies_of_an_entry_than_they_can_keep(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Else a pipeline of 100 kB takes gigabytes on each replica, and again at each replay."""
+    monkeypatch.setattr(receipts, "KEPT_BYTES", 2_500)
+    sender = Sender(cluster)
+    sender.client().ask("SETRANGE big 999 x")
+    sender.client().ask(sender.head(1, 11), *["GETEX big PERSIST"] * 10, "LPOP none")
+    [kept] = sender.client().ask(sender.resume(1))
+    assert [wire is not None for wire in kept] == [True] * 2 + [False] * 8 + [True]
+
+
+def test_entry_holds_no_more_replies_than_replicas_can_keep(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(receipts, "KEPT_BYTES", 25_000)
+    sender, core = Sender(cluster), cluster.leader().core
+    sender.client().ask("SETRANGE big 9999 x")
+    for slot in range(10):
+        sender.client().send(
+            f"IRONKV SESSION-RUN {sender.session} {core.term} {slot} 1 2", "GET big", "INCR n"
+        )
+    cluster.settle()
+    assert 20_000 < cluster.leader().group.keyspace.sessions.bytes < 30_000
+
+
+def test_replies_that_wait_for_a_receipt_are_bounded(cluster: Cluster) -> None:
+    sender = Sender(cluster)
+    assert sender.client().ask(sender.head(1, sessions.RUN_MAX + 1))[0].startswith("-ERR")
+    client = sender.client()
+    client.ask(sender.head(2, sessions.RUN_MAX), *["PING"] * 100)
+    assert client.connection.memory > 10_000, "it counts for maxmemory-clients"
