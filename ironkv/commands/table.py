@@ -16,7 +16,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Collection, Iterable, Sequence
 from enum import Enum
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeAlias, TypeVar
 
 from ironkv.commands.command_usage import Usage
 from ironkv.commands.traits import Traits
@@ -163,6 +163,9 @@ class Command(Traits):
         "usage",
         "wire_name",
     )
+
+    is_cached: ClassVar[bool] = False
+    """Whether it stands for a row in a request whose reply the client may cache (`features.tracking`)."""
 
     def __init__(
         self,

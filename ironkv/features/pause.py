@@ -20,12 +20,12 @@ from ironkv.server.states import Gate, Verdict
 
 
 class AllPaused(Gate):
-    """Gate of CLIENT PAUSE ALL."""
+    """Gate of CLIENT PAUSE ALL. A proxy still learns who leads, or it would give up on its clients."""
 
     blocks = True
 
     def admit(self, client: Client, command: Command, args: Args) -> Verdict:
-        return None
+        return command if command.name == "IRONKV|LEADER" else None
 
 
 class WritesPaused(Gate):

@@ -186,6 +186,7 @@ class ConnectionState:
         """Return the requests that follow the login. All must succeed."""
         requests: list[Args] = [[b"HELLO", b"3"]] if self.proto == 3 else []
         requests += self._settings.values()
+        requests += self.watches()  # in front of CLIENT CACHING, which concerns the next request
         requests += self.tracking.requests() if self.tracking else []
         return [*requests, [b"MONITOR"]] if self.is_monitor else requests
 

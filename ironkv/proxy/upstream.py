@@ -132,7 +132,7 @@ class Upstream(Client, Receiver):
         state = self.state
         attach = [b"IRONKV", b"ATTACH", self._token]
         attach += [b"RESUMED"] * bool(self.id) + [b"WATCHING"] * bool(state.watch and not state.watches())
-        needed = [attach, *state.login(), *state.settings(), *state.watches(), *self.subscriptions.restore()]
+        needed = [attach, *state.login(), *state.settings(), *self.subscriptions.restore()]
         needed += [[b"MULTI"]] if state.transaction else []
         self.ask([*needed, *state.queued()], lambda answers: self._on_restored(answers[: len(needed)]))
 

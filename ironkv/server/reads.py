@@ -231,6 +231,8 @@ class Reads:
         if not self.may_defer(client, work):
             return False
         if client.recorder is not None and client.is_recorded:
+            if command.is_cached:  # a read on a draft is not tracked
+                return False
             self._submit_for_draft(client, command, args, work)
         else:
             self.defer(

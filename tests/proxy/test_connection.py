@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from ironkv.errors import NoRoom
 from tests.node.virtual import Cluster, Maker
 from tests.proxy.virtual import Application, VirtualProxy
 
@@ -226,3 +227,46 @@ def test_it_is_one_standalone_master(make_cluster: Maker) -> None:
     assert "cluster support disabled" in slots
     assert (hello[b"mode"], hello[b"role"]) == (b"standalone", b"master")
     assert b"connected_slaves:0" in app.ask("INFO replication")[0]
+
+
+@pytest.mark.parametrize("requests", [["MULTI", "GET k", "EXEC"], ["SET a 1", "GET k", "SET b 1"]])
+def test_reads_of_a_recorded_run_are_tracked(cluster: Cluster, app: Application, requests: list[str]) -> None:
+    app.ask("HELLO 3", "SET k 1", "CLIENT TRACKING ON")
+    assert len(app.ask(*requests)) == len(requests)
+    cluster.leader().client().ask("SET k 2")
+    assert app.take() == [[b"invalidate", [b"k"]]]
+
+
+@pytest.mark.parametrize("fails_over", [False, True])
+def test_client_caching_concerns_the_clients_next_request(
+    cluster: Cluster, proxy: VirtualProxy, app: Application, fails_over: bool
+) -> None:
+    app.ask("HELLO 3", "CLIENT TRACKING ON OPTIN", "WATCH w", "CLIENT CACHING YES")
+    if fails_over:
+        proxy.fail_over()
+    app.ask("GET k", "SET b 1")
+    cluster.leader().client().ask("SET k 2")
+    assert app.take() == [[b"invalidate", [b"k"]]]
+
+
+def test_a_long_pause_is_no_loss_of_the_leader(cluster: Cluster) -> None:
+    app = VirtualProxy(cluster, failover_timeout_s=1.0).client()
+    app.ask("INCR n")
+    cluster.leader().client().ask("CLIENT PAUSE 1500")
+    app.send("INCR n")
+    cluster.advance(1600)
+    assert app.take() == [2]
+
+
+def test_a_transaction_that_the_log_refuses_selects_no_database(
+    cluster: Cluster, app: Application, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(size: int) -> None:
+        raise NoRoom("MISCONF the disk is full")
+
+    app.ask("SET k 0")
+    with monkeypatch.context() as patch:
+        patch.setattr(cluster.leader().persistence.disk, "check_entry", refuse)
+        assert app.ask("MULTI", "SELECT 1", "SET k 1", "EXEC")[-1].startswith("-MISCONF")
+    assert app.ask("GET k") == [b"0"]
+    assert app.ask("MULTI", "SELECT 1", "SET k 1", "EXEC", "GET k")[-1] == b"1"

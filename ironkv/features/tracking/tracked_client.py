@@ -27,6 +27,7 @@ class CachedRead(Command):
     """Command of a request whose reply the client may cache."""
 
     __slots__ = ("_command", "_tracked")
+    is_cached = True
 
     def __init__(self, command: Command, tracked: TrackedClient) -> None:
         for name in (*Traits.__slots__, *Command.__slots__):
@@ -79,7 +80,8 @@ class TrackedClient(Gate):
         self._commands: dict[str, CachedRead] = {}
 
     def admit(self, client: Client, command: Command, args: Args) -> Command:
-        if command.wire_name == b"CLIENT":  # CLIENT CACHING concerns the next other command
+        # CLIENT CACHING concerns the next other command. A proxy may put requests of its own in between.
+        if command.wire_name == b"CLIENT" or command.direct_only:
             return command
         if self.caching:
             self.caching, self._chosen = False, args

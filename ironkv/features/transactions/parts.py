@@ -48,7 +48,10 @@ class LocalCommand(Unlogged):
 
     def early_answer(self, db: Database) -> Reply:
         if self._command.any_node or self._command.name == "UNWATCH":
-            return self.answer(db, 0)
+            before, reply = self._client.db_index, self.answer(db, 0)
+            if self._command.name == "SELECT":  # it runs again, because the log may refuse the transaction
+                self._client.db_index, self._reply = before, None
+            return reply
         # Any other command may change the node, so it runs only after the commit.
         return CommandError(f"UNKNOWN the leader changed before {self._command.lower_name} was answered")
 

@@ -211,7 +211,9 @@ class Transactions(Feature):
                 decision = None
         owner = self._receiver(client, queue)
         if cost is None:
-            run = self._scripts.on_draft(client, self._command_for(client, queue), item)
+            run = self._scripts.on_draft(
+                client, self._command_for(client, queue) if is_script else self._exec_command, item
+            )
             run.spared, run.is_script = watched, is_script
             group.submit_item(owner, run, index, decision)
             if not is_script:
@@ -243,7 +245,7 @@ class Transactions(Feature):
 
     def _command_for(self, client: Client, queue: TransactionQueue) -> Command:
         """Return the command EXEC for a transaction that runs as a script does."""
-        tracked = client.state(TrackedClient) if queue.has_script else None
+        tracked = client.state(TrackedClient)
         return self._exec_command if tracked is None else tracked.of_exec(self._exec_command, queue.commands)
 
     # -- a transaction without writes
