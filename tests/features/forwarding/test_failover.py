@@ -321,3 +321,18 @@ def test_skipped_reply_is_dropped_with_all_its_parts(make_cluster: Maker, fails_
         _commit_without_reply(cluster)
     cluster.advance(2_000)
     assert client.transport.sent[before : before + 100] == b"+PONG\r\n"
+
+
+def test_lost_watch_fails_only_its_own_transaction(cluster: Cluster) -> None:
+    """The leader is lost after its reply to EXEC has arrived, and before this node has applied the entry."""
+    client, node = cluster.nodes["node2"].client(), cluster.nodes["node2"]
+    client.ask("WATCH n")
+    client.send("MULTI", "INCR n", "EXEC")
+    node.group.hold_state(lambda reason: None)
+    cluster.settle()
+    assert client.take() == [b"OK", b"QUEUED"]
+    _kill(cluster)
+    node.group.hold_state(None)
+    cluster.advance(2_000)
+    assert client.take() == [[1]]
+    assert client.ask("MULTI", "INCR n", "EXEC")[-1] == [2]
