@@ -106,7 +106,7 @@ def line(name: str, port: int) -> list[str]:
 
 
 def test_every_subcommand_is_tried() -> None:
-    assert PARSERS.keys() - {"archive", "cluster", "config", "serve"} == LINES.keys()
+    assert PARSERS.keys() - {"archive", "cluster", "config", "proxy", "serve"} == LINES.keys()
 
 
 @pytest.mark.parametrize("name", LINES)

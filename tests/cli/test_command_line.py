@@ -25,7 +25,7 @@ PARSERS = subparsers(build_parser())
 REMOVED = re.compile(
     r"(?<![#/\w-])ironkv-(ctl|verify|backup|restore|recover|skip|import|export|cluster)(?![\w:/-])"
 )
-OTHER_THINGS = re.compile(r'([nN]ame: |Path\(")ironkv-(backup|cluster)')
+OTHER_THINGS = re.compile(r'([nN]ame: |claim=|Path\(")ironkv-(backup|cluster)')
 """Objects of Kubernetes, and the default directory of a local cluster."""
 
 
