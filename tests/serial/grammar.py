@@ -180,6 +180,11 @@ def _ways(tokens: Iterator[str]) -> list[Template]:
     return ways
 
 
+def _can_be_replayed(seconds: bytes) -> bool:
+    """Return whether a relative time is invalid, or ends after the run and before `FAR_MS`."""
+    return not seconds.isdigit() or seconds in ODD or LONG_S <= int(seconds) < 100 * LONG_S
+
+
 class Grammar:
     """Generator of commands for one run."""
 
@@ -224,8 +229,8 @@ class Grammar:
                 del words[place : place + 1]
             case 3:
                 words[0] = chance.choice((words[0].lower(), words[0].title(), b"NO" + words[0]))
-        for at in range(first + 1, len(words)):  # a stray EX must not turn a small number into a short time
-            if words[at - 1] == b"EX" and words[at].isdigit() and 0 < int(words[at]) < LONG_S:
+        for at in range(first + 2, len(words)):  # a stray EX may stand in front of any number
+            if words[at - 1] == b"EX" and not _can_be_replayed(words[at]):
                 words[at] = self._word("s")
         return Odd(words)
 

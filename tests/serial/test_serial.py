@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import count
+from itertools import count, pairwise
 from pathlib import Path
+from random import Random
 from typing import Any
 
 import pytest
@@ -14,6 +15,7 @@ from ironkv.replication import entry_codec
 from tests.commands.wire import ErrorReply
 from tests.redis_programs import REDIS
 from tests.serial import real_nodes, replay, server
+from tests.serial.grammar import FAR_MS, LONG_S, ODD, Grammar, templates
 from tests.serial.operations import Kind, Operation, Session
 from tests.serial.workload import writes
 from tests.sim.checks import Violation
@@ -51,6 +53,15 @@ def test_a_write_without_an_entry_may_depend_on_a_key_that_an_odd_command_has_ma
     judge(redis, ["SET x a"], ("SET x a", b"OK"), ("SET x b NX", None))
     with pytest.raises(Violation, match="would not have answered"):
         judge(redis, ["SET x a"], ("SET x a", b"OK"), ("SET x b XX", None))
+
+
+@pytest.mark.parametrize("option", ["UBOUND n", "PX ms", "EXAT at", "PXAT atms"])
+def test_a_stray_ex_makes_no_deadline_that_the_replay_cannot_compare(option: str) -> None:
+    grammar, [template] = Grammar(Random(1)), templates(f"INCREX number {option}")
+    pairs = [pair for _ in range(1000) for pair in pairwise(grammar.odd(template)[2:])]
+    seconds = [int(word) for before, word in pairs if before == b"EX" and word.isdigit() and word not in ODD]
+    assert seconds
+    assert all(LONG_S <= each < FAR_MS / 2000 for each in seconds)
 
 
 @pytest.mark.parametrize(
