@@ -160,7 +160,7 @@ class Cluster:
         self.computers = {name: Computer(self, name) for name in self.names}
         self.clients = [Client(self, number) for number in range(0 if self.is_serial else CLIENTS)]
         self.serial = serial_clients.SerialClients(self) if self.is_serial else None
-        is_proxied = not (self.is_serial or self.has_scenes or seed in seeds.FAILED)
+        is_proxied = not (self.is_serial or self.has_scenes or seed in seeds.EARLY)
         self.proxies = Proxies(self) if is_proxied else None
         """A proxy with its clients. The serial oracle and the scenes would delete their keys."""
         self.tell(f"{self.weather} reads={self.reads} on_follower_write={self.mode}")
@@ -420,7 +420,7 @@ class Cluster:
                 self.world.after(300, self.serial.go_on)
             for number in range(scenes.STAGES * self.has_scenes):
                 self.world.after(600, scenes.Stage(self, number).go_on)
-            if self.seed not in seeds.FAILED and self.knobs.chance("archive").random() < 0.3:
+            if self.seed not in seeds.EARLY and self.knobs.chance("archive").random() < 0.3:
                 self.world.after(500, Archiver(self).go_on)
             if self.knobs.encodings:
                 self.world.after(1200, self._limit_encodings)

@@ -11,3 +11,5 @@ _LINES: Final = [words for line in FILE.read_text().splitlines() if (words := li
 FAILED: Final = [int(words[0]) for words in _LINES]
 PLAIN: Final = frozenset(int(words[0]) for words in _LINES if words[1:] == ["plain"])
 """Seeds that failed before thresholds and workloads were drawn. They draw neither, to keep their meaning."""
+EARLY: Final = frozenset(FAILED[: FAILED.index(593483974343) + 1])
+"""Seeds that failed before runs had a proxy or an archive. A later seed needs them to repeat its fault."""
