@@ -38,8 +38,11 @@ SETTLED_S: Final = 1.0
 """Seconds after which a link counts as good, even if its blocked client has had no reply on it."""
 GRACE_S: Final = 1.0
 """Seconds in which a former leader may still answer requests that no other node could."""
+SEARCHED: Final = 1024
+"""Bytes at the beginning of a chunk in which a SUBSCRIBE is noticed on arrival."""
 _NOT_KEPT: Final = b"\r\n-UNKNOWN "
 """Beginning of the reply to a command such as AUTH within the kept reply to an EXEC."""
+_has_subscribe = re.compile(rb"\*\d+\r\n\$\d+\r\n[ps]?subscribe\r\n", re.IGNORECASE).search
 _is_monitor_line = re.compile(rb"\+\d+\.\d+ \[").match
 
 
@@ -47,8 +50,8 @@ class Connection(Upstream):
     """One client of the proxy."""
 
     __slots__ = (
-        "_awaits_header", "_blocked_at", "_instead", "_is_free", "_is_plain", "_requests", "_sent",
-        "_sent_at", "_size", "_stuck_at", "_wire",
+        "_awaits_header", "_blocked_at", "_held_at", "_instead", "_is_free", "_is_plain", "_requests",
+        "_sent", "_sent_at", "_size", "_stuck_at", "_wire",
     )  # fmt: skip
 
     def __init__(self, proxy: Proxy) -> None:
@@ -71,6 +74,8 @@ class Connection(Upstream):
         self._sent_at = 0.0
         self._blocked_at: float | None = None
         """Time of the network's clock at which the first request, which blocks, was first sent."""
+        self._held_at: float | None = None
+        """Time since which the next run has waited for the subscriptions of other clients."""
         self._stuck_at: float | None = None
         """Time since which the first request has waited for a leader that serves it."""
 
@@ -95,6 +100,9 @@ class Connection(Upstream):
                 self.proxy.statistics.requests += 1
                 self.link.write(data)
                 return
+        # Not after parsing: a SUBSCRIBE stays unparsed while an earlier request is under way.
+        if _has_subscribe(data, 0, SEARCHED) and self.state.is_logged_in and not self.closing:
+            self.proxy.subscribing.setdefault(self, self.proxy.now)
         super().data_received(data)
 
     def on_whole(self, data: bytes, splitter: Splitter) -> bool:
@@ -145,6 +153,8 @@ class Connection(Upstream):
                     return
                 self._fail_all()
             elif not self._requests:
+                if self.proxy.subscribing:
+                    self.proxy.end_subscribing(self)
                 self._is_free = self._passes_unseen()
                 return
             elif not self._send_run():
@@ -169,12 +179,25 @@ class Connection(Upstream):
         size, recorded, ways = extent(self._requests)
         wire = self._wire if size == len(self._requests) else b""
         self._wire = b""
+        if recorded and self.proxy.subscribing and self._is_held():
+            return False
+        self._held_at = None
         if ways is not PLAIN and Way.ALONE in ways:
             return self._send_alone(self._requests[0], recorded)
         if not (recorded and self._needs_session()):
             self._is_plain = ways is PLAIN and self._passes_unseen()
             self._send(wire or encode(islice(self._requests, size)), size, recorded)
         return False
+
+    def _is_held(self) -> bool:
+        """Return whether a run with writes waits for the subscriptions of other clients."""
+        proxy = self.proxy
+        if self._held_at is None:
+            self._held_at = proxy.now
+        if self in proxy.subscribing or not proxy.is_behind_subscription(self._held_at):
+            return False
+        proxy.waiting[self] = None
+        return True
 
     def _send_alone(self, args: Args, recorded: int) -> bool:
         command, is_queued = command_of(args), self.state.transaction is not None
@@ -398,6 +421,7 @@ class Connection(Upstream):
 
     def on_close(self) -> None:
         super().on_close()
+        self.proxy.end_subscribing(self)
         self._leave_session()
         self._requests.clear()
         self._sent, self._is_free = 0, False

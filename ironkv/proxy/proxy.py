@@ -23,6 +23,8 @@ IDLE_PER_TICK: Final = 50
 """Maximum idle clients that reconnect in a tick, so that they do not delay those that wait for a reply."""
 IDLE_DELAY_S: Final = 0.5
 """Seconds for which they leave a new leader to those clients."""
+SUBSCRIBING_MAX_S: Final = 3.0
+"""Maximum seconds under one leader for which a SUBSCRIBE delays the writes of other clients."""
 READY_S: Final = 5.0
 """Seconds without a leader for which the proxy is still ready. An election is no reason to avoid it."""
 
@@ -71,6 +73,8 @@ class Proxy:
         """Seconds for which the proxy has been running, as of the last tick."""
         self.idle: dict[Client, None] = {}
         """Clients without a link that wait for nothing. They reconnect a few at a time."""
+        self.subscribing: dict[Client, float] = {}
+        """Clients whose SUBSCRIBE is not in effect yet, each with the time of its arrival."""
         self._idle_from = 0.0
         self._ticked_at = network.now()
         self._term = 0
@@ -147,6 +151,25 @@ class Proxy:
                 except Exception:  # the other clients must not be forgotten
                     log.exception("internal error: closing %s", client.address)
                     client.close()
+
+    # -- the order of subscriptions and writes
+
+    def is_behind_subscription(self, since: float) -> bool:
+        """Return whether a write must wait for a SUBSCRIBE that has arrived up to the time `since`.
+
+        Celery subscribes to a task's result, and sends the task on another connection without waiting for the
+        confirmation. With Redis that is safe in practice. Here a subscription takes several round trips, so
+        the result could be published before it begins.
+        """
+        led_since = self._idle_from - IDLE_DELAY_S
+        return any(
+            at <= since and self.now - max(at, led_since) < SUBSCRIBING_MAX_S
+            for at in self.subscribing.values()
+        )
+
+    def end_subscribing(self, client: Client) -> None:
+        if self.subscribing.pop(client, None) is not None:
+            self.network.call_later(0, self.wake)
 
     # -- memory
 

@@ -50,6 +50,18 @@ def test_bytes_are_those_of_a_node(proxy: VirtualProxy, app: Application, proto:
     assert feeds_at(proxy.cluster) == []
 
 
+def test_write_does_not_overtake_an_earlier_subscribe(proxy: VirtualProxy, app: Application) -> None:
+    """Celery does not wait for the confirmation before it sends the task on another connection."""
+    publisher = proxy.client()
+    app.ask("SUBSCRIBE earlier")
+    proxy.mute("node1")
+    app.send("UNSUBSCRIBE earlier").send("SUBSCRIBE result")
+    publisher.send("PUBLISH result done")
+    proxy.cluster.advance(2_900)
+    assert app.take()[-1] == [b"message", b"result", b"done"]
+    assert publisher.take() == [1]
+
+
 def test_every_node_dies_in_turn(proxy: VirtualProxy, app: Application) -> None:
     cluster, publisher = proxy.cluster, proxy.client()
     notify(cluster, *cluster.names)
