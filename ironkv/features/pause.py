@@ -20,7 +20,7 @@ from ironkv.server.states import Gate, Verdict
 
 
 class AllPaused(Gate):
-    """Gate of CLIENT PAUSE ALL. A proxy still learns who leads, or it would give up on its clients."""
+    """Gate of CLIENT PAUSE ALL. A proxy still learns which node leads, or it would give up on its clients."""
 
     blocks = True
 
