@@ -2,6 +2,11 @@
 
     machine            cores, memory, disk and fsync latency of the machine
     servers            the servers that are compared
+    driver             sends prepared requests, for loads that redis-benchmark cannot make
+    workloads          processor time for the mixed requests of typical applications
+    durable            SET beside a replicated Redis with WAITAOF
+    data_sets          memory for typical keys
+    commands           processor time of every data command
     throughput         redis-benchmark against all of them, in turns
     failover           pause in writes when the leader is killed, stopped or replaced
     join_under_load    write throughput while a node joins
@@ -13,7 +18,8 @@
     busy               elections and errors during heavy commands, with all cores busy
     proxy              processor time, memory and failover pause of `ironkv proxy`
     report, targets    targets, tables, JSON
-    plot               the SVG
+    plot               the SVGs
+    summary            the figures in the README and in the documentation
 
 A shared machine is noisy. So the servers take turns within seconds, and each result is the median of several
 rounds. A ratio is the median of the rounds' ratios, not the ratio of the medians.

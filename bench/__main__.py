@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import re
 import signal
 import sys
 import time
@@ -12,8 +13,11 @@ from pathlib import Path
 from bench import (
     busy,
     collections,
+    commands,
     connections,
     cost,
+    data_sets,
+    durable,
     failover,
     join_under_load,
     large_state,
@@ -22,22 +26,24 @@ from bench import (
     restart,
     scripts,
     storage,
+    summary,
     throughput,
+    workloads,
 )
 from bench.machine import IN_MEMORY, describe, disk_directory
 from bench.report import Report
 from ironkv.storage.disk_space import filesystem
 
 SECTIONS = (
-    "throughput", "cost", "scripts", "state", "failover", "replay", "connections", "storage", "collections",
-    "limits", "busy",
+    "workloads", "durable", "memory", "commands", "throughput", "cost", "scripts", "state", "failover",
+    "replay", "connections", "storage", "collections", "limits", "busy",
 )  # fmt: skip
 
 
 def main(arguments: Sequence[str]) -> int:
     parser = _parser()
     options = parser.parse_args(arguments)
-    unknown = set(options.sections) - {*SECTIONS, "all"}
+    unknown = set(options.sections) - {*SECTIONS, "all", "docs"}
     if unknown:
         parser.error(f"no such section: {', '.join(sorted(unknown))}")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # so that all servers are stopped
@@ -51,21 +57,38 @@ def main(arguments: Sequence[str]) -> int:
     log(f"{report.machine}")
     log(f"data in {parent} ({report.machine.filesystem})")
     wanted = SECTIONS if "all" in options.sections else options.sections
+    if "docs" in options.sections:
+        wanted = (*wanted, *summary.SECTIONS)
     for section in (s for s in SECTIONS if s in wanted):
         log(f"== {section}")
-        _measure(section, report, parent, log)
+        _measure(section, report, parent, options.only, log)
         report.write_json(out / "bench.json")
         if report.throughput:
             (out / "throughput.svg").write_text(plot.throughput(report.throughput, str(report.machine)))
+    if "docs" in options.sections:
+        log(f"renewed: {', '.join(summary.renew(report))}")
     text = report.text()
     (out / "bench.md").write_text(text + "\n")
     print(f"\n{text}\n\nwritten: {out}/bench.json, bench.md{', throughput.svg' if report.throughput else ''}")
     return 0 if report.is_met() else 1
 
 
-def _measure(section: str, report: Report, parent: Path, log: Callable[[str], None]) -> None:
+def _measure(section: str, report: Report, parent: Path, only: str, log: Callable[[str], None]) -> None:
+    def is_wanted(name: str) -> bool:
+        return re.search(only, name, re.IGNORECASE) is not None
+
     quick = report.quick
     match section:
+        case "workloads":
+            report.workloads = workloads.measure(
+                parent, report.rounds, 1_600 if quick else 6_400, is_wanted, log
+            )
+        case "durable":
+            report.durable = durable.measure(parent, report.rounds, 2_000 if quick else 20_000, log)
+        case "memory":
+            report.memory = data_sets.measure(parent, 0.1 if quick else 1.0, is_wanted, log)
+        case "commands":
+            report.commands = commands.measure(parent, report.rounds, is_wanted, log)
         case "throughput":
             report.throughput = throughput.measure(
                 parent, throughput.workloads(quick), report.rounds, quick, log
@@ -110,13 +133,20 @@ def _narrator() -> Callable[[str], None]:
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="tools/bench",
-        description="Compare a new three-node cluster with a local redis-server. This takes about 20 minutes."
+        description="Compare a new three-node cluster with a local redis-server, in about half an hour."
         " The exit status is 0 if every result reaches its minimum.",
     )
     parser.add_argument(
-        "sections", nargs="*", default=["all"], metavar="SECTION", help=", ".join((*SECTIONS, "all"))
+        "sections",
+        nargs="*",
+        default=["all"],
+        metavar="SECTION",
+        help=f"{', '.join(SECTIONS)}, all; docs renews the figures in the documentation",
     )
-    parser.add_argument("--quick", action="store_true", help="rough results in two minutes")
+    parser.add_argument("--quick", action="store_true", help="rough results in a few minutes")
+    parser.add_argument(
+        "--only", default="", metavar="REGEX", help="names of workloads, data sets or commands"
+    )
     parser.add_argument("--rounds", type=int, help="rounds of which the median is reported (3)")
     parser.add_argument(
         "--out", type=Path, default=Path("bench-results"), help="directory for the results (bench-results/)"

@@ -19,7 +19,7 @@ from pathlib import Path
 from statistics import median
 from typing import Final
 
-from bench.servers import TITLES, benchmark_program, preload, redis
+from bench.servers import FSYNC_ALWAYS, TITLES, benchmark_program, preload, redis
 from bench.targets import Target
 from bench.throughput import Run, Workload, run
 from ironkv.testing import Cluster, free_ports, wait_for
@@ -42,6 +42,7 @@ CALIBRATION: Final = 400
 class Server:
     port: int
     processes: Sequence[int]
+    """Ids of its processes. The first one has the port."""
 
     def processor_us(self) -> float:
         """Return the processor time of all threads so far, in µs."""
@@ -136,21 +137,22 @@ def servers(parent: Path, *, floor: bool = True, with_redis: bool = True) -> Ite
         if floor:
             found[FLOOR] = running.enter_context(_floor(parent))
         if with_redis:
-            always = ("--appendonly", "yes", "--appendfsync", "always", "--auto-aof-rewrite-percentage", "0")
-            other = running.enter_context(redis(parent, *always))
+            other = running.enter_context(redis(parent, *FSYNC_ALWAYS))
             found[REDIS] = Server(other.port(), [other.process])
             preload(other.port())
         yield found
 
 
 @contextlib.contextmanager
-def ironkv(parent: Path, code: Path | None = None) -> Iterator[Server]:
+def ironkv(parent: Path, code: Path | None = None, *, is_filled: bool = True) -> Iterator[Server]:
     """Run a cluster with the code of this tree, or with that in the directory `code`."""
     environment = {"PYTHONPATH": str(code)} if code is not None else {}
     with Cluster(3, parent=parent, environment=environment) as cluster:
-        processes = [process.pid for node in cluster.nodes if (process := node.process())]
-        server = Server(cluster.wait_for_leader().port, processes)
-        preload(server.port)
+        leader = cluster.wait_for_leader()
+        nodes = sorted(cluster.nodes, key=lambda node: node.port != leader.port)
+        server = Server(leader.port, [process.pid for node in nodes if (process := node.process())])
+        if is_filled:
+            preload(server.port)
         yield server
 
 
@@ -167,7 +169,7 @@ def _floor(parent: Path) -> Iterator[Server]:
             processes.append(subprocess.Popen([str(word) for word in words], stdin=subprocess.DEVNULL))
             wait_for(partial(_listens, port), f"the floor on port {port}")
         preload(leader)
-        yield Server(leader, [process.pid for process in processes])
+        yield Server(leader, [process.pid for process in reversed(processes)])
     finally:
         for process in processes:
             process.kill()

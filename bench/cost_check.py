@@ -5,6 +5,8 @@ shared machine, the ratio to the floor varies by a quarter. But the earlier comm
 way as this one, so the check notices growth of 15 %. Without that commit, it only notices growth of 30 %.
 
 A workload passes as soon as the median of its rounds is low enough, and fails only after `ROUNDS_MAX` rounds.
+The applications of `bench.workloads` are compared with the earlier commit only, and the memory of
+`bench.data_sets` with its usual ratios.
 """
 
 from __future__ import annotations
@@ -16,10 +18,12 @@ import tempfile
 import zipfile
 from contextlib import ExitStack
 from pathlib import Path
+from random import Random
 from statistics import median
 from typing import Final
 
-from bench.cost import CALIBRATION, FLOOR, IRONKV, ironkv, run_measured, servers
+from bench import data_sets, workloads
+from bench.cost import CALIBRATION, FLOOR, IRONKV, Server, ironkv, run_measured, servers
 from bench.machine import disk_directory
 from bench.servers import benchmark_program
 from bench.throughput import Workload, run
@@ -37,9 +41,13 @@ RATIOS: Final = {
 }
 """Usual processor time, compared with the floor."""
 GROWTH_TO_FLOOR: Final = 1.3
+MEMORY: Final = dict(zip(data_sets.DATA_SETS, (1.5, 1.9, 2.9, 1.3, 4.3, 2.1, 1.3, 2.7, 4.4), strict=True))
+"""Usual memory of each data set, compared with Redis. Lower a ratio when a change saves memory."""
 ROUNDS_MIN: Final = 7
 ROUNDS_MAX: Final = 31
 SECONDS: Final = 0.3
+OPERATIONS: Final = 1_600
+"""Operations of an application in each round."""
 
 
 def check(parent: Path) -> bool:
@@ -64,7 +72,37 @@ def check(parent: Path) -> bool:
             has_grown = _has_grown(found, usual)
             passed = passed and not has_grown
             print(f"{workload!s:<14} {', '.join(ratios)}{': too much' if has_grown else ''}", flush=True)
+        if REFERENCE in running:
+            passed &= _check_applications(running[IRONKV], running[REFERENCE])
     return passed
+
+
+def _check_applications(own: Server, reference: Server) -> bool:
+    """Return whether no application takes more processor time of all nodes than with the earlier commit."""
+    passed, style = True, workloads.STYLES["multiplexed"]
+    with workloads.prepared(own.port), workloads.prepared(reference.port):
+        for name, operation in workloads.APPLICATIONS.items():
+            rng = Random(name)
+            ratios: list[float] = []
+            while len(ratios) < ROUNDS_MIN or (len(ratios) < ROUNDS_MAX and median(ratios) > GROWTH):
+                load = workloads.chunks(operation, rng, style.depth, OPERATIONS)
+                mine, its = (
+                    workloads.processor_us(each, load, style.connections)[1] for each in (own, reference)
+                )
+                ratios.append(mine / its)
+            has_grown = median(ratios) > GROWTH
+            passed = passed and not has_grown
+            print(f"{name:<14} {median(ratios):.2f} times {REFERENCE}{': too much' * has_grown}", flush=True)
+    return passed
+
+
+def check_memory(parent: Path) -> bool:
+    """Return whether no data set has grown by more than `GROWTH`, and print all ratios."""
+    found = data_sets.measure(parent, 1.0, lambda name: True, print)
+    exceeded = [name for name, sizes in found.items() if sizes.ratio > GROWTH * MEMORY[name]]
+    for name in exceeded:
+        print(f"{name}: too much")
+    return not exceeded
 
 
 def _has_grown(found: dict[str, list[float]], usual: float) -> bool:
@@ -91,4 +129,5 @@ def _has_reference(directory: Path) -> bool:
 
 
 if __name__ == "__main__":
-    sys.exit(0 if check(disk_directory(None)) else 1)
+    results = [each(disk_directory(None)) for each in (check, check_memory)]
+    sys.exit(0 if all(results) else 1)

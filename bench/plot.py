@@ -1,9 +1,10 @@
-"""Throughput chart: plain SVG with one bar per server and workload."""
+"""Charts as plain SVG: throughput by server and workload, and the speed of workloads."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from html import escape
+from statistics import median
 
 from bench.servers import IRONKV, REDIS_ALWAYS, REDIS_MEMORY, TITLES
 from bench.throughput import Cell
@@ -43,6 +44,36 @@ def throughput(cells: Sequence[Cell], caption: str) -> str:
             note = f"{rate:,.0f}" + (f"  (×{cell.ratio(name):.2f})" if name != IRONKV else "")
             parts.append(f'<rect x="{LEFT}" y="{y}" width="{length:.1f}" height="{BAR - 2}" fill="{color}"/>')
             parts.append(_text(LEFT + length + 6, y + BAR - 4, note, size=10, color="#334155"))
+    return "\n".join([*parts, "</svg>"]) + "\n"
+
+
+def speeds(found: Mapping[str, Mapping[str, Sequence[float]]], caption: str) -> str:
+    """Return an SVG of speeds by workload and style: a bar to the median of the rounds, and their range."""
+    styles = dict(zip(next(iter(found.values())), ("#c2410c", "#fdba74"), strict=True))
+    group, left = (BAR + 2) * len(styles) + GAP, 110
+    height = TOP + group * len(found) + 8
+    unit = (WIDTH - left - RIGHT) / max(1.0, *(max(each) for row in found.values() for each in row.values()))
+    parts = [
+        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {height}" font-family="sans-serif">',
+        f'<rect width="{WIDTH}" height="{height}" fill="white"/>',
+        _text(16, 26, "Speed of IronKV's leader, as a share of the speed of Redis", size=17),
+        _text(16, 46, caption, color="#64748b", size=11),
+        f'<path d="M{left + unit:.1f} {TOP - 8}V{height - 12}" stroke="#64748b" stroke-dasharray="4"/>',
+        _text(left + unit, 68, "Redis", anchor="middle"),
+    ]
+    for j, (style, color) in enumerate(styles.items()):
+        parts.append(f'<rect x="{left + 80 * j}" y="58" width="12" height="12" fill="{color}"/>')
+        parts.append(_text(left + 80 * j + 18, 68, style))
+    for i, (name, row) in enumerate(found.items()):
+        parts.append(_text(left - 10, TOP + i * group + BAR + 5, name, anchor="end"))
+        for j, (style, color) in enumerate(styles.items()):
+            y, middle = TOP + i * group + j * (BAR + 2), median(row[style])
+            low, high = left + unit * min(row[style]), left + unit * max(row[style])
+            parts.append(
+                f'<rect x="{left}" y="{y}" width="{unit * middle:.1f}" height="{BAR}" fill="{color}"/>'
+            )
+            parts.append(f'<path d="M{low:.1f} {y + BAR / 2}H{high:.1f}" stroke="#0f172a"/>')
+            parts.append(_text(high + 6, y + BAR - 3, f"{middle:.2f}", size=10, color="#334155"))
     return "\n".join([*parts, "</svg>"]) + "\n"
 
 

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import json
+import os
 import time
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from statistics import median
 
-from bench import busy, cost, scripts
+from bench import busy, commands, cost, data_sets, durable, scripts, workloads
 from bench.collections import Collections
 from bench.connections import Crowd
 from bench.failover import Pauses
@@ -67,6 +68,12 @@ class Report:
     machine: Machine
     rounds: int
     quick: bool
+    load: float = field(default_factory=lambda: os.getloadavg()[0])
+    """Load average of the machine before the run."""
+    workloads: workloads.Results = field(default_factory=dict)
+    durable: dict[int, durable.Rates] = field(default_factory=dict)
+    memory: dict[str, data_sets.Sizes] = field(default_factory=dict)
+    commands: list[commands.Result] = field(default_factory=list)
     throughput: list[Cell] = field(default_factory=list)
     cost: dict[Workload, cost.Cost] = field(default_factory=dict)
     scripts: dict[str, scripts.Evals] = field(default_factory=dict)
@@ -82,7 +89,8 @@ class Report:
 
     def stats(self) -> list[tuple[Target, float]]:
         """Return each target that this run has measured, with its value."""
-        found: list[tuple[Target, float]] = []
+        found = workloads.stats(self.workloads) + durable.stats(self.durable)
+        found += data_sets.stats(self.memory) + commands.stats(self.commands)
         cells = {cell.workload: cell for cell in self.throughput}
         for target, partner, workload in RATIOS:
             if workload in cells:
@@ -125,6 +133,14 @@ class Report:
             f"Machine: {self.machine}",
             f"Rounds: {self.rounds}{' (quick)' if self.quick else ''}; medians.",
         ]
+        for heads, found in (
+            workloads.answers(self.workloads),
+            durable.answers(self.durable),
+            data_sets.answers(self.memory),
+            commands.answers(self.commands),
+        ):
+            if found:
+                parts += ["", *table(heads, found)]
         if self.throughput:
             parts += ["", *_throughput_table(self.throughput)]
             spoiled = sum(len(cell.spoiled) for cell in self.throughput)
@@ -167,6 +183,13 @@ class Report:
             "machine": self.machine.as_dict(),
             "rounds": self.rounds,
             "quick": self.quick,
+            "workloads_us": {
+                name: {style: asdict(times) for style, times in styles.items()}
+                for name, styles in self.workloads.items()
+            },
+            "durable": {clients: asdict(rates) for clients, rates in self.durable.items()},
+            "memory_bytes": {name: sizes._asdict() for name, sizes in self.memory.items()},
+            "commands_us": {each.case.request: each.us for each in self.commands},
             "throughput": [
                 {
                     "operation": cell.workload.operation,

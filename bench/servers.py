@@ -23,6 +23,10 @@ TITLES = {
 KEYS = 100_000
 VALUE_BYTES = 64
 _PRELOAD_CHUNK = 1_000
+FSYNC_ALWAYS = ("--appendonly", "yes", "--appendfsync", "always", "--auto-aof-rewrite-percentage", "0")
+"""Options of a durable Redis. It does not rewrite its log, which would add a process to the measurement."""
+_BUILT = Path(__file__).resolve().parents[1] / "build" / "redis" / "bin"
+"""Directory of the Redis that the tests compare with. Distributions often have an older one."""
 
 
 class Partner(Protocol):
@@ -64,18 +68,7 @@ def all_partners(parent: Path) -> Iterator[dict[str, Partner]]:
     with contextlib.ExitStack() as running:
         partners: dict[str, Partner] = {
             IRONKV: IronKV(running.enter_context(Cluster(3, parent=parent))),
-            REDIS_ALWAYS: running.enter_context(
-                # No rewrite of its log, because IronKV does not compact during the measurement either.
-                redis(
-                    parent,
-                    "--appendonly",
-                    "yes",
-                    "--appendfsync",
-                    "always",
-                    "--auto-aof-rewrite-percentage",
-                    "0",
-                )
-            ),
+            REDIS_ALWAYS: running.enter_context(redis(parent, *FSYNC_ALWAYS)),
             REDIS_MEMORY: running.enter_context(redis(parent)),
         }
         for partner in partners.values():
@@ -86,13 +79,10 @@ def all_partners(parent: Path) -> Iterator[dict[str, Partner]]:
 @contextlib.contextmanager
 def redis(parent: Path, *options: str) -> Iterator[Redis]:
     """Run a redis-server on a free port, in its own directory."""
-    program = shutil.which("redis-server")
-    if program is None:
-        raise SystemExit("redis-server is not installed (Debian: apt install redis-server redis-tools)")
     directory = Path(tempfile.mkdtemp(prefix="redis-", dir=parent))
     (port,) = free_ports(1)
     command = [
-        program,
+        server_program(),
         "--port",
         str(port),
         "--bind",
@@ -112,6 +102,20 @@ def redis(parent: Path, *options: str) -> Iterator[Redis]:
         process.kill()
         process.wait()
         shutil.rmtree(directory, ignore_errors=True)
+
+
+def server_program() -> str:
+    """Return the path of redis-server. Ends this program if it is missing."""
+    program = shutil.which("redis-server", path=_BUILT) or shutil.which("redis-server")
+    if program is None:
+        raise SystemExit("redis-server is not installed (Debian: apt install redis-server redis-tools)")
+    return program
+
+
+def redis_version() -> str:
+    """Return the version of redis-server."""
+    text = subprocess.run([server_program(), "--version"], capture_output=True, text=True, check=True).stdout
+    return text.partition("v=")[2].split()[0]
 
 
 def benchmark_program() -> str:

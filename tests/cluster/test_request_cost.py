@@ -1,4 +1,4 @@
-"""Cost of requests: their processor time must not grow, compared with an earlier commit in the same run."""
+"""Cost of requests: their processor time, beside an earlier commit, and their memory must not grow."""
 
 from __future__ import annotations
 
@@ -16,5 +16,5 @@ ROOT = Path(__file__).resolve().parents[2]
 def test_no_request_has_become_more_expensive() -> None:
     # This runs in a process of its own: the nodes of a test check themselves, which costs time, too.
     command = [sys.executable, "-m", "bench.cost_check"]
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=600)
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=1200)
     assert done.returncode == 0, done.stdout + done.stderr

@@ -9,21 +9,31 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable
 from pathlib import Path
+from random import Random
 from types import CodeType, FrameType
 from typing import Any
 
 import pytest
 
 import ironkv
+from bench import workloads
+from bench.driver import Chunk, chunk_of
 from tests.node.conftest import Maker
 from tests.node.virtual import Client, Cluster
 
 CALLS = {"SET, one client": 295, "SET, 50 clients": 24.4, "GET, one client": 14, "EVAL, 50 clients": 110}
 """Calls per request on all three nodes. Update them when a change is worth its cost, or saves some."""
 REQUESTS = {"SET": "SET key value", "GET": "GET key", "EVAL": "EVAL return(redis.call('incr','count')) 0"}
+APPLICATIONS = {
+    "cache": 26, "sessions": 65, "rate limiter": 179, "queue": 94,
+    "leaderboard": 55, "events": 61, "counters": 141, "locks": 170,
+}  # fmt: skip
+"""Calls per operation of multiplexing clients, on a single node."""
 GROWTH = 1.15
 CLOCKS = (
     "ironkv.server.reads.perf_counter_ns",
+    "ironkv.server.command_stats.perf_counter_ns",
+    "ironkv.server.loop.perf_counter_ns",
     "ironkv.server.shortcut.perf_counter_ns",
     "ironkv.features.scripts.runner.perf_counter_ns",
     "ironkv.commands.scripting.redis_call.perf_counter",
@@ -76,6 +86,35 @@ def test_calls_per_request_do_not_grow(
         send(cluster, clients, request)
     calls = calls_in(lambda: send(cluster, clients, request)) / len(clients)
     assert calls <= GROWTH * CALLS[what]
+
+
+@pytest.mark.parametrize("name", workloads.APPLICATIONS)
+def test_calls_per_operation_of_an_application_do_not_grow(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    for clock in CLOCKS:
+        monkeypatch.setattr(clock, lambda: 0)
+    monkeypatch.setattr(workloads, "KEYS", 100)
+    cluster = make_cluster(1).boot()
+    leader = cluster.elect()
+    leader.features.scripts.runner.clock_ns = lambda: 0
+    client = leader.client()
+    for request in (*workloads.SETUP, workloads.LOGIN):
+        client.raw(chunk_of([request]).data)
+        cluster.settle()
+    leader.client().raw(chunk_of([workloads.WAITING]).data)
+
+    def run(chunks: list[Chunk]) -> None:
+        for chunk in chunks:
+            client.take()
+            client.raw(chunk.data)
+            cluster.settle()
+            assert len(client.take()) == chunk.replies
+
+    load = workloads.chunks(workloads.APPLICATIONS[name], Random(1), 32, 320)
+    run(load[:5])
+    calls = calls_in(lambda: run(load[5:])) / 160
+    assert calls <= GROWTH * APPLICATIONS[name]
 
 
 @pytest.mark.parametrize("state", ["BLPOP other 0", "WATCH other"])

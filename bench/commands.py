@@ -1,0 +1,205 @@
+"""Commands: processor time of every data command on one node, beside redis-server with fsync.
+
+Each request of `bench/commands.txt` is measured on small and on large values, from 50 connections without a
+pipeline. A request *grows* if the large values multiply its time, while they hardly change that of Redis.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from random import Random
+from typing import Final, NamedTuple
+
+from bench.cost import Server
+from bench.driver import Driver, Request, chunk_of
+from bench.servers import FSYNC_ALWAYS, redis
+from bench.targets import Target
+from ironkv import testing
+from ironkv.client.connection import Client
+
+SIZES: Final = {"small": (10, 2), "large": (5_000, 100)}
+"""Elements of a value, and repetitions of the arguments that a request may repeat."""
+STRING_BYTES: Final = 20
+"""Bytes of a string for each element of a collection."""
+CONNECTIONS: Final = 50
+ROUND_US: Final = 20_000
+"""Processor time of the node above which a round has fewer requests than connections."""
+RATIO_MAX: Final = 10
+GROWTH_MAX: Final = 3
+CLIFFS: Final = Target(
+    f"requests that take over {RATIO_MAX} times as long as in redis, or grow", 0, 0, "", True
+)
+
+
+class Case(NamedTuple):
+    """A line of `bench/commands.txt`."""
+
+    request: str
+    before: list[str]
+    """Requests that make it do its work. They are not measured."""
+    exception: str
+    """Name of the documented exception that allows it a cliff, if there is one."""
+
+
+@dataclass(slots=True)
+class Result:
+    """Processor time of a case in µs: (IronKV, Redis) by size."""
+
+    case: Case
+    us: dict[str, tuple[float, float]]
+
+    @property
+    def worst(self) -> float:
+        return max(own / its for own, its in self.us.values())
+
+    @property
+    def grows(self) -> bool:
+        own, its = (large / small for small, large in zip(*self.us.values(), strict=True))
+        return own > GROWTH_MAX * its and its < 1.5 and "[" not in self.case.request
+
+    @property
+    def is_cliff(self) -> bool:
+        return self.worst > RATIO_MAX or self.grows
+
+
+def cases() -> Iterator[Case]:
+    for line in Path(__file__).with_suffix(".txt").read_text().splitlines():
+        text, _, exception = line.partition("#")
+        if text.strip():
+            *before, request = (part.strip() for part in text.split(";"))
+            yield Case(request, before, exception.strip())
+
+
+def _values(size: int) -> dict[str, list[Request]]:
+    """Return the requests that make each value, by its key."""
+    rng, numbers = Random(1), range(size)
+    members, others = [f"m{n:05}" for n in numbers], [f"m{n + size // 2:05}" for n in numbers]
+    places = [(13.4 + rng.uniform(-0.05, 0.05), 52.5 + rng.uniform(-0.05, 0.05), each) for each in members]
+
+    def scored(names: list[str]) -> list[object]:
+        return [word for n, name in enumerate(names) for word in (n + 0.25, name)]
+
+    return {
+        "string": [("SET", "string", rng.randbytes(STRING_BYTES * size))],
+        "text": [("SET", "text", rng.randbytes(min(size, 200)))],
+        "hll": [("PFADD", "hll", *members)],
+        "hll2": [("PFADD", "hll2", *others)],
+        "hash": [("HSET", "hash", *(word for each in members for word in (each, 1)))],
+        "list": [("RPUSH", "list", *members)],
+        "set": [("SADD", "set", *members)],
+        "set2": [("SADD", "set2", *others)],
+        "zset": [("ZADD", "zset", *scored(members))],
+        "zset2": [("ZADD", "zset2", *scored(others))],
+        "lex": [("ZADD", "lex", *(word for each in members for word in (0, each)))],
+        "geo": [("GEOADD", "geo", *(word for place in places for word in place))],
+        "stream": [
+            *(("XADD", "stream", f"{n + 1}-0", "type", "click", "user", n) for n in numbers),
+            ("XGROUP", "CREATE", "stream", "g", 0),
+            ("XREADGROUP", "GROUP", "g", "c", "COUNT", size // 2, "STREAMS", "stream", ">"),
+        ],
+    }
+
+
+def _request(text: str, number: int, size: str, payload: bytes) -> Request:
+    """Return request `number` of a case. The head of `bench/commands.txt` explains the notation."""
+    elements, repeats = SIZES[size]
+    head, _, rest = text.partition(" [ ")
+    repeated, _, tail = rest.partition(" ]")
+    words: list[object] = []
+    for part, times in ((head, 1), (repeated, repeats), (tail, 1)):
+        for step in range(times):
+            unique = number * repeats + step
+            names = {"i": unique, "m": f"m{unique * 37 % elements:05}", "id": unique % elements + 1}
+            filled = part.format(**names, n=repeats, size=elements, half=elements // 2)
+            words += (payload if word == "PAYLOAD" else word for word in filled.split())
+    return words
+
+
+class _Bench:
+    """Both servers, with the values of one size."""
+
+    def __init__(self, servers: list[Server], drivers: list[Driver], size: str) -> None:
+        self._servers, self._drivers, self._size = servers, drivers, size
+        values = _values(SIZES[size][0])
+        self._keys = [*values]
+        self._send([("FLUSHALL",), *(each for requests in values.values() for each in requests)])
+        self._send([("COPY", key, key, "DB", 1) for key in values])
+        self._send([("SET", f"key:{n}", n) for n in range(SIZES[size][0])])
+        with Client("127.0.0.1", servers[1].port, timeout=60) as client:
+            self._payload = client.call("DUMP", "hash")
+
+    def _send(self, requests: list[Request]) -> None:
+        for driver in self._drivers:
+            driver.run([chunk_of(requests)])
+
+    def measure(self, case: Case, rounds: int) -> tuple[float, float]:
+        """Return the lowest µs for a request in each server. The first round finds their number."""
+        times: list[list[float]] = []
+        first, count = 0, 2
+        for _ in range(1 + rounds):
+            times.append(self._round(case, range(first, first + count)))
+            first, count = first + count, max(2, min(CONNECTIONS, int(ROUND_US / times[-1][0])))
+        own, its = map(min, zip(*times[1:], strict=True))
+        used = [key for key in self._keys if key in case.request.split()]
+        self._send([("SELECT", 1), *(("COPY", key, key, "DB", 0, "REPLACE") for key in used), ("SELECT", 0)])
+        self._send([("DEL", "new", *(f"new:{n}" for n in range(first * SIZES[self._size][1])))])
+        return own, its
+
+    def _round(self, case: Case, numbers: range) -> list[float]:
+        assert isinstance(self._payload, bytes)
+        if case.before:
+            self._send(
+                [_request(text, n, self._size, self._payload) for n in numbers for text in case.before]
+            )
+        load = [chunk_of([_request(case.request, n, self._size, self._payload)]) for n in numbers]
+        times = []
+        for server, driver in zip(self._servers, self._drivers, strict=True):
+            before = server.processor_us()
+            driver.run(load)
+            times.append(max(server.processor_us() - before, 1.0) / len(load))
+        return times
+
+
+def measure(
+    parent: Path, rounds: int, is_wanted: Callable[[str], bool], log: Callable[[str], None]
+) -> list[Result]:
+    """Return the results of all cases whose commands this redis-server has, the worst first."""
+    with (
+        testing.Server(parent=parent) as node,
+        redis(parent, *FSYNC_ALWAYS) as other,
+        Driver(node.port, CONNECTIONS) as own,
+        Driver(other.port(), CONNECTIONS) as its,
+        Client("127.0.0.1", other.port(), timeout=60) as client,
+    ):
+        results = []
+        for case in cases():
+            name = case.request.split()[0]
+            if is_wanted(name) and client.call("COMMAND", "INFO", name) != [None]:
+                results.append(Result(case, {}))
+        servers = [Server(node.port, [node.start().pid]), Server(other.port(), [other.process])]
+        for size in SIZES:
+            log(f"{len(results)} requests on {size} values")
+            bench = _Bench(servers, [own, its], size)
+            for result in results:
+                result.us[size] = bench.measure(result.case, rounds)
+    return sorted(results, key=lambda result: -result.worst)
+
+
+def stats(results: list[Result]) -> list[tuple[Target, float]]:
+    """Return the target with its value. Documented exceptions do not count."""
+    return [(CLIFFS, sum(each.is_cliff and not each.case.exception for each in results))] if results else []
+
+
+def answers(results: list[Result]) -> tuple[list[str], list[list[str]]]:
+    """Return the heads and the rows of the table."""
+    return ["µs for a request: IronKV / redis", *SIZES, "worst ratio", ""], [
+        [
+            each.case.request,
+            *(f"{own:,.0f} / {its:,.0f}" for own, its in each.us.values()),
+            f"{each.worst:.1f}",
+            ", ".join(filter(None, ["grows" * each.grows, each.case.exception * each.is_cliff])),
+        ]
+        for each in results
+    ]

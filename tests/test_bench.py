@@ -1,0 +1,66 @@
+"""Benchmarks of workloads, data sets and commands: what they cover, and the figures that they publish."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from pathlib import Path
+from xml.etree import ElementTree
+
+import pytest
+
+import bench.__main__
+from bench import commands, data_sets, durable, summary, workloads
+from bench.machine import ROOT, Machine
+from bench.report import Report
+from ironkv.commands.table import LOCAL, every, find
+from tests import redis_programs
+
+DATA = {"keyspace", "string", "bitmap", "hyperloglog", "hash", "list", "set", "sortedset", "geo", "stream"}
+NOT_MEASURED = {"FLUSHALL", "FLUSHDB", "PFDEBUG", "SCRIPT|SHOW", "OBJECT|FREQ", "OBJECT|IDLETIME"}
+"""Commands that would remove the values of the others, that need a setting, or that are for debugging."""
+
+
+def test_every_data_command_is_measured() -> None:
+    measured = {
+        find([str(word).encode() for word in commands._request(case.request, 0, "small", b"")]).name
+        for case in commands.cases()
+    }
+    wanted = {each.name for each in every() if each.acl_categories & DATA and each.route is not LOCAL}
+    assert {name for name in wanted - measured if not name.endswith("|HELP")} == NOT_MEASURED
+
+
+def test_at_most_ten_exceptions_are_allowed_and_documented() -> None:
+    names = {case.exception for case in commands.cases()} - {""}
+    page = (ROOT / "docs/reference/performance.md").read_text()
+    assert len(names) <= 10
+    assert [name for name in names if f"| {name} |" not in page] == []
+
+
+def test_figures_replace_only_their_blocks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in (*summary.PAGES, summary.PLOT):
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(ROOT / name, tmp_path / name)
+    monkeypatch.setattr(summary, "ROOT", tmp_path)
+    monkeypatch.setattr(summary, "redis_version", lambda: "8.8.0")
+    report = Report(Machine("a processor", 2, 8, "Linux", "3.11", "ext4", 0.2, 0.4), 2, quick=False)
+    times = workloads.Times([10, 40], [20, 80], [5, 5])
+    report.workloads = {name: dict.fromkeys(workloads.STYLES, times) for name in workloads.WORKLOADS}
+    report.durable = {50: durable.Rates([900, 1_200], [1_000, 1_000])}
+    report.memory = {name: data_sets.Sizes(150, 100) for name in data_sets.DATA_SETS}
+    summary.renew(report)
+    pages = [(tmp_path / name).read_text() for name in summary.PAGES]
+    assert "| GET | 0.12 to 0.50 times the speed |" in pages[0]
+    assert {found[2] for page in pages for found in summary.BLOCK.finditer(page)} == {*summary.blocks(report)}
+    for name, page in zip(summary.PAGES, pages, strict=True):
+        assert summary.BLOCK.sub("", page) == summary.BLOCK.sub("", (ROOT / name).read_text())
+    ElementTree.parse(tmp_path / summary.PLOT)
+
+
+@pytest.mark.nightly
+def test_the_bench_measures_workloads_memory_and_commands(tmp_path: Path) -> None:
+    redis_programs.REDIS.require()
+    sections = ["workloads", "durable", "memory", "commands"]
+    bench.__main__.main([*sections, "--quick", "--only", "^locks|^set of|^xadd", "--out", str(tmp_path)])
+    found = json.loads((tmp_path / "bench.json").read_text())
+    assert all(found[part] for part in ("workloads_us", "durable", "memory_bytes", "commands_us"))
