@@ -130,13 +130,17 @@ class Effects(Item):
 class Deferred(Item):
     """Reply to a request that follows unacknowledged writes of its client."""
 
-    __slots__ = ("_answer", "_request", "reads")
+    __slots__ = ("_answer", "_request", "database", "reads")
 
     write = None  # the property would cost a call
 
-    def __init__(self, request: Args | Transaction, answer: Callable[[], Reply], *, reads: bool) -> None:
+    def __init__(
+        self, request: Args | Transaction, answer: Callable[[], Reply], database: int = 0, *, reads: bool
+    ) -> None:
         self._request = request
         self._answer = answer
+        self.database = database
+        """Index of the database of its `source`. The one that its batch has selected does not concern it."""
         self.reads = reads
         """Whether `answer` reads the state. If so, it is not called when the batch fails."""
 
@@ -158,7 +162,7 @@ class KnownReply(Deferred):
     __slots__ = ("_reply",)
 
     def __init__(self, reply: Reply) -> None:
-        self._request, self._reply, self.reads = [], reply, False
+        self._request, self._reply, self.database, self.reads = [], reply, 0, False
 
     def known_reply(self) -> tuple[Reply]:
         return (self._reply,)

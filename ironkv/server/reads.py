@@ -77,7 +77,7 @@ class Reads:
                 self._submit_for_draft(client, command, args, 0)
             else:
                 answer = partial(self._deferred, client, command, args, client.db_index, keyspace)
-                self.defer_with_tick(client, args, answer)
+                self.defer_with_tick(client, args, answer, client.db_index)
             return True
         if (size := client.answer(reply)) >= self._stats.large_reply:
             self._stats.note_large_reply(client, args, size)
@@ -211,16 +211,16 @@ class Reads:
         self, client: Client, args: Args | Transaction, answer: Callable[[], Reply], work_ns: int
     ) -> None:
         """Add a read to that batch. `may_defer` must have allowed it."""
-        self._group.defer(client, Deferred(args, answer, reads=True))
+        self._group.defer(client, Deferred(args, answer, client.db_index, reads=True))
         if work_ns:
             self._admission.charge(client, Cost(work_ns))
 
     def defer_with_tick(
-        self, owner: ReplyReceiver, args: Args | Transaction, answer: Callable[[], Reply]
+        self, owner: ReplyReceiver, args: Args | Transaction, answer: Callable[[], Reply], index: int
     ) -> None:
         """Answer a read on the leader that has met an expired key, once an entry has logged the expiry."""
         self._group.proposals.open_batch.ticks = True
-        self._group.defer(owner, Deferred(args, answer, reads=True), behind_all=True)
+        self._group.defer(owner, Deferred(args, answer, index, reads=True), behind_all=True)
 
     def _run_behind_writes(self, client: Client, command: Command, args: Args) -> bool:
         index = client.db_index

@@ -17,7 +17,7 @@ from ironkv.features.forwarding.forwarded_client import Run
 from ironkv.features.forwarding.forwarder import Forwarder
 from ironkv.features.tracking.tracked_client import CachedRead, TrackedClient, keys_read
 from ironkv.replication.batch import TAKEN, Batch, ReplyReceiver
-from ironkv.replication.items import Item
+from ironkv.replication.items import Deferred, Item
 from ironkv.resp.replies import NULL_ARRAY
 from ironkv.server.client import Client
 from ironkv.server.console_client import ConsoleClient
@@ -68,7 +68,7 @@ class Handover:
         for batch in batches:
             for owner, item, database in batch.owned():
                 if owner in taken:
-                    taken[owner][1].items += database, item
+                    taken[owner][1].items += item.database if isinstance(item, Deferred) else database, item
             batch.owners[:] = [TAKEN if owner in taken else owner for owner in batch.owners]
         for owner, (client, rest) in taken.items():
             if owner is not client:

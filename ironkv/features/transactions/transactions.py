@@ -279,7 +279,7 @@ class Transactions(Feature):
             try:
                 client.answer(answer())
             except ExpiryNotLogged:
-                reads.defer_with_tick(self._receiver(client, queue), item, answer)
+                reads.defer_with_tick(self._receiver(client, queue), item, answer, index)
         return True
 
     def _may_read(self, client: Client, watching: Watching | None) -> bool:

@@ -148,6 +148,17 @@ def test_writes_of_a_deposed_leader_beyond_the_new_log_need_no_further_entry(clu
     assert [client.take() for client in clients] == [[b"OK", b"OK"]] * 4
 
 
+@pytest.mark.parametrize("read", [["GET k"], ["MULTI", "GET k", "EXEC"]])
+def test_read_behind_a_refused_write_keeps_its_database(cluster: Cluster, read: list[str]) -> None:
+    client = cluster.nodes["node1"].client()
+    client.ask("SELECT 1", "SET k one", "SELECT 0", "SET k zero")
+    cluster.isolate("node1")
+    client.send("INCR n", "SELECT 1", *read)
+    cluster.advance(2_000).heal()
+    cluster.advance(500)
+    assert client.take()[-1] in (b"one", [b"one"])
+
+
 def test_message_behind_a_refused_write_waits_for_it(cluster: Cluster) -> None:
     node = cluster.nodes["node1"]
     subscriber = node.client()
