@@ -368,7 +368,7 @@ class Connection(Upstream):
 
     def takes_parts(self) -> bool:
         state = self.state
-        if not self._sent or state.reply_mode != b"ON" or (state.proto == 2 and self.subscriptions.is_active):
+        if not self._sent or state.reply_mode != b"ON" or self.subscriptions.come_as_arrays:
             return False
         if state.transaction is not None and state.transaction.changes_connection:
             return False

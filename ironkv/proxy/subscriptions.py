@@ -62,10 +62,14 @@ class Subscriptions:
         """Forget the request in flight, because it has got an error or has lost its link."""
         self._due, self._confirmations = 0, []
 
+    @property
+    def come_as_arrays(self) -> bool:
+        """Whether the next array may be a message or a confirmation. `is_message` must then see it whole."""
+        return self._state.proto == 2 and bool(self._names or self._due)
+
     def is_message(self, wire: bytes) -> bool:
         """Return whether this is a message, or a confirmation for the client."""
-        may_be = wire[0] == ord(">") or (self._state.proto == 2 and bool(self._names or self._due))
-        match = _MESSAGE.match(wire) if may_be else None
+        match = _MESSAGE.match(wire) if wire[0] == ord(">") or self.come_as_arrays else None
         return match is not None and (match[1] is None or self._due > 0)
 
     @staticmethod

@@ -8,7 +8,7 @@ import pytest
 
 from ironkv.client.connection import encode
 from ironkv.features.pubsub.subscriptions import Feed
-from ironkv.proxy import feeds
+from ironkv.proxy import feeds, link
 from tests.node.virtual import Cluster, Maker
 from tests.proxy.virtual import Application, VirtualProxy
 
@@ -60,6 +60,16 @@ def test_write_does_not_overtake_an_earlier_subscribe(proxy: VirtualProxy, app: 
     proxy.cluster.advance(2_900)
     assert app.take()[-1] == [b"message", b"result", b"done"]
     assert publisher.take() == [1]
+
+
+@pytest.mark.parametrize("proto", [2, 3])
+def test_confirmation_is_seen_however_long_it_is(proxy: VirtualProxy, app: Application, proto: int) -> None:
+    name = b"x" * 2 * link.HOLD_MAX
+    app.ask(f"HELLO {proto}")
+    assert app.ask(b"UNSUBSCRIBE %b a" % name, "ECHO next")[1:] == [[b"unsubscribe", b"a", 0], b"next"]
+    assert texts(app.send(b"SUBSCRIBE %b a" % name)) == [1, 2]
+    assert proxy.client().ask(b"PUBLISH %b long" % name, "PUBLISH a short") == [1, 1]
+    assert texts(app) == [b"long", b"short"]
 
 
 def test_every_node_dies_in_turn(proxy: VirtualProxy, app: Application) -> None:
