@@ -148,15 +148,40 @@ def test_writes_of_a_deposed_leader_beyond_the_new_log_need_no_further_entry(clu
     assert [client.take() for client in clients] == [[b"OK", b"OK"]] * 4
 
 
-@pytest.mark.parametrize("read", [["GET k"], ["MULTI", "GET k", "EXEC"]])
-def test_read_behind_a_refused_write_keeps_its_database(cluster: Cluster, read: list[str]) -> None:
-    client = cluster.nodes["node1"].client()
-    client.ask("SELECT 1", "SET k one", "SELECT 0", "SET k zero")
+@pytest.mark.parametrize(
+    ("requests", "reply"),
+    [
+        (["GET k"], b"one"),
+        (["MULTI", "GET k", "EXEC"], [b"one"]),
+        (["SELECT 2", "GET k"], b"two"),
+        (["SELECT 0", "GET k"], b"zero"),
+    ],
+)
+def test_read_behind_a_refused_write_keeps_its_database(
+    cluster: Cluster, requests: list[str], reply: Any
+) -> None:
+    """The last write of its batch is that of a client in another database."""
+    client, other = cluster.nodes["node1"].client(), cluster.nodes["node1"].client()
+    client.ask("SET k zero", "SELECT 2", "SET k two", "SELECT 1", "SET k one")
+    other.ask("SELECT 3", "SET k three")
     cluster.isolate("node1")
-    client.send("INCR n", "SELECT 1", *read)
+    client.send("INCR n")
+    other.send("INCR n")
+    client.send(*requests)
     cluster.advance(2_000).heal()
     cluster.advance(500)
-    assert client.take()[-1] in (b"one", [b"one"])
+    assert (client.take()[-1], other.take()) == (reply, [1])
+
+
+def test_read_that_waits_for_an_expiry_keeps_its_database(cluster: Cluster) -> None:
+    client = cluster.nodes["node1"].client()
+    client.ask("SET k zero", "SELECT 1", "SET k one", "SET short x PX 1")
+    cluster.isolate("node1")
+    cluster.advance(2)
+    client.send("MGET short k")
+    cluster.advance(2_000).heal()
+    cluster.advance(500)
+    assert client.take() == [[None, b"one"]]
 
 
 def test_message_behind_a_refused_write_waits_for_it(cluster: Cluster) -> None:
