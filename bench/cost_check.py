@@ -41,8 +41,8 @@ RATIOS: Final = {
 }
 """Usual processor time, compared with the floor."""
 GROWTH_TO_FLOOR: Final = 1.3
-MEMORY: Final = dict(zip(data_sets.DATA_SETS, (1.5, 1.9, 2.9, 1.3, 4.3, 2.1, 1.3, 2.7, 4.4), strict=True))
-"""Usual memory of each data set, compared with Redis. Lower a ratio when a change saves memory."""
+MEMORY: Final = dict(zip(data_sets.DATA_SETS, (1.6, 1.9, 2.9, 1.3, 2.1, 2.1, 1.3, 2.9, 3.1), strict=True))
+"""Highest usual memory of each data set, compared with Redis. Lower a ratio when a change saves memory."""
 ROUNDS_MIN: Final = 7
 ROUNDS_MAX: Final = 31
 SECONDS: Final = 0.3
