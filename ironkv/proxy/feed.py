@@ -18,7 +18,7 @@ class Owner(Protocol):
     """What a feed reports to."""
 
     began_at: float
-    """Time of `Proxy.now` since which the client has had subscriptions without interruption."""
+    """Time of `Network.now` since which the client has had subscriptions without interruption."""
 
     def on_message(self, feed: Feed, message: Message) -> None: ...
 
@@ -110,7 +110,8 @@ class Feed(Receiver):
         self.has_events = self.progress.pop(EVENTS, None) is not None
         if self.start is None and not self.is_changing:
             # Nodes may differ for ever in the last messages of a dead node. A later subscriber needs none.
-            age_max_ms = 1000 * (self._proxy.now - self._owner.began_at)
+            # `Proxy.now` would be wrong here: it leaves out stalls, during which messages do age.
+            age_max_ms = 1000 * (self._proxy.network.now() - self._owner.began_at)
             self.start = {each: n for each, n, age_ms in rows if each != EVENTS and age_ms <= age_max_ms}
         self._owner.on_progress(self)
 

@@ -6,6 +6,9 @@ the last trusted feed ends, or never gets there, a gap cannot be ruled out and t
 
 A new subscription takes two steps. First all feeds subscribe, and it begins behind the progress of each. Only
 then do the nodes count it. So a message that PUBLISH has counted is on all feeds.
+
+An end takes two steps as well. First all feeds deliver what their nodes have, and only then they unsubscribe.
+So the confirmation overtakes no message, and no feed runs ahead without the messages that another still owes.
 """
 
 from __future__ import annotations
@@ -45,7 +48,9 @@ class Feeds:
         self._merge = Merge()
         self.began_at = 0.0
         self._added: list[Name] = []
-        """Subscriptions in their first step."""
+        """Subscriptions in the first step of their beginning."""
+        self._ended: list[Name] = []
+        """Subscriptions in the first step of their end."""
         self._confirmations: list[bytes] = []
         """Output that waits for the end of the change under way."""
         self._changed_at = 0.0
@@ -70,7 +75,7 @@ class Feeds:
         for feed in self._feeds.values():
             feed.close()
         self._feeds, self._merge, self._timer = {}, Merge(), None
-        self._added, self._confirmations, self._held, self._held_bytes = [], [], [], 0
+        self._added, self._ended, self._confirmations, self._held, self._held_bytes = [], [], [], [], 0
 
     # -- changes of the subscriptions
 
@@ -79,17 +84,18 @@ class Feeds:
         since = self._merge.since
         self._confirmations, self._changed_at = confirmations, self._proxy.now
         if is_end:
-            requests = _requests(
-                b"unsubscribe", [name for name in names if since.pop(name, None) is not None]
-            )
+            self._ended = [name for name in names if name in since]
         else:
             self._added = [name for name in names if name not in since]
-            requests = _requests(b"subscribe", self._added)
             if not since:
-                self.began_at = self._proxy.now
-        for feed in self._feeds.values() if requests else ():
-            feed.change(requests, self._state.login())
+                self.began_at = self._proxy.network.now()
+        if self._added or self._ended:
+            self._change_all(_requests(b"subscribe", self._added))
         self._check()
+
+    def _change_all(self, requests: list[Args]) -> None:
+        for feed in self._feeds.values():
+            feed.change(requests, self._state.login())
 
     def _continue_change(self) -> None:
         feeds = self._feeds.values()
@@ -99,8 +105,13 @@ class Feeds:
             if feeds:
                 self._merge.begin(self._added, [feed.progress for feed in feeds])
                 self._added = []
-                for feed in feeds:
-                    feed.change([self._count], self._state.login())
+                self._change_all([self._count])
+            return
+        if self._ended:
+            if all(feed.is_trusted for feed in feeds):
+                ended, self._ended = self._ended, []
+                self._merge.end(ended)
+                self._change_all(_requests(b"unsubscribe", ended))
             return
         for wire in self._confirmations:
             self._client.push(wire)
@@ -120,7 +131,7 @@ class Feeds:
             feed.backlog_bytes += len(message.items)
 
     def _pass_on(self, message: Message) -> None:
-        if self._confirmations:
+        if self._confirmations and not self._ended:
             self._held.append(message)
             self._held_bytes += len(message.items)
         elif self._merge.admit(message):

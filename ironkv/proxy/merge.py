@@ -76,6 +76,10 @@ class Merge:
             _advance(since, each)
         self.since.update(dict.fromkeys(names, since))
 
+    def end(self, names: Iterable[Name]) -> None:
+        for name in names:
+            self.since.pop(name, None)
+
     def has_seen(self, origin: int) -> bool:
         return origin in self._last
 

@@ -149,6 +149,58 @@ def test_message_that_has_reached_no_feed_closes_only_earlier_subscribers(
     assert (texts(app), app.is_closed, later.is_closed) == ([], True, False)
 
 
+def test_stall_of_the_proxy_does_not_make_a_lost_message_seem_older_than_the_subscription(
+    proxy: VirtualProxy, app: Application, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = proxy.cluster
+    app.ask("SUBSCRIBE a")
+    cluster.advance(400)
+    cluster.cut = {("node2", "node1")}
+    proxy.mute("node2")
+    cluster.nodes["node2"].client().ask("PUBLISH a lost")
+    with monkeypatch.context() as patch:
+        patch.setattr("ironkv.proxy.proxy.STEP_MAX_S", 0.0)  # `Proxy.now` does not count a stall
+        cluster.advance(600)
+    proxy.kill("node2")
+    cluster.heal(lose=True)
+    cluster.elect()
+    cluster.advance(11_000)
+    assert (texts(app), app.is_closed) == ([], True)
+
+
+def test_node_never_overstates_the_age_of_a_message(cluster: Cluster) -> None:
+    publisher, feed = cluster.nodes["node2"].client(), cluster.nodes["node3"].client()
+    feed.ask("HELLO 3")
+    for _ in range(10):
+        publisher.ask("PUBLISH a x")
+        cluster.advance(17)
+        (progress,) = feed.ask("IRONKV FEED")
+        assert max(age_ms for _, _, age_ms in progress) <= 17
+
+
+def test_messages_in_flight_precede_the_end_of_their_subscription(
+    proxy: VirtualProxy, app: Application
+) -> None:
+    cluster, publisher = proxy.cluster, proxy.client()
+    publisher.ask("SET session open")
+    app.ask("SUBSCRIBE a b")
+    cluster.cut = {("node2", "node1"), ("node3", "node1")}
+    proxy.mute("node2")
+    publisher.send("PUBLISH a 1", "PUBLISH b 2", "PUBLISH a 3")
+    cluster.advance(100)
+    cluster.nodes["node1"].pause()
+    proxy.kill("node2")
+    cluster.boot("node2")
+    cluster.elect("node3")
+    cluster.advance(200)
+    assert (publisher.take(), app.ask("UNSUBSCRIBE a")) == ([1, 1, 1], [])
+    cluster.nodes["node1"].resume()
+    cluster.settle()
+    cluster.heal()
+    cluster.advance(1000)
+    assert texts(app) == [b"1", b"2", b"3", 1]
+
+
 def test_missed_messages_close_the_client_only_if_both_feeds_lack_them(
     proxy: VirtualProxy, app: Application
 ) -> None:

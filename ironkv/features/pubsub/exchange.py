@@ -33,7 +33,7 @@ class Exchange:
         """Number of this node's last message."""
         self._unsent: list[tuple[bool, bytes, bytes]] = []
         self._heard: dict[int, tuple[int, float]] = {}
-        """By origin, the most recent last: (number of its last message, `Cron.now_s` when that arrived)."""
+        """By origin, the most recent last: (number of its last message, steady time of its arrival in ms)."""
         self.missed: Event[[]] = Event()
         """Messages of a peer will never arrive. Its later ones are not delivered yet."""
         if self._has_peers:
@@ -52,11 +52,12 @@ class Exchange:
         return self._origin, self._number, 0
 
     def progress(self) -> list[tuple[int, int, int]]:
-        """Return for each origin: (its id, the number of its last message, the age of that message in ms)."""
-        now_s = self._group.cron.now_s
-        heard = [
-            (origin, number, int(1000 * (now_s - at_s))) for origin, (number, at_s) in self._heard.items()
-        ]
+        """Return for each origin: (its id, the number of its last message, the age of that message in ms).
+
+        An age is never too high, because the proxy ignores the loss of a message older than its subscriber.
+        """
+        now_ms = self._group.scheduler.steady_ms()
+        heard = [(origin, number, int(now_ms - at_ms)) for origin, (number, at_ms) in self._heard.items()]
         return [*heard, (self._origin, self._number, 0)]
 
     def _flush(self) -> None:
@@ -80,7 +81,7 @@ class Exchange:
         if before > known:
             self.missed()
         self._heard.pop(origin, None)
-        self._heard[origin] = before + len(messages), self._group.cron.now_s
+        self._heard[origin] = before + len(messages), self._group.scheduler.steady_ms()
         if len(self._heard) > ORIGINS_MAX:
             del self._heard[next(iter(self._heard))]
         for number, (sharded, channel, message) in enumerate(messages, before + 1):
