@@ -729,6 +729,13 @@ PLANTS: Final = (
         "else []:",
         ("tests/proxy/test_failover.py", WHOLE),
     ),
+    Plant(
+        "the proxy publishes a message again although its reply was kept",
+        "proxy/connection.py",
+        "else kept[run.answered :]:",
+        'else kept[run.answered :] * (self._requests[0][0] != b"PUBLISH"):',
+        ("tests/proxy/test_subscriptions.py", WHOLE),
+    ),
     # -- writes and their replies
     Plant(
         "an overwritten batch is answered as done",

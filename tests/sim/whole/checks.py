@@ -25,6 +25,7 @@ from tests.sim.describe import members as shown
 from tests.sim.whole import membership
 from tests.sim.whole.history import History
 from tests.sim.whole.lmdb import Disk
+from tests.sim.whole.subscribers import Messages
 
 if TYPE_CHECKING:
     from tests.sim.whole.cluster import Cluster
@@ -57,6 +58,7 @@ class Checks:
 
         Each incarnation of a recovering node counts as a voter.
         """
+        self.messages = Messages()
         self.history = History()
         storm = cluster.storm
         if storm.drift or storm.clocks_off or "clock jump" in storm.troubles:
@@ -115,6 +117,7 @@ class Checks:
             self.cluster.refetched += 1
             refetch(index)
 
+        self.messages.watch(process)
         process.persistence.on_hashed = watched_hashed
         process.persistence.refetch = watched_refetch  # type: ignore[method-assign]
         process.state_machine.run = watched_run  # type: ignore[method-assign]

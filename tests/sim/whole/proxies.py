@@ -162,6 +162,7 @@ class Proxies:
 
         for each in self.applications:
             each.check(values(each.key))
+        self.cluster.checks.messages.check()
         self.listener.check()
         seen = Counter(self.popped + values(QUEUE))
         must(max(seen.values(), default=1) == 1, f"an element was pushed twice: {seen.most_common(1)}")

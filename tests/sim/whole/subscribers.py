@@ -2,6 +2,7 @@
 
 Behind the proxy, a listener changes its subscriptions all the time, while series of numbered messages are
 published through the proxy and at the nodes. A subscription must get each series without a gap or a double.
+The listener is often away when a leader dies, so `Messages` also checks at the nodes that none is doubled.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ import hiredis
 from ironkv.features.pubsub.subscriptions import Kind
 from ironkv.keyspace.feature_level import SUBSCRIBER_COUNTS
 from ironkv.proxy.connection import Connection
+from ironkv.resp.positions import Position
 from tests.node.virtual import Error
 from tests.proxy.sockets import End, joined
 from tests.sim.checks import must
@@ -24,7 +26,7 @@ from tests.sim.whole.callers import encode
 
 if TYPE_CHECKING:
     from tests.sim.whole.cluster import Cluster
-    from tests.sim.whole.computer import Computer
+    from tests.sim.whole.computer import Computer, Process
     from tests.sim.whole.proxies import Proxies
 
 CHANNEL = b"numbers"
@@ -55,6 +57,28 @@ def check_counts(cluster: Cluster, members: list[str]) -> None:
     for counts in counted:
         must(counts == counted[0], f"the nodes count different subscribers after the storm: {counted}")
         must(counts.get((Kind.CHANNEL, b"last")) == len(counted), f"subscribers are missing: {counts}")
+
+
+class Messages:
+    """Check that all nodes deliver a numbered message at one position, whoever is subscribed."""
+
+    def __init__(self) -> None:
+        self._positions: dict[bytes, set[Position | None]] = {}
+
+    def watch(self, process: Process) -> None:
+        pubsub = process.features.pubsub
+        deliver = pubsub.deliver
+
+        def watched(sharded: bool, channel: bytes, text: bytes, at: Position | None, *rest: Any) -> None:
+            if channel == CHANNEL:  # a violation raised here would pass for a failed command
+                self._positions.setdefault(text, set()).add(at)
+            deliver(sharded, channel, text, at, *rest)
+
+        pubsub.deliver = watched  # type: ignore[method-assign, assignment]
+
+    def check(self) -> None:
+        for text, positions in self._positions.items():
+            must(len(positions) == 1, f"the message {text!r} is published twice: at {positions}")
 
 
 class _Client(asyncio.Protocol):
@@ -106,12 +130,16 @@ class _Subscription:
         """Last number of each series."""
         self.due: dict[bytes, int] = {}
         """Last number of each series that was sent after the confirmation, and acknowledged."""
+        self.first_due: dict[bytes, int] = {}
+        """First such number."""
 
 
 class Listener(_Client):
     def __init__(self, proxies: Proxies) -> None:
         super().__init__(proxies, 300)
         self.subscriptions: dict[tuple[bytes, bytes], _Subscription] = {}
+        self._got: set[tuple[bytes, ...]] = set()
+        """All messages of this connection, including those of subscriptions that have ended."""
 
     def next_request(self) -> list[bytes]:
         prefix, name = self.chance.choice(SUBSCRIPTIONS)
@@ -131,14 +159,18 @@ class Listener(_Client):
             key = reply[0].removesuffix(b"message"), reply[1]
             must(key in self.subscriptions, f"the listener gets {reply} without a subscription")
             series, number = reply[-1].split()
-            heard = self.subscriptions[key].heard
+            must(tuple(reply) not in self._got, f"the listener gets {reply} twice")
+            self._got.add(tuple(reply))
+            heard, first_due = self.subscriptions[key].heard, self.subscriptions[key].first_due.get(series)
             last, heard[series] = heard.get(series), int(number)
             must(last in (None, int(number) - 1), f"the listener gets {reply} after number {last}")
+            if last is None and first_due is not None:
+                must(int(number) <= first_due, f"the listener gets {reply} without number {first_due}")
 
     def connection_lost(self, exc: Exception | None) -> None:
         super().connection_lost(exc)
         self.proxies.cluster.tell("the listener loses its connection")
-        self.subscriptions = {}
+        self.subscriptions, self._got = {}, set()
 
     def check(self) -> None:
         must(not self.is_waiting, "the listener gets no confirmation after the storm")
@@ -188,6 +220,7 @@ class Publisher(_Client):
         else:
             for subscription in self._receivers:
                 subscription.due[b"%d" % self._series] = self._number
+                subscription.first_due.setdefault(b"%d" % self._series, self._number)
 
     def connection_lost(self, exc: Exception | None) -> None:
         super().connection_lost(exc)
