@@ -93,7 +93,9 @@ class Attachment(Feature):
     def watched_since(self, client: Client, args: Args) -> Reply:
         """IRONKV WATCHED-SINCE term index expires_at_ms: fail the watch if a key may have changed since."""
         term, index, expires_at_ms = map(integer, args[2:])
-        if (watching := client.state(Watching)) is not None:
+        if (watching := client.state(Watching)) is None:  # this node has lost the lead, and forwarded WATCH
+            self._transactions.fail_watch(client)
+        else:
             watch, now_ms = watching.watch, max(self.keyspace.stamp_ms, self.group.leader_time_ms())
             entries = None if 0 < expires_at_ms <= now_ms else self._entries_after(term, index)
             watch.dirty |= entries is None or may_have_touched(entries, {name for _, name in watch.keys})

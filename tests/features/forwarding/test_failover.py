@@ -372,3 +372,10 @@ def test_lost_watch_fails_only_its_own_transaction(cluster: Cluster) -> None:
     cluster.advance(2_000)
     assert client.take() == [[1]]
     assert client.ask("MULTI", "INCR n", "EXEC")[-1] == [2]
+
+
+def test_watch_that_a_proxy_restores_at_a_former_leader_fails(cluster: Cluster) -> None:
+    """That node forwards the WATCH, and cannot tell what has changed before it."""
+    client = cluster.nodes["node2"].client()
+    assert client.ask("WATCH n", "IRONKV WATCHED-SINCE 1 1 0", "MULTI", "INCR n", "EXEC")[-1] is None
+    assert client.ask("MULTI", "INCR n", "EXEC")[-1] == [1]
