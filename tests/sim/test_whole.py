@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import subprocess
 import sys
@@ -9,12 +10,16 @@ from collections.abc import Iterator
 
 import pytest
 
+from ironkv.features.tracking.tracked_client import TrackedClient
 from tests.profiles import scaled
 from tests.redis_programs import REDIS
+from tests.sim.checks import Violation
 from tests.sim.whole import knobs, scenes, seeds, troubles
 from tests.sim.whole.bystanders import AS_GUEST
 from tests.sim.whole.callers import Caller, Request
+from tests.sim.whole.clients import Client
 from tests.sim.whole.cluster import Cluster, place
+from tests.sim.whole.history import Op
 
 NEWEST = scaled(3, in_ci=1)
 """Number of the seeds that have failed which run with each change."""
@@ -75,6 +80,24 @@ def test_a_paused_node_accepts_a_connection_before_it_reads_from_it(calm: Cluste
     leader.resume()
     calm.world.run_until(1600)
     assert request.replies == [b"PONG"]
+
+
+@pytest.mark.parametrize("invalidates", [True, False])
+def test_a_cache_is_judged_after_the_last_slice_of_an_output(
+    calm: Cluster, monkeypatch: pytest.MonkeyPatch, invalidates: bool
+) -> None:
+    monkeypatch.setattr("ironkv.server.connection.OUT_SLICE", 8)
+    if not invalidates:
+        monkeypatch.setattr(TrackedClient, "invalidate", lambda *_, **__: None)
+    calm.caching, client, key = True, Client(calm, 0), b"register 0.0"
+    client.connect(calm.leaders()[0])
+    client.read([key])
+    calm.world.run_until(1600)
+    write = Request([[b"SET", key, bytes(5_000)]], None)  # its invalidation follows both replies
+    client.send([write, Request([[b"GET", key]], Op("get", key, b"", calm.world.now))])
+    with contextlib.nullcontext() if invalidates else pytest.raises(Violation, match="has cached None"):
+        calm.world.run_until(1700)
+    assert not client.waiting
 
 
 @pytest.mark.parametrize(

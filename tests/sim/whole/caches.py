@@ -1,7 +1,7 @@
 """Client-side caches: each client keeps what it has read (CLIENT TRACKING), and checks that it is not stale.
 
 A cached value is stale if the client's node replies with another one, and does not invalidate the cached one
-in the same write.
+in the same output. A large output takes several writes.
 """
 
 from __future__ import annotations

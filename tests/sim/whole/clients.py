@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from ironkv.server import connection
 from tests.node.virtual import Error
 from tests.sim.checks import must
 from tests.sim.whole import scenes
@@ -99,7 +100,10 @@ class Client(Caller):
 
     def told(self, transport: Wire, data: bytes) -> None:
         super().told(transport, data)
-        self.cache.check()
+        if transport.protocol.output_bytes > connection.OUT_SLICE:  # more slices of this output follow
+            self.cluster.world.after(0, self.cache.check)
+        else:
+            self.cache.check()
 
     def pushed(self, message: list[Any]) -> None:
         if message[0] != b"MOVING":
