@@ -204,3 +204,11 @@ def test_replies_that_wait_for_a_receipt_are_bounded(cluster: Cluster) -> None:
     client = sender.client()
     client.ask(sender.head(2, sessions.RUN_MAX), *["PING"] * 100)
     assert client.connection.memory > 10_000, "it counts for maxmemory-clients"
+
+
+def test_small_reply_is_kept_behind_a_spent_budget(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(receipts, "LOGGED_REPLIES", 0)
+    sender = Sender(cluster)
+    sender.client().ask("SETRANGE big 999 x")
+    sender.client().ask(sender.head(1, 4), "INCR n", "GET big", "GET n", "INCR n")
+    assert sender.client().ask(sender.resume(1)) == [[b":1\r\n", None, b"$1\r\n1\r\n", b":2\r\n"]]
