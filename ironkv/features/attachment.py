@@ -19,7 +19,7 @@ from ironkv.errors import CommandError, SyntaxFault
 from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.pubsub.subscriptions import ServedByFeeds, Subscriptions
 from ironkv.features.transactions.transactions import Transactions
-from ironkv.features.transactions.watched_keys import Watching
+from ironkv.features.transactions.watched_keys import Watch, Watching
 from ironkv.raft.log import size_of
 from ironkv.raft.messages import Entry
 from ironkv.replication.item_keys import may_have_touched
@@ -54,7 +54,7 @@ class Attachment(Feature):
         super().__init__(server)
         self._accounts = authorizer.accounts
         self._transactions = transactions
-        server.loop.handlers["WATCH"] = self._watch
+        transactions.reply_to_watch = self._position
 
     @serves("IRONKV|ATTACH")
     def attach(self, client: Client, args: Args) -> Reply:
@@ -81,17 +81,15 @@ class Attachment(Feature):
             self._transactions.fail_watch(client)
         return [client.id, int(self._accounts.open)]
 
-    def _watch(self, client: Client, args: Args) -> Reply:
-        reply = self._transactions.watch(client, args)
-        watching, index = client.state(Watching), self.group.machine.applied
-        if client.state(Attached) is None or watching is None or watching.watch.dirty:
-            return reply
-        expires_at_ms = self._transactions.watches.expires_at_ms(watching.watch)
-        return Status(b"OK %d %d %d" % (self.group.driver.applied_term, index, expires_at_ms))
+    def _position(self, client: Client, watch: Watch) -> Reply:
+        if client.state(Attached) is None or watch.dirty:
+            return OK
+        group, expires_at_ms = self.group, self._transactions.watches.expires_at_ms(watch)
+        return Status(b"OK %d %d %d" % (group.driver.applied_term, group.machine.applied, expires_at_ms))
 
     @serves("IRONKV|WATCHED-SINCE")
     def watched_since(self, client: Client, args: Args) -> Reply:
-        """IRONKV WATCHED-SINCE term index expires_at_ms: fail the watch if a key may have changed since."""
+        """IRONKV WATCHED-SINCE term index expires-at: fail the watch if a key may have changed since."""
         term, index, expires_at_ms = map(integer, args[2:])
         if (watching := client.state(Watching)) is None:  # this node has lost the lead, and forwarded WATCH
             self._transactions.fail_watch(client)

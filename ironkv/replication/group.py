@@ -299,8 +299,8 @@ class Group:
         return node in self.driver.core.configuration.everybody
 
     def reachable(self) -> list[str]:
-        """Return the connected peers."""
-        return [peer for peer in self.links.peers if self.links.online(peer)]
+        """Return the connected peers, in a fixed order, so that a simulated run can be repeated."""
+        return [peer for peer in sorted(self.links.peers) if self.links.online(peer)]
 
     # -- the event loop
 

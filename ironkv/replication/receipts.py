@@ -24,7 +24,7 @@ from ironkv.resp.replies import NULL_ARRAY, Reply, Status, encode, size_of
 
 Receipt: TypeAlias = list[Any]
 
-LOGGED_REPLIES: Final = 8
+LOGGED_REPLIES: Final = 2
 """Number of replies of the maximum size that the leader puts into the log for one run."""
 SMALL: Final = 256
 """Bytes up to which a reply is kept even if a `_Budget` is spent. Changing it needs a feature level."""

@@ -16,7 +16,7 @@ from tests.cli.conftest import Builder, fill
 
 
 def test_one_of_three_nodes_becomes_a_new_cluster(tmp_path: Path) -> None:
-    with Cluster(3) as cluster:
+    with Cluster(3, settings={"server": {"failover_timeout_ms": 1_200}}) as cluster:
         leader = cluster.wait_for_leader()
         with leader.connect() as client:
             client.pipeline([("RPUSH", "acknowledged", number) for number in range(500)])

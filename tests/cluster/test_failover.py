@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import signal
+from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
 from ironkv.testing import Cluster, wait_for
+from tests.cluster.conftest import CALM
 from tests.write_load import WriteLoad
 
 
@@ -39,7 +42,15 @@ def test_writes_continue_while_a_follower_is_down(cluster: Cluster) -> None:
         assert load.check(client) == []
 
 
-def test_writes_are_refused_without_a_majority_and_resume_with_it(cluster: Cluster) -> None:
+@pytest.fixture
+def impatient(tmp_path: Path) -> Iterator[Cluster]:
+    """Yield a cluster whose requests wait for a leader for less time than the test's clients wait."""
+    with Cluster(parent=tmp_path, settings={**CALM, "server": {"failover_timeout_ms": 500}}) as running:
+        yield running
+
+
+def test_writes_are_refused_without_a_majority_and_resume_with_it(impatient: Cluster) -> None:
+    cluster = impatient
     leader = cluster.wait_for_leader()
     others = cluster.followers(leader)
     cluster.write("SET", "before", "1")

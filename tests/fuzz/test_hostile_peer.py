@@ -178,7 +178,7 @@ def test_unknown_nodes_can_neither_read_nor_write(cluster: Cluster) -> None:
     told = [wire.parse(frame[wire.HEAD.size :], leader.id, "stranger") for frame in frames]
     assert [each.messages for each in told if isinstance(each, wire.Forwarded | wire.RaftMessages)] == [
         [ReadIndexReply(leader.id, "stranger", leader.core.term, 8, None)],
-        [[messages.REFUSED, 5, 1]],
+        [[messages.REFUSED, 5, 1, False]],
     ]
     assert len(told) == 2, "no snapshot is offered"
     assert leader.client().ask("GET a") == [b"1"]

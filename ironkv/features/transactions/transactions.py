@@ -51,6 +51,8 @@ class Transactions(Feature):
         self._exec_command = TABLE[EXEC]
         self.elsewhere: Callable[[Client, TransactionQueue], bool] | None = None
         """Returns whether it has taken a transaction for another node. None if this node does not forward."""
+        self.reply_to_watch: Callable[[Client, Watch], Reply] = lambda client, watch: OK
+        """Returns the reply to a WATCH. That to a proxy says more (`features.attachment`)."""
         self.unwatched: Event[[Client]] = Event()
         """A client no longer watches any key."""
         self.route(self._exec, lambda command: command.name == "EXEC")
@@ -318,7 +320,7 @@ class Transactions(Feature):
         watch = (client.state(Watching) or client.enter(Watching(self.watches))).watch
         if not watch.dirty:
             self.watches.add(watch, self.keyspace.database(client.db_index), args[1:], self.keyspace.now_ms)
-        return OK
+        return self.reply_to_watch(client, watch)
 
     def fail_watch(self, client: Client) -> None:
         """Treat the client as one whose watched keys have changed."""

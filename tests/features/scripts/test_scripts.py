@@ -519,6 +519,7 @@ def test_clients_of_followers_get_busy_during_a_long_script(make_cluster: Maker)
     leader.script_ms = 8000
     client, follower = leader.client(), cluster.followers()[0]
     early, late, script, several = [follower.client() for _ in range(4)]
+    assert early.ask("DEL a") == [0]  # the opening of the follower's session would wait for the script
     assert run(client, LONG + "return 1") is None
     early.send("SET a 1")
     send_script(script, RO + "return 2")
