@@ -233,7 +233,9 @@ class Feeds:
         late = [feed for feed in self._feeds.values() if feed.silent_s > SILENT_S or feed.node not in nodes]
         can_spare = not self._merge.since or any(feed not in late for feed in self._trusted())
         for feed in [*self._feeds.values()]:
-            if feed in late:
+            if self._proxy.leader.is_removed(feed.node):
+                self._drop(feed, "it was removed")
+            elif feed in late:
                 if can_spare or not feed.is_trusted or feed.silent_s > timeout_s:
                     self._drop(feed, "no answer")
             elif not feed.is_trusted and now - feed.opened_at > timeout_s:

@@ -125,6 +125,8 @@ class LeaderWatch:
         """Time of the last answer of any leader."""
         self.confirmed = 0
         """Number of the last question that the leader has answered."""
+        self._members: set[str] = set()
+        """Ids of the members, as the leader has last named them."""
         self._on_confirmed = confirmed
         self._seeds = set(seeds)
         self._probes = {address: _Probe(self, address) for address in seeds}
@@ -138,9 +140,14 @@ class LeaderWatch:
         return self._wanted
 
     def nodes(self) -> dict[str, Address]:
-        """Return the nodes that answer, by id."""
+        """Return the members that answer, by id."""
         probes = sorted(self._probes.values(), key=lambda probe: bool(probe.address.node))
-        return {probe.answer.node: probe.address for probe in probes if probe.answer is not None}
+        nodes = {probe.answer.node: probe.address for probe in probes if probe.answer is not None}
+        return {node: address for node, address in nodes.items() if not self.is_removed(node)}
+
+    def is_removed(self, node: str) -> bool:
+        """Return whether a node is no member any more. It may still answer, but it gets no further entry."""
+        return bool(self._members) and node not in self._members
 
     def problems(self) -> str:
         """Return what each node says, for a message about a missing leader."""
@@ -185,6 +192,7 @@ class LeaderWatch:
         elif changed is not best:
             return
         self.level, self.heard_at, self.confirmed = max(self.level, answer.level), self.now, best.answered
+        self._members = {answer.node, *(address.node for address in answer.members)}
         for address in sorted(self._probes.keys() - self._seeds - {*answer.members, best.address}):
             self._probes.pop(address).close()
         self._on_confirmed()

@@ -319,6 +319,15 @@ def test_channel_permissions(proxy: VirtualProxy, app: Application) -> None:
     assert (texts(app), app.is_closed) == ([], True)
 
 
+def test_feed_leaves_a_node_that_is_removed(proxy: VirtualProxy, app: Application) -> None:
+    app.ask("SUBSCRIBE a")
+    proxy.cluster.leader().client().send("RAFT REMOVE node1")
+    proxy.cluster.advance(2_000)
+    assert feeds_at(proxy.cluster) == ["node2", "node3"]
+    proxy.client().ask("PUBLISH a m")
+    assert texts(app) == [b"m"]
+
+
 def test_subscriber_that_does_not_read_is_closed(
     proxy: VirtualProxy, app: Application, monkeypatch: pytest.MonkeyPatch
 ) -> None:
