@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 import hiredis
 
 from ironkv.commands.table import TABLE
+from ironkv.keyspace.sessions import KEPT_MS
 from ironkv.proxy.connection import Connection as ProxyConnection
 from ironkv.proxy.link import Address
 from ironkv.proxy.proxy import Options, Proxy
@@ -45,9 +46,14 @@ class Proxies:
         self.cluster, self.world = cluster, cluster.world
         self.chance = chance = cluster.knobs.chance("proxy")
         self.timeout_s = chance.choice((60.0, 60.0, 60.0, 0.4))
-        self.may_be_unknown = self.timeout_s < 1 or any(
-            "session" in name or "kept" in name
-            for name in (*cluster.knobs.constants, *cluster.knobs.settings)
+        ages_at_once = 2 * cluster.weather.clocks_off >= KEPT_MS  # a leader may advance the log's time so far
+        self.may_be_unknown = (
+            self.timeout_s < 1
+            or ages_at_once
+            or any(
+                "session" in name or "kept" in name
+                for name in (*cluster.knobs.constants, *cluster.knobs.settings)
+            )
         )
         """Whether a timeout, or a limit on sessions, may leave an outcome unknown."""
         self._ends: list[tuple[Computer, End]] = []
