@@ -260,6 +260,11 @@ class VirtualNode(OpenNode):
         self.guard(lambda: self.group.environment.on_persisted(persist, error))
         return True
 
+    def trim(self) -> None:
+        """Remove released entries now. The journal's thread would do it after a pause in real time."""
+        if self.journal.trimming:
+            self.persistence.writer._trim()
+
     def load_again(self) -> None:
         """Behave as while the state is being recovered, until `Group.serve`."""
         self.group.loading = True
@@ -428,6 +433,7 @@ class Cluster:
                 for node in [*self.nodes.values()]:
                     if not node.paused:
                         busy |= node.finish()
+                        node.trim()
         return self
 
     def advance(self, ms: float) -> Cluster:
@@ -586,6 +592,10 @@ def make_time_virtual(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None
     for module in ("replication.cron", "node.node"):
         monkeypatch.setattr(f"ironkv.{module}.time", times)
     monkeypatch.setattr(clock, "wall_ms", lambda: WALL_MS + cluster.now - STARTED_MS)
+    # The election timeouts decide which node leads and when. A test must meet the same ones in each run.
+    seeds = count()
+    chance = SimpleNamespace(Random=lambda: random.Random(next(seeds)))
+    monkeypatch.setattr("ironkv.replication.raft_core.random", chance)
 
 
 Maker = Callable[..., Cluster]

@@ -42,11 +42,12 @@ assert.deepEqual(await redis.getBuffer("bytes"), bytes);
 // Client-side caching: a second connection receives the invalidations, as messages of RESP2.
 const invalidations = redis.duplicate({ protocol: 2 });
 const receiver = await invalidations.client("ID");
-const changed = new Promise((resolve) => invalidations.on("message", (channel, keys) => resolve([channel, keys])));
+// Other programs share the cluster. As in Redis, their FLUSHDB invalidates everything, with a message without
+// keys. In broadcast mode the key is still tracked afterwards.
+const changed = new Promise((resolve) => invalidations.on("message", (channel, keys) => keys && resolve([channel, keys])));
 await invalidations.subscribe("__redis__:invalidate");
-await redis.client("TRACKING", "ON", "REDIRECT", receiver);
-assert.equal(await redis.get("k"), "v");
-await waiter.set("k", "changed");
-assert.deepEqual(await changed, ["__redis__:invalidate", "k"]);
+await redis.client("TRACKING", "ON", "REDIRECT", receiver, "BCAST", "PREFIX", "ioredis:cached");
+await waiter.set("ioredis:cached", "changed");
+assert.deepEqual(await changed, ["__redis__:invalidate", "ioredis:cached"]);
 
 for (const connection of [invalidations, waiter, listener, redis]) await connection.quit();

@@ -134,7 +134,8 @@ def caching(r: redis.Redis) -> None:
         assert hits == [value] * 3, (hits, value)
     cache = cached.get_cache()
     assert cache is not None
-    assert cache.size == 1
+    # The FLUSHDB of another program in this cluster may empty the cache at any time.
+    assert any(cached.get("cached") and cache.size == 1 for _ in range(10))
     r.flushdb()
     assert cached.get("cached") is None
     cached.close()

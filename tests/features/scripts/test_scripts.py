@@ -16,6 +16,7 @@ from ironkv.commands.scripting.effects import EFFECTS
 from ironkv.commands.table import TABLE
 from ironkv.errors import Fault
 from ironkv.features.memory import machine_memory
+from ironkv.keyspace import feature_level
 from ironkv.raft.messages import Entry, EntryKind
 from ironkv.replication import entry_codec
 from ironkv.replication.state_machine import StateMachine
@@ -516,6 +517,8 @@ def test_script_that_fails_in_its_thread_gets_an_error_reply(
 def test_clients_of_followers_get_busy_during_a_long_script(make_cluster: Maker) -> None:
     cluster = make_cluster(on_follower_write="forward").boot()
     leader = cluster.elect()
+    cluster.advance(1000)  # until the feature level allows sessions
+    assert leader.keyspace.feature_level >= feature_level.SESSIONS
     leader.script_ms = 8000
     client, follower = leader.client(), cluster.followers()[0]
     early, late, script, several = [follower.client() for _ in range(4)]
