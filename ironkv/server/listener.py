@@ -44,6 +44,10 @@ class Listener:
         self._port.close()
 
     def close_clients(self) -> None:
-        """Close all connections after the replies that they already have."""
+        """Close all connections after the replies that they already have.
+
+        The event loop may still report accepted ones, when the journal is closed. They are closed at once.
+        """
+        self._server.clients.connected.subscribe(lambda client: client.close())
         for client in [*self._server.clients.by_id.values()]:
             client.close()
