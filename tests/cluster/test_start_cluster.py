@@ -158,13 +158,13 @@ def test_preferred_node_leads_after_start_and_forward_overrides_the_files(tmp_pa
             return str(client.pipeline([("SET", "a", 1)])[0])
 
     try:
-        assert "write to node1" in script.run("start").stdout
+        assert "the cluster is up, and node1 leads" in script.run("start").stdout
         assert write_on_second().startswith("NOTLEADER")
-        assert "write to node1" in script.run("start", "--forward").stdout
+        assert "the cluster is up, and node1 leads" in script.run("start", "--forward").stdout
         assert write_on_second() == "OK"
         first.kill()
         second.kill()
-        assert "write to node1" in script.run("start").stdout
+        assert "the cluster is up, and node1 leads" in script.run("start").stdout
         assert write_on_second() == "OK", "as on the node that still runs"
         script.cluster.kill_all()
         script.run("start", second.id)

@@ -136,7 +136,7 @@ def print_table(rows: Sequence[Row]) -> None:
     if _is_healthy(rows):
         tls = leaders[0].settings.tls or {}
         how = " --tls" * bool(tls) + (f" --cacert {tls['ca_cert_file']}" if tls.get("ca_cert_file") else "")
-        print(f"✓ the cluster is up: write to {leaders[0].id}, redis-cli{how} -p {leaders[0].port}")
+        print(f"✓ the cluster is up, and {leaders[0].id} leads: redis-cli{how} -p {leaders[0].port}")
     elif all(row.is_up for row in rows) and (astray := _not_following(rows)):
         print(f"! {leaders[0].id} leads, and {', '.join(astray)} does not follow: its log says why")
     elif leaders and loading:
