@@ -376,7 +376,8 @@ class Client(Sender):
         elif self.replies == "skip":
             self.replies = "on"
 
-    def deliver(self, settled: list[Reply]) -> None:
+    def deliver(self, settled: list[Reply], skipped: int = 0) -> None:
+        """Take the replies of a batch, or those that follow the first `skipped` of them."""
         count, clients = len(settled), self.clients
         self.pending_bytes -= self.pending_bytes * count // self.pending
         self.pending -= count
@@ -385,7 +386,7 @@ class Client(Sender):
         if settled[0] is replies.OK and settled.count(replies.OK) == count and self.replies == "on":
             self.out.append(replies.OK.wire * count)
         elif count < replies.MANY or self.replies != "on" or not replies.append_repeated(self.out, settled):
-            for position, reply in enumerate(settled):
+            for position, reply in enumerate(settled, skipped):
                 if size := self.answer(reply):
                     if size >= clients.command_stats.large_reply and (
                         args := clients.group.proposals.in_flight.delivered_request(position)

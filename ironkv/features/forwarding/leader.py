@@ -98,14 +98,14 @@ class RemoteConnection(Connection):
         self._mixed |= self._refused > 0
         super().answer_encoded(wire)
 
-    def deliver(self, settled: list[Reply]) -> None:
+    def deliver(self, settled: list[Reply], skipped: int = 0) -> None:
         if settled[0] is OK or not any(isinstance(reply, NotAvailable) for reply in settled):
             self._mixed |= self._refused > 0
-            super().deliver(settled)
+            super().deliver(settled, skipped)
             return
-        for reply in settled:  # alone, so that `answer` sees each
+        for position, reply in enumerate(settled, skipped):  # alone, so that `answer` sees each
             self._mixed |= reply is OK and self._refused > 0
-            super().deliver([reply])
+            super().deliver([reply], position)
 
     def flush(self) -> None:
         super().flush()

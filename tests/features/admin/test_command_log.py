@@ -65,6 +65,19 @@ def test_large_reply_of_a_local_command_may_wait_behind_a_write(make_cluster: Ma
     assert client.ask("COMMANDLOG LEN large-reply") == [0]
 
 
+def test_forwarded_large_reply_beside_a_refusal_names_its_own_request(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("ironkv.features.memory.machine_memory.available_bytes", lambda _: 64 * LARGE)
+    cluster = make_cluster(on_follower_write="forward").boot()
+    leader = cluster.elect().client()
+    leader.ask("SET large " + "x" * LARGE)
+    replies = cluster.followers()[0].client().ask(f"SETRANGE a {100 * LARGE} x", "GETSET large 1")
+    assert replies[0].startswith("-OOM")
+    logged = [each[3] for each in leader.ask("COMMANDLOG GET -1 large-reply")[0]]
+    assert logged == [[b"GETSET", b"large", b"1"]]
+
+
 def test_type_slow_is_the_slow_log(make_cluster: Maker) -> None:
     client = make_cluster().boot().elect().client()
     client.ask("CONFIG SET slowlog-log-slower-than 0", "SET a 1", "CONFIG SET slowlog-log-slower-than -1")
