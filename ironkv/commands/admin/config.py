@@ -87,6 +87,13 @@ def logged_item(wanted: Wanted) -> Args:
     return sizes
 
 
+def is_logged_item(args: Args) -> bool:
+    """Return whether a request does nothing but what `logged_item` may do."""
+    if args[:4] == [b"ACL", b"SETUSER", DEFAULT_NAME, b"resetpass"]:
+        return len(args) == 5 and (args[4] == b"nopass" or args[4].startswith(b"#"))
+    return args[:2] == [b"IRONKV", b"THRESHOLDS"]
+
+
 def sets_shared(args: Args) -> bool:
     """Return whether a CONFIG SET changes only parameters that all nodes share. The leader can run that."""
     parameters = [_find(decode_text(name)) for name in args[2::2]]

@@ -13,7 +13,8 @@ from typing import Final
 
 from ironkv.commands.acl.permissions import Denial, Permissions, Reason, permissions_of
 from ironkv.commands.acl.users import Accounts
-from ironkv.commands.table import Args, Command
+from ironkv.commands.admin.config import is_logged_item
+from ironkv.commands.table import Args, Command, find
 from ironkv.errors import CommandError, ReplyError
 from ironkv.features.pubsub.subscriptions import Kind, Subscriptions
 from ironkv.keyspace.users import DEFAULT_NAME, User
@@ -29,6 +30,7 @@ from ironkv.server.states import Gate, State
 log = logging.getLogger(__name__)
 
 NOAUTH: Final = "NOAUTH Authentication required."
+_CONFIG_SET: Final = [b"CONFIG", b"SET", b"parameter", b"value"]
 _CHANGED_MEANWHILE: Final = (
     "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. This "
     "command is no longer allowed for the following reason: "
@@ -70,6 +72,11 @@ class Guard(Gate):
             or (refusal := permissions.refusal(command, args)) is None
         ):
             return command
+        # Another node has checked the client's own request, and sends what a CONFIG SET logs in its place.
+        if client.origin_node and is_logged_item(args):
+            refusal = permissions.refusal(find(_CONFIG_SET), _CONFIG_SET)
+            if refusal is None:
+                return command
         error, denial = refusal
         return error if denial is None else Denied(error, denial)
 

@@ -379,3 +379,37 @@ def test_watch_that_a_proxy_restores_at_a_former_leader_fails(cluster: Cluster) 
     client = cluster.nodes["node2"].client()
     assert client.ask("WATCH n", "IRONKV WATCHED-SINCE 1 1 0", "MULTI", "INCR n", "EXEC")[-1] is None
     assert client.ask("MULTI", "INCR n", "EXEC")[-1] == [1]
+
+
+@pytest.mark.parametrize("setting", ["hash-max-listpack-entries 7", "requirepass secret"])
+@pytest.mark.parametrize("node", ["node1", "node2"])
+def test_shared_setting_needs_only_the_permission_for_config(
+    cluster: Cluster, node: str, setting: str
+) -> None:
+    """The leader gets the command that CONFIG SET logs, from a follower or from its predecessor."""
+    client = cluster.nodes[node].client()
+    client.ask("ACL SETUSER u on nopass +config")
+    assert client.ask("AUTH u x") == [b"OK"]
+    cluster.isolate("node1")
+    client.send(f"CONFIG SET {setting}")
+    cluster.advance(2_000).heal()
+    cluster.advance(500)
+    assert client.take() == [b"OK"]
+    refusals = client.ask(
+        "ACL SETUSER default resetpass nopass", "IRONKV THRESHOLDS zset-max-listpack-value 1"
+    )
+    assert [reply[:7] for reply in refusals] == ["-NOPERM"] * 2
+
+
+def test_leader_refuses_the_shared_setting_of_a_user_without_config(cluster: Cluster) -> None:
+    """The client's node has missed that the user has lost the permission."""
+    client = cluster.nodes["node1"].client()
+    client.ask("ACL SETUSER u on nopass +config")
+    assert client.ask("AUTH u x") == [b"OK"]
+    cluster.isolate("node1")
+    client.send("CONFIG SET hash-max-listpack-entries 7")
+    cluster.advance(2_000)
+    cluster.leader().client().ask("ACL SETUSER u -config")
+    cluster.heal()
+    cluster.advance(500)
+    assert client.take() == ["-NOPERM User u has no permissions to run the 'config|set' command"]
