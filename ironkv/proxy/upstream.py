@@ -106,7 +106,7 @@ class Upstream(Client, Receiver):
         """Send the proxy's own requests. Unless the node cannot serve them now, `then` gets the replies."""
 
         def check(answers: list[bytes]) -> None:
-            if any(replies.is_not_served(each) or each.startswith(_TRANSIENT) for each in answers):
+            if any(map(_is_transient, answers)):
                 self.drop_link()
             else:
                 then(answers)
@@ -231,3 +231,8 @@ class Upstream(Client, Receiver):
         if self.state.proto == 3 or self.subscriptions.is_for_invalidations:
             self.push(replies.invalidate_all(self.state.proto))
             self.flush()
+
+
+def _is_transient(wire: bytes) -> bool:
+    """Return whether the proxy should repeat its own request. An unused session ends by itself."""
+    return replies.is_not_served(wire) or replies.is_unknown(wire) or wire.startswith(_TRANSIENT)

@@ -220,6 +220,21 @@ def test_the_first_write_waits_for_a_session_during_a_transfer(
     assert app.take() == [1, 2]
 
 
+def test_a_session_with_an_unknown_outcome_is_opened_again(
+    cluster: Cluster, proxy: VirtualProxy, app: Application
+) -> None:
+    """Its leader steps down, and gives up on the entry before the proxy finds the next one."""
+    leader = cluster.leader()
+    cluster.isolate(leader.id)
+    app.send("INCR n", "INCR n")
+    in_flight = leader.proposals.in_flight
+    in_flight.orphan(0)
+    leader.do(lambda: in_flight.expire(0))
+    cluster.advance(20)
+    proxy.fail_over()
+    assert app.take() == [1, 2]
+
+
 def test_a_cluster_below_level_3_is_served(
     cluster: Cluster, proxy: VirtualProxy, app: Application, monkeypatch: pytest.MonkeyPatch
 ) -> None:
