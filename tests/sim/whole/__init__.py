@@ -20,6 +20,8 @@ simulated:
     bystanders  clients that monitor, subscribe, pause, kill and break the protocol beside these
     subscribers checks of pub/sub across the nodes
     scenes      connections that act together, and requests that reach the limits of work and memory
+    administration  inspection, backups, restarts and nearly full disks, beside any clients
+    lifecycle   a node that loads its state, or hands over before it stops
     proxies     a proxy, whose clients demand that each request takes effect exactly once
     source      the source of a migration
     caches      what clients have cached, and the check that it is not stale

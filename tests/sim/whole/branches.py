@@ -42,14 +42,20 @@ def measured() -> Iterator[None]:
 
 
 def report() -> None:
-    """Print the branches that no process has reached, as `line→line`, and the share of the others."""
+    """Print the branches that no process has reached, as `line→line`, and the share of the others.
+
+    A file of which no run has executed a line counts, too.
+    """
     measurement, result = _measurement(of_a_process=False), PLACE / "coverage.json"
     measurement.combine()
-    measurement.json_report(outfile=str(result))
+    files = [str(file) for package in PACKAGES for file in (ROOT / "ironkv" / package).rglob("*.py")]
+    measurement.json_report(files, outfile=str(result))
     found = json.loads(result.read_text())
     for name, file in found["files"].items():
         if missing := file["missing_branches"]:
             arcs = " ".join(f"{line}→{target if target > 0 else 'exit'}" for line, target in missing)
             print(f"{name}: {len(missing)} of {file['summary']['num_branches']} not reached: {arcs}")
-    reached, whole = found["totals"]["covered_branches"], found["totals"]["num_branches"]
-    print(f"{reached:,} of {whole:,} branches reached: {100 * reached / whole:.1f} %")
+    for packages in (("replication",), ("server",), ("replication", "server"), ("features",)):
+        sums = [file["summary"] for name, file in found["files"].items() if name.split("/")[1] in packages]
+        reached, whole = (sum(each[key] for each in sums) for key in ("covered_branches", "num_branches"))
+        print(f"{' and '.join(packages)}: {reached:,} of {whole:,} reached, {100 * reached / whole:.1f} %")

@@ -186,6 +186,8 @@ class Actor(Caller):
         assert self.computer.process is not None
         if word == "<id>":
             return [b"%d" % self._chance.choice([*self.computer.process.server.clients.by_id, 1])]
+        if word == "<snapshot>":
+            return [b"%d" % self.computer.process.persistence.status().newest_index]
         if word == "<setting>":
             # The clients beside scenes cannot handle BUSY or LIMITED as the reply to a SELECT or a MULTI.
             harmless = [each for each in SETTINGS if not re.search("busy|limit_user", each)]

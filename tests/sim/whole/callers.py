@@ -58,7 +58,8 @@ class Wire(Transport):
 
     def write(self, data: bytes) -> None:
         assert not self.closed
-        self._caller.cluster.note(data)
+        if self._caller.is_repeatable:
+            self._caller.cluster.note(data)
         if self.stuck:
             super().write(data)
         else:
@@ -108,6 +109,8 @@ class Request:
 class Caller:
     timeout_ms = 1500.0
     host = "127.0.0.1"
+    is_repeatable = True
+    """Whether a seed determines its replies. Those to INFO tell of the real process, too."""
 
     def __init__(self, cluster: Cluster, name: str) -> None:
         self.cluster, self.name = cluster, name

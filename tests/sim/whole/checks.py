@@ -11,7 +11,7 @@ from math import inf
 from typing import TYPE_CHECKING, Any
 from zlib import crc32
 
-from ironkv.errors import CommandError, Fault, NotAvailable
+from ironkv.errors import CommandError, Fault, NoRoom, NotAvailable
 from ironkv.features.forwarding.forwarder import Forwarder
 from ironkv.keyspace.keyspace import Keyspace
 from ironkv.raft.configuration import Configuration
@@ -68,6 +68,10 @@ class Checks:
         self.history.led_since = cluster.calm_from + 1000
         self.epochs: dict[bytes, int] = {}
         self.answered = 0
+        self.has_refused_session = False
+        """Whether a leader has refused a session for a reason that docs/reference/guarantees.md lists."""
+        self.has_withheld = False
+        """Whether a node has applied an entry to a suspect state, whose replies it must not send."""
         self.outside: dict[str, float] = {}
         """Nodes that know of their removal, and the time at which they learned of it."""
 
@@ -86,6 +90,7 @@ class Checks:
             replies = run(index, stamp_ms, program, receipts)
             is_sound = self.cluster.planted or not process.state_machine.failed_effects
             must(is_sound, f"an effect of entry {index} fails on {computer.name}, whose state is right")
+            self.has_withheld |= process.state_machine.suspect_index > 0
             said = [
                 reply
                 for item, reply in zip(
@@ -117,6 +122,16 @@ class Checks:
             self.cluster.refetched += 1
             refetch(index)
 
+        open_session = process.features.sessions.open
+
+        def watched_open(done: Callable[[Any], None], *, for_member: bool) -> None:
+            def opened(reply: Any) -> None:
+                self.has_refused_session |= not for_member and isinstance(reply, CommandError | NoRoom)
+                done(reply)
+
+            open_session(opened, for_member=for_member)
+
+        process.features.sessions.open = watched_open  # type: ignore[method-assign]
         self.messages.watch(process)
         process.persistence.on_hashed = watched_hashed
         process.persistence.refetch = watched_refetch  # type: ignore[method-assign]
@@ -139,9 +154,10 @@ class Checks:
         must(computer.disk.damaged > 0, f"{computer.name} does not start: {reason}")
 
     def stopped(self, computer: Computer, fault: Fault) -> None:
-        """Check that a node stops itself only if its disk has failed."""
+        """Check that a node stops itself only if its disk has failed, or an effect amid an upgrade."""
         self.cluster.tell(f"{computer.name} stops itself: {fault}")
-        if self.is_outdated(computer, str(fault)):
+        is_mixed = self.cluster.planted and self.cluster.upgrading and "runs another version" in str(fault)
+        if is_mixed or self.is_outdated(computer, str(fault)):
             return
         must(computer.disk.failed > 0 or computer.disk.damaged > 0, f"{computer.name} stops itself: {fault}")
 

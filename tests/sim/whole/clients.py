@@ -17,7 +17,8 @@ if TYPE_CHECKING:
     from tests.sim.whole.computer import Computer
 
 NOT_DONE = (
-    "NOTLEADER", "CLUSTERDOWN", "LOADING", "TRYAGAIN", "MISCONF", "EXECABORT", "MOVED", "UNBLOCKED"
+    "NOTLEADER", "CLUSTERDOWN", "LOADING", "TRYAGAIN", "MISCONF", "EXECABORT", "MOVED", "UNBLOCKED",
+    "READONLY",
 )  # fmt: skip
 NOT_YET = ("needs feature level", "unknown command 'MARK'", "Unknown Redis command called")
 """Errors that MARK may get during an upgrade (`tests.versions`)."""

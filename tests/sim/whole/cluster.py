@@ -18,12 +18,23 @@ from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest import mock
 
 from ironkv.config.settings import Settings, validate
 from ironkv.raft.configuration import Configuration
 from tests import versions
 from tests.sim.checks import Violation, must
-from tests.sim.whole import scenes, seeds, serial_clients, source, subscribers, threads, troubles
+from tests.sim.whole import (
+    administration,
+    lifecycle,
+    scenes,
+    seeds,
+    serial_clients,
+    source,
+    subscribers,
+    threads,
+    troubles,
+)
 from tests.sim.whole.archiver import Archiver
 from tests.sim.whole.callers import FIRST_PORT, Caller, Request
 from tests.sim.whole.checks import Checks
@@ -85,6 +96,11 @@ class Cluster:
         if self.is_tight:
             self.knobs.settings |= scenes.TIGHT_SETTINGS
             self.knobs.constants |= scenes.TIGHT_CONSTANTS
+        self.is_attended = seed not in seeds.UNATTENDED
+        attending = self.knobs.chance("attendance")
+        self.has_administrator = self.is_attended and attending.random() < 0.6
+        if self.has_administrator:
+            self.knobs.settings |= administration.SETTINGS
         self.mark = 0
         """Checksum of all bytes that clients were sent."""
         self.stormy = True
@@ -98,6 +114,8 @@ class Cluster:
         Reads under a lease would be stale then. This depends on the seed and draws no random number, so old
         seeds still give the same runs.
         """
+        self.chooses_reads = self.is_attended and attending.random() < 0.5
+        """Whether the nodes find that mode themselves, as by default."""
         self.keep_entries = chance.choice((0, 5, 50, 100_000))
         self.snapshot_every = chance.choice((150, 600, 2500))
         self.client_every = chance.choice((8, 25, 80))
@@ -124,6 +142,8 @@ class Cluster:
         """Whether replicas compare digests every second. No seed that ever failed is one of these."""
         self.planting = seed % 13 in (1, 3) and not (self.changing or self.is_serial)
         """Whether this run changes a key on one node without a log entry."""
+        if self.is_attended and not (self.changing or self.is_serial) and attending.random() < 0.5:
+            self.planting = self.comparing = True
         self.planted = False
         self.digests = self.refetched = 0
         self.callers: list[Caller] = []
@@ -143,6 +163,8 @@ class Cluster:
             self.mode = self.knobs.chance("mode").choice(("forward", "reject"))
         if self.has_scenes:
             self.mode = staging.choice(("forward", "forward", self.mode))
+        if self.is_attended and self.mode == "reject" and not self.is_serial:
+            self.mode = attending.choice(("reject", "readonly", "redirect", "forward"))
         evicts = seed % 17 in (0, 2, 6, 12) or (self.is_tight and staging.random() < 0.5)
         self.evicting = evicts and self.mode != "redirect" and not self.is_serial
         """Whether clients use a second database, from which keys are evicted. Redis Cluster has only one.
@@ -176,7 +198,7 @@ class Cluster:
         if self.trace:
             self.tell(f"a client is sent {data[:200]!r}")
 
-    def settings(self, computer: Computer) -> Settings:
+    def settings(self, computer: Computer, snapshot: int) -> Settings:
         name = computer.name
         known = [name] if computer.joins else computer.file
         members = [
@@ -201,10 +223,11 @@ class Cluster:
             "raft": {
                 "heartbeat_ms": HEARTBEAT_MS,
                 "election_timeout_ms": TIMEOUT_MS,
-                "reads": self.reads,
+                "reads": "auto" if self.chooses_reads else self.reads,
                 "priority": self.priorities[name] * self.stormy,
             },
             "snapshot": {
+                "load_index": snapshot,
                 "trailing_log_entries": self.keep_entries,
                 "trailing_log_bytes": 0 if self.keep_entries < 9 else 1 << 20,
             },
@@ -222,7 +245,8 @@ class Cluster:
         return self.computers[path.parts[self._depth]].disk
 
     def statvfs(self, path: Path) -> Any:
-        pages = 0 if self.disk_of(path).full else 1 << 22
+        disk = self.disk_of(path)
+        pages = 0 if disk.full else disk.free_bytes // 4096
         return SimpleNamespace(f_bavail=pages, f_frsize=4096, f_blocks=1 << 23)
 
     def may_lose_a_disk(self, computer: Computer) -> bool:
@@ -420,6 +444,8 @@ class Cluster:
                 self.world.after(300, self.serial.go_on)
             for number in range(scenes.STAGES * self.has_scenes):
                 self.world.after(600, scenes.Stage(self, number).go_on)
+            if self.has_administrator:
+                self.world.after(600, administration.Administrator(self).go_on)
             if self.seed not in seeds.EARLY and self.knobs.chance("archive").random() < 0.3:
                 self.world.after(500, Archiver(self).go_on)
             if self.knobs.encodings:
@@ -485,6 +511,8 @@ class Cluster:
             self.knobs.applied(),
             self.script_time.applied(),
             source.applied(self),
+            lifecycle.applied(),
+            mock.patch("ironkv.system.clock.may_stop", return_value=self.reads == "read_index"),
         ):
             try:
                 yield
@@ -505,6 +533,9 @@ class Cluster:
             computer.disk_slow_until = 0
             computer.disk.full = computer.disk.fail = False
             computer.disk.cut_in = 0
+            computer.disk.make_room()
+            if computer.process is not None and computer.process.stopping:
+                computer.crash()
             if self.upgrading:
                 self._upgrade(computer)
             if computer.beyond_help or computer.disk.damaged:

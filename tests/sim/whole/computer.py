@@ -5,12 +5,14 @@ from __future__ import annotations
 import shutil
 import sys
 from collections.abc import Callable, Iterable
+from contextlib import closing, suppress
 from copy import deepcopy
 from math import inf
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from ironkv.config.settings import Settings
 from ironkv.errors import Fault
+from ironkv.keyspace import feature_level
 from ironkv.peers import wire
 from ironkv.raft.configuration import Configuration
 from ironkv.raft.core import RaftCore
@@ -22,7 +24,7 @@ from tests import versions
 from tests.node.virtual import OpenNode
 from tests.sim import describe
 from tests.sim.checks import Violation, must
-from tests.sim.whole import threads
+from tests.sim.whole import lifecycle, threads
 from tests.sim.whole.lmdb import Disk, PowerCut, Table
 from tests.sim.whole.membership import Joiner
 from tests.sim.whole.world import WALL_MS, Timer
@@ -32,7 +34,8 @@ if TYPE_CHECKING:
 
 CREEP_MS = 0.05
 """Time that passes with each reading of the clock during a snapshot, so that its time slices end."""
-
+UNUSABLE_SNAPSHOT = ("but the snapshots held are", "cannot be used: the journal begins at")
+"""Reasons for which a node may refuse the snapshot that an operator has chosen."""
 
 T = TypeVar("T")
 
@@ -78,6 +81,7 @@ class Computer:
         self.told: Configuration | None = None
         """Configuration that it received when it joined."""
         self.joiner = Joiner(self)
+        self.visitor = lifecycle.Visitor(self) if cluster.is_attended else None
         self.level = versions.OLD
         """Feature level of the installed version."""
         self.draw_clock()
@@ -135,8 +139,11 @@ class Computer:
     def _take_turn(self, work: Callable[[], Any]) -> None:
         before, self.world.turn_of = self.world.turn_of, self
         try:
-            with versions.as_version(self.level):
+            if self.level == feature_level.LEVEL:
                 work()
+            else:
+                with versions.as_version(self.level):
+                    work()
         except PowerCut:
             self.cluster.tell(f"{self.name} loses power in the middle of a commit")
             self.crash()
@@ -177,8 +184,8 @@ class Computer:
 
     # -- start and stop
 
-    def start(self) -> None:
-        """Start the process: it recovers from its disk and connects to the cluster."""
+    def start(self, snapshot: int = 0) -> None:
+        """Start the process: it recovers from its disk, or this snapshot, and connects to the cluster."""
         if self.process is not None or self.beyond_help is not None or self.dead:
             return
         if self.joins and self.told is None:
@@ -191,7 +198,7 @@ class Computer:
         process, failed = None, self.disk.failed
         try:
             with versions.as_version(self.level):
-                process = Process(self, self.cluster.settings(self))
+                process = Process(self, self.cluster.settings(self, snapshot))
                 process.begin()
         except (Fault, Stopped) as fault:
             reason = str(fault.fault if isinstance(fault, Stopped) else fault)
@@ -199,7 +206,8 @@ class Computer:
             if process is not None:
                 process.release()
             outdated = self.cluster.checks.is_outdated(self, reason)
-            if outdated or self.disk.full or self.disk.failed > failed:  # a later start may succeed
+            is_unusable = snapshot and any(text in reason for text in UNUSABLE_SNAPSHOT)
+            if outdated or is_unusable or self.disk.full or self.disk.failed > failed:  # the next may succeed
                 self.disk.crash()
                 self.life += 1
                 self.cluster.start_later(self)
@@ -308,7 +316,11 @@ class Computer:
             process.links.feature_levels[sender.name] = sender.level
             process.visited(sender)
         mail = wire.parse(frame[wire.HEAD.size :], sender.name, self.name)
-        if isinstance(mail, wire.SnapshotPart):
+        if self.visitor is not None:
+            self.visitor.frames[type(mail)] = sender, frame, incarnations, life
+        if isinstance(mail, wire.ScriptCrash):
+            process.peer_events.on_script_crash(sender.name, mail)
+        elif isinstance(mail, wire.SnapshotPart):
             process.peer_events.on_snapshot_part(sender.name, mail.content)
         elif isinstance(mail, wire.Published):
             process.peer_events.on_published(mail)
@@ -381,18 +393,23 @@ class Process(OpenNode):
 
     def begin(self) -> None:
         """Do what `Node._start` does, without the sockets."""
-        recovering = recover(self.group, lambda: False)
-        try:
+        with closing(recover(self.group, lambda: False)) as recovering, suppress(StopIteration):
             while True:
+                if self.computer.visitor is not None:
+                    self.computer.visitor.visit(self)
                 recovering.send(None)
-        except StopIteration:
-            pass
         self.group.start()
         self.computer.cluster.checks.watch(self.computer, self)
 
     def join(self) -> None:
         self.cron.start()
         self.group.serve()
+
+    def stop(self) -> None:
+        """Do what `Node.run` does after SHUTDOWN. The process is then started again."""
+        if self.computer.cluster.stormy and not self.stopping:
+            super().stop()
+            self.loop.call_soon(lambda: lifecycle.continue_stop(self, self._hand_over()))
 
     def release(self) -> None:
         """Release the directory's lock, as the system does when a process ends."""

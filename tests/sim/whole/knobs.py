@@ -19,7 +19,7 @@ from types import ModuleType
 from typing import Final, TypeAlias
 from unittest import mock
 
-Table: TypeAlias = Mapping[str, tuple[float, ...]]
+Table: TypeAlias = Mapping[str, tuple[float | str, ...]]
 """Name of a threshold -> the values that may replace the real one."""
 
 MS: Final = 1_000_000
@@ -73,6 +73,9 @@ CONSTANTS: Final[Table] = {
     "server.reads.DEFER_BEHIND_MAX": (1, 2, 4),
     "features.blocking.blocking.ATTEMPTS_MAX": (1, 2),
     "features.blocking.blocking.FOLLOWING_NS": (1, 20_000),
+    "features.blocking.pacing.SMALL": (0,),
+    "features.blocking.pacing.PORTION_MAX": (1,),
+    "features.blocking.pacing.PATIENCE_MS": (30,),
     "replication.channel.FRAME_BYTES": (16, 100),
     "features.pubsub.census.SILENT_BEATS": (2, 3),
     "features.hot_keys.KEPT": (1, 3),
@@ -92,7 +95,12 @@ CONSTANTS: Final[Table] = {
     "features.sessions.sessions.IDLE_MS": (-1_000_000, 0),
     "features.sessions.sessions.CHECK_S": (0.1,),
     "features.sessions.sessions.FENCES_MAX": (0, 2),
+    "features.sessions.sessions.SESSIONS_MAX": (0, 1, 2),
+    "features.forwarding.own_session.WITHOUT_MS": (1.0, 100.0),
     # the proxy
+    "proxy.state.WATCHED_MAX": (0,),
+    "proxy.proxy.SUBSCRIBING_MAX_S": (0.0, 0.02),
+    "proxy.feeds.UNSENT_MAX": (0, 100),
     "proxy.feeds.CHECK_S": (0.05,),
     "proxy.feeds.SILENT_S": (0.03, 0.2),
     "proxy.feeds.ASK_EVERY_S": (0.2, 1.0),
@@ -133,7 +141,12 @@ CONSTANTS: Final[Table] = {
     "replication.comparison.SUSPECT_MS": (700.0,),
     "replication.comparison.RETRY_MS": (100.0, 300.0),
     "replication.state_refetch.READ_BYTES": (1, 300),
+    "replication.state_refetch.SLICE_MS": (0.0,),
+    # the start
+    "replication.recovery.SLICE_S": (-1.0,),
+    "replication.recovery.REPORT_EVERY_S": (-1,),
     # archives
+    "replication.archive_marks.MARKS_MAX": (1,),
     "replication.archive_marks.READ_BYTES": (1, 300),
     "replication.archive_marks.READ_ENTRIES": (1, 3),
 }
@@ -144,6 +157,7 @@ SETTINGS: Final[Table] = {
     "limits.max_proposal_bytes": (1 << 20,),
     "limits.max_kept_reply": (0, 12),
     "server.failover_timeout_ms": (300, 1_500),
+    "server.on_unknown_outcome": ("close",),
     "limits.max_write_work_ms": (0, 2_000),
     "limits.max_read_work_ms": (0, 500),
     "journal.max_archive_backlog": (0,),
@@ -181,7 +195,7 @@ class Knobs:
         """Return random numbers that depend only on the seed and their purpose."""
         return random.Random(f"{self._seed} {purpose}")
 
-    def _draw(self, table: Table) -> dict[str, float]:
+    def _draw(self, table: Table) -> dict[str, float | str]:
         chances = {name: self.chance(name) for name in table}
         return {
             name: each.choice(table[name]) for name, each in chances.items() if each.random() < self._share

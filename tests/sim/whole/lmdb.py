@@ -10,6 +10,7 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterable, Iterator
 from errno import EIO
+from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
@@ -20,6 +21,8 @@ from ironkv.storage.wal_format import PAGE, START, copy_bytes
 
 WAL_BYTES = 64 * PAGE
 """Size of the write-ahead log's file."""
+
+FREE_BYTES = 1 << 34
 
 
 class Error(Exception):
@@ -83,6 +86,8 @@ class Disk:
         self.fail_lands = False
         self.failed = 0
         self.full = False
+        self.free_bytes = FREE_BYTES
+        """Space that the file system reports while it is not `full`."""
         self.damaged = 0
         self.wal: list[tuple[int, int, bytes]] = []
         """Write-ahead log of the journal: (id, number, payload) by position."""
@@ -93,6 +98,9 @@ class Disk:
         self.mark: tuple[int, int] | None = None
         """The journal's high-water mark."""
         self._whole: list[tuple[Table, bytes, bytes | None]] = []
+
+    def make_room(self) -> None:
+        self.free_bytes = FREE_BYTES
 
     def append(self, at: int, record: tuple[int, int, bytes]) -> None:
         """Write a record to the write-ahead log, whose space is allocated. Raises OSError, PowerCut."""
@@ -144,15 +152,15 @@ class Disk:
     def journal(self, name: bytes) -> Table:
         """Return a table of the journal as recovery would see it, with the records of the write-ahead log."""
         stored = self.table("journal", name)
-        payloads = [msgpack.unpackb(payload) for payload in self._unmoved()]
+        payloads = [*map(_parsed, self._unmoved())]
         if not payloads:
             return stored
         merged = Table()
         merged.keys, merged.values = [*stored.keys], dict(stored.values)
-        for hard, first, records in payloads:
+        for hard, records in payloads:
             if name == b"entries":
-                for index, record in enumerate(records, first):
-                    merged.put(codec.key_of(index), record)
+                for key, record in records:
+                    merged.put(key, record)
             elif hard:
                 merged.put(b"hard", hard)
         return merged
@@ -214,6 +222,13 @@ class Disk:
         """Return the disk without its damage: the data that the node had before the loss."""
         take_back(self._whole)
         return self
+
+
+@lru_cache(maxsize=4096)
+def _parsed(payload: bytes) -> tuple[bytes, list[tuple[bytes, bytes]]]:
+    """Parse a record of the write-ahead log -> (term and vote, entries by key). The checks ask often."""
+    hard, first, records = msgpack.unpackb(payload)
+    return hard, [(codec.key_of(index), record) for index, record in enumerate(records, first)]
 
 
 def take_back(undo: list[tuple[Table, bytes, bytes | None]]) -> None:

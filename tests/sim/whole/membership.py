@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from tests.sim.whole.cluster import Cluster
     from tests.sim.whole.computer import Computer
 
-REFUSALS = ("ERR", "NOTLEADER", "CLUSTERDOWN", "LOADING", "UNKNOWN", "TRYAGAIN", "MOVED", "BUSY")
+REFUSALS = ("ERR", "NOTLEADER", "CLUSTERDOWN", "LOADING", "UNKNOWN", "TRYAGAIN", "MOVED", "BUSY", "READONLY")
 
 
 class Operator(Caller):

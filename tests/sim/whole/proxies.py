@@ -20,6 +20,7 @@ from ironkv.keyspace.sessions import KEPT_MS
 from ironkv.proxy.connection import Connection as ProxyConnection
 from ironkv.proxy.link import Address
 from ironkv.proxy.proxy import Options, Proxy
+from ironkv.proxy.replies import is_not_served
 from ironkv.server.connection import Connection
 from tests.node.virtual import Error
 from tests.proxy.sockets import End, joined
@@ -47,15 +48,14 @@ class Proxies:
         self.chance = chance = cluster.knobs.chance("proxy")
         self.timeout_s = chance.choice((60.0, 60.0, 60.0, 0.4))
         ages_at_once = 2 * cluster.weather.clocks_off >= KEPT_MS  # a leader may advance the log's time so far
-        self.may_be_unknown = (
+        self._has_tight_limits = (
             self.timeout_s < 1
             or ages_at_once
             or any(
-                "session" in name or "kept" in name
+                "sessions" in name or "kept" in name
                 for name in (*cluster.knobs.constants, *cluster.knobs.settings)
             )
         )
-        """Whether a timeout, or a limit on sessions, may leave an outcome unknown."""
         self._ends: list[tuple[Computer, End]] = []
         self._muted: set[Computer] = set()
         nodes = tuple(Address("10.0.0.1", FIRST_PORT + place) for place in range(len(cluster.founders)))
@@ -67,6 +67,12 @@ class Proxies:
         """Values for the shared queue -> whether their push was acknowledged."""
         self.popped: list[bytes] = []
         self.unknown_pops = 0
+
+    @property
+    def may_be_unknown(self) -> bool:
+        """Whether a timeout, a limit on sessions or a failed effect may leave an outcome unknown."""
+        checks = self.cluster.checks
+        return self._has_tight_limits or checks.has_refused_session or checks.has_withheld
 
     def start(self) -> None:
         self.proxy.start()
@@ -99,7 +105,7 @@ class Proxies:
 
     def _connect(self, computer: Computer, protocol: asyncio.Protocol) -> None:
         process, life = computer.process, computer.life
-        if process is None:
+        if process is None or process.stopping:
             protocol.connection_lost(OSError("Connection refused"))
             return
 
@@ -252,7 +258,9 @@ class Application(asyncio.Protocol):
         proxies = self._proxies
         if isinstance(reply, Error):
             text = str(reply)
-            if not any(word in text for word in (*NO_ROOM, "previous errors")):
+            # Without a session, the proxy cannot repeat a refused write in front of others in flight.
+            is_refusal = proxies.cluster.checks.has_refused_session and is_not_served(f"-{text}\r".encode())
+            if not (is_refusal or any(word in text for word in (*NO_ROOM, "previous errors"))):
                 must(
                     text.startswith("UNKNOWN") or "the proxy finds no leader" in text, f"{self.name}: {text}"
                 )

@@ -179,6 +179,27 @@ A and B are connections to one node, C and D to the leader, and X comes from ano
 last CLIENT ID, `@` the prefix of the stage's names, and `9*` repeats a request. For `!` see `Stage._play`.
 """
 
+_ENTRY: Final = "XADD @x * a <large>"
+_READERS: Final = " & ".join(f"{role}: XREAD BLOCK 400 STREAMS @x $" for role in "ABD")
+_WAIT: Final = " |" * 20
+
+LATER_SCENES: Final = (
+    # a leader that is deposed with requests in flight
+    "C: !isolate & C: INCR @n; MULTI; INCR @n; GET @n; EXEC; GET @n & "
+    f"D: HELLO 3; CLIENT TRACKING ON; INCR @n; GET @n; PING; WATCH @n; MULTI; INCR @n; EXEC {_WAIT} "
+    "C: INCR @n | |",
+    "A: INCR @n & B: WATCH @a | C: CLIENT PAUSE 100 WRITE & A: GET @a; INCR @n; INCR @n & "
+    f"B: MULTI; INCR @n; EXEC | C: !transfer {_WAIT}",
+    f"A: INCR @n | A: MULTI; INCR @n; EXEC & B: SET @a <large>; GET @a; DEL @a & A: !flap {_WAIT}",
+    f"C: ACL SETUSER @user reset on >secret +config | C: {_AUTH} | "
+    f"C: !isolate & C: CONFIG SET set-max-intset-entries 8 {_WAIT}",
+    # large entries for several readers
+    f"C: DEL @x | {_READERS} | A: !slow & C: {_ENTRY} | | B: XREAD BLOCK 50 STREAMS @x $ | C: {_ENTRY} | | "
+    "C: DEL @x",
+    "A: MULTI; EVAL 'return ARGV[1]' 0 <large>; EXEC; 4*EVAL 'return ARGV[1]' 0 <large> | |",
+)
+"""Scenes that the seeds in `seeds.UNATTENDED` do not have."""
+
 _FILL: Final = "SADD @s " + " ".join(map(str, range(60)))
 _UNION: Final = "SUNIONSTORE @d" + " @s" * 20
 _ABOVE: Final = " @s" * 150
@@ -243,7 +264,7 @@ class Stage:
         elif chance.random() < 0.2:
             self._steps = [f"A: {step}" for step in chance.choice(WITHOUT_KEYS + WITH_KEYS).split("|")]
         else:
-            self._steps = chance.choice(SCENES).split("|")
+            self._steps = chance.choice(SCENES + LATER_SCENES * 2 * cluster.is_attended).split("|")
 
     def _play(self, role: str, step: str) -> None:
         """Send a pipeline, or cause a fault. Faults happen only in the storm, and not in each scene."""

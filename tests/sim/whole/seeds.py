@@ -13,3 +13,5 @@ PLAIN: Final = frozenset(int(words[0]) for words in _LINES if words[1:] == ["pla
 """Seeds that failed before thresholds and workloads were drawn. They draw neither, to keep their meaning."""
 EARLY: Final = frozenset(FAILED[: FAILED.index(593483974343) + 1])
 """Seeds that failed before runs had a proxy or an archive. A later seed needs them to repeat its fault."""
+UNATTENDED: Final = frozenset(FAILED[: FAILED.index(1030) + 1])
+"""Seeds that failed before runs had an administrator, or visitors of loading nodes."""

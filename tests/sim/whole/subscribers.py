@@ -140,11 +140,13 @@ class Listener(_Client):
         self.subscriptions: dict[tuple[bytes, bytes], _Subscription] = {}
         self._got: set[tuple[bytes, ...]] = set()
         """All messages of this connection, including those of subscriptions that have ended."""
+        self._ends = False
+        """Whether its last request ends a subscription."""
 
     def next_request(self) -> list[bytes]:
         prefix, name = self.chance.choice(SUBSCRIPTIONS)
-        ends = (prefix, name) in self.subscriptions and self.chance.random() < 0.4
-        return [prefix + b"un" * ends + b"subscribe", name]
+        self._ends = (prefix, name) in self.subscriptions and self.chance.random() < 0.4
+        return [prefix + b"un" * self._ends + b"subscribe", name]
 
     def take(self, reply: Any) -> None:
         if isinstance(reply, Error):
@@ -173,7 +175,9 @@ class Listener(_Client):
         self.subscriptions, self._got = {}, set()
 
     def check(self) -> None:
-        must(not self.is_waiting, "the listener gets no confirmation after the storm")
+        # If only a new feed has a dead node's last messages, an end waits until the proxy gives up.
+        may_wait = self._ends and self.proxies.publisher.at_nodes
+        must(may_wait or not self.is_waiting, "the listener gets no confirmation after the storm")
         for key, each in self.subscriptions.items():
             lost = {series: n for series, n in each.due.items() if each.heard.get(series, 0) < n}
             must(not lost, f"the listener's subscription {key} lacks {lost}, and is not closed")
@@ -189,7 +193,7 @@ class Publisher(_Client):
         self._session = b""
         self._receivers: list[_Subscription] = []
         self._direct: Counter[bytes] = Counter()
-        self._at_nodes = self.chance.random() < 0.5
+        self.at_nodes = self.chance.random() < 0.5
         """Whether nodes also publish. The network loses many of their frames, which closes the listener."""
 
     def next_request(self) -> list[bytes]:
@@ -201,7 +205,7 @@ class Publisher(_Client):
 
     def go_on(self) -> None:
         super().go_on()
-        if self._at_nodes and not self.is_stopped:
+        if self.at_nodes and not self.is_stopped:
             computer = self.chance.choice([*self.proxies.cluster.computers.values()])
             computer.do(partial(self._publish_at, computer))
 

@@ -9,6 +9,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from ironkv.histogram import Histogram
 from ironkv.raft.messages import Persist
 from ironkv.storage.disk_space import free_bytes
 from ironkv.storage.io_thread import Done
@@ -84,6 +85,7 @@ class Writer(Thread):
         self._trimming = False
         self.full = False
         self.free_bytes = 1 << 62
+        self.took = Histogram()
 
     def write(self, persist: Persist, done: Done) -> None:
         self._computer.cluster.checks.writes(self._computer, persist)

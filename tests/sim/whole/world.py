@@ -104,7 +104,8 @@ class World:
             "ironkv.features.memory.machine_memory.available_bytes": lambda unused: memory.of_machine,
             "ironkv.features.memory.buffers.log_bytes": lambda _: 0,
             "ironkv.features.memory.buffers.client_bytes": lambda _: 0,
-            "ironkv.features.memory.counted_memory.KEYS_MAX": -1,  # `memory` counts the keys
+            # `memory` counts the keys.
+            "ironkv.features.memory.counted_memory.CountedMemory._keys_bytes": lambda _: None,
             "ironkv.node.join.join": lambda settings: self.turn_of.told,  # type: ignore[union-attr]
             "ironkv.storage.lmdb_env.lmdb": lmdb,
             "ironkv.storage.journal.lmdb": lmdb,
