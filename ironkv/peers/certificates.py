@@ -10,11 +10,16 @@ from ironkv.peers import wire
 from ironkv.system import tls
 
 
-def check_certificate(certificate: Any, name: str, peers: Mapping[str, tuple[str, int]]) -> None:
-    """Raise WireError unless the certificate is for the node's id or for the host of its address."""
-    host = peers[name][0] if name in peers else name
-    if not certificate or not tls.is_for(certificate, name, host):
+def check_certificate(certificate: Any, name: str, hosts: Mapping[str, str]) -> None:
+    """Raise WireError unless the certificate is for the node's id or for its host.
+
+    A node whose host is not known yet may also show a wildcard for the hosts of known nodes. That gives it no
+    new right, because it could pass for one of these.
+    """
+    wildcards = [f"*.{host.partition('.')[2]}" for host in hosts.values()]
+    if not certificate or not tls.is_for(certificate, name, *([hosts[name]] if name in hosts else wildcards)):
         known = ", ".join(sorted(tls.names(certificate or {}))) or "no name"
+        host = hosts.get(name, "its host, which this node does not know yet")
         raise wire.WireError(f"its certificate is for {known}, not for {name} or {host}")
 
 

@@ -99,6 +99,8 @@ class Links:
         """Addresses of the peers to dial."""
         self.founders: Mapping[str, Address] = {}
         """Addresses of former founders, which must learn that the cluster exists."""
+        self.hosts = {peer: host for peer, (host, _) in peers.items()}
+        """Last known host of each node, this one included. A certificate may name it instead of the id."""
         self.frame_max = frame_max
         self.incarnation, self.secret, self.feature_level = incarnation, secret, feature_level
         self.previous_secret = previous_secret
@@ -168,7 +170,7 @@ class Links:
         """
         if self.dialling_tls is not None:
             sock = self.dialling_tls.wrap_socket(sock)
-            check_certificate(sock.getpeercert(), peer, self.peers)
+            check_certificate(sock.getpeercert(), peer, self.hosts)
         mine = self.own_hello()
         sock.sendall(wire.hello(*mine[1:]))
         if self.secret:
@@ -186,7 +188,12 @@ class Links:
 
     def set_peers(self, peers: Mapping[str, Address], founders: Mapping[str, Address]) -> None:
         """Dial exactly these peers and former founders from now on."""
+        for link in self._accepted:
+            if link.peer in self.peers and link.peer not in peers:
+                # It may be the leader, which an old snapshot does not name. So its next message is a visit.
+                link.has_carried = False
         self.peers, self.founders = dict(peers), founders
+        self.hosts.update({peer: host for peer, (host, _) in {**founders, **peers}.items()})
         wanted = [(kind, peer, *where) for peer, where in peers.items() for kind in (_Dialled, _Probing)]
         wanted += [(_ToFounder, founder, *where) for founder, where in founders.items()]
         for unwanted in self._dialers.keys() - wanted:
@@ -544,8 +551,7 @@ class _Link(asyncio.Protocol):
             raise wire.WireError(f"{hello.node!r} is not a member of this cluster")
         self._check_name(hello.node)
         if self.transport.get_extra_info("sslcontext") is not None:
-            known = {**links.founders, **links.peers}
-            check_certificate(self.transport.get_extra_info("peercert"), hello.node, known)
+            check_certificate(self.transport.get_extra_info("peercert"), hello.node, links.hosts)
         if not links.allow_insecure:
             check_nonce(links.secret, self.mine, hello)
         self.theirs = hello

@@ -330,6 +330,23 @@ def test_an_unknown_node_is_answered_on_its_own_connection() -> None:
     run(test)
 
 
+def test_a_leader_that_an_old_snapshot_does_not_name_is_still_answered() -> None:
+    async def test() -> None:
+        async with ends("a", "b") as (a, b):
+            await until(lambda: a.ups and b.ups, "both are connected")
+            b.say("a", 1)
+            await until(lambda: a.mail, "mail comes")
+            a.links.set_peers({}, {})
+            await until(lambda: not a.links.online("b"), "it is left")
+            b.say("a", 2)
+            await until(lambda: len(a.mail) == 2, "more mail comes")
+            assert a.links.online("b")
+            a.say("b", 3)
+            await until(lambda: b.mail, "it is answered")
+
+    run(test)
+
+
 def test_connections_of_unknown_nodes_are_limited() -> None:
     async def test() -> None:
         async with ends("a") as (a,):

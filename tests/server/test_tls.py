@@ -274,6 +274,27 @@ def test_a_node_certificate_for_another_name_is_rejected(
     run(test)
 
 
+@pytest.mark.parametrize(
+    ("name", "is_accepted"),
+    [("*.kv.example", True), ("*.other.example", False), ("a.kv.example", False), ("www.kv.example", False)],
+)
+def test_an_unknown_node_may_have_the_wildcard_of_the_known_ones(
+    authority: Authority, caplog: pytest.LogCaptureFixture, name: str, is_accepted: bool
+) -> None:
+    """A node that was down while another one was added must accept that one as its leader."""
+
+    async def test() -> None:
+        a, b = two()
+        a = End("a", {"a": a.port})
+        a.links.hosts["a"] = "a.kv.example"
+        await meet(a, b, authority.files("a"), authority.files(name))
+        await until(lambda: b.ups or "its certificate is for" in caplog.text, "it is accepted or told")
+        assert bool(b.ups) == is_accepted
+        await part(a, b)
+
+    run(test)
+
+
 async def call(port: int, context: ssl.SSLContext) -> None:
     """Connect and read. With TLS 1.3, the dialling side learns only then that its certificate is rejected."""
     reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=context)
