@@ -13,13 +13,13 @@ import asyncio
 import logging
 import os
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from ironkv.system import x509
-from ironkv.system.tls import Files, TlsError
+from ironkv.system.tls import Files, TlsError, peer_rejection
 
 log = logging.getLogger(__name__)
 
@@ -39,14 +39,14 @@ class Certificates:
     """Certificate, key and authorities of one process."""
 
     def __init__(
-        self, files: Callable[[], Files], install: Callable[[], None], *, mutual: bool = False
+        self, files: Callable[[], Files], install: Callable[[], None], *, names: Sequence[str] = ()
     ) -> None:
         """Note the state of the files. Create this object before the first contexts, to miss no change.
 
         `install` builds all contexts from `files()` and puts them to use, or raises TlsError and changes
-        none. `mutual` says that peers verify this certificate with the same authorities.
+        none. With `names`, peers verify the certificate with the same authorities, and expect one of these.
         """
-        self._files, self._install, self._mutual = files, install, mutual
+        self._files, self._install, self._names = files, install, names
         self._loaded = self._seen = self._versions()
         self._checks = 0
         self._task: asyncio.Task[None] | None = None
@@ -55,6 +55,8 @@ class Certificates:
         try:
             self.validity = _validity(files())
             """Validity of the `certificate` in use, and of its `authority` if the files contain that."""
+            if names and peer_rejection(files(), *names):  # so its peers have other authorities or names
+                self._names = ()
         except TlsError:  # building the first contexts reports this
             self.validity = {}
 
@@ -97,10 +99,10 @@ class Certificates:
         if not own.not_before <= now <= own.not_after:
             period = f"{_shown(own.not_before)} to {_shown(own.not_after)}"
             raise TlsError(f"tls.cert_file {files.certificate} is only valid from {period}")
-        if self._mutual and "authority" in self.validity and "authority" not in validity:
+        if self._names and (why := peer_rejection(files, *self._names)):
             raise TlsError(
-                f"tls.ca_cert_file {files.authority} lacks the issuer of tls.cert_file, so the other nodes "
-                "would reject this one: trust both authorities until all certificates are replaced"
+                f"the other nodes would reject tls.cert_file {files.certificate}: {why}. It must be valid "
+                "for this node as a server and as a client, and tls.ca_cert_file must contain its issuer"
             )
         self._install()
         self._loaded, self.validity, self.error = versions, validity, ""

@@ -127,6 +127,23 @@ def is_for(certificate: Any, *wanted: str) -> bool:
     return False
 
 
+def peer_rejection(files: Files, *wanted: str) -> str:
+    """Return why a node with the same authorities would reject these files; empty if it would not.
+
+    This runs a handshake in memory, so it covers all that OpenSSL checks. Raises TlsError.
+    """
+    there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
+    dialler = client_context(files).wrap_bio(back, there)
+    acceptor = server_context(files._replace(clients="yes")).wrap_bio(there, back, server_side=True)
+    try:
+        for end in (dialler, acceptor) * 3:
+            with contextlib.suppress(ssl.SSLWantReadError):
+                end.do_handshake()
+    except ssl.SSLError as error:
+        return str(getattr(error, "verify_message", None) or error.reason)
+    return "" if is_for(dialler.getpeercert(), *wanted) else f"it is not for {' or '.join(wanted)}"
+
+
 class PortLimits(NamedTuple):
     """Limits on the connections of a port that its protocol objects do not know yet."""
 

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
 import pytest
 import trustme
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
 
 from ironkv.system import certificates, tls
 from ironkv.system.certificates import Certificates
@@ -24,14 +27,14 @@ class MountedSecret:
             (path / name).symlink_to(f"..data/{name}")
         self.files = tls.Files(*(str(path / name) for name in ("tls.crt", "tls.key", "ca.crt")))
 
-    def renew(self, issuer: trustme.CA, *trusted: trustme.CA, **options: Any) -> int:
+    def renew(self, issuer: trustme.CA, *trusted: trustme.CA, host: str = "127.0.0.1", **options: Any) -> int:
         """Replace all files at once, and return the expiry of the new certificate."""
         self._version += 1
         folder = self.path / f"..{self._version}"
         folder.mkdir()
         end = datetime.now(UTC).replace(microsecond=0) + timedelta(days=90, seconds=self._version)
         options = {"not_after": end, **options}
-        made = issuer.issue_cert("127.0.0.1", **options)
+        made = issuer.issue_cert(host, **options)
         (folder / "tls.crt").write_bytes(b"".join(each.bytes() for each in made.cert_chain_pems))
         (folder / "tls.key").write_bytes(made.private_key_pem.bytes())
         (folder / "tls.key").chmod(0o600)
@@ -44,10 +47,10 @@ class MountedSecret:
 class Watched:
     """A server that counts the contexts that it gets."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, names: Sequence[str] = ("node1", "127.0.0.1")) -> None:
         self.authority, self.secret, self.installed = trustme.CA(), MountedSecret(path), 0
         self.first = self.secret.renew(self.authority)
-        self.certificates = Certificates(lambda: self.secret.files, self._install, mutual=True)
+        self.certificates = Certificates(lambda: self.secret.files, self._install, names=names)
 
     def _install(self) -> None:
         tls.server_context(self.secret.files)
@@ -57,6 +60,19 @@ class Watched:
         for _ in range(checks):
             self.certificates.check()
         return self.certificates.validity["certificate"].not_after
+
+
+def for_servers_only(file: Path, authority: trustme.CA) -> None:
+    """Replace a certificate by one that is not valid for clients, as public authorities issue them."""
+    old = x509.load_pem_x509_certificate(file.read_bytes())
+    period = old.not_valid_before_utc, old.not_valid_after_utc
+    builder = x509.CertificateBuilder(old.issuer, old.subject, old.public_key(), 1, *period)
+    for each in old.extensions:
+        is_usage = isinstance(each.value, x509.ExtendedKeyUsage)
+        value = x509.ExtendedKeyUsage([x509.ExtendedKeyUsageOID.SERVER_AUTH]) if is_usage else each.value
+        builder = builder.add_extension(value, each.critical)
+    key: Any = serialization.load_pem_private_key(authority.private_key_pem.bytes(), None)
+    file.write_bytes(builder.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM))
 
 
 def test_files_behind_swapped_links_are_loaded_once_they_rest(tmp_path: Path) -> None:
@@ -71,7 +87,9 @@ def test_files_behind_swapped_links_are_loaded_once_they_rest(tmp_path: Path) ->
     ("fault", "reason"),
     [
         ("empty", "contains no certificate"), ("garbled", "cannot be read"), ("missing", "No such file"),
-        ("other key", "tls.key_file"), ("expired", "is only valid from"), ("untrusted", "lacks the issuer"),
+        ("other key", "tls.key_file"), ("expired", "is only valid from"), ("untrusted", "its issuer"),
+        ("other name", "is not for node1 or 127.0.0.1"), ("other key of the issuer", "would reject"),
+        ("servers only", "purpose"),
     ],
 )  # fmt: skip
 def test_invalid_files_keep_the_old_certificate(
@@ -83,6 +101,12 @@ def test_invalid_files_keep_the_old_certificate(
         secret.renew(authority, not_after=datetime.now(UTC) - timedelta(days=1))
     elif fault == "untrusted":
         secret.renew(trustme.CA(), authority)
+    elif fault == "other name":
+        secret.renew(authority, host="www.example")
+    elif fault == "other key of the issuer":
+        secret.renew(*(trustme.CA(organization_unit_name="the same") for _ in range(2)))
+    elif fault == "servers only":
+        for_servers_only(tmp_path / "tls.crt", authority)
     elif fault == "missing":
         (tmp_path / "..data" / "tls.crt").unlink()
     elif fault == "other key":
@@ -98,11 +122,16 @@ def test_invalid_files_keep_the_old_certificate(
 
 
 def test_certificate_is_loaded_once_it_becomes_valid(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    server, later = Watched(tmp_path), time.time() + 120
+    server, later = Watched(tmp_path, names=()), time.time() + 120  # OpenSSL has its own clock
     second = server.secret.renew(server.authority, not_before=datetime.now(UTC) + timedelta(minutes=1))
     assert server.expiry_after(2) == server.first
     monkeypatch.setattr(certificates.time, "time", lambda: later)
     assert server.expiry_after(certificates.RETRY_CHECKS) == second
+
+
+def test_node_that_its_peers_know_by_another_name_is_renewed(tmp_path: Path) -> None:
+    server = Watched(tmp_path, names=("node1", "localhost"))
+    assert server.secret.renew(server.authority) == server.expiry_after(2)
 
 
 def test_authority_is_found_behind_an_intermediate_certificate(tmp_path: Path) -> None:
