@@ -43,6 +43,12 @@ class Audit(Feature):
         super().__init__(server)
         self._accounts = authorizer.accounts
         self._file: AuditFile | None = None
+        self._ordinary = {
+            each.name.replace("|", " ")
+            for each in every()
+            if each.audited and "dangerous" not in each.acl_categories
+        }
+        """Audited commands that the users of applications often may run, such as SCRIPT KILL."""
         runner.audited.subscribe(self._on_script_call)
         name = self.settings.audit.file
         if not name:
@@ -60,13 +66,18 @@ class Audit(Feature):
 
     def record(self, user: bytes, address: str, name: str, words: Args, result: str, via: str = "") -> None:
         """Record a command that has run. `words` count only after a success: a typo may hold a password."""
-        if self._file is not None:
-            self._file.write(self._record(user, address, name, words if result == OK else [], result, via))
+        if self._file is None:
+            return
+        record = self._record(user, address, name, words if result == OK else [], result, via)
+        if name in self._ordinary:
+            self._file.write_limited((user, name), record)
+        else:
+            self._file.write(record)
 
     def record_refusal(self, user: bytes, address: str, name: str, result: str, via: str = "") -> None:
         """Record a request that was not allowed to run. Any thread may call this, and `record`."""
         if self._file is not None:
-            self._file.write_refusal(self._record(user, address, name, [], result, via))
+            self._file.write_limited("refusal", self._record(user, address, name, [], result, via))
 
     def _record(self, user: bytes, address: str, name: str, words: Args, result: str, via: str) -> Record:
         record: Record = {

@@ -1,7 +1,7 @@
 """Audit file: JSON lines in two files of bounded size. Any thread may write to it.
 
-Everybody can cause refusals, even without a password. So these have a rate limit, which keeps a flood of them
-from pushing the other records out of the files.
+Everybody can cause refusals, even without a password, and applications may run some audited commands. So
+these records have rate limits, which keep a flood of them from pushing the other records out of the files.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import os
 import sys
 import threading
 import time
+from collections.abc import Hashable
 from datetime import UTC, datetime
 from typing import Final
 
@@ -20,8 +21,9 @@ from ironkv.errors import Fault
 log = logging.getLogger(__name__)
 
 STANDARD_OUTPUT: Final = "-"
-REFUSALS_BURST: Final = 100
-REFUSALS_PER_S: Final = 1.0
+BURST: Final = 100
+RECORDS_PER_S: Final = 1.0
+"""Rate limit for each kind of limited records."""
 
 
 class AuditFile:
@@ -31,7 +33,8 @@ class AuditFile:
         """Create the file if it is missing. Raises Fault."""
         self._path, self._max_bytes = path, max_bytes
         self._lock = threading.Lock()
-        self._credit, self._credited_s = float(REFUSALS_BURST), time.monotonic()
+        self._credits: dict[Hashable, tuple[float, float]] = {}
+        """Records that each kind may still write, and the time in seconds at which that was computed."""
         self._omitted = 0
         """Number of records that were not written, since the last line that said so."""
         self._is_failing = False
@@ -44,19 +47,21 @@ class AuditFile:
         with self._lock:
             self._omitted += not self._written(record)
 
-    def write_refusal(self, record: dict[str, object]) -> None:
-        """Write a record, or only count it if there are too many."""
+    def write_limited(self, kind: Hashable, record: dict[str, object]) -> None:
+        """Write a record, or only count it if there are too many of its kind."""
         with self._lock:
             now_s = time.monotonic()
-            self._credit = min(self._credit + REFUSALS_PER_S * (now_s - self._credited_s), REFUSALS_BURST)
-            self._credited_s = now_s
-            is_allowed = self._credit >= 1
-            self._credit -= is_allowed
+            credit, credited_s = self._credits.get(kind, (BURST, now_s))
+            credit = min(credit + RECORDS_PER_S * (now_s - credited_s), BURST)
+            is_allowed = credit >= 1
+            self._credits[kind] = credit - is_allowed, now_s
             self._omitted += not (is_allowed and self._written(record))
 
     def write_omitted(self) -> None:
         """Write the number of omitted records, if there are any."""
         with self._lock:
+            full_s = time.monotonic() - BURST / RECORDS_PER_S
+            self._credits = {kind: each for kind, each in self._credits.items() if each[1] > full_s}
             if self._omitted and self._written({"omitted": self._omitted}):
                 self._omitted = 0
 

@@ -125,16 +125,29 @@ def test_flood_neither_fills_the_disk_nor_displaces_commands(tmp_path: Path) -> 
     file = AuditFile(str(tmp_path / "audit.log"), 40_000)
     file.write({"command": "FLUSHALL"})
     for _ in range(5_000):
-        file.write_refusal({"command": "AUTH"})
+        file.write_limited("refusal", {"command": "AUTH"})
     file.write_omitted()
     first, *refusals, last = records(tmp_path)
     assert first["command"] == "FLUSHALL"
     assert len(refusals) + last["omitted"] == 5_000
-    assert audit_file.REFUSALS_BURST <= len(refusals) < 2 * audit_file.REFUSALS_BURST
+    assert audit_file.BURST <= len(refusals) < 2 * audit_file.BURST
     for number in range(2_000):
         file.write({"number": number})
     assert 20_000 < sum(each.stat().st_size for each in tmp_path.iterdir()) <= 40_000
     assert records(tmp_path)[-1]["number"] == 1_999
+
+
+def test_user_of_an_application_cannot_displace_records(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(audit_file, "RECORDS_PER_S", 1e-9)
+    node = cluster.nodes["node1"]
+    ask(node.client(), "ACL SETUSER app on >secret ~* +@all -@dangerous")
+    ask(node.client(), "AUTH app secret", *["SCRIPT KILL"] * 300, "SCRIPT FLUSH")
+    ask(node.client(), "SCRIPT KILL")
+    assert told(node)[1:] == [
+        *["app SCRIPT KILL NOTBUSY"] * audit_file.BURST, "app SCRIPT FLUSH OK", "default SCRIPT KILL NOTBUSY"
+    ]  # fmt: skip
 
 
 def test_file_that_cannot_be_written(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
