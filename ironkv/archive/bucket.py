@@ -19,6 +19,7 @@ from ironkv.archive.encryption import optional
 from ironkv.storage.flush import flush, sync_directory
 
 SCHEMES: Final = ("s3", "gs", "az", "file")
+ENDPOINTS: Final = ("AWS_ENDPOINT_URL", "AWS_ENDPOINT", "AZURE_STORAGE_ENDPOINT")
 SMALL_BYTES: Final = 1 << 20
 SMALL_TIMEOUT: Final = timedelta(seconds=20)
 """Time for a request of up to `SMALL_BYTES`. It ends the wait for a store that has stopped answering."""
@@ -109,7 +110,16 @@ class Bucket:
     def sizes(self) -> dict[str, int]:
         """Return the sizes of all objects in bytes."""
         with self._explained(""):
-            return {each["path"]: each["size"] for each in self._library.list(self._small).collect()}
+            if self._directory is None:
+                found = self._library.list(self._small).collect()
+            else:  # it may be a mount point, whose lost+found only root can read
+                found = []
+                for each in self._directory.iterdir():
+                    if each.name != "lost+found" and each.is_dir():
+                        found += self._library.list(self._small, each.name).collect()
+                    elif each.is_file() and "#" not in each.name:  # obstore's name for an unfinished file
+                        found.append({"path": each.name, "size": each.stat().st_size})
+            return {each["path"]: each["size"] for each in found}
 
     def get(self, name: str, size: int = 0) -> bytes:
         """Return an object. `size` is its expected size, which decides how long that may take."""
@@ -124,8 +134,8 @@ class Bucket:
                 file = self._directory / name
                 with suppress(FileNotFoundError), file.open("rb") as written:  # another uploader merges
                     flush(written.fileno())
-                for directory in {file.parent, self._directory}:
-                    sync_directory(directory)
+                for directory in Path(name).parents:
+                    sync_directory(self._directory / directory)
 
     def delete(self, name: str) -> None:
         with suppress(Missing), self._explained(name):
@@ -137,7 +147,7 @@ class Bucket:
 
 def _options(timeout: timedelta) -> dict[str, Any]:
     """Return the options of the HTTP client. An endpoint that the operator wrote with http:// is allowed."""
-    endpoints = [os.environ.get(name, "") for name in ("AWS_ENDPOINT_URL", "AWS_ENDPOINT")]
+    endpoints = [os.environ.get(name, "") for name in ENDPOINTS]
     return {"timeout": timeout} | (
         {"allow_http": True} if any(e.startswith("http://") for e in endpoints) else {}
     )

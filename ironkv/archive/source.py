@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import errno
 import ssl
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from tempfile import TemporaryFile, gettempdir
 from typing import IO, Final, NamedTuple
 
 from ironkv.archive import backup_file
+from ironkv.archive.bucket import BucketError
 from ironkv.archive.catalog import Point
 from ironkv.archive.objects import stamp_of, unpack_entries
 from ironkv.client.access import Access, Unreachable
@@ -118,18 +121,34 @@ class Source:
                     return Reading(bool(is_current), first_index, applied, unpack_entries(packed))
         raise self._failed(ProtocolFault("not a reply to IRONKV ENTRIES"))
 
-    def snapshot(self, file: IO[bytes]) -> Point:
-        """Write a backup of the node to a file, and return its point.
+    def snapshot(self) -> tuple[Point, IO[bytes]]:
+        """Return a backup of the node as its point and a temporary file, which the caller closes.
 
-        A local file takes it quickly. So the node never has to keep a snapshot for a slow bucket.
+        A local file takes it quickly. So the node never has to keep a snapshot for a slow bucket. Raises
+        BucketError if the file does not fit, because no other node would help.
         """
+        file = TemporaryFile(prefix="ironkv-archive-")  # noqa: SIM115
+        try:
+            return self._write_snapshot(file), file
+        except BaseException:
+            with suppress(OSError):  # it may still lack the space for its buffer
+                file.close()
+            raise
+
+    def _write_snapshot(self, file: IO[bytes]) -> Point:
         try:
             client = self._connected()
             client.socket.settimeout(backup_file.TIMEOUT_S)
             manifest = backup_file.fetch(client, file, lambda doing, done: None)
             client.socket.settimeout(ANSWER_S)
+            file.flush()
         except (OSError, ErrorReply, ProtocolFault) as error:
-            raise self._failed(error) from None
+            if getattr(error, "errno", None) not in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG):
+                raise self._failed(error) from None
+            self.close()
+            raise BucketError(
+                f"{gettempdir()} has no space for a snapshot: enlarge it, or set TMPDIR"
+            ) from None
         entries = self.read(manifest.index).entries  # this also checks the cluster's id
         # During a migration, and before the first write, the state has no time of its own.
         time_ms = max(manifest.stamp_ms, stamp_of(entries[0]) if entries else 0)

@@ -11,11 +11,10 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from tempfile import TemporaryFile
 from typing import Final
 
 from ironkv.archive.bucket import BucketError, Missing
-from ironkv.archive.catalog import Catalog, Segment
+from ironkv.archive.catalog import Catalog, Segment, Snapshot
 from ironkv.archive.objects import OBJECT_BYTES, Archive, Frame
 from ironkv.archive.source import NodeError, Source
 from ironkv.errors import Fault
@@ -71,7 +70,9 @@ class Upkeep:
         """Set if the archive is not as the uploader has left it. The uploader then looks at it again."""
         self.wait_for_entries: Callable[[], object] = self._pause
         """Lets `uploaded` advance. Without the thread, that is the uploader's own step."""
-        self._damaged: set[Segment] = set()
+        self._damaged: set[Segment | Snapshot] = set()
+        self._whole: Snapshot | None = None
+        """Last snapshot that was read without a fault."""
         self._thread = threading.Thread(target=self._run, name="upkeep", daemon=True)
         self._error: BaseException | None = None
 
@@ -190,17 +191,15 @@ class Upkeep:
         is_long = sum(each.size for each in later) >= max(sum(newest.sizes.values()), LOG_BYTES_MIN)
         if not later or not (is_old or is_long or self._damaged.intersection(later)):
             return
-        with TemporaryFile(prefix="ironkv-archive-") as file:
-            for untried in reversed(range(len(self.source.nodes) + 1)):
-                try:
-                    point = self.source.snapshot(file)
-                    break
-                except NodeError:
-                    file.seek(0)
-                    file.truncate()
-                    self.source.switch()
-                    if not untried:
-                        raise
+        for untried in reversed(range(len(self.source.nodes) + 1)):
+            try:
+                point, file = self.source.snapshot()
+                break
+            except NodeError:
+                self.source.switch()
+                if not untried:
+                    raise
+        with file:
             self.source.switch()  # a node that is cut off would offer the same old state for ever
             # A snapshot beyond the segments would look as if these were lost.
             while self.uploaded < point.entry:
@@ -221,10 +220,9 @@ class Upkeep:
         if not self._policy.keep_days:
             return
         horizon_ms = min(now_ms, catalog.ranges[-1].end.time_ms) - self._policy.keep_days * DAY_MS
-        old = [
-            each.point for one in catalog.ranges for each in one.snapshots if each.point.time_ms <= horizon_ms
-        ]
-        base = old[-1].entry if old else 0
+        old = [each for one in catalog.ranges for each in one.snapshots if each.point.time_ms <= horizon_ms]
+        old = [each for each in old if each not in self._damaged]
+        base = old[-1].point.entry if old else 0
         names = [
             snapshot.part(number)
             for snapshot in catalog.snapshots
@@ -232,7 +230,21 @@ class Upkeep:
             for number in sorted(snapshot.sizes, reverse=True)  # without its last part, it is unfinished
         ]
         names += [segment.name for segment in catalog.segments if segment.end.entry <= base]
-        for name in names:
-            self._bucket.delete(name)
-        if names:
-            log.info("deleted %d objects: the archive now begins with %s", len(names), old[-1])
+        if names and self._is_whole(old[-1]):
+            for name in names:
+                self._bucket.delete(name)
+            log.info("deleted %d objects: the archive now begins with %s", len(names), old[-1].point)
+
+    def _is_whole(self, snapshot: Snapshot) -> bool:
+        """Read a snapshot, because the objects before it are the only other way to its points."""
+        if snapshot == self._whole:  # a store that denies deletions must not send it every minute
+            return True
+        try:
+            for number in sorted(snapshot.sizes):
+                self._archive.part_frame(snapshot, number)
+        except Fault as fault:
+            log.error("%s. Older objects are kept in its place", fault)
+            self._damaged.add(snapshot)
+            return False
+        self._whole = snapshot
+        return True

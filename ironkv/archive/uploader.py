@@ -10,7 +10,6 @@ import logging
 import threading
 import time
 from collections.abc import Callable
-from tempfile import TemporaryFile
 from typing import Final
 
 from ironkv.archive.bucket import BucketError
@@ -209,8 +208,8 @@ class Uploader:
                 before,
             )
         self._report(reading.applied)
-        with TemporaryFile(prefix="ironkv-archive-") as file:
-            point = self.source.snapshot(file)
+        point, file = self.source.snapshot()
+        with file:
             for write in self.archive.snapshot_parts(point, file, is_start=True):
                 persistently(write, self.stopping)
         log.info("%s can be restored from %s on", self.archive.bucket.url, point)

@@ -18,7 +18,7 @@ INSTALL = "micromamba create -y -p build/garage -c conda-forge garage=2.2"
 class S3Server:
     """Server with the bucket `backups`. `environment` has what a client needs."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, host: str = "127.0.0.1") -> None:
         found = shutil.which("garage", path=BUILD / "garage" / "bin") or shutil.which("garage")
         self._program = found or lacking(f"no S3 server here ({INSTALL})")
         directory.mkdir(parents=True, exist_ok=True)
@@ -28,10 +28,10 @@ class S3Server:
             f'metadata_dir = "{directory}/meta"\ndata_dir = "{directory}/data"\ndb_engine = "sqlite"\n'
             f'replication_factor = 1\ncompression_level = "none"\nrpc_secret = "{secrets.token_hex(32)}"\n'
             f'rpc_bind_addr = "127.0.0.1:{rpc_port}"\nrpc_public_addr = "127.0.0.1:{rpc_port}"\n'
-            f'[s3_api]\ns3_region = "garage"\napi_bind_addr = "127.0.0.1:{port}"\n'
+            f'[s3_api]\ns3_region = "garage"\napi_bind_addr = "{host}:{port}"\n'
         )
         self.environment = {
-            "AWS_ENDPOINT_URL": f"http://127.0.0.1:{port}",
+            "AWS_ENDPOINT_URL": f"http://{host}:{port}",
             "AWS_REGION": "garage",
             "AWS_ACCESS_KEY_ID": f"GK{secrets.token_hex(12)}",
             "AWS_SECRET_ACCESS_KEY": secrets.token_hex(32),

@@ -17,12 +17,13 @@ import pyrage
 import pytest
 import trustme
 
-from ironkv.archive import upkeep
+from ironkv.archive import source, upkeep
 from ironkv.archive.bucket import Bucket, Unavailable
 from ironkv.archive.catalog import Catalog, Point, Segment, shown_time
 from ironkv.archive.encryption import encrypting
 from ironkv.archive.objects import Archive
 from ironkv.archive.upkeep import DAY_MS, HOUR_MS, Policy
+from ironkv.archive.uploader import Uploader
 from ironkv.client.connection import Client, info
 from ironkv.testing import Cluster, Node, Server, wait_for
 from ironkv.testing.ports import free_ports
@@ -257,6 +258,48 @@ def test_old_objects_are_deleted_but_every_kept_point_stays(
     assert_restores_the_node(url, node)
 
 
+def test_objects_before_a_damaged_snapshot_are_kept(
+    url: str, node: Server, client: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with closing(uploader_of(url, node, Policy(0, keep_days=1))) as uploader:
+        catch_up(uploader)
+        client.call("INCR", "a")
+        catch_up(uploader)
+        assert uploader.upkeep.do_chores(0) == []
+        (part,) = tmp_path.glob("archive/snapshots/*-periodic-*/*")
+        part.write_bytes(b"junk")
+        monkeypatch.setattr(upkeep, "DAY_MS", 0)
+        for _ in range(2):
+            assert uploader.upkeep.do_chores(1 << 42) == []
+    shutil.rmtree(part.parent)  # as the guide says
+    assert_restores_the_node(url, node)
+
+
+def test_archive_may_be_a_mount_point(url: str, node: Server, client: Client, tmp_path: Path) -> None:
+    """Only root can read lost+found. A link to its parent lets a listing fail for root as well."""
+    (found := tmp_path / "archive" / "lost+found").mkdir(parents=True)
+    (found / "12").write_bytes(b"data")
+    (found / "13").symlink_to(found)
+    for _ in range(2):
+        client.call("INCR", "a")
+        assert once(url, node).status == 0
+    assert_restores_the_node(url, node)
+
+
+def test_lack_of_temporary_space_is_named_and_stops_no_entry(
+    url: str, node: Server, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with closing(uploader_of(url, node, Policy(0))) as uploader:
+        catch_up(uploader)
+        monkeypatch.setattr(source, "TemporaryFile", lambda prefix: open("/dev/full", "wb"))  # noqa: SIM115
+        for _ in range(2):
+            client.call("INCR", "a")
+            catch_up(uploader)
+            (error,) = uploader.upkeep.do_chores(0)
+            assert "TMPDIR" in str(error)
+    assert_restores_the_node(url, node)
+
+
 def test_empty_restored_or_set_back_cluster_cannot_write_to_the_archive(url: str, tmp_path: Path) -> None:
     """rqlite#1561."""
     with Server() as node:
@@ -345,10 +388,10 @@ def test_archive_and_backup_file_are_encrypted(
     assert not [each for each in tmp_path.rglob("*") if each.is_file() and secret[:16] in each.read_bytes()]
     assert "is encrypted" in once(url, node).err
     assert ironkv("archive", "list", url, "--json").json["encrypted"]
-    for source in (url, str(file)):
-        assert restore(source, tmp_path / "new").status == 77
-        assert restore(source, tmp_path / "new", "-i", wrong).status == 77
-        assert restore(source, tmp_path / "new", "-i", key).json["digest"] == state_of(node).digest.hex()
+    for each in (url, str(file)):
+        assert restore(each, tmp_path / "new").status == 77
+        assert restore(each, tmp_path / "new", "-i", wrong).status == 77
+        assert restore(each, tmp_path / "new", "-i", key).json["digest"] == state_of(node).digest.hex()
         shutil.rmtree(tmp_path / "new")
     data = file.read_bytes()
     assert pyrage.decrypt(data, [identity]).startswith(b"IRONKV BACKUP"), "the program age can read it"
@@ -370,7 +413,16 @@ def test_failure_of_the_destination_of_an_encrypted_backup_is_reported() -> None
     assert "age" not in [thread.name for thread in threading.enumerate()]
 
 
-def test_large_object_is_one_plain_request(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(
+    ("scheme", "variables"),
+    [
+        ("s3", "AWS_ENDPOINT_URL AWS_ACCESS_KEY_ID AWS_SECRET_ACCESS_KEY"),
+        ("az", "AZURE_STORAGE_ENDPOINT AZURE_STORAGE_ACCOUNT_NAME AZURE_STORAGE_ACCOUNT_KEY"),
+    ],
+)
+def test_large_object_is_one_plain_request(
+    monkeypatch: pytest.MonkeyPatch, scheme: str, variables: str
+) -> None:
     """Some stores refuse uploads in chunks or in parts."""
     seen = []
 
@@ -381,15 +433,17 @@ def test_large_object_is_one_plain_request(monkeypatch: pytest.MonkeyPatch) -> N
             self.wfile.write(b'HTTP/1.0 200 OK\r\nETag: "1"\r\nContent-Length: 0\r\n\r\n')
 
     with http.server.HTTPServer(("127.0.0.1", 0), Strict) as server:
-        monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://127.0.0.1:{server.server_port}")
-        monkeypatch.setenv("AWS_ACCESS_KEY_ID", "id")
-        monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "secret")
+        values = f"http://127.0.0.1:{server.server_port}", "name", "c2VjcmV0"
+        for name, value in zip(variables.split(), values, strict=True):
+            monkeypatch.setenv(name, value)
         threading.Thread(target=server.handle_request, daemon=True).start()
-        Bucket("s3://bucket/prefix").put("name", bytes(9 << 20))
+        Bucket(f"{scheme}://bucket/prefix").put("name", bytes(9 << 20))
     assert seen == [("/bucket/prefix/name", 9 << 20, (None, None))]
 
 
-def test_uploader_works_with_tls_and_the_permissions_of_the_guide(url: str, tmp_path: Path) -> None:
+def test_uploader_works_with_tls_and_the_permissions_of_the_guide(
+    url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     authority, (port,) = trustme.CA(), free_ports(1)
     authority.cert_pem.write_to_path(ca := str(tmp_path / "ca.pem"))
     authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(
@@ -405,6 +459,13 @@ def test_uploader_works_with_tls_and_the_permissions_of_the_guide(url: str, tmp_
         assert ironkv("archive", url, *node_words, "-a", "secret", "--once").status == 0
         assert ironkv("archive", url, *node_words, "-a", "wrong", "--once").status == 77
         assert_restores_the_node(url, node)
+
+        def renewing(uploader: Uploader) -> None:
+            Path(ca).write_text("half of a file")
+            catch_up(uploader)
+
+        monkeypatch.setattr(Uploader, "run_once", renewing)
+        assert ironkv("archive", url, *node_words, "-a", "secret", "--once").status == 0
 
 
 @pytest.mark.parametrize("wrong", ["backups", "ftp://a/b", "s3://", "file://relative", "s3://me:secret@b/p"])

@@ -213,6 +213,13 @@ def test_single_founder_joins_once_there_are_other_nodes() -> None:
     assert all('join = "ironkv.ironkv.svc:6379"' in file for file in more.values())
 
 
+def test_restored_cluster_needs_a_new_archive() -> None:
+    values = {"founders": 1, "replicas": 1, "restore": {"from": "s3://b/p"}}
+    assert one(objects(REQUIRED | values | {"archive": {"url": "s3://b/p2"}}), "Deployment")
+    with pytest.raises(helm().HelmRenderError, match="new prefix"):
+        objects(REQUIRED | values | {"archive": {"url": "s3://b/p/"}})
+
+
 def test_restore_from_an_archive_needs_no_volume() -> None:
     restore = {"from": "s3://b/p", "at": 12_000_000, "identitySecret": "age"}
     values = {"founders": 1, "replicas": 1, "restore": restore, "archive": {"existingSecret": "bucket"}}

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import argparse
+import logging
 import signal
+import ssl
 import threading
 from contextlib import closing
 from dataclasses import replace
@@ -26,6 +28,8 @@ from ironkv.cli.offline import restore
 from ironkv.cli.online import connection
 from ironkv.cli.output import counted, line, size
 from ironkv.system import log_format
+
+log = logging.getLogger(__name__)
 
 EPILOG = """\
 examples:
@@ -101,7 +105,17 @@ def run(options: argparse.Namespace) -> int:
     archive = Archive(Bucket(options.archive, create=True), recipients=keys)
     options.askpass = False  # it has been asked
     policy = Policy(options.snapshot_every, options.keep_days)
-    uploader = Uploader(archive, lambda: Source(seeds, lambda: connection.access(options).context), policy)
+    context = first.context
+
+    def renewed() -> ssl.SSLContext | None:
+        nonlocal context
+        try:
+            context = connection.access(options).context
+        except (Refused, OSError) as error:  # a renewal may have written only one of the files so far
+            log.warning("keeping the old certificates: %s", error)
+        return context
+
+    uploader = Uploader(archive, lambda: Source(seeds, renewed), policy)
     log_format.begin("info", "json" if options.json else "text")
     with closing(uploader):
         if options.once:

@@ -11,6 +11,9 @@
 {{- if ne (int .Values.replicas) 1 -}}
 {{- fail "restore.from fills a single node: set founders=1 and replicas=1. Once it serves, raise replicas and set restore.from=\"\"" -}}
 {{- end -}}
+{{- if eq (trimSuffix "/" $restore.from) (trimSuffix "/" .Values.archive.url) -}}
+{{- fail "archive.url is the archive of the old cluster, to which a restored one cannot write: give it a new prefix" -}}
+{{- end -}}
 name: restore
 {{ include "ironkv.archiveContainer" . }}
 workingDir: /backup
