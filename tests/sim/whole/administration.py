@@ -131,7 +131,7 @@ def crash_by_script(cluster: Cluster, computer: Computer) -> None:
     """Crash a node, and do what its crash reporter does then. No client sends that script."""
     sha, report = b"%040x" % computer.life, b"it has ended %b" % computer.name.encode()
     assert computer.process is not None
-    peers = sorted(computer.process.address_book.peers)
+    peers = sorted(computer.process.address_book.peers.keys() & computer.known.keys())
     computer.crash()
     (computer.path / FILE).write_text(json.dumps([sha.decode(), report.decode()]) + "\n")
     for peer in peers:
