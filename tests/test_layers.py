@@ -34,20 +34,21 @@ MAY_IMPORT: dict[str, set[str]] = {
     "commands": {
         "config.parameters", "errors", "histogram", "keyspace", "message_pack", "rdb", "resp", "scripting",
     },
+    "shards": {"commands", "errors", "keyspace", "message_pack", "resp", "snapshots.slot_codec"},
     "peers": {"errors", "message_pack", "raft.messages", "system.clock", "system.open_files", "system.tls"},
     "storage": {"errors", "histogram", "message_pack", "raft.configuration", "raft.messages"},
     "snapshots": {"errors", "keyspace", "message_pack", "raft.configuration", "raft.messages", "storage"},
     "replication": {
         "__version__", "commands", "diagnosis.progress", "errors", "histogram", "keyspace", "message_pack",
-        "peers", "raft", "resp", "snapshots", "storage", "system.clock", "system.flush", "version",
+        "peers", "raft", "resp", "shards", "snapshots", "storage", "system.clock", "system.flush", "version",
     },
     "server": {
         "commands", "config.settings", "errors", "histogram", "keyspace", "replication", "resp",
         "system.keepalive", "system.open_files", "system.tls",
     },
     "features": {
-        "commands", "config", "errors", "histogram", "keyspace", "migration", "peers", "raft", "rdb",
-        "replication", "resp", "server", "snapshots", "storage", "system", "version",
+        "commands", "config", "errors", "histogram", "keyspace", "message_pack", "migration", "peers", "raft",
+        "rdb", "replication", "resp", "server", "shards", "snapshots", "storage", "system", "version",
     },
     "migration": {"commands", "errors", "keyspace", "rdb", "resp"},
     "exit_status": set(),
@@ -85,6 +86,7 @@ PURE = (
     "keyspace",
     "rdb",
     "resp",
+    "shards",
     "errors",
     "histogram",
     "message_pack",

@@ -11,6 +11,7 @@ from ironkv.commands import blocking, command_info, hash_fields, hashes, local, 
 from ironkv.commands.acl import acl  # noqa: F401
 from ironkv.commands.admin import encoding_limits, follow, memory, modules  # noqa: F401
 from ironkv.commands.client import connection  # noqa: F401
+from ironkv.commands.cluster import shards  # noqa: F401
 from ironkv.commands.geo import geo, geo_search  # noqa: F401
 from ironkv.commands.keys import dump_restore, expire, keys, object_info, scan, sort  # noqa: F401
 from ironkv.commands.lists import list_elements, lists  # noqa: F401

@@ -50,6 +50,12 @@ class Traits:
     heads_run: bool = False
     """LOCAL: whether the following requests must not run without it. No rate limit refuses it."""
 
+    # -- shards
+    for_all_shards: bool = False
+    """WRITE: whether it changes users, functions or encoding limits. The first shard runs it for all."""
+    founds_shard: bool = False
+    """WRITE: whether it makes a cluster a shard, which the settings of the leader must allow."""
+
     # -- the proxy
     changes_connection: bool = False
     """LOCAL: whether it sets something for the connection, which the proxy restores at the next leader."""

@@ -50,7 +50,7 @@ def collect_stats(node: Node) -> dict[str, Any]:
         },
         "memory": _memory(node),
         "keys": [
-            {"db": database.index, "keys": len(database), "expires": database.deadline_count()}
+            {"db": database.index, "keys": database.key_count(), "expires": database.deadline_count()}
             for database in node.keyspace.used()
         ],
         "hits": node.keyspace.hits,

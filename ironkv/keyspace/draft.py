@@ -189,7 +189,7 @@ class Draft(Keyspace):
         `stamp_ms` and `entry` are the timestamp and the index of the log entry that will carry the effects.
         """
         self.below = below
-        self.migration = below.migration
+        self.migration, self.sharding = below.migration, below.sharding
         self.now_ms = stamp_ms
         self.stamp_ms = stamp_ms if below.migration is None else below.stamp_ms
         self.applied_index = entry
@@ -218,7 +218,7 @@ class Draft(Keyspace):
         self.feature_level, self.outdated_members = below.feature_level, below.outdated_members
         self.users = below.users.copy()
         self.applying = self.for_others = self.scripted = False
-        self.heard = EVERY_KEY
+        self.heard, self.on_sharding = EVERY_KEY, None
         self.before_write = self.listener = self.on_message = self.on_users = self.before_replace = None
 
     def close(self) -> None:

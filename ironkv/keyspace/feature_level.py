@@ -24,6 +24,8 @@ SUBSCRIBER_COUNTS: Final = 3
 """Level of nodes that tell each other of their subscribers (`features.pubsub.census`)."""
 ARCHIVE_MARKS: Final = 3
 """Level from which a node takes the marks of archives from its peers (`replication.archive_marks`)."""
+SHARDS: Final = 3
+"""Level from which a cluster can be a shard (`keyspace.sharding`)."""
 LEVEL = 3
 """The highest level that this version supports. CONTRIBUTING.md says when to raise it."""
 

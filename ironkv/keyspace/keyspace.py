@@ -40,6 +40,7 @@ from bisect import bisect_right
 from collections import OrderedDict
 from collections.abc import Callable, Container, Iterable, Iterator
 from itertools import accumulate, compress, islice
+from operator import mul
 from typing import ClassVar, Final
 
 from ironkv.errors import WrongType
@@ -53,6 +54,7 @@ from ironkv.keyspace.migration import NO_EXPIRY_MS, Migration
 from ironkv.keyspace.packing import PACKED_AT_ONCE, UNPACKED_MAX, PackedValue, packed, shared_copy
 from ironkv.keyspace.random_access import random_index
 from ironkv.keyspace.sessions import Sessions
+from ironkv.keyspace.sharding import Sharding
 from ironkv.keyspace.slots import BRACE, SLOTS, slot_of
 from ironkv.keyspace.users import User
 from ironkv.keyspace.values import Value, type_name
@@ -70,6 +72,8 @@ EVALUATED_MAX: Final = 500
 
 SWEEP_SLOTS: Final = 128
 """Slots of a cleared database that each purge frees: about 2 ms for a database of a million keys."""
+
+_ALL_OWNED: Final = b"\1" * SLOTS
 
 
 class ExpiryNotLogged(Exception):
@@ -272,8 +276,9 @@ class Database:
 
     def publish_event(self, event: bytes, key: bytes) -> None:
         """Report an event to the listener without counting it, such as a side effect or an expiry."""
-        if self.keyspace.listener is not None:
-            self.keyspace.listener(self, event, key)
+        listener, sharding = self.keyspace.listener, self.keyspace.sharding
+        if listener is not None and (sharding is None or sharding.owned[slot_of(key)]):
+            listener(self, event, key)
 
     def publish_overwrite(self, key: bytes, old: Value | None, new: Value) -> None:
         """Report that the live value `old`, if there was one, is replaced as a whole."""
@@ -533,12 +538,21 @@ class Database:
     # -- statistics and all keys
 
     def __len__(self) -> int:
-        """Return the number of keys, including expired keys that are not purged yet (as Redis's DBSIZE)."""
+        """Return the number of keys in memory."""
         return sum(map(len, self.values))
 
+    @property
+    def owned(self) -> bytes:
+        """By slot: 1 unless its keys arrive from another shard, or are left over from a move."""
+        return _ALL_OWNED if self.keyspace.sharding is None else self.keyspace.sharding.owned
+
+    def key_count(self) -> int:
+        """Return the number of keys in the owned slots, including expired keys that are not purged yet."""
+        return sum(map(len, compress(self.values, self.owned)))
+
     def deadline_count(self) -> int:
-        """Return the number of keys that have a deadline."""
-        return sum(len(deadlines) for deadlines in self.deadlines if deadlines)
+        """Return the number of keys in the owned slots that have a deadline."""
+        return sum(len(deadlines) for deadlines in compress(self.deadlines, self.owned) if deadlines)
 
     def has_field_deadlines(self) -> bool:
         """Return whether any hash has a field with a deadline."""
@@ -551,8 +565,8 @@ class Database:
         return sum(left) // len(left) if left else 0
 
     def keys(self) -> Iterator[bytes]:
-        """Yield every live key, slot by slot. Raises ExpiryNotLogged (reads only)."""
-        for slot, values in enumerate(self.values):
+        """Yield every live key of the owned slots, slot by slot. Raises ExpiryNotLogged (reads only)."""
+        for slot, values in compress(enumerate(self.values), self.owned):
             if values:
                 yield from self.live(slot)
 
@@ -575,7 +589,7 @@ class Database:
 
     def random_key(self, choose: random.Random) -> bytes | None:
         """Return a random live key, or None. Raises ExpiryNotLogged (reads only)."""
-        ends = list(accumulate(map(len, self.values)))
+        ends = list(accumulate(map(mul, map(len, self.values), self.owned)))
         for _ in range(TRIES if ends[-1] else 0):
             index = random_index(ends[-1], choose)
             slot = bisect_right(ends, index)
@@ -618,6 +632,7 @@ class Keyspace:
         "misses",
         "now_ms",
         "on_message",
+        "on_sharding",
         "on_users",
         "outdated_members",
         "packing_due",
@@ -627,6 +642,7 @@ class Keyspace:
         "scripted",
         "scripts",
         "sessions",
+        "sharding",
         "stamp_ms",
         "swept",
         "unpacked",
@@ -687,6 +703,8 @@ class Keyspace:
         self.migration: Migration | None = None
         """The Redis server that the cluster follows. Meanwhile, only that server writes and expires keys."""
         self.sessions = Sessions()
+        self.sharding: Sharding | None = None
+        """The slots that this cluster serves if it is a shard. Without shards it serves all."""
         self.outdated_members: tuple[str, ...] = ()
         """Members that keep the level from rising: known to the leader only, not state."""
         self.for_others = False
@@ -705,6 +723,8 @@ class Keyspace:
         """Called for a published message in the log: (whether to a shard channel, channel, message)."""
         self.on_users: Callable[[], None] | None = None
         """Called when users have changed."""
+        self.on_sharding: Callable[[], None] | None = None
+        """Called when `sharding` has changed."""
         self.before_replace: Callable[[Database, Database | None], None] | None = None
         """Called with a database before its contents are replaced, and with the source of its new contents.
 
@@ -838,6 +858,7 @@ class Keyspace:
         self.feature_level = other.feature_level
         self.migration, self.sessions = other.migration, other.sessions
         self.notify_users()
+        self.set_sharding(other.sharding)
         for index in range(DATABASES):
             if self.databases[index] is None and other.databases[index] is None:
                 continue
@@ -853,6 +874,12 @@ class Keyspace:
         """Call `on_users` after users have changed."""
         if self.on_users is not None:
             self.on_users()
+
+    def set_sharding(self, sharding: Sharding | None) -> None:
+        """Replace `sharding`, and call `on_sharding`."""
+        self.sharding = sharding
+        if self.on_sharding is not None:
+            self.on_sharding()
 
     def clear(self) -> None:
         """Remove every key of every database."""

@@ -50,6 +50,9 @@ from ironkv.features.scripts.script_activity import ScriptActivity
 from ironkv.features.scripts.scripts import Scripts, WantsDebugger
 from ironkv.features.sessions.commands import SessionCommands
 from ironkv.features.sessions.sessions import Sessions
+from ironkv.features.shards.gate import SlotGate
+from ironkv.features.shards.shards import Neighbours, Shards
+from ironkv.features.shards.status import ShardStatus
 from ironkv.features.tracking.tracked_client import TrackedClient
 from ironkv.features.tracking.tracking import Tracking
 from ironkv.features.transactions.queue import TransactionQueue
@@ -69,6 +72,7 @@ GATES: Final = (
     Loading,  # LOADING
     BusyScript,  # waits, then BUSY
     AllPaused,  # waits
+    SlotGate,  # CROSSSLOT, MOVED; waits, then TRYAGAIN
     TransactionQueue,  # QUEUED
     WritesPaused,  # waits
     Transferring,  # waits
@@ -124,7 +128,11 @@ class Features:
         self.shutdown = Shutdown(server, scripts, stop)
         self.roles = Roles(server)
         self.standby = Standby(server)
-        self.cluster = ClusterCommands(server)
+        self.shards = Shards(
+            server, Neighbours(transactions, self.blocking, self.tracking, pubsub, self.config)
+        )
+        self.shard_status = ShardStatus(server, self.shards)
+        self.cluster = ClusterCommands(server, self.shard_status.views)
         self.raft = RaftCommands(server)
         self.sentinel = Sentinel(server)
         # Forwarding comes last, because it wraps the steps of commands that only the leader can answer.

@@ -158,6 +158,7 @@ class Node:
         self._cpu_timer.stop()
         self.certificates.close()
         self.features.migration.close()
+        await self.features.shards.close()
         await self.group.links.close()
         if self._ports.http is not None:
             self._ports.http.stop()

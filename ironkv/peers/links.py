@@ -116,6 +116,8 @@ class Links:
         self.dialling_tls: ssl.SSLContext | None = None
         """TLS context for dialled connections. Accepted ones use that of the port."""
         self.leads = leads
+        self.on_shard_message: Callable[[bytes], None] | None = None
+        """Handles a message of another shard, and may raise WireError. None while the cluster is no shard."""
         self._port = Port(
             lambda: _Accepted(self), PortLimits(PEER_PORT_LEAVES, lambda: strangers_allowed(UNIDENTIFIED_MAX))
         )
@@ -128,7 +130,7 @@ class Links:
         §6).
         """
         self._accepted: set[_Accepted] = set()
-        self._unidentified: dict[_Link, None] = {}
+        self._unidentified: dict[Link, None] = {}
         """Accepted connections of unidentified peers, oldest first."""
         self._dialers: dict[tuple[type[_Dialled], str, str, int], asyncio.Task[None]] = {}
         self._dialling = False
@@ -375,7 +377,7 @@ class Links:
             del self._unidentified[oldest]
             oldest.transport.abort()
 
-    def known(self, link: _Link) -> None:
+    def known(self, link: Link) -> None:
         """Remove a connection from the unidentified ones."""
         self._unidentified.pop(link, None)
 
@@ -395,7 +397,7 @@ class Links:
         self._links_made += 1
         return self._links_made
 
-    def on_published_frame(self, link: _Link, published: wire.Published) -> None:
+    def on_published_frame(self, link: Link, published: wire.Published) -> None:
         """Handle messages that a member's clients have published.
 
         Once the peer has sent some on a newer connection, those on an older one are ignored: they would be
@@ -405,7 +407,7 @@ class Links:
             self._published_on[link.peer] = link.number
             self.events.on_published(published)
 
-    def on_forwarded_frame(self, link: _Link, frame: wire.Forwarded | wire.Fragment) -> None:
+    def on_forwarded_frame(self, link: Link, frame: wire.Forwarded | wire.Fragment) -> None:
         if link.number >= self._forwarded_on.get(link.peer, 0):
             self._forwarded_on[link.peer] = link.number
             self.events.on_forwarded(link.peer, frame)
@@ -460,7 +462,7 @@ def _notice_silence(sock: socket.socket) -> None:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 1)
 
 
-class _Link(asyncio.Protocol):
+class Link(asyncio.Protocol):
     """Connection that must begin with a hello, within a time limit."""
 
     transport: asyncio.Transport
@@ -471,6 +473,8 @@ class _Link(asyncio.Protocol):
         self.number = links.number()
         self.made_ms = int(clock.wall_ms())
         self.peer = ""
+        self.is_with_shard = False
+        """Whether the other side has identified itself as a node of another shard. It is no `peer` then."""
         self.has_carried = False
         """Whether it carried messages. The loss of a connection that only carried probes means nothing."""
         self._has_hung_up = False
@@ -507,6 +511,10 @@ class _Link(asyncio.Protocol):
                     self._greeted(frame)
                 elif isinstance(frame, wire.Proof):
                     self._proven(frame.digest)
+                elif isinstance(frame, wire.ShardMessage):
+                    if not self.is_with_shard or self.links.on_shard_message is None:
+                        raise wire.WireError("an unexpected message of a shard")
+                    self.links.on_shard_message(frame.data)
                 elif not self.peer:
                     raise wire.WireError("a message before hello")
                 elif isinstance(frame, wire.BusyHeartbeat):
@@ -543,6 +551,26 @@ class _Link(asyncio.Protocol):
                 f"it speaks peer protocol {hello.version}, this node {wire.VERSION}: these versions cannot "
                 "run in one cluster. Stop all nodes for this upgrade, see docs/guides/upgrade.md"
             )
+        if not self._is_of_shard(hello):
+            self._check_member(hello)
+        elif links.on_shard_message is None:
+            raise wire.WireError("it is a node of a shard, and this cluster is none")
+        elif self.transport.get_extra_info("sslcontext") is not None and not links.secret:
+            raise wire.WireError("shards need a cluster.secret, because any client may have a certificate")
+        if not links.allow_insecure:
+            check_nonce(links.secret, self.mine, hello)
+        self.theirs = hello
+        if self.proves:
+            self._go_on()
+        else:
+            self._admit(hello)
+
+    def _is_of_shard(self, hello: wire.Hello) -> bool:
+        return hello.cluster == wire.ANY_SHARD and not self.dialled
+
+    def _check_member(self, hello: wire.Hello) -> None:
+        """Raise WireError unless the hello may be that of a node of this cluster."""
+        links = self.links
         if hello.cluster != links.cluster:
             raise wire.WireError(f"it is of cluster {hello.cluster!r}, this is {links.cluster!r}")
         if hello.node == links.node_id:
@@ -552,13 +580,6 @@ class _Link(asyncio.Protocol):
         self._check_name(hello.node)
         if self.transport.get_extra_info("sslcontext") is not None:
             check_certificate(self.transport.get_extra_info("peercert"), hello.node, links.hosts)
-        if not links.allow_insecure:
-            check_nonce(links.secret, self.mine, hello)
-        self.theirs = hello
-        if self.proves:
-            self._go_on()
-        else:
-            self._admit(hello)
 
     @property
     def proves(self) -> bool:
@@ -571,11 +592,13 @@ class _Link(asyncio.Protocol):
 
     def _proven(self, digest: bytes) -> None:
         links = self.links
-        if self.theirs is None or self.peer or not links.secret:
+        if self.theirs is None or self.peer or self.is_with_shard or not links.secret:
             raise wire.WireError("an unexpected proof")
         if not links.allow_insecure:
             sides = self._sides(not self.dialled)
-            links.proved[self.theirs.node] = check_proof(links.secrets, digest, **sides)
+            secret = check_proof(links.secrets, digest, **sides)
+            if not self._is_of_shard(self.theirs):
+                links.proved[self.theirs.node] = secret
         if not self.dialled:
             self._prove()
         self._admit(self.theirs)
@@ -587,9 +610,11 @@ class _Link(asyncio.Protocol):
 
     def _admit(self, hello: wire.Hello) -> None:
         """Accept the peer, whose identity is now checked."""
-        self.links.met(hello.node, hello.incarnation)
-        self.links.feature_levels[hello.node] = hello.feature_level
-        self.peer = hello.node
+        self.is_with_shard = self._is_of_shard(hello)
+        if not self.is_with_shard:
+            self.links.met(hello.node, hello.incarnation)
+            self.links.feature_levels[hello.node] = hello.feature_level
+            self.peer = hello.node
         self._frames.trust()
         self._stop_timer()
         self.links.known(self)
@@ -618,7 +643,7 @@ class _Link(asyncio.Protocol):
             self._hello_timer = None
 
 
-class _Accepted(_Link):
+class _Accepted(Link):
     """Connection that a peer dialled: the peer sends, and this node receives."""
 
     dialled = False
@@ -649,7 +674,7 @@ class _Accepted(_Link):
         self.links.left(self)
 
 
-class _Dialled(_Link):
+class _Dialled(Link):
     """Connection that this node dialled. It sends once the peer has answered its hello."""
 
     dialled = True

@@ -24,6 +24,7 @@
             [12, origin, before, [shard, channel, message], …]
                                                    kind 5 for nodes from `NUMBERED_LEVEL` on: the sender's
                                                    process `origin` has published `before` earlier messages
+            [13, bytes]                            message of another shard (features.shards.messages)
     message = [type number, the fields of its class in order, without `sender` and `to`]
 
 The sender of a frame is the node that said hello on that connection, so no node can speak for another.
@@ -55,6 +56,8 @@ POSITION_LEVEL: Final = 2
 """Lowest feature level of a peer that accepts the position of a fragment."""
 NUMBERED_LEVEL: Final = 3
 """Lowest feature level of a peer that accepts the numbers of published messages."""
+ANY_SHARD: Final = ""
+"""Name of the cluster in the hello of a node that dials another shard. No cluster can have it."""
 HEAD: Final = struct.Struct(">II")
 HELLO_MAX: Final = 512
 """Maximum bytes of a frame before the peer has said hello."""
@@ -194,6 +197,12 @@ class ScriptCrash(NamedTuple):
     """Description with node and time; unique for each crash."""
 
 
+class ShardMessage(NamedTuple):
+    """Message from a node of another shard, not yet checked."""
+
+    data: bytes
+
+
 class BusyHeartbeat(NamedTuple):
     """Sign that the sender's process runs. `term` is the term that it leads, or 0."""
 
@@ -256,6 +265,10 @@ def script_crash(sha: bytes, report: bytes) -> bytes:
     return _frame((11, sha, report))
 
 
+def shard_message(data: bytes) -> bytes:
+    return _frame((13, data))
+
+
 def _frame(body: object) -> bytes:
     return _enveloped(pack(body))
 
@@ -278,6 +291,7 @@ def parse(
     | Forwarded
     | Fragment
     | ScriptCrash
+    | ShardMessage
 ):
     """Decode one frame's body. Raises WireError if it is malformed."""
     if body[:2] == _RAFT:
@@ -331,6 +345,11 @@ def parse(
             if type(sha) is not bytes or not _SHA.fullmatch(sha) or type(report) is not bytes:
                 raise WireError("a malformed report of a script crash")
             return ScriptCrash(sha, report)
+        if kind == 13:
+            (data,) = rest
+            if type(data) is not bytes:
+                raise WireError("a malformed message of a shard")
+            return ShardMessage(data)
     except (ValueError, TypeError, IndexError, UnpackError) as error:
         raise WireError(f"a malformed frame: {error}") from error
     raise WireError(f"a frame of unknown kind {kind!r}")

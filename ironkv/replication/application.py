@@ -22,6 +22,7 @@ from ironkv.keyspace import encoding_limits
 from ironkv.keyspace.keyspace import Database, Keyspace
 from ironkv.replication.items import Item
 from ironkv.resp.replies import Reply
+from ironkv.shards import effects, fence  # noqa: F401  (`effects` adds its handler)
 
 log = logging.getLogger(__name__)
 
@@ -54,10 +55,13 @@ class Application:
         keyspace, find_handler, now_ms = self._keyspace, self._find_handler, self._now_ms
         database, append = keyspace.database(0), self.replies.append
         untyped = cast("list[Any]", items)  # a decoded entry may hold anything
+        is_checked = self._follows
+        if keyspace.sharding is not None and not fence.serves_all(keyspace.sharding, _writes(untyped)):
+            find_handler, is_checked = fence.fenced(find_handler), True
         keyspace.applying, encoding_limits.active = True, keyspace.encoding_limits
         try:
             for calls, together in runs(untyped) if len(items) >= RUN_MIN else [(untyped, None)]:
-                if together is not None and not self._follows and self._apply_run(together, database, calls):
+                if together is not None and not is_checked and self._apply_run(together, database, calls):
                     continue
                 for item in calls:
                     write = item
@@ -125,3 +129,8 @@ class Application:
 
     def _fault(self, error: Exception) -> Fault:
         return Fault(f"entry {self._keyspace.applied_index} could not be applied: {error!r}")
+
+
+def _writes(items: list[Any]) -> list[Any]:
+    """Return the items as the followers find them in the entry, but with None for one that is not there."""
+    return [item if type(item) is list or not isinstance(item, Item) else item.write for item in items]

@@ -16,6 +16,7 @@ from typing import Final
 from ironkv.commands.costs.meter import check_read
 from ironkv.commands.costs.model import Cost
 from ironkv.commands.reply_future import WouldBlock
+from ironkv.commands.slot_checks import refusal_of_request
 from ironkv.commands.table import READ, Args, Command, find
 from ironkv.errors import CommandError, internal_error
 from ironkv.keyspace.keyspace import Database, ExpiryNotLogged, Keyspace
@@ -250,6 +251,10 @@ class Reads:
     def _deferred(
         self, client: Client, command: Command, args: Args, index: int, keyspace: Keyspace
     ) -> Reply:
+        if keyspace.sharding is not None and (
+            refusal := refusal_of_request(keyspace.sharding, command, args)
+        ):
+            return refusal  # the entries in front of it have taken its slot away
         try:
             return self.execute(client, command, keyspace.database(index), args, keyspace.now_ms)
         except WouldBlock:

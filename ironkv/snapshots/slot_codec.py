@@ -31,11 +31,12 @@ from ironkv.keyspace.libraries import Libraries, Library
 from ironkv.keyspace.migration import Migration
 from ironkv.keyspace.packing import PackedValue, from_encoded, packed
 from ironkv.keyspace.sessions import Sessions
+from ironkv.keyspace.sharding import Sharding
 from ironkv.keyspace.slots import SLOTS
 from ironkv.keyspace.users import User
 from ironkv.keyspace.value_types import STRUCTURES, stored_name
 from ironkv.keyspace.values import Structure, Value
-from ironkv.message_pack import Mismatch, Packed, ReusablePacker, UnpackError, unpack, unpacker_of
+from ironkv.message_pack import Mismatch, Packed, ReusablePacker, UnpackError, pack_fast, unpack, unpacker_of
 
 PART_BYTES: Final = 256 << 10
 PIECE_ITEMS: Final = 4_096
@@ -61,6 +62,7 @@ _unpack_whole: Final = unpacker_of(
     tuple[int, list[bytes], list[bytes | tuple[bytes, bytes, Packed]], list[int]]
 )
 """Decodes a part with complete keys, but leaves the items of each value encoded."""
+_unpack_sharding: Final = unpacker_of(Sharding)
 
 
 # -- encoding
@@ -277,8 +279,8 @@ def encode_globals(keyspace: Keyspace) -> bytes:
     ones.
 
     The rest is present only if needed: libraries, encoding limits that differ from the defaults, a feature
-    level above the lowest, a migration in progress, and sessions. Users (by name) are present if the default
-    user was changed or is not the only one.
+    level above the lowest, a migration in progress, sessions, and the slots of a shard. Users (by name) are
+    present if the default user was changed or is not the only one.
     """
     found: dict[bytes, Any] = {b"scripts": list(keyspace.scripts.values())}
     if keyspace.evaluated:
@@ -300,6 +302,8 @@ def encode_globals(keyspace: Keyspace) -> bytes:
         found[b"migration"] = keyspace.migration.plain()
     if keyspace.sessions.reply_limits:
         found[b"sessions"] = keyspace.sessions.plain()
+    if keyspace.sharding is not None:
+        found[b"sharding"] = pack_fast(keyspace.sharding)
     return _pack(found)
 
 
@@ -322,11 +326,12 @@ def decode_globals(keyspace: Keyspace, image: bytes) -> None:
         migration = found.pop(b"migration", None)
         keyspace.migration = None if migration is None else Migration.from_plain(migration)
         keyspace.sessions = Sessions.from_plain(found.pop(b"sessions", ((), ())))
+        keyspace.sharding = _unpack_sharding(found.pop(b"sharding")) if b"sharding" in found else None
         if found:
             raise Fault(
                 f"the state holds {min(found)!r}, which this version does not know: upgrade this node"
             )
-    except (ValueError, TypeError, LookupError, UnpackError) as error:
+    except (ValueError, TypeError, LookupError, UnpackError, Mismatch) as error:
         raise Fault(f"the image of the state outside the slots cannot be read: {error!r}") from error
 
 

@@ -83,7 +83,7 @@ XTRIM stream MAXLEN 0 ACKED
 """Requests that cost much for their size. `word*n` repeats a word, and `<key>` is the key's DUMP."""
 REMOVING = {"DEL", "UNLINK", "GETDEL", "FLUSHALL", "FLUSHDB", "XGROUP|DESTROY"}
 """Commands that only free what they are given. Adding it has cost more."""
-WITHOUT_KEYS = {"ACL", "EXEC", "FUNCTION", "IRONKV", "SCRIPT"}
+WITHOUT_KEYS = {"ACL", "EXEC", "FUNCTION", "IRONKV", "SCRIPT", "SHARDS"}
 
 
 def run(db: Database, args: Args) -> None:

@@ -23,7 +23,16 @@ for _module in pkgutil.walk_packages(ironkv.commands.__path__, "ironkv.commands.
     importlib.import_module(_module.name)
 
 NOT_IN_A_REDIS_SERVER = frozenset(
-    {"IRONKV", "RAFT", "SENTINEL", "COMMANDLOG", "CLIENT|CAPA", "CLIENT|MAINT_NOTIFICATIONS", "SCRIPT|SHOW"}
+    {
+        "IRONKV",
+        "RAFT",
+        "SHARDS",
+        "SENTINEL",
+        "COMMANDLOG",
+        "CLIENT|CAPA",
+        "CLIENT|MAINT_NOTIFICATIONS",
+        "SCRIPT|SHOW",
+    }
 )
 """Commands of IronKV, a Sentinel, Valkey or Redis Enterprise. The same holds for their subcommands."""
 

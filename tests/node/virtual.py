@@ -293,6 +293,8 @@ class Cluster:
     ) -> None:
         self.now = STARTED_MS
         self.path = path
+        self.name, self.first_port = "c", 7000
+        """Name of the cluster, and client port of its first node. Cluster ports are higher by 1,000."""
         self.reads = reads
         self.walls = walls or {}
         """Error of each node's wall clock, in ms."""
@@ -336,7 +338,12 @@ class Cluster:
 
     def _settings(self, name: str) -> Settings:
         members = [
-            {"id": n, "host": "10.0.0.1", "port": 7000 + i, "cluster_port": 8000 + i}
+            {
+                "id": n,
+                "host": "10.0.0.1",
+                "port": self.first_port + i,
+                "cluster_port": self.first_port + 1000 + i,
+            }
             for i, n in enumerate(self.names)
         ]
         me = members[self.names.index(name)]
@@ -350,7 +357,7 @@ class Cluster:
                 },
                 "cluster": {
                     "enabled": len(self.names) > 1,
-                    "name": "c",
+                    "name": self.name,
                     "port": me["cluster_port"],
                     "nodes": members,
                     "allow_insecure": True,
@@ -581,6 +588,12 @@ class Client:
         self.node.cluster.settle()
         return self.take()
 
+    def call(self, *args: bytes) -> Any:
+        """Do the same for one command whose arguments may hold any bytes, and return its reply."""
+        self.raw(encode(args)).node.cluster.settle()
+        (reply,) = self.take()
+        return reply
+
 
 class Error(Exception):
     pass
@@ -601,15 +614,20 @@ def make_time_virtual(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None
 Maker = Callable[..., Cluster]
 
 
-def clusters(path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Maker]:
-    """Yield a function that makes clusters. Their files are in memory, or in `path` if there is little.
+def directory_for_nodes(path: Path) -> tempfile.TemporaryDirectory[str]:
+    """Return a directory in memory, or in `path` if there is little.
 
     A virtual node never loses what it has written, so a disk would only make the tests slower.
     """
-    made: list[Cluster] = []
     if MEMORY.is_dir() and shutil.disk_usage(MEMORY).free > MEMORY_MIN:
         path = MEMORY
-    with tempfile.TemporaryDirectory(prefix="ironkv-virtual-", dir=path) as directory:
+    return tempfile.TemporaryDirectory(prefix="ironkv-virtual-", dir=path)
+
+
+def clusters(path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Maker]:
+    """Yield a function that makes clusters."""
+    made: list[Cluster] = []
+    with directory_for_nodes(path) as directory:
 
         def make(size: int = 3, **more: Any) -> Cluster:
             cluster = Cluster(Path(directory) / str(len(made)), size, **more)

@@ -16,7 +16,7 @@ ABSENT: Final = {
     "CLUSTER ADDSLOTS, CLUSTER ADDSLOTSRANGE, CLUSTER BUMPEPOCH, CLUSTER DELSLOTS, "
     "CLUSTER DELSLOTSRANGE, CLUSTER FAILOVER, CLUSTER FLUSHSLOTS, CLUSTER FORGET, CLUSTER MEET, CLUSTER REPLICATE, "
     "CLUSTER RESET, CLUSTER SAVECONFIG, CLUSTER SET-CONFIG-EPOCH, CLUSTER SETSLOT":
-        "all nodes hold all slots, and Raft elects the leader",
+        "`ironkv shards` moves slots, and Raft elects the leader",
     # Redis 7.4 and later
     "BLMOVEM": "not yet: new in Redis 8.10. Blocked clients are served when a list has an element, and EXACTLY needs several",
     "HIMPORT": "not yet: new in Redis 8.10. Use HSET, in a pipeline",
@@ -178,7 +178,7 @@ def _code(arguments: str) -> str:
     return f"`{arguments}`" if arguments else ""
 
 
-OF_OUR_OWN: Final = ("IRONKV", "RAFT")
+OF_OUR_OWN: Final = ("IRONKV", "RAFT", "SHARDS")
 
 if __name__ == "__main__":
     print(text(), end="")

@@ -78,7 +78,7 @@ def check_setuser(args: Args) -> None:
     "ACL|SETUSER",
     -3,
     Route.WRITE,
-    "admin noscript loading stale +heavy +changes_users +has_password +audited",
+    "admin noscript loading stale +heavy +changes_users +for_all_shards +has_password +audited",
     check=check_setuser,
 )
 def acl_setuser(db: Database, args: Args, now_ms: int) -> Reply:
@@ -100,7 +100,7 @@ def check_deluser(args: Args) -> None:
     "ACL|DELUSER",
     -3,
     Route.WRITE,
-    "admin noscript loading stale +changes_users +audited +audits_arguments",
+    "admin noscript loading stale +changes_users +for_all_shards +audited +audits_arguments",
     check=check_deluser,
 )
 def acl_deluser(db: Database, args: Args, now_ms: int) -> Reply:

@@ -73,7 +73,7 @@ def parse_encoding_limits(args: Args) -> dict[str, int]:
     "IRONKV|THRESHOLDS",
     -4,
     Route.WRITE,
-    "write admin noscript no_multi +heavy +audited",
+    "write admin noscript no_multi +heavy +audited +for_all_shards",
     check=parse_encoding_limits,
 )
 def set_encoding_limits(db: Database, args: Args, now_ms: int) -> Reply:

@@ -26,6 +26,7 @@ from ironkv.commands.admin import (
 )
 from ironkv.commands.arguments import integer
 from ironkv.commands.scripting import effects
+from ironkv.commands.slot_checks import refuse_during_move
 from ironkv.commands.table import TABLE, Args, Handler, Route, command
 from ironkv.errors import CommandError, Fault, SyntaxFault
 from ironkv.keyspace.keyspace import Database, Keyspace
@@ -128,6 +129,7 @@ def follow(db: Database, args: Args, now_ms: int) -> Reply:
     if not wanted.host:
         return _end(keyspace, now_ms, discard=wanted.discard)
     host, port, tls, user, password, is_sealed, _ = wanted
+    refuse_during_move(db)
     current = keyspace.migration
     if current is not None and current.phase is not Phase.STOPPED:
         if (current.host, current.port) != (host, port):

@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 from ironkv.commands import fills
 from ironkv.commands.arguments import database_index, int32
 from ironkv.commands.deletion import delete
+from ironkv.commands.slot_checks import refuse_during_move, refuse_with_shards
 from ironkv.commands.table import ALL_KEYS, ONE_KEY, TWO_KEYS, Args, Route, command
 from ironkv.errors import CommandError, SyntaxFault
 from ironkv.keyspace.keyspace import DATABASES, Database
@@ -157,6 +158,8 @@ def parse_copy(args: Args) -> CopyOptions:
 def copy(db: Database, args: Args, now_ms: int) -> Reply:
     """Copy a key: COPY source destination [DB destination-db] [REPLACE]."""
     options = parse_copy(args)
+    if options.database:
+        refuse_with_shards(db, "Copying to another database")
     target = db if options.database is None else db.keyspace.database(options.database)
     source, destination = args[1], args[2]
     if target is db and source == destination:
@@ -178,6 +181,7 @@ def parse_move(args: Args) -> int:
 @command("MOVE", 3, Route.WRITE, "write fast @keyspace", keys=ONE_KEY, check=parse_move, fills=fills.moved)
 def move(db: Database, args: Args, now_ms: int) -> Reply:
     """Move a key to another database: MOVE key db."""
+    refuse_with_shards(db, "MOVE")
     target = db.keyspace.database(parse_move(args))
     if target is db:
         raise _same_object()
@@ -216,7 +220,7 @@ def _same_object() -> CommandError:
 @command("DBSIZE", 1, Route.READ, "readonly fast @keyspace")
 def dbsize(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the number of keys. Expired keys count until they are purged."""
-    return len(db)
+    return db.key_count()
 
 
 def check_flush(args: Args) -> None:
@@ -229,6 +233,7 @@ def check_flush(args: Args) -> None:
 def flushall(db: Database, args: Args, now_ms: int) -> Reply:
     """Delete all keys of all databases: FLUSHALL [ASYNC | SYNC]. Both options do the same here."""
     check_flush(args)
+    refuse_during_move(db)
     db.keyspace.clear()
     return OK
 
@@ -237,6 +242,7 @@ def flushall(db: Database, args: Args, now_ms: int) -> Reply:
 def flushdb(db: Database, args: Args, now_ms: int) -> Reply:
     """Delete all keys of the database: FLUSHDB [ASYNC | SYNC]. Both options do the same here."""
     check_flush(args)
+    refuse_during_move(db)
     db.clear()
     return OK
 
@@ -260,5 +266,6 @@ def parse_swapdb(args: Args) -> tuple[int, int]:
 )
 def swapdb(db: Database, args: Args, now_ms: int) -> Reply:
     """Swap two databases: SWAPDB index1 index2."""
+    refuse_with_shards(db, "SWAPDB")
     db.keyspace.swap(*parse_swapdb(args))
     return OK

@@ -14,7 +14,7 @@ every key that exists from the first call to the last, and the server remembers 
 from __future__ import annotations
 
 from collections.abc import Callable
-from itertools import islice
+from itertools import compress, islice
 from typing import Final, NamedTuple
 
 from ironkv.commands.arguments import cursor, integer
@@ -35,7 +35,7 @@ def keys(db: Database, args: Args, now_ms: int) -> Reply:
     """Return all keys that match a pattern: KEYS pattern."""
     matches = None if args[1] == b"*" else matcher(args[1])
     found: list[bytes] = []
-    for slot, values in enumerate(db.values):
+    for slot, values in compress(enumerate(db.values), db.owned):
         if values:
             names = db.live(slot)
             found += names if matches is None else filter(matches, names)
@@ -101,10 +101,11 @@ def walk(db: Database, start: int, maximum: int) -> tuple[int, list[bytes]]:
     """Return the next cursor and up to `maximum` keys, expired ones among them."""
     slot, remaining = start & (SLOTS - 1), start >> SLOT_BITS
     found: list[bytes] = []
+    owned = db.owned
     while slot < SLOTS:
         values = db.values[slot]
         size = len(values)
-        if size:
+        if size and owned[slot]:
             left = min(remaining or size, size)
             take = min(left, maximum - len(found))
             found += islice(reversed(values), size - left, size - left + take)

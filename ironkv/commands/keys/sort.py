@@ -19,6 +19,7 @@ from ironkv.keyspace.hashes import Hash
 from ironkv.keyspace.keyspace import Database
 from ironkv.keyspace.lists import List
 from ironkv.keyspace.sets import Set
+from ironkv.keyspace.slots import slot_of
 from ironkv.keyspace.values import unshared
 from ironkv.keyspace.zsets import SortedSet
 from ironkv.resp.replies import Reply
@@ -43,6 +44,12 @@ class Pattern:
         after, arrow, field = behind.partition(b"->")
         self.field = field if arrow and field else None
         self._after = after if self.field is not None else behind
+
+    @property
+    def slot(self) -> int | None:
+        """Slot of all keys that it names, if a hash tag comes before `*`."""
+        tag, end, _ = self._before.partition(b"{")[2].partition(b"}")
+        return slot_of(self._before) if tag and end else None
 
     def key(self, element: bytes) -> bytes:
         """Return the key that the pattern names for an element."""
@@ -124,8 +131,20 @@ def sort_keys(args: Args) -> list[bytes]:
     return args[1:2] + stored
 
 
+def _check_slots(key: bytes, sorting: Sorting) -> None:
+    """Raise CommandError unless the patterns name only keys in the slot of `key`, as Redis Cluster does."""
+    for option, pattern in [("BY", sorting.by), *(("GET", each) for each in sorting.gets)]:
+        if pattern is not None and not pattern.is_constant and pattern.slot != slot_of(key):
+            raise CommandError(
+                f"ERR {option} option of SORT denied in Cluster mode when keys formed by the pattern may "
+                "be in different slots."
+            )
+
+
 def _sorted(db: Database, key: bytes, sorting: Sorting) -> list[bytes]:
     """Return the elements in order, limited by LIMIT. Raises WrongType, CommandError, ExpiryNotLogged."""
+    if db.keyspace.sharding is not None:
+        _check_slots(key, sorting)
     value = db.find(key)
     if not (value is None or isinstance(value, List | Set | SortedSet)):
         raise WrongType

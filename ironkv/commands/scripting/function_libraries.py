@@ -106,6 +106,14 @@ def _loaded(context: Context, db: Database, text: bytes, others: Libraries) -> L
     return Library(code.name, text, tuple(map(Function.from_plain, found)))
 
 
+def _is_repeated(db: Database, text: bytes) -> bool:
+    """Return whether a sharded cluster has this very library.
+
+    Clients send a change of functions to every shard, but here the first of these requests changes all.
+    """
+    return db.keyspace.sharding is not None and any(each.text == text for each in db.keyspace.libraries)
+
+
 def _add(context: Context, db: Database, libraries: Sequence[Library], *, flush: bool) -> None:
     """Add libraries as `effects.add_libraries` does, and record the effect. Raises CommandError."""
     if db.keyspace.migration is not None:
@@ -177,22 +185,24 @@ def parse_load(args: Args) -> bool:
     "FUNCTION|LOAD",
     -3,
     Route.WRITE,
-    "write denyoom noscript @scripting +runs_on_leader +audited",
+    "write denyoom noscript @scripting +runs_on_leader +audited +for_all_shards",
     check=parse_load,
 )
 def function_load(db: Database, args: Args, now_ms: int, context: Context) -> Reply:
     """Load a library: FUNCTION LOAD [REPLACE] function-code."""
-    libraries, replace = db.keyspace.libraries, parse_load(args)
+    libraries, replace = db.keyspace.libraries, parse_load(args) or _is_repeated(db, args[-1])
     library = _loaded(context, db, args[-1], Libraries() if replace else libraries)
     libraries.check([library], replace=replace)
     _add(context, db, [library], flush=False)
     return library.name
 
 
-@command("FUNCTION|DELETE", 3, Route.WRITE, "write noscript @scripting +audited +audits_arguments")
+@command(
+    "FUNCTION|DELETE", 3, Route.WRITE, "write noscript @scripting +audited +audits_arguments +for_all_shards"
+)
 def function_delete(db: Database, args: Args, now_ms: int) -> Reply:
     """Delete a library: FUNCTION DELETE library-name."""
-    if not db.keyspace.own_libraries().remove(args[2]):
+    if not db.keyspace.own_libraries().remove(args[2]) and db.keyspace.sharding is None:  # `_is_repeated`
         raise CommandError("ERR Library not found")
     return OK
 
@@ -205,7 +215,13 @@ def check_flush(args: Args) -> None:
         raise CommandError("ERR FUNCTION FLUSH only supports SYNC|ASYNC option")
 
 
-@command("FUNCTION|FLUSH", -2, Route.WRITE, "write noscript @scripting +heavy +audited", check=check_flush)
+@command(
+    "FUNCTION|FLUSH",
+    -2,
+    Route.WRITE,
+    "write noscript @scripting +heavy +audited +for_all_shards",
+    check=check_flush,
+)
 def function_flush(db: Database, args: Args, now_ms: int) -> Reply:
     """Delete all libraries: FUNCTION FLUSH [ASYNC | SYNC]. Both modes do the same."""
     db.keyspace.own_libraries().clear()
@@ -276,7 +292,7 @@ def parse_restore(args: Args) -> bytes:
     "FUNCTION|RESTORE",
     -3,
     Route.WRITE,
-    "write denyoom noscript @scripting +heavy +runs_on_leader +audited",
+    "write denyoom noscript @scripting +heavy +runs_on_leader +audited +for_all_shards",
     check=parse_restore,
 )
 def function_restore(db: Database, args: Args, now_ms: int, context: Context) -> Reply:
@@ -290,6 +306,7 @@ def function_restore(db: Database, args: Args, now_ms: int, context: Context) ->
         raise CommandError(f"ERR {error}") from None
     libraries = list(together)
     if policy != b"FLUSH":
-        db.keyspace.libraries.check(libraries, replace=policy == b"REPLACE")
+        replace = policy == b"REPLACE" or all(_is_repeated(db, each.text) for each in libraries)
+        db.keyspace.libraries.check(libraries, replace=replace)
     _add(context, db, libraries, flush=policy == b"FLUSH")
     return OK

@@ -23,7 +23,8 @@ from ironkv.commands.costs.model import Cost, Sizes, cost_of_state
 from ironkv.commands.reply_future import WouldBlock
 from ironkv.commands.scripting.call_stats import CallStats
 from ironkv.commands.scripting.effects import EFFECTS, MESSAGE
-from ironkv.commands.table import READ, TABLE, WRITE, Args, Command, command_named, find
+from ironkv.commands.slot_checks import refusal_of_request, refuse_with_shards
+from ironkv.commands.table import LOCAL, READ, TABLE, WRITE, Args, Command, command_named, find
 from ironkv.errors import CommandError, NotAvailable
 from ironkv.keyspace.keyspace import Database
 from ironkv.keyspace.migration import READ_ONLY
@@ -270,7 +271,9 @@ class ScriptCalls:
         self._may_add = may_add
         """Whether commands may add data. They always may after the first write of the script."""
         self._memory, self._stats = run.activity.memory, run.calls
-        is_restricted = read_only or not may_add or run.permissions is not None
+        is_restricted = (
+            read_only or not may_add or run.permissions is not None or db.keyspace.sharding is not None
+        )
         is_observed = run.shown is not None or run.reads is not None
         self._is_checked = is_restricted or is_observed
         """Whether `_admit` must see every command."""
@@ -375,6 +378,13 @@ class ScriptCalls:
                 if denial is None:
                     raise error
                 raise CommandError(f"NOPERM ACL failure in script: {str(error).partition(' ')[2]}")
+        sharding = self.db.keyspace.sharding
+        if (
+            sharding is not None
+            and command.route is not LOCAL
+            and refusal_of_request(sharding, command, args)
+        ):
+            raise CommandError("ERR Script attempted to access a non local key in a cluster node")
         if self._read_only and ("write" in command.flags or command.may_replicate):
             raise CommandError("ERR Write commands are not allowed from read-only scripts.")
         if not self._may_add and command.is_refused_for(self._context.no_room):
@@ -422,6 +432,8 @@ def carry_out_write(run: Context, command: Command, db: Database, args: Args, no
     draft = db.keyspace
     if draft.migration is not None:
         raise CommandError(READ_ONLY)
+    if draft.sharding is not None and (refusal := refusal_of_request(draft.sharding, command, args)):
+        raise CommandError(str(refusal))
     handler, before = command.handler, draft.changes
     meter = run.meter
     if (
@@ -502,7 +514,9 @@ def _echo(calls: ScriptCalls, args: Args) -> Reply:
 
 
 def _select(calls: ScriptCalls, args: Args) -> Reply:
-    calls.db = calls.db.keyspace.database(database_index(args[1]))
+    if index := database_index(args[1]):
+        refuse_with_shards(calls.db, "SELECT")
+    calls.db = calls.db.keyspace.database(index)
     shown = calls._context.shown
     if shown is not None:  # Redis shows it with the new database
         shown[-1] = calls.db.index, shown[-1][1]

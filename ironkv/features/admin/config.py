@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 
 from ironkv.commands.acl.users import Accounts
 from ironkv.commands.admin.config import Wanted, changes_of, logged_item, parameters_named, parse_set
 from ironkv.commands.admin.config_parameters import Password, Threshold
 from ironkv.commands.costs.meter import check_local
 from ironkv.commands.patterns import match_ns
+from ironkv.commands.reply_future import ReplyFuture
 from ironkv.commands.table import Args, every
 from ironkv.config.parameters import PARAMETERS
 from ironkv.errors import CommandError, IronKVError
@@ -25,6 +27,8 @@ class ConfigCommands(Feature):
     def __init__(self, server: Server, accounts: Accounts) -> None:
         super().__init__(server)
         self._accounts = accounts
+        self.submit: Callable[[Client, Args], ReplyFuture] = server.writes.submit_everywhere
+        """Logs a change of the settings that all nodes share. A shard has the first shard do that."""
         server.live_settings.on_change(self._set_log_level, "log.level")
 
     def _set_log_level(self) -> None:
@@ -70,7 +74,7 @@ class ConfigCommands(Feature):
 
     def _propose(self, client: Client, wanted: Wanted, item: Args) -> Reply:
         """Log an item that changes settings of the whole cluster. Raises NotAvailable."""
-        reply = self.server.writes.submit_everywhere(client, item)
+        reply = self.submit(client, item)
         for _, parameter, text in wanted:
             if isinstance(parameter, Password):
                 self._accounts.remember_password(text)

@@ -207,7 +207,7 @@ class Info(Feature):
     def _keyspace(self) -> Fields:
         now_ms = self.group.clock_us() // 1000
         for database in self.keyspace.used():
-            count = len(database)
+            count = database.key_count()
             if count:
                 expires, left_ms = database.deadline_count(), database.average_left_ms(now_ms)
                 hashes = len(database.field_deadlines.by_name)

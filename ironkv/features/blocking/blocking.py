@@ -16,7 +16,7 @@ are served in portions (`pacing`).
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from typing import Final
 
@@ -43,6 +43,8 @@ from ironkv.server.server import Fields, Server
 STEPPED_DOWN: Final = NotAvailable(
     "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)"
 )
+_SENT_BACK: Final = NotAvailable("TRYAGAIN")
+"""Mark for a waiter whose request runs again. No client gets it."""
 CHECK_MS_MIN: Final = 20
 """Minimum milliseconds between two checks of the pending entries for a waiting XREADGROUP with CLAIM."""
 CHECK_MS_MAX: Final = 3_600_000
@@ -213,7 +215,8 @@ class Blocking(Feature):
         self.leave(waiter)
         client = waiter.client
         is_local = self.settings.forwards and client.id in self.server.clients.by_id
-        if is_local and type(reply) is NotAvailable and client.recorder is None and not waiter.future.done:
+        is_refused = is_local and type(reply) is NotAvailable and client.recorder is None
+        if (is_refused or reply is _SENT_BACK) and not waiter.future.done:
             waiter.future.cancel()
             waited_ms = self.group.scheduler.steady_ms() - waiter.began_ms
             client.put_back(with_less_time(waiter.command, waiter.resolved_args, waited_ms))
@@ -322,6 +325,14 @@ class Blocking(Feature):
         waiters = {waiter: None for queue in self.queues.values() for waiter in queue}
         for waiter in waiters:
             waiter.interrupt(STEPPED_DOWN)
+
+    def send_back(self, is_lost: Callable[[bytes], bool]) -> None:
+        """Make the requests that wait for such keys pass the gates again, with the rest of their time."""
+        waiters = {
+            waiter: None for (_, key), queue in self.queues.items() if is_lost(key) for waiter in queue
+        }
+        for waiter in waiters:
+            waiter.interrupt(_SENT_BACK)
 
     @reports("clients")
     def _keys(self) -> Fields:

@@ -1,13 +1,14 @@
 """CLUSTER and ASKING: describe the cluster as a Redis Cluster, for clients that support one.
 
-The leader owns all 16,384 slots, and the followers are its replicas. Slots move only with the leadership.
+The leader of a shard owns its slots, and the followers are its replicas. Without shards it owns all 16,384.
 A node presents itself as part of a Redis Cluster only with on_follower_write = "redirect".
 """
 
 from __future__ import annotations
 
 import ipaddress
-from itertools import islice
+from collections.abc import Callable, Collection
+from itertools import chain, compress, islice
 from typing import Final
 
 from ironkv.commands.arguments import integer, next_word
@@ -15,12 +16,14 @@ from ironkv.commands.containers import help_of
 from ironkv.commands.numkeys import number_between
 from ironkv.commands.table import Args
 from ironkv.errors import CommandError, SyntaxFault
-from ironkv.features.cluster.peers import Peer, has_leader, id_of, peers, shard_id
+from ironkv.features.cluster.peers import Peer, ShardView, node_id, shard_id
 from ironkv.features.cluster.status import raft_status
+from ironkv.keyspace.shard_map import bits_of, format_ranges
 from ironkv.keyspace.slots import SLOTS, slot_of
 from ironkv.resp.replies import OK, Reply
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves
+from ironkv.server.server import Server
 
 LAST: Final = SLOTS - 1
 HELP: Final = help_of(
@@ -64,12 +67,16 @@ SLOTS
 class ClusterCommands(Feature):
     """CLUSTER and ASKING."""
 
+    def __init__(self, server: Server, shards: Callable[[], list[ShardView]]) -> None:
+        super().__init__(server)
+        self._shards = shards
+
     def _check_enabled(self) -> None:
         """Raise CommandError on a node that does not present itself as part of a Redis Cluster."""
         if not self.settings.redirects:
             raise CommandError("ERR This instance has cluster support disabled")
 
-    def _line(self, peer: Peer, master: Peer | None) -> bytes:
+    def _line(self, shard: ShardView, peer: Peer) -> bytes:
         """Return a node's line of CLUSTER NODES.
 
         https://redis.io/docs/latest/commands/cluster-nodes/#serialization-format
@@ -83,88 +90,88 @@ class ClusterCommands(Feature):
             peer.id.decode(),
             f"{peer.host}:{peer.port}@{peer.cluster_port}{name}",
             ",".join(flags),
-            "-" if peer.is_master or master is None else master.id.decode(),
+            "-" if peer.is_master or shard.master is None else shard.master.id.decode(),
             "0",
             "0",
-            str(raft_status(self.group).term),
+            str(shard.term),
             "connected" if peer.online or peer.is_me else "disconnected",
-            *([f"0-{LAST}"] if peer.is_master else []),
+            *([format_ranges(shard.slots, " ")] if peer.is_master and shard.slots else []),
         ]
         return " ".join(words).encode()
 
-    def _known(self) -> tuple[Peer | None, list[Peer]]:
-        """Return the master, or None if there never was one, and all nodes. Raises CommandError."""
+    def _known(self) -> list[ShardView]:
+        """Return all shards. Raises CommandError."""
         self._check_enabled()
-        found = peers(self.group)
-        return (found[0] if found and found[0].is_master else None), found
+        return self._shards()
 
-    def _named(self, node_id: bytes) -> tuple[Peer, list[Peer]]:
-        """Return the node with this id, and all nodes. Raises CommandError."""
-        found = self._known()[1]
-        for peer in found:
-            if peer.id == node_id:
-                return peer, found
-        raise CommandError(f"ERR Unknown node {node_id.decode('utf-8', 'surrogateescape')}")
+    def _named(self, wanted: bytes) -> tuple[ShardView, Peer]:
+        """Return the node with this id, and its shard. Raises CommandError."""
+        for shard in self._known():
+            for peer in shard.peers:
+                if peer.id == wanted:
+                    return shard, peer
+        raise CommandError(f"ERR Unknown node {wanted.decode('utf-8', 'surrogateescape')}")
 
     @serves("CLUSTER|SLOTS")
     def slots(self, client: Client, args: Args) -> Reply:
-        """Reply with one range, its owner and the reachable replicas. Before any leader it is empty."""
-        master, found = self._known()
-        if master is None:
-            return []
-        shown: list[Reply] = [0, LAST]
-        for peer in found:
-            if peer.is_master or peer.is_me or peer.online:
-                shown.append([peer.host.encode(), peer.port, peer.id, []])
-        return [shown]
+        """Reply with each range, its owner and the reachable replicas. Before any leader it is empty."""
+        ranges: dict[int, Reply] = {}
+        for shard in self._known():
+            shown = [peer for peer in shard.peers if peer.is_master or peer.is_me or peer.online]
+            nodes: list[Reply] = [[peer.host.encode(), peer.port, peer.id, []] for peer in shown]
+            if shard.master is not None:
+                ranges |= {first: [first, last, *nodes] for first, last in shard.slots}
+        return [ranges[first] for first in sorted(ranges)]
 
     @serves("CLUSTER|SHARDS")
     def shards(self, client: Client, args: Args) -> Reply:
-        """Reply with one shard. Replication offsets are indexes of log entries."""
-        master, found = self._known()
-        nodes: list[Reply] = []
-        for peer in found:
-            loading = peer.is_me and self.group.loading
-            shown: dict[Reply, Reply] = {
-                b"id": peer.id,
-                b"port": peer.port,
-                b"ip": peer.host.encode(),
-                b"endpoint": peer.host.encode(),
+        """Reply with the slots and nodes of each shard. Replication offsets are indexes of log entries."""
+        return [
+            {
+                b"slots": [*chain.from_iterable(shard.slots)] if shard.master is not None else [],
+                b"nodes": [*map(self._node, shard.peers)],
             }
-            if not _is_address(peer.host):
-                shown[b"hostname"] = peer.host.encode()
-            shown |= {
-                b"role": b"master" if peer.is_master else b"replica",
-                b"replication-offset": peer.offset,
-                b"health": b"loading" if loading else b"online" if peer.online or peer.is_me else b"failed",
-            }
-            nodes.append(shown)
-        shard: dict[Reply, Reply] = {b"slots": [0, LAST] if master is not None else [], b"nodes": nodes}
-        return [shard]
+            for shard in self._known()
+        ]
+
+    def _node(self, peer: Peer) -> Reply:
+        loading = peer.is_me and self.group.loading
+        shown: dict[Reply, Reply] = {
+            b"id": peer.id,
+            b"port": peer.port,
+            b"ip": peer.host.encode(),
+            b"endpoint": peer.host.encode(),
+        }
+        if not _is_address(peer.host):
+            shown[b"hostname"] = peer.host.encode()
+        return shown | {
+            b"role": b"master" if peer.is_master else b"replica",
+            b"replication-offset": peer.offset,
+            b"health": b"loading" if loading else b"online" if peer.online or peer.is_me else b"failed",
+        }
 
     @serves("CLUSTER|NODES")
     def nodes(self, client: Client, args: Args) -> Reply:
         """Reply with a line for each node. Ping times are always 0, and the epoch is the Raft term."""
-        master, found = self._known()
-        return b"".join(self._line(peer, master) + b"\n" for peer in found)
+        return b"".join(self._line(shard, peer) + b"\n" for shard in self._known() for peer in shard.peers)
 
     @serves("CLUSTER|INFO")
     def info(self, client: Client, args: Args) -> Reply:
-        """Reply with the cluster's state. `cluster_state` is `fail` while no leader is known."""
-        master, found = self._known()
-        up = has_leader(self.group)
-        assigned = SLOTS if master is not None else 0
-        term = raft_status(self.group).term
+        """Reply with the cluster's state. `cluster_state` is `fail` while some slots have no known leader."""
+        shards = self._known()
+        owners = [shard for shard in shards if shard.master is not None and shard.slots]
+        assigned = sum(bits_of(shard.slots).bit_count() for shard in owners)
+        served = sum(bits_of(shard.slots).bit_count() for shard in owners if shard.is_up)
         fields = {
-            "cluster_state": "ok" if up else "fail",
+            "cluster_state": "ok" if served == SLOTS else "fail",
             "cluster_slots_assigned": assigned,
-            "cluster_slots_ok": assigned if up else 0,
-            "cluster_slots_pfail": 0 if up else assigned,
+            "cluster_slots_ok": served,
+            "cluster_slots_pfail": assigned - served,
             "cluster_slots_fail": 0,
-            "cluster_known_nodes": len(found),
-            "cluster_size": int(master is not None),
-            "cluster_current_epoch": term,
-            "cluster_my_epoch": term,
+            "cluster_known_nodes": sum(len(shard.peers) for shard in shards),
+            "cluster_size": len(owners),
+            "cluster_current_epoch": max(shard.term for shard in shards),
+            "cluster_my_epoch": raft_status(self.group).term,
         }
         return "".join(f"{name}:{value}\r\n" for name, value in fields.items()).encode()
 
@@ -175,7 +182,7 @@ class ClusterCommands(Feature):
         return [
             {
                 b"direction": b"to" if link.dialled else b"from",
-                b"node": id_of(self.settings, link.peer),
+                b"node": node_id(self.settings.cluster.name, link.peer),
                 b"create-time": link.made_ms,
                 b"events": b"rw" if link.unsent else b"r",
                 b"send-buffer-allocated": link.unsent,
@@ -187,12 +194,12 @@ class ClusterCommands(Feature):
     @serves("CLUSTER|MYID")
     def my_id(self, client: Client, args: Args) -> Reply:
         self._check_enabled()
-        return id_of(self.settings, self.settings.node.id)
+        return node_id(self.settings.cluster.name, self.settings.node.id)
 
     @serves("CLUSTER|MYSHARDID")
     def my_shard_id(self, client: Client, args: Args) -> Reply:
         self._check_enabled()
-        return shard_id(self.settings)
+        return shard_id(self.settings.cluster.name)
 
     @serves("CLUSTER|KEYSLOT")
     def key_slot(self, client: Client, args: Args) -> Reply:
@@ -204,7 +211,11 @@ class ClusterCommands(Feature):
     def count_keys(self, client: Client, args: Args) -> Reply:
         """CLUSTER COUNTKEYSINSLOT slot: count this node's keys, with expired ones not yet deleted."""
         self._check_enabled()
-        return len(self.keyspace.database(0).values[_slot(args[2], "ERR Invalid slot")])
+        return len(self._keys(_slot(args[2], "ERR Invalid slot")))
+
+    def _keys(self, slot: int) -> Collection[bytes]:
+        database = self.keyspace.database(0)
+        return database.values[slot] if database.owned[slot] else ()
 
     @serves("CLUSTER|GETKEYSINSLOT")
     def keys_in_slot(self, client: Client, args: Args) -> Reply:
@@ -214,7 +225,7 @@ class ClusterCommands(Feature):
         slot, maximum = _slot(args[2], complaint), integer(args[3])
         if maximum < 0:
             raise CommandError(complaint)
-        return [*islice(self.keyspace.database(0).values[slot], maximum)]
+        return [*islice(self._keys(slot), maximum)]
 
     @serves("CLUSTER|SLOT-STATS")
     def slot_stats(self, client: Client, args: Args) -> Reply:
@@ -223,17 +234,18 @@ class ClusterCommands(Feature):
         CLUSTER SLOT-STATS (SLOTSRANGE start-slot end-slot | ORDERBY metric [LIMIT limit] [ASC | DESC])
         """
         self._check_enabled()
-        sizes = list(map(len, self.keyspace.database(0).values))
+        database = self.keyspace.database(0)
+        sizes, owned = list(map(len, database.values)), [*compress(range(SLOTS), database.owned)]
         kind = args[2].upper()
         if kind == b"SLOTSRANGE" and len(args) == 5:
             start, end = map(_number_of_slot, args[3:])
             if start > end:
                 raise CommandError(f"ERR Start slot number {start} is greater than end slot number {end}")
-            found = list(range(start, end + 1))
+            found = [slot for slot in owned if start <= slot <= end]
         elif kind == b"ORDERBY":
             maximum, descending = _parse_order(args[3:])
             # The sort is stable, so slots with the same number of keys stay in ascending order.
-            found = sorted(range(SLOTS), key=sizes.__getitem__, reverse=descending)[:maximum]
+            found = sorted(owned, key=sizes.__getitem__, reverse=descending)[:maximum]
         else:
             raise SyntaxFault
         return [[slot, {b"key-count": sizes[slot]}] for slot in found]
@@ -241,15 +253,15 @@ class ClusterCommands(Feature):
     @serves("CLUSTER|REPLICAS", "CLUSTER|SLAVES")
     def list_replicas(self, client: Client, args: Args) -> Reply:
         """CLUSTER REPLICAS node-id: list the replicas as CLUSTER NODES does."""
-        peer, found = self._named(args[2])
+        shard, peer = self._named(args[2])
         if not peer.is_master:
             raise CommandError("ERR The specified node is not a master")
-        return [self._line(each, peer) for each in found if not each.is_master]
+        return [self._line(shard, each) for each in shard.peers if not each.is_master]
 
     @serves("CLUSTER|COUNT-FAILURE-REPORTS")
     def count_failure_reports(self, client: Client, args: Args) -> Reply:
         """CLUSTER COUNT-FAILURE-REPORTS node-id: reply 1 if this node cannot reach that node, else 0."""
-        peer = self._named(args[2])[0]
+        peer = self._named(args[2])[1]
         return int(not (peer.online or peer.is_me))
 
     @serves("CLUSTER|HELP")
@@ -259,7 +271,7 @@ class ClusterCommands(Feature):
 
     @serves("ASKING")
     def asking(self, client: Client, args: Args) -> Reply:
-        """Do nothing. No node sends ASK redirects, because slots never migrate."""
+        """Do nothing. No node sends ASK redirects, because a slot moves as a whole."""
         self._check_enabled()
         return OK
 

@@ -7,13 +7,11 @@ Clients that find no owner of the slots give up. Clients that cannot reach the o
 from __future__ import annotations
 
 import hashlib
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from ironkv.features.cluster.status import is_master, raft_status
+from ironkv.keyspace.shard_map import ALL_SLOTS, Ranges
 from ironkv.replication.group import Group
-
-if TYPE_CHECKING:
-    from ironkv.config.settings import Settings
 
 
 class Peer(NamedTuple):
@@ -34,13 +32,35 @@ class Peer(NamedTuple):
     lag_ms: int
 
 
-def id_of(settings: Settings, name: str) -> bytes:
+class ShardView(NamedTuple):
+    """Shard as this node sees it. A cluster without shards is one that owns all slots."""
+
+    name: str
+    slots: Ranges
+    term: int
+    peers: list[Peer]
+    """Its nodes, with the master first if there ever was one."""
+    is_up: bool
+    """Whether it is known to have a leader."""
+
+    @property
+    def master(self) -> Peer | None:
+        return self.peers[0] if self.peers and self.peers[0].is_master else None
+
+
+def node_id(cluster: str, name: str) -> bytes:
     """Return a node's id in Redis's form: 40 hex digits."""
-    return hashlib.sha1(f"{settings.cluster.name}/{name}".encode()).hexdigest().encode()
+    return hashlib.sha1(f"{cluster}/{name}".encode()).hexdigest().encode()
 
 
-def shard_id(settings: Settings) -> bytes:
-    return hashlib.sha1(settings.cluster.name.encode()).hexdigest().encode()
+def shard_id(cluster: str) -> bytes:
+    return hashlib.sha1(cluster.encode()).hexdigest().encode()
+
+
+def own_view(group: Group) -> ShardView:
+    """Return this node's own cluster."""
+    term = raft_status(group).term
+    return ShardView(group.settings.cluster.name, ALL_SLOTS, term, peers(group), has_leader(group))
 
 
 def peers(group: Group) -> list[Peer]:
@@ -51,7 +71,7 @@ def peers(group: Group) -> list[Peer]:
     found = [
         Peer(
             member.id,
-            id_of(settings, member.id),
+            node_id(settings.cluster.name, member.id),
             member.host,
             member.port,
             member.cluster_port,

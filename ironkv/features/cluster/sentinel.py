@@ -12,7 +12,7 @@ from typing import Final
 from ironkv.commands.table import Args
 from ironkv.config.settings import Settings
 from ironkv.errors import CommandError
-from ironkv.features.cluster.peers import Peer, has_leader, id_of, peers
+from ironkv.features.cluster.peers import Peer, has_leader, node_id, peers
 from ironkv.features.cluster.status import raft_status
 from ironkv.resp.replies import NULL_ARRAY, Reply, Status
 from ironkv.server.client import Client
@@ -126,7 +126,7 @@ class Sentinel(Feature):
 
     @serves("SENTINEL|MYID")
     def my_id(self, client: Client, args: Args) -> Reply:
-        return id_of(self.settings, self.settings.node.id)
+        return node_id(self.settings.cluster.name, self.settings.node.id)
 
 
 def master_names(settings: Settings) -> list[bytes]:

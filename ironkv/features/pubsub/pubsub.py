@@ -27,7 +27,7 @@ from ironkv.features.pubsub.subscriptions import Feed, Kind, ServedByFeeds, Subs
 from ironkv.replication.events import Event
 from ironkv.replication.items import Deferred
 from ironkv.resp.positions import LOG, Position
-from ironkv.resp.replies import Push, Pushes, Reply
+from ironkv.resp.replies import Push, Pushes, Reply, encode
 from ironkv.server.client import HELD, Client
 from ironkv.server.feature import Feature, reports, serves
 from ironkv.server.server import Fields, Server
@@ -70,6 +70,8 @@ class PubSub(Feature):
         """Requests of each client whose confirmations wait for the other nodes."""
         self.audience_changed: Event[[]] = Event()
         """`heard` has changed."""
+        self.published: Event[[bytes, bytes]] = Event()
+        """A client of this node has published this message to this channel, which is no shard channel."""
         self.keyspace.on_message = self._on_logged
         self.route(self._run_publish, lambda command: command.publishes)
 
@@ -137,6 +139,13 @@ class PubSub(Feature):
             self.census.change(kind, name, counted_as, -1)
         if heard != self.heard:
             self.audience_changed()
+
+    def end_shard_channels(self, is_lost: Callable[[bytes], bool]) -> None:
+        """Unsubscribe all clients from such shard channels, as Redis does when their slot has moved."""
+        for channel in [*filter(is_lost, self._shards)]:
+            for client in [*self._shards[channel]]:
+                client.push(encode(self.unsubscribe(client, [b"sunsubscribe", channel]), client.proto))
+            self._wake()
 
     def hold_until_counted(self, client: Client) -> None:
         """Send a client nothing until the other nodes count its subscriptions as they are now.
@@ -213,13 +222,15 @@ class PubSub(Feature):
 
     @serves("SPUBLISH")
     def spublish_command(self, client: Client, args: Args) -> Reply:
-        """SPUBLISH shardchannel message: send it to all nodes, because every node holds all slots."""
+        """SPUBLISH shardchannel message: send it to all nodes of this shard."""
         self.publish(True, args[1], args[2], client)
         return self.census.receivers(True, args[1])
 
     def publish(self, sharded: bool, channel: bytes, message: bytes, publisher: Client | None = None) -> None:
         """Send a message to all subscribers on all nodes."""
         self.deliver(sharded, channel, message, self.exchange.send(sharded, channel, message), publisher)
+        if self.published.callbacks and not sharded:
+            self.published(channel, message)
 
     def _on_logged(self, sharded: bool, channel: bytes, message: bytes) -> None:
         """Deliver a message of the entry that is being applied. Every node does this for its own clients."""

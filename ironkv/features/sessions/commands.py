@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from typing import Final
 
 from ironkv.commands.arguments import integer
 from ironkv.commands.reply_future import ReplyFuture
@@ -20,6 +21,10 @@ from ironkv.resp.replies import OK, Reply
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
+
+NO_PROXY: Final = (
+    "ERR this cluster has shards, which the proxy does not support: use a client of Redis Cluster"
+)
 
 
 class SessionCommands(Feature):
@@ -39,6 +44,8 @@ class SessionCommands(Feature):
         """
         if len(args) > 3:
             raise SyntaxFault
+        if self.keyspace.sharding is not None:
+            raise CommandError(NO_PROXY)
         if len(args) == 3:
             self._sessions.hear(args[2])
         group = self.group

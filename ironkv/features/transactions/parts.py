@@ -7,6 +7,7 @@ from typing import Final
 from ironkv.commands.costs.meter import ReadMeter
 from ironkv.commands.reply_future import ReplyFuture, WouldBlock
 from ironkv.commands.scripting.redis_call import Context
+from ironkv.commands.slot_checks import refusal_of_request
 from ironkv.commands.table import Args, Command
 from ironkv.commands.transactions import Unlogged
 from ironkv.errors import CommandError
@@ -78,7 +79,9 @@ class Read(Unlogged):
         self.command, self.args = command, args
 
     def answer(self, db: Database, now_ms: int, context: Context | None = None) -> Reply:
-        command, reads = self.command, self._server.reads
+        command, reads, sharding = self.command, self._server.reads, db.keyspace.sharding
+        if sharding is not None and (refusal := refusal_of_request(sharding, command, self.args)):
+            return refusal
         try:
             if command.cost is None and not command.runs_lua:  # its reply is short, or a part of the data
                 return reads.execute(self._client, command, db, self.args, now_ms)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from ironkv.commands.table import Key
 from ironkv.keyspace.events import UNTOUCHED
@@ -61,6 +61,12 @@ class WatchedKeys:
                     del self._by_key[key]
         if not self._by_key:
             self._listeners.remove(self._on_event)
+
+    def invalidate(self, is_lost: Callable[[bytes], bool]) -> None:
+        """Mark the watches of keys as changed whose changes this node will not see."""
+        for (_, name), watching in self._by_key.items():
+            for watch in watching if is_lost(name) else ():
+                watch.dirty = True
 
     def _invalidate_all(self) -> None:
         """Mark all watches as changed: a node that no longer leads may miss changes."""

@@ -1,0 +1,82 @@
+"""Coordinator: the leader of the first shard ends moves, and spreads the map and the shared state.
+
+The leaders of the other shards record what it sends them. It needs no memory: each heartbeat tells it what a
+shard lacks.
+"""
+
+from __future__ import annotations
+
+import logging
+
+from ironkv.features.shards.directory import Directory
+from ironkv.features.shards.messages import Envelope, Heartbeat, MapNews
+from ironkv.features.shards.own_log import OwnLog
+from ironkv.shards.effects import Finish, Learn, Members, Share
+from ironkv.shards.shared_state import SharedState
+
+log = logging.getLogger(__name__)
+
+
+class Coordinator:
+    """Work of this node for the map, in the first shard or in another one."""
+
+    def __init__(self, own: OwnLog, directory: Directory) -> None:
+        self._own, self._group, self._directory = own, own.group, directory
+        self._spread = 0, b""
+        """Version of the map and digest of the shared state that all leaders were last sent."""
+        self._newest: Learn | None = None
+        """Newest map that has arrived here."""
+        directory.on(Heartbeat, self._on_heartbeat)
+        directory.on(MapNews, self._on_map)
+        directory.on(Share, self._on_shared_state)
+
+    @property
+    def _coordinates(self) -> bool:
+        return self._own.leads and self._own.sharding.is_first
+
+    def _on_heartbeat(self, envelope: Envelope, heartbeat: Heartbeat) -> None:
+        if not self._coordinates:
+            return
+        own, directory, name = self._own, self._directory, envelope.shard
+        known = own.sharding.map
+        if heartbeat.version < known.version:  # also for a shard that was removed
+            directory.send([envelope.node], MapNews(known))
+        if not directory.is_from(envelope, name):
+            return
+        if heartbeat.shared != own.shared_digest():
+            directory.send([envelope.node], self._share())
+        if directory.heard[name].heartbeat is heartbeat and heartbeat.members != known.by_name[name].members:
+            own.submit((Members, name), Members(name, heartbeat.members))
+        move = known.running.get(name)
+        if move is not None and (move.id, move.target) == (heartbeat.imported, name):
+            own.submit((Finish, move.id), Finish(move.id))
+
+    def _share(self) -> Share:
+        return Share(self._group.machine.applied, SharedState.of(self._group.keyspace).encode())
+
+    def poll(self) -> None:
+        """Record the newest map; or send what has changed to the leaders of the other shards."""
+        own, directory, known = self._own, self._directory, self._own.sharding.map
+        if self._newest is not None and self._newest.map.version > known.version:
+            own.submit(Learn, self._newest)
+        if not self._coordinates or self._spread == (known.version, own.shared_digest()):
+            return
+        leaders = [leader for shard in known.shards[1:] if (leader := directory.leader(shard)) is not None]
+        if self._spread[0] != known.version:
+            directory.send(leaders, MapNews(known))
+        if self._spread[1] != own.shared_digest():
+            directory.send(leaders, self._share())
+        self._spread = known.version, own.shared_digest()
+
+    def _on_map(self, envelope: Envelope, news: MapNews) -> None:
+        is_newer = self._newest is None or news.map.version > self._newest.map.version
+        if envelope.token == news.map.id == envelope.cluster and is_newer and not self._own.sharding.is_first:
+            self._newest = Learn(news.map)
+            self._own.wake()
+
+    def _on_shared_state(self, envelope: Envelope, share: Share) -> None:
+        own = self._own
+        if envelope.token == envelope.cluster and not own.sharding.is_first:
+            is_new = share.image != SharedState.of(self._group.keyspace).encode()
+            if is_new and share.index >= own.sharding.shared_index:
+                own.submit((Share, share.index), share)

@@ -1,0 +1,207 @@
+"""Directory: sends messages to other shards, and knows which node leads each of them.
+
+Leaders are not part of the map, so that a failover does not need the first shard. Each leader sends
+heartbeats instead: to all nodes when it is elected, and then to a few at a time. A node that lacks them asks.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from math import ceil
+from typing import Any, Final, NamedTuple, TypeVar
+
+from ironkv.features.shards.messages import Ask, Body, Envelope, Heartbeat, Progress, decode_envelope
+from ironkv.features.shards.own_log import OwnLog
+from ironkv.keyspace.shard_map import Member, Shard
+from ironkv.message_pack import Mismatch, pack_fast
+from ironkv.peers.shard_links import ShardLinks
+from ironkv.peers.wire import WireError
+
+HEARTBEAT_MS: Final = 1_000.0
+FANOUT: Final = 15
+"""Nodes that get a leader's heartbeat in one interval, apart from the leader of the first shard."""
+SILENT_ROUNDS: Final = 3
+"""Missed heartbeats after which a shard counts as failed."""
+URGENT_MS: Final = 100.0
+"""Interval of the heartbeats for the first shard while a shard waits for its decision."""
+
+B = TypeVar("B", bound=Body)
+
+
+class Heard(NamedTuple):
+    """Newest heartbeat of a shard."""
+
+    leader: Member
+    heartbeat: Heartbeat
+    at_ms: float
+    """Time of the steady clock at its arrival."""
+
+
+class Directory:
+    """Messages and heartbeats of this node."""
+
+    def __init__(self, own: OwnLog) -> None:
+        self._own, self._group = own, own.group
+        self.links = ShardLinks(own.group.links)
+        self.heard: dict[str, Heard] = {}
+        """Newest heartbeat by the name of the shard. This shard's own is there while this node leads."""
+        self.export_progress: Callable[[], Progress | None] = lambda: None
+        self._handlers: dict[type, list[Callable[[Envelope, Any], None]]] = {}
+        self._turn = 0
+        """Position among all nodes of the next one that gets a heartbeat."""
+        self._due_ms = self._urgent_ms = self._ask_ms = 0.0
+        self._version = 0
+        """Version of the map at the last `_ask`."""
+        self._silent_ms = SILENT_ROUNDS * HEARTBEAT_MS
+        """Time without a heartbeat after which a shard counts as failed. It grows with the cluster."""
+        self._announced: tuple[object, ...] = ()
+        """What all nodes were last told, and `_reported` what the first shard was."""
+        self._reported: tuple[object, ...] = ()
+        self.on(Heartbeat, self._on_heartbeat)
+        self.on(Ask, lambda envelope, ask: self._send_heartbeat([envelope.node]))
+
+    # -- receiving
+
+    def on(self, kind: type[B], handler: Callable[[Envelope, B], None]) -> None:
+        """Call `handler` for each message of this kind."""
+        self._handlers.setdefault(kind, []).append(handler)
+
+    def receive(self, data: bytes) -> None:
+        """Handle a message. Raises WireError if it is malformed, or from another cluster."""
+        try:
+            envelope = decode_envelope(data)
+        except (ValueError, Mismatch) as error:
+            raise WireError(f"a malformed message of a shard: {error}") from error
+        if envelope.cluster != self._own.sharding.map.id:
+            raise WireError(f"it is of shard {envelope.shard!r} of another cluster")
+        self._group.scheduler.guard(self._dispatch, envelope)
+
+    def _dispatch(self, envelope: Envelope) -> None:
+        if self._group.is_serving:
+            for handler in self._handlers.get(type(envelope.body), ()):
+                handler(envelope, envelope.body)
+
+    def is_from(self, envelope: Envelope, name: str) -> bool:
+        """Return whether a message comes from the shard that has this name in the map."""
+        shard = self._own.sharding.map.by_name.get(name)
+        return shard is not None and (shard.name, shard.token) == (envelope.shard, envelope.token)
+
+    def _on_heartbeat(self, envelope: Envelope, heartbeat: Heartbeat) -> None:
+        known = self.fresh(envelope.shard)
+        if self.is_from(envelope, envelope.shard) and (
+            known is None or heartbeat.term >= known.heartbeat.term
+        ):
+            self.heard[envelope.shard] = Heard(envelope.node, heartbeat, self._group.scheduler.steady_ms())
+            if self._group.leading:
+                self._own.wake()
+
+    # -- the other shards
+
+    def fresh(self, name: str) -> Heard | None:
+        """Return the newest heartbeat of a shard, unless it has been silent for too long."""
+        heard = self.heard.get(name)
+        is_fresh = heard is not None and self._group.scheduler.steady_ms() < heard.at_ms + self._silent_ms
+        return heard if is_fresh else None
+
+    def members(self, shard: Shard) -> tuple[Member, ...]:
+        """Return the members of a shard. Its own word counts more than the map."""
+        if shard is self._own.sharding.own:
+            return self._own.members()
+        heard = self.fresh(shard.name) if shard.members else self.heard.get(shard.name)
+        return shard.members if heard is None else heard.heartbeat.members
+
+    def leader(self, shard: Shard) -> Member | None:
+        """Return the last known leader of a shard, or else any member. None if no member is known."""
+        members = self.members(shard)
+        if shard is self._own.sharding.own:
+            name = self._group.redirects.last_leader
+        else:
+            name = heard.leader.id if (heard := self.heard.get(shard.name)) else None
+        return next((each for each in members if each.id == name), members[0] if members else None)
+
+    def other_nodes(self) -> list[Member]:
+        """Return the members of all other shards."""
+        sharding = self._own.sharding
+        return [
+            each for shard in sharding.map.shards if shard is not sharding.own for each in self.members(shard)
+        ]
+
+    # -- sending
+
+    def send(self, nodes: Iterable[Member], body: Body) -> None:
+        """Send a message to these nodes, which may include this one."""
+        sharding, me = self._own.sharding, self._own.member()
+        envelope, data = Envelope(sharding.map.id, sharding.name, sharding.token, me, body), b""
+        for node in nodes:
+            if node == me:
+                self._group.scheduler.run_later(0, lambda: self._dispatch(envelope))
+            else:
+                data = data or pack_fast(envelope)
+                self.links.send((node.cluster_host, node.cluster_port), data)
+
+    def to_leader(self, shard: Shard, body: Body) -> None:
+        """Send a message to the last known leader of a shard."""
+        if (leader := self.leader(shard)) is not None:
+            self.send([leader], body)
+
+    def _send_heartbeat(self, nodes: Iterable[Member]) -> None:
+        if self._own.leads:
+            self.send(nodes, self.heartbeat())
+
+    def heartbeat(self) -> Heartbeat:
+        """Return what this node reports of its shard."""
+        group, sharding, members = self._group, self._own.sharding, self._own.members()
+        me, move = group.settings.node.id, sharding.move
+        is_imported = sharding.imported is not None and sharding.imported.is_complete
+        return Heartbeat(
+            group.driver.core.term,
+            sharding.map.version,
+            self._own.shared_digest(),
+            members,
+            tuple(each.id for each in members if each.id != me and not group.links.online(each.id)),
+            group.machine.applied,
+            move.id if move is not None and is_imported else 0,
+            self.export_progress(),
+        )
+
+    def poll(self) -> None:
+        """Send the heartbeats that are due, and ask for those that are missing."""
+        now, version = self._group.scheduler.steady_ms(), self._own.sharding.map.version
+        if now >= self._ask_ms or version != self._version:
+            self._ask_ms, self._version = now + HEARTBEAT_MS, version
+            self._ask()
+        if self._own.leads:
+            self._lead(now)
+
+    def _ask(self) -> None:
+        sharding = self._own.sharding
+        nodes = sum(len(shard.members) for shard in sharding.map.shards)
+        self._silent_ms = SILENT_ROUNDS * HEARTBEAT_MS * max(1, ceil(nodes / FANOUT))
+        self.heard = {name: heard for name, heard in self.heard.items() if name in sharding.map.by_name}
+        for shard in sharding.map.shards:
+            if shard is not sharding.own and self.fresh(shard.name) is None:
+                self.send(self.members(shard), Ask())
+
+    def _lead(self, now: float) -> None:
+        sharding, heartbeat = self._own.sharding, self.heartbeat()
+        first = sharding.map.shards[0]
+        announced = heartbeat.term, heartbeat.members, heartbeat.offline
+        leader = self.leader(first)
+        reported = leader, heartbeat.version, heartbeat.shared, heartbeat.imported
+        nodes: list[Member] = []
+        if announced != self._announced:
+            nodes = self.other_nodes()
+        elif now >= self._due_ms and (others := self.other_nodes()):
+            start = self._turn % len(others)
+            nodes, self._turn = (others[start:] + others[:start])[:FANOUT], start + FANOUT
+        if (
+            (sharding.is_undecided or sharding.own is None)
+            and now >= self._urgent_ms
+            and reported == self._reported
+        ):
+            nodes += self.members(first)  # its leader may have changed
+        if nodes or now >= self._due_ms or reported != self._reported:
+            self.send(dict.fromkeys(nodes if leader is None else [leader, *nodes]), heartbeat)
+            self._announced, self._reported, self._urgent_ms = announced, reported, now + URGENT_MS
+            if now >= self._due_ms:
+                self._due_ms = now + HEARTBEAT_MS

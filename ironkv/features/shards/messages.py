@@ -1,0 +1,106 @@
+"""Messages between the nodes of different shards. Any of them may be lost, repeated or late."""
+
+from __future__ import annotations
+
+from typing import Final, TypeAlias
+
+from msgspec import Struct
+
+from ironkv.keyspace.shard_map import Member, ShardMap
+from ironkv.keyspace.sharding import Import
+from ironkv.message_pack import unpacker_of
+from ironkv.shards.effects import Part, Share
+
+
+class Progress(Struct, frozen=True, array_like=True):
+    """Progress of a move at its source."""
+
+    move: int
+    copied: int
+    """Number of keys that the present attempt has sent for the first time."""
+    keys: int
+    """Number of keys that the slots had when the attempt began."""
+    is_frozen: bool
+    obstacle: str
+    """Why the move does not advance; empty if it does."""
+
+
+class Heartbeat(Struct, frozen=True, tag=10, array_like=True):
+    """Report of a leader on its shard."""
+
+    term: int
+    version: int
+    """Version of the map in its state."""
+    shared: bytes
+    """Digest of its shared state."""
+    members: tuple[Member, ...]
+    offline: tuple[str, ...]
+    """Members that the leader cannot reach."""
+    applied: int
+    imported: int
+    """Id of the move whose import is complete, else 0."""
+    export: Progress | None
+
+
+class Ask(Struct, tag=11, array_like=True):
+    """Request for a heartbeat. Only a leader answers it."""
+
+
+class MapNews(Struct, tag=12, array_like=True):
+    """Map of the first shard, for a shard that has an older one."""
+
+    map: ShardMap
+
+
+class Offer(Struct, tag=13, array_like=True):
+    """Part for the target of a move, with the digest of the source's shared state."""
+
+    part: Part
+    shared: bytes
+
+
+class Receipt(Struct, tag=14, array_like=True):
+    """Answer of a target to an offer, once its log has decided."""
+
+    move: int
+    imported: Import | None
+    time_ms: int
+    """Cluster time of the target."""
+    obstacle: str
+
+
+class Published(Struct, tag=15, array_like=True):
+    """(Channel, message) of PUBLISH commands."""
+
+    messages: list[tuple[bytes, bytes]]
+
+
+class Request(Struct, tag=16, array_like=True):
+    """Command that changes the shared state, for the leader of the first shard."""
+
+    number: int
+    args: list[bytes]
+
+
+class Response(Struct, tag=17, array_like=True):
+    """Reply to a request in RESP2; None if the receiver does not lead."""
+
+    number: int
+    reply: bytes | None
+
+
+Body: TypeAlias = Heartbeat | Ask | MapNews | Share | Offer | Receipt | Published | Request | Response
+
+
+class Envelope(Struct, array_like=True):
+    """Message with its sender."""
+
+    cluster: bytes
+    """`ShardMap.id`."""
+    shard: str
+    token: bytes
+    node: Member
+    body: Body
+
+
+decode_envelope: Final = unpacker_of(Envelope)

@@ -1,0 +1,91 @@
+"""Own log: this node's view of its own shard, and the way by which its leader logs a step."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Hashable
+from hashlib import blake2b
+
+from ironkv.errors import ReplyError
+from ironkv.keyspace.shard_map import Member
+from ironkv.keyspace.sharding import Sharding
+from ironkv.replication.batch import ReplyReceiver
+from ironkv.replication.group import Group
+from ironkv.replication.items import Effects
+from ironkv.resp.replies import Reply
+from ironkv.shards.effects import Step, effect_of
+from ironkv.shards.shared_state import SharedState
+
+
+class OwnLog(ReplyReceiver):
+    """Log of this shard. `poll` lets all parts of the feature take their next steps."""
+
+    def __init__(self, group: Group, poll: Callable[[], None]) -> None:
+        super().__init__()
+        self.group = group
+        self._poll = poll
+        self._is_awake = False
+        self.in_flight: deque[Hashable] = deque()
+        """Names of the steps without an outcome, oldest first."""
+        self._shared: tuple[SharedState, bytes] | None = None
+        """Shared state at the last call of `shared_digest`, and its digest."""
+
+    @property
+    def sharding(self) -> Sharding:
+        sharding = self.group.keyspace.sharding
+        assert sharding is not None
+        return sharding
+
+    @property
+    def leads(self) -> bool:
+        """Whether this node leads, and has applied the entries of all earlier leaders."""
+        group = self.group
+        return group.leading and group.is_serving and group.driver.applied_term == group.driver.core.term
+
+    def members(self) -> tuple[Member, ...]:
+        """Return the members of this shard, as this node knows them."""
+        book = self.group.address_book
+        return tuple(
+            Member(name, *book.clients[name], where.host, where.cluster_port)
+            for name, where in sorted(book.addresses.items())
+        )
+
+    def member(self) -> Member:
+        """Return this node, even if it is no longer a member."""
+        settings = self.group.settings
+        host = settings.server.host
+        alone = Member(settings.node.id, host, settings.server.port, host, settings.cluster.port)
+        return next((each for each in self.members() if each.id == alone.id), alone)
+
+    def shared_digest(self) -> bytes:
+        """Return the digest of the users, functions and encoding limits."""
+        state = SharedState.of(self.group.keyspace)
+        if self._shared is None or self._shared[0] != state:
+            self._shared = state, blake2b(state.encode(), digest_size=16).digest()
+        return self._shared[1]
+
+    def submit(self, name: Hashable, step: Step) -> None:
+        """Log a step as an entry of its own, unless one of this name is in flight or none can be logged."""
+        group = self.group
+        if self.leads and not group.driver.transferring and name not in self.in_flight:
+            self.in_flight.append(name)
+            group.proposals.close_batch()
+            group.submit_item(self, Effects([effect_of(step)]))
+            group.proposals.close_batch()
+
+    def deliver(self, replies: list[Reply]) -> None:
+        self.pending -= len(replies)
+        for reply in replies:
+            self.in_flight.popleft()
+            if not isinstance(reply, ReplyError):  # else the next try waits for the timer
+                self.wake()
+
+    def wake(self) -> None:
+        """Poll soon, between two entries."""
+        if not self._is_awake:
+            self._is_awake = True
+            self.group.scheduler.call_soon(self._awake)
+
+    def _awake(self) -> None:
+        self._is_awake = False
+        self.group.scheduler.guard(self._poll)

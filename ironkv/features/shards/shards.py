@@ -1,0 +1,184 @@
+"""Shards: builds the parts once the cluster has become a shard, and ends the uses of lost slots."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, NamedTuple
+
+from ironkv.commands.table import Args, Command, every
+from ironkv.errors import CommandError
+from ironkv.features.attachment import Attached
+from ironkv.features.shards.coordinator import Coordinator
+from ironkv.features.shards.directory import Directory
+from ironkv.features.shards.export import Export
+from ironkv.features.shards.gate import SlotGate
+from ironkv.features.shards.importer import Importer
+from ironkv.features.shards.messages import Envelope, Published
+from ironkv.features.shards.own_log import OwnLog
+from ironkv.features.shards.shared import SharedCommands
+from ironkv.keyspace.shard_map import format_ranges
+from ironkv.keyspace.slots import SLOTS, slot_of
+from ironkv.server.client import Client
+from ironkv.server.feature import Feature
+from ironkv.server.server import Server
+from ironkv.server.states import Step
+
+if TYPE_CHECKING:
+    from ironkv.features.admin.config import ConfigCommands
+    from ironkv.features.blocking.blocking import Blocking
+    from ironkv.features.pubsub.pubsub import PubSub
+    from ironkv.features.tracking.tracking import Tracking
+    from ironkv.features.transactions.transactions import Transactions
+
+log = logging.getLogger(__name__)
+
+
+class Neighbours(NamedTuple):
+    """Features that shards concern."""
+
+    transactions: Transactions
+    blocking: Blocking
+    tracking: Tracking
+    pubsub: PubSub
+    config: ConfigCommands
+
+
+class Shards(Feature):
+    """Shards of this node's cluster."""
+
+    def __init__(self, server: Server, neighbours: Neighbours) -> None:
+        super().__init__(server)
+        self._neighbours = neighbours
+        self.node: ShardNode | None = None
+        """None while the cluster has no shards."""
+        self.keyspace.on_sharding = self._follow
+        self.group.events.serving_changed.subscribe(self._follow)
+        self.route(self._run_founding, lambda command: command.founds_shard)
+        for command in every():
+            if command.for_all_shards:
+                server.loop.steps[command.name] = partial(self._run_shared, server.loop.steps[command.name])
+
+    def _follow(self) -> None:
+        if self.keyspace.sharding is not None and not self.group.loading:
+            self.node = self.node or ShardNode(self.server, self._neighbours)
+            self.node.follow()
+
+    def _run_shared(self, here: Step, client: Client, command: Command, args: Args) -> bool:
+        if self.node is None:
+            return here(client, command, args)
+        return self.node.shared.run(here, client, command, args)
+
+    def _run_founding(self, client: Client, command: Command, args: Args) -> bool:
+        """Run SHARDS INIT or JOIN, if the settings and the clients of this node allow shards."""
+        if (obstacle := self._obstacle(args[2])) is None:
+            return self.server.writes.run(client, command, args)
+        client.refuse(command, args, CommandError(f"ERR {obstacle}"))
+        return True
+
+    def _obstacle(self, name: bytes) -> str | None:
+        settings = self.settings
+        if not settings.cluster.enabled:
+            return "a shard is a cluster: set cluster.enabled"
+        if not settings.redirects:
+            return (
+                "shards need clients of Redis Cluster: set server.on_follower_write = redirect on every node"
+            )
+        if settings.tls.cluster and not self.group.links.secret:
+            return "shards know each other by a common secret: set cluster.secret_file on every node"
+        if name != settings.cluster.name.encode():
+            return f"the name of this shard must be its cluster.name, {settings.cluster.name}"
+        if any(client.state(Attached) for client in self.server.clients.by_id.values()):
+            return "clients are connected through `ironkv proxy`, which does not support shards"
+        return None
+
+    async def close(self) -> None:
+        """Close the connections to other shards."""
+        if self.node is not None:
+            await self.node.directory.links.close()
+
+
+class ShardNode:
+    """Parts of a node whose cluster is a shard."""
+
+    def __init__(self, server: Server, neighbours: Neighbours) -> None:
+        self._group, self._neighbours = server.group, neighbours
+        self.own = own = OwnLog(server.group, self._poll)
+        self.directory = directory = Directory(own)
+        self.gate = SlotGate(server.clients, directory, neighbours.transactions)
+        self.export = Export(own, directory, self._on_freezing)
+        self.shared = SharedCommands(server, own, directory)
+        self._polls: list[Callable[[], None]] = [
+            self._end_uses,
+            self.gate.poll,
+            self.export.poll,
+            Importer(own, directory, server.admission).poll,
+            Coordinator(own, directory).poll,
+            directory.poll,
+            self.shared.poll,
+        ]
+        self._open = self._served = self._owned = b"\1" * SLOTS
+        """Open, served and owned slots at the last call of `_end_uses`."""
+        self._published: list[tuple[bytes, bytes]] = []
+        neighbours.config.submit = self.shared.submit
+        neighbours.pubsub.published.subscribe(self._publish)
+        directory.on(Published, self._on_published)
+        server.clients.close_gate(self.gate)
+        self._group.links.on_shard_message = directory.receive
+        self._group.events.role_changed.subscribe(own.wake)
+        self._group.cron.every(0.0, self._poll)
+        if not server.settings.redirects:
+            log.error("this node belongs to a shard, and needs server.on_follower_write = redirect")
+
+    def follow(self) -> None:
+        """Follow a new state at once with the gate, and with all else between two entries."""
+        self.gate.renew(self.own.sharding, self.export.freezing)
+        self.own.wake()
+
+    def _on_freezing(self) -> None:
+        self.follow()
+        self._end_uses()
+
+    def _poll(self) -> None:
+        if self._group.is_serving:
+            for poll in self._polls:
+                poll()
+
+    def _end_uses(self) -> None:
+        """End the watches, waits, caches and subscriptions for slots that this shard has stopped serving."""
+        is_open, sharding, neighbours = self.gate.open, self.own.sharding, self._neighbours
+        # Requests in front of a freeze begin to wait, or are cached, after the gate has closed.
+        has_frozen = _has_fewer(self._served, sharding.served)
+        if has_frozen or _has_fewer(self._open, is_open):
+            neighbours.transactions.watches.invalidate(lambda key: not is_open[slot_of(key)])
+            neighbours.blocking.send_back(lambda key: not is_open[slot_of(key)])
+        if has_frozen:
+            neighbours.tracking.invalidate_all()
+        self._open, self._served = is_open, sharding.served
+        if sharding.owned != self._owned:
+            self._owned = owned = sharding.owned
+            neighbours.pubsub.end_shard_channels(lambda channel: not owned[slot_of(channel)])
+            slots = format_ranges(sharding.own.slots) if sharding.own is not None else ""
+            log.info("shard %s owns %s", sharding.name, f"the slots {slots}" if slots else "no slots")
+
+    # -- PUBLISH
+
+    def _publish(self, channel: bytes, message: bytes) -> None:
+        """Send a message to the nodes of all other shards at the end of this loop turn."""
+        if not self._published:
+            self._group.scheduler.call_soon(self._send_published)
+        self._published.append((channel, message))
+
+    def _send_published(self) -> None:
+        messages, self._published = self._published, []
+        self.directory.send(self.directory.other_nodes(), Published(messages))
+
+    def _on_published(self, envelope: Envelope, published: Published) -> None:
+        for channel, message in published.messages:
+            self._neighbours.pubsub.deliver(False, channel, message, None)
+
+
+def _has_fewer(before: bytes, now: bytes) -> bool:
+    """Return whether a table of slots has lost one."""
+    return before != now and bool(int.from_bytes(before) & ~int.from_bytes(now))

@@ -1,0 +1,132 @@
+"""Shared commands: users, functions and encoding limits are changed by the first shard, for all shards.
+
+Any node takes such a command, checks the user's permissions, and sends it to the leader of the first shard.
+That node runs it, and replies once all shards that it can reach have recorded the new state.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+from functools import partial
+from typing import Final, NamedTuple
+
+from ironkv.commands.reply_future import ReplyFuture
+from ironkv.commands.table import Args, Command, find
+from ironkv.errors import CommandError, NotAvailable, OutcomeUnknown
+from ironkv.features.shards.directory import Directory
+from ironkv.features.shards.messages import Envelope, Request, Response
+from ironkv.features.shards.own_log import OwnLog
+from ironkv.resp.replies import Reply, Status
+from ironkv.server.client import Client
+from ironkv.server.console_client import ConsoleClient
+from ironkv.server.server import Server
+from ironkv.server.states import Step
+
+SPREAD_MS: Final = 2_000.0
+"""Maximum time for which a reply waits for the other shards."""
+ANSWER_MS: Final = 6_000.0
+"""Time after which a command without an answer has an unknown outcome."""
+NO_LEADER: Final = NotAvailable("TRYAGAIN the first shard, which holds users and functions, has no leader")
+NO_ANSWER: Final = "UNKNOWN the first shard has not answered: the change may or may not have happened"
+
+
+class _ForAllShards(ConsoleClient):
+    """Client with which the leader of the first shard runs a request."""
+
+
+class _Unsent(NamedTuple):
+    """Reply that waits for the other shards."""
+
+    send: Callable[[], None]
+    until_ms: float
+
+
+class SharedCommands:
+    """Requests of this node's clients, and those that it runs as leader of the first shard."""
+
+    def __init__(self, server: Server, own: OwnLog, directory: Directory) -> None:
+        self._server, self._own, self._directory = server, own, directory
+        self._scheduler = server.group.scheduler
+        self._number = random.SystemRandom().getrandbits(60)
+        self._asked: dict[int, ReplyFuture] = {}
+        self._unsent: list[_Unsent] = []
+        directory.on(Request, self._on_request)
+        directory.on(Response, self._on_response)
+
+    def run(self, here: Step, client: Client, command: Command, args: Args) -> bool:
+        """Send a command to the first shard, or run the step `here` for it. This is a `Step`."""
+        if isinstance(client, _ForAllShards):
+            return here(client, command, args)
+        if client.pending:
+            return False
+        if (error := self._server.admission.complaint(command, args)) is not None:  # it also hashes passwords
+            client.reply(error)
+        else:
+            client.wait_for(self.submit(client, args))
+        return True
+
+    def submit(self, client: Client, args: Args) -> ReplyFuture:
+        """Send a valid command to the first shard, and return its future reply."""
+        self._number = number = self._number + 1
+        future = self._asked[number] = ReplyFuture()
+        future.waits = False
+        self._directory.to_leader(self._own.sharding.map.shards[0], Request(number, args))
+        self._scheduler.run_later(ANSWER_MS, partial(self._resolve, number, OutcomeUnknown(NO_ANSWER)))
+        return future
+
+    def _on_response(self, envelope: Envelope, response: Response) -> None:
+        self._resolve(response.number, NO_LEADER if response.reply is None else _decoded(response.reply))
+
+    def _resolve(self, number: int, reply: Reply) -> None:
+        if (future := self._asked.pop(number, None)) is not None:
+            future.resolve(reply)
+
+    # -- at the first shard
+
+    def _on_request(self, envelope: Envelope, request: Request) -> None:
+        def send(reply: bytes | None) -> None:
+            self._directory.send([envelope.node], Response(request.number, reply))
+
+        def done(reply: bytes, database: int) -> None:
+            self._unsent.append(_Unsent(partial(send, reply), self._scheduler.steady_ms() + SPREAD_MS))
+            self._own.wake()
+
+        if self._own.leads and self._own.sharding.is_first and _is_shared(request.args):
+            address = f"{envelope.node.host}:{envelope.node.port}"
+            _ForAllShards(self._server, address, 0, done).run(request.args)
+        else:
+            send(None)
+
+    def poll(self) -> None:
+        """Send the replies that no shard delays any longer."""
+        if self._unsent:
+            digest, now = self._own.shared_digest(), self._scheduler.steady_ms()
+            heard = [self._directory.fresh(shard.name) for shard in self._own.sharding.map.shards[1:]]
+            is_spread = all(each is None or each.heartbeat.shared == digest for each in heard)
+            while self._unsent and (is_spread or now >= self._unsent[0].until_ms):
+                self._unsent.pop(0).send()
+
+
+def _is_shared(args: Args) -> bool:
+    try:
+        return bool(args) and find(args).for_all_shards
+    except CommandError:  # the other node runs a newer version
+        return False
+
+
+def _decoded(wire: bytes) -> Reply:
+    """Return the reply of a shared command, which is never a collection."""
+    line, _, rest = wire[1:].partition(b"\r\n")
+    match wire[:1]:
+        case b"+":
+            return Status(line)
+        case b":":
+            return int(line)
+        case b"$":
+            return rest[:-2]
+        case b"-" if line.startswith(b"MOVED "):
+            return NO_LEADER
+        case b"-":
+            return CommandError(line.decode("utf-8", "surrogateescape"))
+    return OutcomeUnknown(NO_ANSWER)

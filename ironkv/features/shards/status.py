@@ -1,0 +1,142 @@
+"""Status of shards: SHARDS STATUS and MAP, the fields of INFO, and the shards as CLUSTER describes them."""
+
+from __future__ import annotations
+
+from ironkv.commands.cluster.shards import NOT_SHARDED
+from ironkv.commands.table import Args
+from ironkv.errors import CommandError
+from ironkv.features.cluster.peers import Peer, ShardView, node_id, own_view
+from ironkv.features.shards.messages import Heartbeat
+from ironkv.features.shards.shards import ShardNode, Shards
+from ironkv.keyspace.shard_map import Move, Shard, bits_of, format_ranges
+from ironkv.message_pack import pack_fast
+from ironkv.resp.replies import Reply
+from ironkv.server.client import Client
+from ironkv.server.feature import Feature, reports, serves
+from ironkv.server.server import Fields, Server
+
+
+class ShardStatus(Feature):
+    """What this node knows of all shards. The leader of the first shard knows the newest."""
+
+    def __init__(self, server: Server, shards: Shards) -> None:
+        super().__init__(server)
+        self._shards = shards
+
+    @property
+    def _node(self) -> ShardNode:
+        if self._shards.node is None:
+            raise CommandError(NOT_SHARDED)
+        return self._shards.node
+
+    def views(self) -> list[ShardView]:
+        """Return all shards in the order of the map. A cluster without shards is one that owns all slots."""
+        own = own_view(self.group)
+        if self._shards.node is None:
+            return [own]
+        sharding = self._node.own.sharding
+        own = own._replace(slots=() if sharding.own is None else sharding.own.slots)
+        views = [own if shard is sharding.own else self._view(shard) for shard in sharding.map.shards]
+        return views if sharding.own is not None else [*views, own]
+
+    def _view(self, shard: Shard) -> ShardView:
+        directory = self._node.directory
+        leader, heard = directory.leader(shard), directory.heard.get(shard.name)
+        offline = () if heard is None else heard.heartbeat.offline
+        peers = [
+            Peer(
+                each.id,
+                node_id(shard.name, each.id),
+                each.host,
+                each.port,
+                each.cluster_port,
+                is_me=False,
+                is_master=each == leader,
+                votes=True,
+                online=each.id not in offline,
+                offset=heard.heartbeat.applied if heard is not None and each == leader else 0,
+                lag_ms=0,
+            )
+            for each in directory.members(shard)
+        ]
+        peers.sort(key=lambda peer: not peer.is_master)
+        term = 0 if heard is None else heard.heartbeat.term
+        return ShardView(shard.name, shard.slots, term, peers, directory.fresh(shard.name) is not None)
+
+    def _heartbeat(self, name: str) -> Heartbeat | None:
+        """Return what the leader of a shard has last reported."""
+        node = self._node
+        if name == node.own.sharding.name:
+            return node.directory.heartbeat()
+        return heard.heartbeat if (heard := node.directory.heard.get(name)) else None
+
+    @serves("SHARDS|MAP")
+    def shards_map(self, client: Client, args: Args) -> Reply:
+        """Return the map for SHARDS JOIN."""
+        return pack_fast(self._node.own.sharding.map)
+
+    @serves("SHARDS|STATUS")
+    def shards_status(self, client: Client, args: Args) -> Reply:
+        """Return this shard, the version of its map, all shards, and the moves in their order."""
+        sharding = self._node.own.sharding
+        return {
+            b"shard": sharding.name.encode(),
+            b"token": sharding.token,
+            b"in_map": int(sharding.own is not None),
+            b"version": sharding.map.version,
+            b"shards": [self._shard(view) for view in self.views()[: len(sharding.map.shards)]],
+            b"moves": [self._move(move) for move in sharding.map.moves],
+        }
+
+    def _shard(self, view: ShardView) -> Reply:
+        heartbeat = self._heartbeat(view.name)
+        members: list[Reply] = [
+            {
+                b"id": peer.name.encode(),
+                b"host": peer.host.encode(),
+                b"port": peer.port,
+                b"role": b"leader" if peer.is_master and view.is_up else b"follower",
+                b"online": int(peer.online or peer.is_me),
+            }
+            for peer in view.peers
+        ]
+        return {
+            b"name": view.name.encode(),
+            b"slots": format_ranges(view.slots).encode(),
+            b"up": int(view.is_up),
+            b"version": 0 if heartbeat is None else heartbeat.version,
+            b"members": members,
+        }
+
+    def _move(self, move: Move) -> Reply:
+        heartbeat = self._heartbeat(move.source)
+        progress = None if heartbeat is None else heartbeat.export
+        if progress is not None and progress.move != move.id:
+            progress = None
+        state = b"copying" if self._node.own.sharding.map.running.get(move.source) == move else b"waiting"
+        return {
+            b"id": move.id,
+            b"source": move.source.encode(),
+            b"target": move.target.encode(),
+            b"slots": format_ranges(move.slots).encode(),
+            b"state": b"frozen" if progress is not None and progress.is_frozen else state,
+            b"copied": 0 if progress is None else progress.copied,
+            b"keys": 0 if progress is None else progress.keys,
+            b"obstacle": b"" if progress is None else progress.obstacle.encode(),
+        }
+
+    @reports("cluster")
+    def _fields(self) -> Fields:
+        if self._shards.node is None:
+            return
+        sharding, progress = self._node.own.sharding, self._node.export.progress()
+        moving = bits_of(sharding.move.slots).bit_count() if sharding.move is not None else 0
+        yield "shard_name", sharding.name
+        yield "shard_map_version", sharding.map.version
+        yield "shard_count", len(sharding.map.shards)
+        yield "shard_count_down", sum(not view.is_up for view in self.views())
+        yield "shard_slots", sharding.owned.count(1)
+        yield "shard_slots_moving", moving
+        yield "shard_slots_held", moving if sharding.is_undecided else 0
+        yield "shard_moves", len(sharding.map.moves)
+        yield "shard_move_obstacle", "" if progress is None else progress.obstacle

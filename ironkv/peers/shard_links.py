@@ -1,0 +1,98 @@
+"""Shard links: messages to the nodes of other shards, through their cluster ports.
+
+A node dials another one when it first has a message for it, and only sends on that connection. The handshake
+is that of `peers.links`, with `wire.ANY_SHARD` as the name of the cluster. A message may be lost.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final, cast
+
+from ironkv.peers import wire
+from ironkv.peers.links import HELLO_S, QUEUED_MAX, RETRY_FIRST_S, Address, Link, Links
+
+IDLE_S: Final = 120.0
+"""Seconds without a message after which a connection is closed. Its node may have left the cluster."""
+
+
+class ShardLinks:
+    """Connections that this node has dialled to nodes of other shards."""
+
+    def __init__(self, links: Links) -> None:
+        self._links = links
+        self._to: dict[Address, _ToShard] = {}
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def send(self, address: Address, data: bytes) -> None:
+        """Send a message. It is dropped if the node cannot be reached, or does not read."""
+        link = self._to.get(address)
+        if link is None:
+            link = self._to[address] = _ToShard(self._links)
+            task = asyncio.create_task(self._dial(address, link))
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
+        link.send(wire.shard_message(data))
+
+    async def _dial(self, address: Address, link: _ToShard) -> None:
+        loop = asyncio.get_running_loop()
+        try:
+            async with asyncio.timeout(HELLO_S):
+                await loop.create_connection(lambda: link, *address, ssl=self._links.dialling_tls)
+        except (OSError, RuntimeError):  # RuntimeError: no thread can be started for the look-up
+            await asyncio.sleep(RETRY_FIRST_S)
+        else:
+            try:
+                while link.was_used and not link.closed.done():
+                    link.was_used = False
+                    await asyncio.wait([link.closed], timeout=IDLE_S)
+            finally:
+                link.transport.close()
+        del self._to[address]
+
+    async def close(self) -> None:
+        """Close all connections."""
+        tasks = [*self._tasks]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+
+class _ToShard(Link):
+    """Connection to a node of another shard. Messages wait here until the handshake has ended."""
+
+    dialled = True
+
+    def __init__(self, links: Links) -> None:
+        super().__init__(links)
+        self.mine = self.mine._replace(cluster=wire.ANY_SHARD)
+        self.closed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self.was_used = False
+        self._waiting: bytearray | None = bytearray()
+
+    def send(self, frame: bytes) -> None:
+        self.was_used = True
+        if self._waiting is None:
+            if self.can_send() and not self.transport.is_closing():
+                self.transport.write(frame)
+        elif len(self._waiting) < QUEUED_MAX:
+            self._waiting += frame
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        super().connection_made(transport)
+        self.transport.write(wire.hello(*self.mine[1:]))
+
+    def _is_of_shard(self, hello: wire.Hello) -> bool:
+        return True
+
+    def _go_on(self) -> None:
+        self._prove()
+
+    def _ready(self) -> None:
+        waiting, self._waiting = cast(bytearray, self._waiting), None
+        self.transport.write(waiting)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._stop_timer()
+        if not self.closed.done():
+            self.closed.set_result(None)
