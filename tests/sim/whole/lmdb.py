@@ -49,10 +49,12 @@ class Table:
     def __init__(self) -> None:
         self.keys: list[bytes] = []
         self.values: dict[bytes, bytes] = {}
+        self.changes = 0
 
     def put(self, key: bytes, value: bytes | None) -> bytes | None:
         """Set the value of a key, or remove the key (None). Return the previous value."""
         before = self.values.get(key)
+        self.changes += 1
         if value is None:
             if before is not None:
                 del self.values[key]
@@ -98,6 +100,8 @@ class Disk:
         self.mark: tuple[int, int] | None = None
         """The journal's high-water mark."""
         self._whole: list[tuple[Table, bytes, bytes | None]] = []
+        self._merged: dict[bytes, tuple[object, Table]] = {}
+        """Results of `journal` since the last change of `wal`, each with the version of LMDB's tables."""
 
     def make_room(self) -> None:
         self.free_bytes = FREE_BYTES
@@ -111,6 +115,7 @@ class Disk:
         self.cut_in = max(0, self.cut_in - 1)
         if lands and (self.cut_lands or not cut):
             self.wal[at : at + 1] = [record]
+            self._merged.clear()
         if cut:
             raise PowerCut
         if fails:
@@ -151,7 +156,13 @@ class Disk:
 
     def journal(self, name: bytes) -> Table:
         """Return a table of the journal as recovery would see it, with the records of the write-ahead log."""
-        stored = self.table("journal", name)
+        stored, node = self.table("journal", name), self.table("journal", b"node")
+        version, known = (stored, stored.changes, node, node.changes), self._merged.get(name)
+        if known is None or known[0] != version:
+            known = self._merged[name] = version, self._merge(name, stored)
+        return known[1]
+
+    def _merge(self, name: bytes, stored: Table) -> Table:
         payloads = [*map(_parsed, self._unmoved())]
         if not payloads:
             return stored
@@ -189,7 +200,7 @@ class Disk:
                 value[-1] ^= 1
         else:
             value[chance.randrange(len(value))] ^= 1 << chance.randrange(8)
-        table.values[key] = bytes(value)
+        table.put(key, bytes(value))
         self.damaged += 1
         return True
 
