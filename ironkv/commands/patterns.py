@@ -16,8 +16,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable
-from functools import lru_cache
 from typing import Final
+
+from ironkv.keyspace.recent import recent
 
 STARS_MAX: Final = 1_000
 """Maximum stars of a pattern. In Redis, a pattern that nests deeper matches nothing."""
@@ -27,7 +28,7 @@ SHORT: Final = 16
 """Bytes behind the first star of a pattern up to which the lengths of the names do not count as work."""
 
 
-@lru_cache(maxsize=256)
+@recent(256)
 def matcher(pattern: bytes) -> Callable[[bytes], object]:
     """Return a function whose result is true for bytes that match the pattern."""
     return re.compile(_regex(pattern), re.DOTALL).match

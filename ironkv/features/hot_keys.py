@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import pickle
 import random
 from heapq import nlargest
 from operator import itemgetter
@@ -32,13 +31,7 @@ class HotKeys(Feature):
         self._weight = 1.0
         """Weight of the next sample. It grows, which makes all older samples count less."""
         self._random = random.Random()
-        server.emptied.subscribe(self._move)
-
-    def _move(self) -> None:
-        """Replace the counts by equal ones that lie together in memory."""
-        saved = pickle.dumps(self._counts)
-        self._counts.clear()
-        self._counts = pickle.loads(saved)
+        server.records.append(lambda: self._counts)
 
     def start(self) -> None:
         """Begin to sample. Only the console shows the result, so the HTTP port calls this."""

@@ -12,6 +12,7 @@ Reading order
     values, value_types   what every type of value offers, and the table of types
     hashes, lists, sets, zsets, streams   the types; `encoding_limits` decides on their encodings
     packing               small collections as strings of bytes, while they are not in use
+    recent                caches of parsed arguments, which an emptied node clears
     draft, overlay        a private view on which a script runs
     accesses, victims     which keys are evicted first; this is not replicated
     users, libraries, migration, sessions, feature_level   the state outside the databases

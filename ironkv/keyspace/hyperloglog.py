@@ -21,13 +21,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from functools import cache, lru_cache
 from math import floor, inf, sqrt
 from struct import iter_unpack
 from typing import Final
 from zlib import adler32
 
 from ironkv.errors import CommandError
+from ironkv.keyspace.recent import recent
 
 MAGIC: Final = b"HYLL"
 DENSE: Final = 0
@@ -238,7 +238,7 @@ def _joined(runs: bytes) -> bytes:
     return runs
 
 
-@cache
+@recent(None)
 def _length(run: bytes) -> int:
     """Return the number of registers in a run."""
     first = run[0]
@@ -252,7 +252,7 @@ def _is_long(run: bytes) -> bool:
     return 0x40 <= run[0] < 0x80
 
 
-@cache
+@recent(None)
 def _run(value: int, length: int) -> bytes:
     """Encode a run, or return no bytes for no registers."""
     if not length:
@@ -383,7 +383,7 @@ def cardinality(value: bytes) -> int:
     return _recent_cardinality(value) if len(value) <= DENSE_SIZE else estimate(registers(value))
 
 
-@lru_cache(128)
+@recent(128)
 def _recent_cardinality(value: bytes) -> int:
     """Count a HyperLogLog. Redis keeps the result in the string, which a read cannot do here."""
     return estimate(registers(value))

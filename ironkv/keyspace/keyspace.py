@@ -35,10 +35,12 @@ Invariants between two commands
 from __future__ import annotations
 
 import random
+from array import array
 from binascii import crc_hqx
 from bisect import bisect_right
 from collections import OrderedDict
 from collections.abc import Callable, Container, Iterable, Iterator
+from contextlib import contextmanager
 from itertools import accumulate, compress, islice
 from operator import mul
 from typing import ClassVar, Final
@@ -421,14 +423,23 @@ class Database:
             if self.accesses is not None and not self.is_draft:
                 self.accesses.by_slot[slot] = None
 
-    def release_tables(self) -> None:
-        """Free the tables of all slots without keys. A dict keeps its table when its last key is deleted."""
-        for slot, values in enumerate(self.values):
-            if not values:
-                values.clear()
-                self.deadlines[slot] = None
-                if self.accesses is not None:
-                    self.accesses.by_slot[slot] = None
+    @contextmanager
+    def empty_slots_set_aside(self) -> Iterator[None]:
+        """Free the dicts of all slots without keys, and then create new ones. No snapshot may be running.
+
+        A dict keeps its table when its last key is deleted, and FLUSHALL creates dicts between the old keys.
+        """
+        empty = array("H", (slot for slot, values in enumerate(self.values) if not values))
+        meanwhile: dict[bytes, Value] = {}  # a script in a thread may be reading
+        for slot in empty:
+            self.values[slot], self.deadlines[slot] = meanwhile, None
+            if self.accesses is not None:
+                self.accesses.by_slot[slot] = None
+        try:
+            yield
+        finally:
+            for slot in empty:
+                self.values[slot] = {}
 
     def set_deadline(self, key: bytes, deadline_ms: int) -> None:
         """Set the deadline of a live key. If it has already passed, delete the key."""

@@ -23,7 +23,7 @@ from operator import itemgetter
 from sys import getsizeof
 from typing import Any, Final, NamedTuple, Self, TypeAlias
 
-from ironkv.keyspace import encoding_limits
+from ironkv.keyspace import encoding_limits, recent
 from ironkv.keyspace.feature_level import AS_REDIS_8
 from ironkv.keyspace.lists import entry_size, number_size
 from ironkv.keyspace.overlay import first_of, layered_blocks, layered_list
@@ -83,7 +83,9 @@ class _WordSizes(dict[bytes, int]):
 _REPEATED_MAX: Final = 64
 """Maximum bytes of a word that is kept."""
 _WORDS_KEPT: Final = 256
-_size_of: Final = _WordSizes().__getitem__
+_word_sizes: Final = _WordSizes()
+_size_of: Final = _word_sizes.__getitem__
+recent.clearers.append(_word_sizes.clear)
 
 _id_of_entry: Final[Callable[[Entry], Id]] = itemgetter(0)
 

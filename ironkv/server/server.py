@@ -5,7 +5,7 @@ from __future__ import annotations
 import secrets
 import time
 from collections.abc import Callable, Iterable, Sequence
-from typing import TypeAlias
+from typing import Any, TypeAlias
 
 from ironkv.commands import registry  # noqa: F401  (fills the table)
 from ironkv.commands.costs.model import UNKNOWN
@@ -43,12 +43,10 @@ class Server:
         """Sources of the fields of INFO, by the name of their section."""
         self.statistics_reset: Event[[]] = Event()
         """A client has sent CONFIG RESETSTAT."""
-        self.emptied: Event[[]] = Event()
-        """Most keys are gone. A part that keeps pieces of old requests moves them (`memory.emptied`)."""
         self.clients = clients = Clients(group, statistics, gate_order)
         self.command_stats = clients.command_stats
-        for log in self.command_stats.logs.values():
-            self.emptied.subscribe(log.move)
+        self.records: list[Callable[[], dict[Any, Any]]] = []
+        """Return what features have kept of old requests. An emptied node moves it (`memory.emptied`)."""
         self.ticks = Ticks(group)
         self.barriers = Barriers(group)
         self.admission = Admission(group)

@@ -10,7 +10,6 @@ snapshot while clients write would need the next one immediately, and so on.
 
 from __future__ import annotations
 
-import pickle
 from bisect import bisect_left
 from collections import deque
 from math import inf
@@ -55,7 +54,8 @@ class SnapshotPolicy:
     def __init__(self, settings: SnapshotSection, now: float) -> None:
         self._settings = settings
         self.applied = LogPosition(0, 0)
-        self._marks: deque[LogPosition] = deque()
+        self.marks: deque[LogPosition] = deque()
+        """Recorded log positions, oldest first."""
         self._last = LogPosition(0, 0)
         """Log position when the newest snapshot began."""
         self._begun = self._last
@@ -69,16 +69,16 @@ class SnapshotPolicy:
         """Record that the state was loaded from a snapshot of `size` bytes."""
         self.applied = self._last = self._begun = LogPosition(index, 0)
         self.snapshot_index, self._size = index, size
-        self._marks.clear()
+        self.marks.clear()
 
     def advanced(self, index: int, size: int, took_ms: float = 0.0) -> None:
         """Record that entries up to `index` were applied. The new ones, of `size` bytes, took `took_ms`."""
         self.applied = LogPosition(index, self.applied.bytes + size, self.applied.work_ms + took_ms)
-        if not self._marks or self.applied.bytes - self._marks[-1].bytes >= MARK_BYTES:
-            self._marks.append(self.applied)
+        if not self.marks or self.applied.bytes - self.marks[-1].bytes >= MARK_BYTES:
+            self.marks.append(self.applied)
             longest = max(self._settings.trailing_log_bytes, SPARED * self._enough)
-            while self._marks[0].bytes < self.applied.bytes - longest:
-                self._marks.popleft()
+            while self.marks[0].bytes < self.applied.bytes - longest:
+                self.marks.popleft()
 
     @property
     def _enough(self) -> int:
@@ -88,12 +88,6 @@ class SnapshotPolicy:
         than the writes themselves.
         """
         return max(self._settings.after_journal_bytes, self._size)
-
-    def move(self) -> None:
-        """Replace the marks by equal ones that lie together in memory (`features.memory.emptied`)."""
-        saved = pickle.dumps(self._marks)
-        self._marks.clear()
-        self._marks = pickle.loads(saved)
 
     def _share_since(self, position: LogPosition) -> float:
         """Return the bytes or the work since a position, as a share of what makes a snapshot due.
@@ -171,5 +165,5 @@ class SnapshotPolicy:
         """Return the entry after which about `size` bytes were applied; 0 if there were fewer."""
         if self.applied.bytes <= size:
             return 0
-        place = bisect_left(self._marks, self.applied.bytes - size, key=lambda mark: mark.bytes)
-        return self._marks[min(place, len(self._marks) - 1)].index
+        place = bisect_left(self.marks, self.applied.bytes - size, key=lambda mark: mark.bytes)
+        return self.marks[min(place, len(self.marks) - 1)].index

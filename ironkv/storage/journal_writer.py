@@ -48,6 +48,7 @@ class JournalWriter:
         self.free_bytes = 1 << 62
         """Free bytes on the disk after the newest write."""
         self._pause_s = self.IDLE_S
+        self._releases_tail = False
         self._closing = threading.Event()
         self._writing = threading.Lock()
         """Held during each write, by this thread or by the event loop."""
@@ -58,7 +59,7 @@ class JournalWriter:
         self._started: tuple[Persist, Done] | None = None
         """Asynchronous write in progress, and its `done`."""
         self._orders: queue.SimpleQueue[tuple[Persist, Done] | bool] = queue.SimpleQueue()
-        """Writes; True: there may be entries to remove; False: end the thread."""
+        """Writes; True: there may be entries to remove or to move; False: end the thread."""
         self._thread = threading.Thread(target=self._work, name="journal", daemon=True)
         self._thread.start()
 
@@ -67,6 +68,12 @@ class JournalWriter:
         trimming = self._journal.trimming
         self._journal.trim_to(index)
         if self._journal.trimming and not trimming:
+            self._orders.put(True)
+
+    def release_tail(self) -> None:
+        """Let the thread move the journal's tail to LMDB, which frees its copy in memory."""
+        if self._journal.writes:  # J8
+            self._releases_tail = True
             self._orders.put(True)
 
     def attach_loop(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -170,6 +177,9 @@ class JournalWriter:
             if order is False:
                 return
             if order is True:
+                if self._releases_tail:
+                    self._releases_tail = False
+                    self._trim()
                 continue
             persist, done = order
             try:

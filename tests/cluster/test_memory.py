@@ -108,11 +108,10 @@ def test_an_emptied_node_returns_the_memory_of_small_keys() -> None:
             client.pipeline([["SET", key, TEXT, "EX", 3600] for key in keys[low : low + 1_000]])
             slower_than = ["CONFIG", "SET", "slowlog-log-slower-than"]
             client.pipeline([[*slower_than, 0], ["ECHO", TEXT], [*slower_than, -1]])
-        full = resident(alone)
-        assert full > before + 70 * MB
+        assert resident(alone) > before + 70 * MB
         for low in range(0, len(keys), 1_000):
             client.call("DEL", *keys[low : low + 1_000])
-        wait_for(lambda: resident(alone) < full - 30 * MB, "the memory is returned")
+        wait_for(lambda: resident(alone) < before + 40 * MB, "the memory is returned")
         assert len(client.call("SLOWLOG", "GET", -1)) == 128
 
 

@@ -341,6 +341,23 @@ def test_the_writer_reports_in_order_and_closes_after_the_last_write(journal: Jo
     assert journal.last_index == 20
 
 
+def test_the_writer_frees_the_tail_on_request(tmp_path: Path) -> None:
+    journal = Journal(tmp_path, MAP, write_ahead=True)
+    writer = JournalWriter(journal, pytest.fail)
+    writer.release_tail()
+    writer.close()
+    assert not journal.commits, "J8: nothing changes before the first write"
+    for index in range(1, 5):
+        journal.write(persist(*entries(index, index)))
+    assert journal.memory_bytes
+    writer = JournalWriter(journal, pytest.fail)
+    writer.release_tail()
+    writer.close()
+    assert not journal.memory_bytes
+    assert held(journal) == list(entries(1, 4))
+    journal.close()
+
+
 def test_after_a_failed_write_the_writer_refuses_all_others(journal: Journal) -> None:
     errors: list[BaseException | None] = []
     done = Event()

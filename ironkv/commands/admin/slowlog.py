@@ -5,7 +5,6 @@ Waiting for the log or the disk does not count as execution time.
 
 from __future__ import annotations
 
-import pickle
 from collections import deque
 from itertools import islice
 from typing import Final, NamedTuple
@@ -57,12 +56,6 @@ class CommandLog:
         """Add a command. `at_s` is the Unix time."""
         self.entries.appendleft(Logged(self._next, int(at_s), amount, shortened(args), address, name))
         self._next += 1
-
-    def move(self) -> None:
-        """Replace the entries by equal ones that lie together in memory."""
-        saved = pickle.dumps(self.entries)
-        self.entries.clear()
-        self.entries = pickle.loads(saved)
 
 
 def shortened(args: Args) -> list[bytes]:

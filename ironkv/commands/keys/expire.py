@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from functools import lru_cache
 from typing import Final, TypeAlias
 
 from ironkv.commands.arguments import (
@@ -16,6 +15,7 @@ from ironkv.commands.arguments import (
 from ironkv.commands.table import ONE_KEY, Args, Route, command
 from ironkv.errors import CommandError
 from ironkv.keyspace.keyspace import Database
+from ironkv.keyspace.recent import recent
 from ironkv.resp.quoting import c_text
 from ironkv.resp.replies import Reply
 
@@ -48,7 +48,7 @@ def _parse_expire(command_name: str, unit_ms: int, relative: bool, amount: bytes
     return Expiry(amount_ms, relative, command_name), frozenset(conditions)
 
 
-_parse_repeated: Final = lru_cache(256)(_parse_expire)
+_parse_repeated: Final = recent(256)(_parse_expire)
 """Most clients repeat the same few times to live. Only short requests use it, because it keeps them."""
 
 

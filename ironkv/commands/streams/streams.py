@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from functools import lru_cache
 from typing import Final, NamedTuple
 
 from ironkv.commands import fills
@@ -20,6 +19,7 @@ from ironkv.errors import CommandError, SyntaxFault
 from ironkv.keyspace import encoding_limits
 from ironkv.keyspace.feature_level import AS_REDIS_8
 from ironkv.keyspace.keyspace import Database
+from ironkv.keyspace.recent import recent
 from ironkv.keyspace.stream_blocks import HALF_MAX, ID_MAX, KEEP_REFERENCES, REFERENCES, Cut, Id, id_of
 from ironkv.keyspace.streams import Stream
 from ironkv.resp.replies import OK, Reply
@@ -104,7 +104,7 @@ def parse_trimming(args: Args, *, adding: bool) -> Trimming:
     return Trimming(cut, limit, make, index, references or KEEP_REFERENCES)
 
 
-@lru_cache(64)
+@recent(64)
 def _parse_limit(sign: bytes, maximum: bytes, _node_entries: int) -> Cut | None:
     """Parse MAXLEN sign maximum, which most requests repeat. The result depends on the size of a node."""
     return parse_trimming([b"", b"", b"MAXLEN", sign, maximum, b"*"], adding=True).limited()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from functools import lru_cache
 from typing import Final
 
 from ironkv.commands.arguments import STRING_MAX, integer
@@ -11,6 +10,7 @@ from ironkv.commands.table import ONE_KEY, Args, Route, command
 from ironkv.errors import CommandError, NotInteger, SyntaxFault
 from ironkv.keyspace import bits
 from ironkv.keyspace.keyspace import Database
+from ironkv.keyspace.recent import recent
 from ironkv.resp.replies import Reply
 
 BAD_OFFSET: Final = "ERR bit offset is not an integer or out of range"
@@ -33,7 +33,7 @@ def parse_setbit(args: Args) -> tuple[int, int]:
     return _parse_bit(args[2], args[3])
 
 
-@lru_cache(1024)  # the check, the estimate and the handler all need it
+@recent(1024)  # the check, the estimate and the handler all need it
 def _parse_bit(offset: bytes, bit: bytes) -> tuple[int, int]:
     position = bit_offset(offset)
     if bit not in (b"0", b"1"):

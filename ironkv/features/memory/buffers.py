@@ -6,8 +6,13 @@ buffers for replicas and for the append-only file in the same way.
 
 from __future__ import annotations
 
+from typing import Final
+
 from ironkv.replication.group import Group
 from ironkv.server.clients import Clients
+
+TAIL_MAX: Final = 1 << 20
+"""Bytes of the journal's tail that are not worth a transaction of their own."""
 
 
 def log_bytes(group: Group) -> int:
@@ -17,6 +22,14 @@ def log_bytes(group: Group) -> int:
     unsent = sum(link.unsent for link in group.links.view())
     cached = group.driver.core.tail_bytes + group.persistence.journal.memory_bytes
     return group.proposals.in_flight.bytes + unsent + cached
+
+
+def drop_log_caches(group: Group) -> bool:
+    """Free the caches of the log. Return True if the journal's thread has yet to free a part."""
+    group.driver.core.drop_tail()
+    if is_large := group.persistence.journal.memory_bytes > TAIL_MAX:
+        group.persistence.writer.release_tail()
+    return is_large
 
 
 def client_bytes(clients: Clients) -> int:

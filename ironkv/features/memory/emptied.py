@@ -1,14 +1,24 @@
 """An emptied node: returns the memory that deleted keys have left behind.
 
 Python returns an arena of 1 MB to the system only when the last object in it is gone. A key name in the slow
-log, a small log entry or the table of a slot without keys is enough to hold one. So these are freed or moved.
+log, a small log entry, a cached option or the table of a slot without keys is enough to hold one. So these
+are freed or moved.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+import gc
+import pickle
+import sys
+from collections import deque
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from typing import TYPE_CHECKING, Any, Final
 
 from ironkv.commands.admin.process_memory import SELDOM, process_memory
+from ironkv.commands.table import every
+from ironkv.features.memory.buffers import drop_log_caches
+from ironkv.keyspace.recent import forget_recent
 
 if TYPE_CHECKING:
     from ironkv.server.server import Server
@@ -27,6 +37,27 @@ def _held() -> int:
     return process_memory.bytes(SELDOM) + process_memory.unused
 
 
+@contextmanager
+def _set_aside(held: deque[Any] | dict[Any, Any]) -> Iterator[None]:
+    """Free the contents of a collection, and then fill it with equal ones."""
+    saved = pickle.dumps(held)
+    held.clear()
+    try:
+        yield
+    finally:
+        (held.update if isinstance(held, dict) else held.extend)(pickle.loads(saved))
+
+
+def _clear_free_lists() -> None:
+    """Free the objects that Python keeps for reuse. Only a full collection does that."""
+    # The cache of attribute lookups keeps the names that C code has made for them.
+    getattr(sys, "_clear_internal_caches", sys._clear_type_cache)()
+    gc.collect(1)
+    gc.freeze()  # so that it visits nothing: a few keys may hold millions of elements
+    gc.collect()
+    gc.unfreeze()
+
+
 class Emptied:
     """Returns memory once the keys are gone and the writes have ended."""
 
@@ -36,6 +67,8 @@ class Emptied:
         self._at_start = _held()
         self._changes = self._changes_when_returned = 0
         """Changes of the keyspace up to the last check, and up to the last attempt."""
+        self._changes_when_asked = 0
+        """The same up to the last time that the caches of the log were dropped."""
         self._next_s = 0.0
 
     def check(self) -> None:
@@ -50,10 +83,27 @@ class Emptied:
             return
         if _held() - self._at_start < GROWTH_MIN or sum(map(len, keyspace.used())) > KEYS_LEFT:
             return
+        if changes != self._changes_when_asked:
+            self._changes_when_asked = changes
+            if drop_log_caches(group):
+                return
         self._changes_when_returned, self._next_s = changes, now_s + PAUSE_S
-        for database in keyspace.used():
-            database.release_tables()
-        group.driver.core.drop_tail()
-        group.persistence.compaction.move()
-        self._server.emptied()
+        self._gather()
         process_memory.return_pages()
+
+    def _gather(self) -> None:
+        """Replace the small objects that lie between the deleted keys by equal ones that lie together."""
+        server, stats = self._server, self._server.group.stats
+        scattered: list[deque[Any] | dict[Any, Any]] = [server.group.persistence.compaction.marks]
+        scattered += stats.history, stats.commits.counts, stats.applies.counts, stats.batches.counts
+        scattered += [command.usage.counts for command in every() if command.usage.counts]
+        scattered += [log.entries for log in server.command_stats.logs.values()]
+        scattered += [record() for record in server.records]
+        forget_recent()
+        # All of them are freed before any is made again, because a new object goes next to an old one.
+        with ExitStack() as aside:
+            for database in self._keyspace.used():
+                aside.enter_context(database.empty_slots_set_aside())
+            for held in scattered:
+                aside.enter_context(_set_aside(held))
+            _clear_free_lists()

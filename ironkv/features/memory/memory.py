@@ -166,7 +166,9 @@ class Memory(Feature):
 
     @serves("MEMORY|PURGE")
     def memory_purge(self, client: Client, args: Args) -> Reply:
-        """Return free pages to the system."""
+        """Return free pages to the system, and drop the caches of the log."""
+        if not self.group.loading:
+            buffers.drop_log_caches(self.group)
         process_memory.return_pages()
         return OK
 

@@ -118,6 +118,11 @@ class Writer(Thread):
             self._trimming = True
             self._computer.on_disk(TRIM_MS, self._trim)
 
+    def release_tail(self) -> None:
+        if self._journal.writes and not self._trimming:
+            self._trimming = True
+            self._computer.on_disk(TRIM_MS, self._trim)
+
     def _trim(self) -> None:
         wait = TRIM_MS
         if not self._busy:
