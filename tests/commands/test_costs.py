@@ -196,6 +196,43 @@ def test_no_estimate_fails_for_unknown_sizes_or_odd_arguments(db: Database) -> N
                     assert estimate(db, odd).work >= 0
 
 
+@pytest.mark.parametrize(
+    "line",
+    [
+        "SINTER missing <s>",
+        "SINTERSTORE new missing <s>",
+        "SDIFF missing <s>",
+        "ZINTERSTORE new 301 missing <s>",
+        "SORT numbers BY nosort GET h*->1 STORE new",
+        "MSETEX 300 <h=> XX",
+    ],
+)
+def test_estimates_bound_the_unpacking_of_many_keys(line: str) -> None:
+    """A packed value needs many times its memory while a command holds it."""
+    db, names = Keyspace().database(0), [b"%d" % number for number in range(300)]
+    run(db, [b"RPUSH", b"numbers", *names])
+    for name in names:
+        run(db, [b"SADD", b"s" + name, *names[:127], b"1" + name])
+        run(db, [b"HSET", b"h" + name, *names[:254], b"own", name])
+    while db.keyspace.unpacked:
+        db.keyspace.pack_oldest()
+    many = {b"<s>": [b"s" + name for name in names], b"<h=>": [w for n in names for w in (b"h" + n, n)]}
+    args = [each for word in line.encode().split() for each in many.get(word, [word])]
+    cost = estimate(db, args)
+    tracemalloc.start()
+    try:
+        run(db, args)
+        peak = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert peak <= cost.memory + cost.scratch + NOISE_BYTES
+
+
+def test_sort_counts_the_values_of_each_pattern(db: Database) -> None:
+    run(db, [b"SET", b"large1", b"x" * (1 << 20)])
+    assert estimate(db, b"SORT list BY w* GET large* GET large* STORE new".split()).memory >= 2 << 20
+
+
 def test_write_that_stores_makes_only_its_destination_unknown() -> None:
     for line in ("SUNIONSTORE d a b", "ZUNIONSTORE d 2 a b", "BITOP OR d a", "COPY a d", "SORT a STORE d"):
         growths, args = Growths(), line.encode().split()

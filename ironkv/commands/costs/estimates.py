@@ -462,13 +462,14 @@ def _combining(sizes: Sizes, args: Args) -> Cost:
         steps = counts[results[0]] * len(keys)
     else:
         results, steps = [keys[0]], min(counts[keys[0]] * len(keys), 2 * total)
-    count, work = sum(map(counts.__getitem__, results)), 1_000 * len(keys) + step * steps
+    unpacking = sizes.unpacking(keys)  # also of those that the result does not need
+    count, work = sum(map(counts.__getitem__, results)), 1_000 * len(keys) + step * steps + unpacking.work
     if work > sizes.work_max:
         return Cost(work)
     weights = {key: sizes.weight(key) for key in results}
     size = sum(weights.values())
     compared = sum(map(weights.__getitem__, keys)) if "UNION" in name else size * len(keys)
-    combining = Cost(work + compared // 8, 0, WORD_BYTES * count)
+    combining = Cost(work + compared // 8, 0, WORD_BYTES * count + unpacking.scratch)
     if not stores:
         return combining + Cost(0 if name.endswith("CARD") else count * (SCORE_NS if is_sorted else 250))
     if is_sorted:
@@ -498,11 +499,18 @@ def _sort(sizes: Sizes, args: Args) -> Cost:
         return Cost(work)
     size = sizes.weight(args[1])
     shown = count if sorting.count < 0 else min(count, sorting.count)
-    elements = words_of(value) if isinstance(value, List | Set | SortedSet) else ()
+    elements = [*words_of(value)] if patterns and isinstance(value, List | Set | SortedSet) else []
+    hashes = [pattern for pattern in patterns if pattern.field is not None and not pattern.is_constant]
+    unpacking = sizes.unpacking(pattern.key(element) for pattern in hashes for element in elements)
+    work += 2 * unpacking.work  # this estimate unpacks them, too
+    if work > sizes.work_max:
+        return Cost(work)
     found = [[_found_bytes(sizes, pattern, element) for element in elements] for pattern in patterns]
     work += size * (4 + len(patterns)) + (0 if sorting.by is None else 4 * sum(found.pop(0)))
     if found:
         size = sum(min(sum(each), shown * max(each, default=0)) for each in found)
     shown *= max(1, len(found))
     memory = 0 if sorting.destination is None else 60 * shown + size
-    return Cost(work + REPLY_NS * shown + size, memory, ZSET_BYTES * count + 32 * shown + memory)
+    return Cost(
+        work + REPLY_NS * shown + size, memory, ZSET_BYTES * count + 32 * shown + memory + unpacking.scratch
+    )

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 from msgspec import Struct
 
 from ironkv.errors import CommandError
-from ironkv.keyspace.packing import readable
+from ironkv.keyspace.packing import ELEMENTS_MAX, readable
 from ironkv.keyspace.slots import BRACE, slot_of
 from ironkv.keyspace.streams import Stream
 from ironkv.keyspace.value_types import type_of
@@ -28,6 +28,10 @@ UNKNOWN: Final = 1 << 60
 WORD_NS: Final = 1_000
 WORD_BYTES: Final = 130
 """Work and memory for each argument of a write, or for each element of a new collection."""
+UNPACKING_NS: Final = 300
+"""Work for each element of a packed value, to unpack it and to pack it again."""
+STRUCTURE_ELEMENTS: Final = 10
+"""Number of elements that cost as much as an empty structure."""
 
 
 class Cost(Struct, frozen=True, gc=False):
@@ -133,6 +137,12 @@ class Sizes:
         """Return the number of elements of a collection."""
         value = self.stored(key)
         return (0 if value is None or type(value) is bytes else len(value)) + self.growth(key).elements
+
+    def unpacking(self, keys: Iterable[bytes]) -> Cost:
+        """Return the cost of unpacking collections. Any small one counts: a replica may have packed it."""
+        counts = [count for count in map(self.count, keys) if count]
+        elements = sum(min(count, ELEMENTS_MAX) for count in counts) + STRUCTURE_ELEMENTS * len(counts)
+        return Cost(UNPACKING_NS * elements, 0, WORD_BYTES * elements)
 
     def weight(self, key: bytes) -> int:
         """Return the bytes of all elements of a collection. This takes some 30 ns for each."""

@@ -61,7 +61,7 @@ class Pattern:
             return element
         if self.is_constant:
             return None
-        found = db.find(self.key(element))
+        found = db.find(self.key(element), as_stored=self.field is None)
         if self.field is not None:
             return found.get(self.field) if isinstance(found, Hash) else None
         return found if type(found) is bytes else None

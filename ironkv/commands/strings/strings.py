@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from binascii import crc_hqx
 from collections.abc import Sequence
-from functools import lru_cache
 from itertools import takewhile
 from typing import Final
 
@@ -30,6 +29,7 @@ from ironkv.commands.table import ALL_KEYS, ONE_KEY, Args, Route, command, noop_
 from ironkv.errors import CommandError, SyntaxFault
 from ironkv.keyspace.feature_level import AS_REDIS_8
 from ironkv.keyspace.keyspace import Database
+from ironkv.keyspace.recent import recent
 from ironkv.keyspace.slots import BRACE, slot_of
 from ironkv.resp.replies import BULK_HEADS, CRLF, LARGE, OK, SHORT, Reply, append_repeated
 
@@ -65,11 +65,16 @@ def parse_set(args: Args) -> SetOptions:
     if len(args) == 5 and args[3] in USUAL_EXPIRIES:
         return expiring(args[3], args[4])
     if len(args) == 6 and args[3] == b"NX" and args[4] in USUAL_EXPIRIES:  # a lock
-        return SetOptions(b"NX", False, False, expiring(args[4], args[5]).expiry)
+        return _locking(args[4], args[5])
     return _parse_options(args[3:], "set")
 
 
-@lru_cache(1024)
+@recent(256)
+def _locking(option: bytes, amount: bytes) -> SetOptions:
+    return SetOptions(b"NX", expiry=expiring(option, amount).expiry)
+
+
+@recent(1024)
 def expiring(option: bytes, amount: bytes) -> SetOptions:
     """Parse an option in `USUAL_EXPIRIES`. Raises CommandError.
 
@@ -234,12 +239,12 @@ def _may_set(db: Database, key: bytes, only: bytes, operand: bytes, also: bytes)
     """Return whether the conditions of a SET are true. Raises CommandError, ExpiryNotLogged."""
     if also and db.keyspace.feature_level < AS_REDIS_8:  # a script leaves the check to the handler
         raise SyntaxFault
-    if also and (also == b"XX") is (db.find(key) is None):
+    if also and (also == b"XX") is (db.find(key, True) is None):
         return False
     if only in COMPARING:
         value = db.string(key)
         return only not in EQUAL if value is None else holds(only, operand, value)
-    return not only or (only == b"XX") is (db.find(key) is not None)
+    return not only or (only == b"XX") is (db.find(key, True) is not None)
 
 
 def _set_with_options(db: Database, args: Args, now_ms: int) -> Reply:
@@ -383,7 +388,7 @@ def set_pairs(db: Database, pairs: Args) -> None:
 def msetnx(db: Database, args: Args, now_ms: int) -> Reply:
     """Set several strings unless one of the keys exists: MSETNX key value [key value ...]."""
     check_pairs(args)
-    if any(db.find(key) is not None for key in args[1::2]):
+    if any(db.find(key, True) is not None for key in args[1::2]):
         return 0
     mset(db, args, now_ms)
     return 1
@@ -408,7 +413,7 @@ def _may_set_all(db: Database, args: Args, now_ms: int) -> bool:
     only = options.only
     if options.expiry:  # an invalid expire time is an error even if nothing is set
         options.expiry.at(now_ms)
-    return not only or all((only == b"XX") is (db.find(key) is not None) for key in args[2:end:2])
+    return not only or all((only == b"XX") is (db.find(key, True) is not None) for key in args[2:end:2])
 
 
 @command(
@@ -451,7 +456,7 @@ def setting_nothing(db: Database, requests: Sequence[Args]) -> int:
 )
 def setnx(db: Database, args: Args, now_ms: int) -> Reply:
     """Set a string unless the key exists: SETNX key value."""
-    if db.find(args[1]) is not None:
+    if db.find(args[1], True) is not None:
         return 0
     db.set(args[1], args[2])
     db.notify(b"set", args[1])
@@ -461,7 +466,7 @@ def setnx(db: Database, args: Args, now_ms: int) -> Reply:
 @noop_when("SETNX", 0, minimum=3)
 def finding_keys_taken(db: Database, requests: Sequence[Args]) -> int:
     """Count the leading requests for existing keys."""
-    taken = takewhile(lambda args: db.find(args[1]) is not None, requests)
+    taken = takewhile(lambda args: db.find(args[1], True) is not None, requests)
     return sum(1 for _ in taken)
 
 
