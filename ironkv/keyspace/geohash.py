@@ -12,12 +12,12 @@ import math
 import sys
 from array import array
 from collections.abc import Sequence
-from functools import lru_cache
 from math import isfinite, nan, pi, sqrt
 from types import ModuleType
 from typing import Final, NamedTuple, TypeAlias
 
 from ironkv.keyspace import portable_math
+from ironkv.keyspace.recent import recent
 
 STEPS: Final = 26
 EARTH_RADIUS_M: Final = 6372797.560856
@@ -31,8 +31,9 @@ _DIAMETER_M: Final = 2.0 * EARTH_RADIUS_M
 _MASK64: Final = 2**64 - 1
 _LONGITUDES: Final = 0xAAAAAAAAAAAAAAAA
 _LATITUDES: Final = 0x5555555555555555
-_ALPHABET: Final = b"0123456789bcdefghjkmnpqrstuvwxyz"
-_LETTER_PAIRS: Final = [bytes((one, other)) for one in _ALPHABET for other in _ALPHABET]
+_LETTERS: Final = b"0123456789bcdefghjkmnpqrstuvwxyz" * 8
+"""Letter for the lowest five bits of each byte."""
+_LOWEST_BYTE: Final = 0 if sys.byteorder == "little" else 7
 _SPREADING: Final = (
     (16, 0x0000FFFF0000FFFF),
     (8, 0x00FF00FF00FF00FF),
@@ -118,9 +119,9 @@ def _gathered(number: int) -> int:
     return number
 
 
-def cell_of(point: Place, step: int = STEPS, latitude_max: float = LATITUDE_MAX) -> Cell:
+def cell_of(point: Place, step: int = STEPS) -> Cell:
     """Return the cell that contains a point."""
-    latitude = (point[1] - -latitude_max) / (latitude_max - -latitude_max) * (1 << step)
+    latitude = (point[1] - -LATITUDE_MAX) / (LATITUDE_MAX - -LATITUDE_MAX) * (1 << step)
     longitude = (point[0] - -LONGITUDE_MAX) / (LONGITUDE_MAX - -LONGITUDE_MAX) * (1 << step)
     return Cell(_spread(int(latitude)) | _spread(int(longitude)) << 1, step)
 
@@ -137,7 +138,7 @@ def places_of(scores: Sequence[float]) -> list[Place]:
     """
     bits = int.from_bytes(array("Q", map(int, scores)), sys.byteorder)
     latitudes, longitudes = bits, bits >> 1
-    for shift, mask in _repeated_masks(len(scores)):
+    for shift, mask in _repeated_masks(_GATHERING, len(scores)):
         latitudes = (latitudes | latitudes >> shift) & mask
         longitudes = (longitudes | longitudes >> shift) & mask
     return [
@@ -149,9 +150,9 @@ def places_of(scores: Sequence[float]) -> list[Place]:
     ]
 
 
-@lru_cache(64)
-def _repeated_masks(count: int) -> list[tuple[int, int]]:
-    return [(shift, int.from_bytes(mask.to_bytes(8) * count)) for shift, mask in _GATHERING]
+@recent(64)
+def _repeated_masks(steps: tuple[tuple[int, int], ...], count: int) -> list[tuple[int, int]]:
+    return [(shift, int.from_bytes(mask.to_bytes(8) * count)) for shift, mask in steps]
 
 
 def _centers(numbers: int, count: int, maximum: float) -> list[float]:
@@ -173,14 +174,23 @@ def unsigned(score: float) -> int:
     return 1 << 63 if score < 0 else 0
 
 
-def text_of(place: Place) -> bytes:
-    """Return the standard geohash: 11 letters, with latitudes up to the poles."""
-    bits = cell_of(place, latitude_max=90.0).bits
-    pairs = _LETTER_PAIRS  # 52 bits make ten letters and two bits
-    return b"%b%b%b%b%b0" % (
-        pairs[bits >> 42 & 1023], pairs[bits >> 32 & 1023], pairs[bits >> 22 & 1023],
-        pairs[bits >> 12 & 1023], pairs[bits >> 2 & 1023],
-    )  # fmt: skip
+def texts_of(places: Sequence[Place]) -> list[bytes]:
+    """Return the standard geohash of each place: 11 letters, with latitudes up to the poles.
+
+    The bits are those of `cell_of`. They are spread all at once, in one long integer.
+    """
+    count, cells = len(places), float(1 << STEPS)
+    east = array("Q", [int((longitude + 180.0) / 360.0 * cells) for longitude, _ in places])
+    north = array("Q", [int((latitude + 90.0) / 180.0 * cells) for _, latitude in places])
+    longitudes, latitudes = int.from_bytes(east, sys.byteorder), int.from_bytes(north, sys.byteorder)
+    for shift, mask in _repeated_masks(_SPREADING, count):
+        longitudes = (longitudes | longitudes << shift) & mask
+        latitudes = (latitudes | latitudes << shift) & mask
+    bits, letters = latitudes | longitudes << 1, bytearray(b"00000000000 " * count)
+    for letter in range(10):  # 52 bits make ten letters and two bits
+        lowest = (bits >> 47 - 5 * letter).to_bytes(8 * count, sys.byteorder)[_LOWEST_BYTE::8]
+        letters[letter::12] = lowest.translate(_LETTERS)
+    return bytes(letters).split()
 
 
 # -- distances, in metres
@@ -282,7 +292,7 @@ _AROUND: Final = ((0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-
 """Directions of the neighbours, in search order."""
 
 
-@lru_cache(16)  # the estimate of a search needs them, and then the search
+@recent(16)  # the estimate of a search needs them, and then the search
 def covering(shape: Shape, center: Point) -> Sequence[Cell]:
     """Return cells that together cover a shape: the center's own cell first, each cell once."""
     bounds = _bounds(shape, center)

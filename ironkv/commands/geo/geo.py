@@ -18,7 +18,7 @@ from ironkv.keyspace.geohash import (
     cell_of,
     distance,
     places_of,
-    text_of,
+    texts_of,
     unsigned,
 )
 from ironkv.keyspace.keyspace import Database
@@ -107,7 +107,9 @@ def _points(db: Database, key: bytes, members: list[bytes]) -> list[Place | None
 @command("GEOHASH", -2, Route.READ, "readonly @geo", keys=ONE_KEY)
 def geohash(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the geohashes of places as text: GEOHASH key [member [member ...]]."""
-    return [None if place is None else text_of(place) for place in _points(db, args[1], args[2:])]
+    places = _points(db, args[1], args[2:])
+    texts = iter(texts_of([place for place in places if place is not None]))
+    return [None if place is None else next(texts) for place in places]
 
 
 @command("GEOPOS", -2, Route.READ, "readonly @geo", keys=ONE_KEY)
