@@ -10,6 +10,8 @@ from pathlib import Path
 from statistics import median
 from typing import Final
 
+from bench.data_sets import CHUNK, DATA_SETS
+from bench.driver import Driver, chunk_of
 from bench.servers import VALUE_BYTES, preload, redis
 from bench.targets import Target
 from ironkv.client.connection import Client, info
@@ -17,6 +19,7 @@ from ironkv.testing import Cluster, Node, wait_for
 
 MEMORY: Final = Target("memory for each key, to redis", 1.6, 1.4, "", True)
 RESTART: Final = Target("all three nodes restarted, to the first write", 2.5, 1.5, " s", True)
+HASHES: Final = Target("the same with small hashes, to that with strings", 2.0, 1.5, "", True)
 PAUSE: Final = Target("slowest write while a snapshot is taken", 30, 10, " ms", True)
 RAM_DISK: Final = Path("/dev/shm")
 """Directory for the snapshot that writes are timed beside.
@@ -34,6 +37,8 @@ class LargeState:
     redis_bytes_per_key: float
     restarts_s: list[float]
     """Seconds from the start of all three nodes to the first acknowledged write."""
+    hash_restarts_s: list[float]
+    """The same with as many hashes of 10 fields."""
     snapshot_keys: int
     slowest_ms: list[float]
     """Slowest write during each snapshot of the leader."""
@@ -43,26 +48,28 @@ class LargeState:
         return [
             (MEMORY, self.bytes_per_key / self.redis_bytes_per_key),
             (RESTART, median(self.restarts_s)),
+            (HASHES, median(self.hash_restarts_s) / median(self.restarts_s)),
             (PAUSE, max(self.slowest_ms)),
         ]
 
     def answers(self) -> list[list[str]]:
         """Return the rows of the table."""
-        restarts, slowest = self.restarts_s, self.slowest_ms
         return [
             [
                 f"memory for each of {self.keys:,} keys",
                 f"{self.bytes_per_key:.0f} bytes; redis {self.redis_bytes_per_key:.0f}",
             ],
-            [
-                "all three nodes restarted, to the first write",
-                f"{median(restarts):.2f} s ({min(restarts):.2f} to {max(restarts):.2f})",
-            ],
+            ["all three nodes restarted, to the first write", _seconds(self.restarts_s)],
+            ["the same with hashes of 10 fields", _seconds(self.hash_restarts_s)],
             [
                 f"slowest write during a snapshot of {self.snapshot_keys:,} keys, data in memory",
-                ", ".join(f"{ms:.0f} ms" for ms in slowest),
+                ", ".join(f"{ms:.0f} ms" for ms in self.slowest_ms),
             ],
         ]
+
+
+def _seconds(times: list[float]) -> str:
+    return f"{median(times):.2f} s ({min(times):.2f} to {max(times):.2f})"
 
 
 def measure(parent: Path, keys: int, rounds: int, log: Callable[[str], None]) -> LargeState:
@@ -82,13 +89,34 @@ def measure(parent: Path, keys: int, rounds: int, log: Callable[[str], None]) ->
         with leader.connect(60) as client:
             client.call("MEMORY", "PURGE")
         ours = (_resident(process.pid) - before) / keys
-        for node in cluster.nodes:
-            with node.connect(60) as client:
-                client.call("SAVE")
-        log(f"restarting all three nodes, {rounds} times")
-        restarts = [_restart(cluster) for _ in range(rounds)]
+        restarts = _restarts_beside_hashes(cluster, parent, keys, rounds, log)
     slowest = _snapshots(4 * keys, rounds, log)
-    return LargeState(keys, ours, theirs, restarts, 4 * keys, slowest)
+    return LargeState(keys, ours, theirs, *restarts, 4 * keys, slowest)
+
+
+def _restarts_beside_hashes(
+    strings: Cluster, parent: Path, keys: int, rounds: int, log: Callable[[str], None]
+) -> tuple[list[float], list[float]]:
+    """Return the seconds of the restarts of a cluster, and those of one with `keys` hashes, in turns."""
+    _save_and_stop(strings)
+    log(f"writing {keys:,} hashes")
+    request = DATA_SETS["hash of 10 fields"].request
+    with Cluster(3, parent=parent) as hashes:
+        with Driver(hashes.wait_for_leader().port, 1) as driver:
+            for first in range(0, keys, CHUNK):
+                driver.run([chunk_of([*map(request, range(first, min(first + CHUNK, keys)))])])
+        hashes.wait_until_level()
+        _save_and_stop(hashes)
+        log(f"restarting all three nodes of both clusters, {rounds} times")
+        times = [(_restart(strings), _restart(hashes)) for _ in range(rounds)]
+    return [each[0] for each in times], [each[1] for each in times]
+
+
+def _save_and_stop(cluster: Cluster) -> None:
+    for node in cluster.nodes:
+        with node.connect(300) as client:
+            client.call("SAVE")
+    cluster.stop()
 
 
 def _resident(process: int) -> int:
@@ -98,12 +126,14 @@ def _resident(process: int) -> int:
 
 
 def _restart(cluster: Cluster) -> float:
-    cluster.stop()
+    """Return the seconds from the start of a stopped cluster to the first write. Then stop it again."""
     began = time.monotonic()
     for node in cluster.nodes:
         node.start()
     cluster.write("SET", "after", "restart")
-    return time.monotonic() - began
+    took_s = time.monotonic() - began
+    cluster.stop()
+    return took_s
 
 
 def _snapshots(keys: int, rounds: int, log: Callable[[str], None]) -> list[float]:

@@ -18,6 +18,7 @@ snapshot, except that the members of an intset are numbers.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import lru_cache
 from typing import Any, ClassVar, Final, NamedTuple
 
@@ -133,15 +134,34 @@ def packed(value: Value) -> Value:
     return PackedValue(pack_fast((form.number, [*map(int, items)] if form.encoding is INTSET else items)))
 
 
-def from_encoded(type_name: bytes, encoding: bytes, items: Packed) -> PackedValue | None:
-    """Return the packed value with these encoded items, without decoding them.
+def from_encoded(
+    values: list[bytes | tuple[bytes, bytes, Packed]], decoded: Callable[[bytes, bytes, Packed], Structure]
+) -> list[Value]:
+    """Return strings and (type, encoding, encoded items) as they are stored. Most items are not decoded.
 
-    Returns None if the items must be decoded to tell whether and how the value is packed.
+    `decoded` gets those that must be decoded to tell whether and how their value is packed.
     """
-    form = _BY_NAMES.get((type_name, encoding))
-    if form is None or form.encoding is INTSET or len(items) > BYTES_MAX:
-        return None
-    value = PackedValue(_HEADS[form.number] + items)
-    maximum = SCORED_MAX if form.structure is SortedSet else ELEMENTS_MAX
-    # An item takes at least two bytes, so most values need not be counted.
-    return value if len(items) <= 2 * form.items_each * maximum or len(value) <= maximum else None
+    found: list[Value] = []
+    type_name = encoding = head = b""
+    maximum = certain = 0
+    for each in values:
+        if type(each) is not tuple:
+            found.append(each)
+            continue
+        if each[0] != type_name or each[1] != encoding:
+            type_name, encoding, _ = each
+            form = _BY_NAMES.get((type_name, encoding))
+            head, maximum, certain = b"", 0, 0
+            if form is not None and form.encoding is not INTSET:
+                head = _HEADS[form.number]
+                maximum = SCORED_MAX if form.structure is SortedSet else ELEMENTS_MAX
+                # An item takes at least two bytes, so most values need not be counted.
+                certain = min(2 * form.items_each * maximum, BYTES_MAX)
+        items = each[2]
+        if len(items) <= certain:
+            found.append(PackedValue(head + items))
+        elif head and len(items) <= BYTES_MAX and len(value := PackedValue(head + items)) <= maximum:
+            found.append(value)
+        else:
+            found.append(packed(decoded(*each)))
+    return found

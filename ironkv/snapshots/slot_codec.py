@@ -29,7 +29,7 @@ from ironkv.keyspace.field_expiry import ExpiringHash
 from ironkv.keyspace.keyspace import Database, Keyspace
 from ironkv.keyspace.libraries import Libraries, Library
 from ironkv.keyspace.migration import Migration
-from ironkv.keyspace.packing import PackedValue, from_encoded, packed
+from ironkv.keyspace.packing import PackedValue, from_encoded
 from ironkv.keyspace.sessions import Sessions
 from ironkv.keyspace.sharding import Sharding
 from ironkv.keyspace.slots import SLOTS
@@ -182,7 +182,7 @@ def _load_whole(
     database: Database, slot: int, keys: list[bytes], values: list[Any], placed: list[int]
 ) -> None:
     if tuple in set(map(type, values)):
-        values = [each if type(each) is bytes else _loaded(*each) for each in values]
+        values = from_encoded(values, _decoded)
         if ExpiringHash in set(map(type, values)):
             for key, value in zip(keys, values, strict=True):
                 database.list_fields(key, value)
@@ -192,9 +192,8 @@ def _load_whole(
             database.restore(keys[place], values[place], deadline_ms)
 
 
-def _loaded(kind: bytes, encoding: bytes, items: Packed) -> Value:
-    value = from_encoded(kind, encoding, items)
-    return packed(_rebuilt(kind, encoding, _unpack(items))) if value is None else value
+def _decoded(kind: bytes, encoding: bytes, items: Packed) -> Structure:
+    return _rebuilt(kind, encoding, _unpack(items))
 
 
 def _rebuilt(kind: bytes, encoding: bytes, items: list[Any]) -> Structure:
