@@ -2,6 +2,10 @@
 
 Each data set is loaded in two halves. The growth of the process during the second half is the cost of the
 data, because buffers and caches are mostly full by then.
+
+Two things would still change it by up to 16 MB, which is more than the data of some sets: the copy of the
+write-ahead log, which grows and is dropped in turns, and the free pages of the allocator. So both servers
+get MEMORY PURGE first.
 """
 
 from __future__ import annotations
@@ -16,10 +20,11 @@ from typing import Final, NamedTuple
 from bench.driver import Driver, Request, chunk_of
 from bench.servers import redis
 from bench.targets import Target
-from ironkv.testing import Server
+from ironkv.client.connection import Client, info
+from ironkv.testing import Server, wait_for
 
 CHUNK: Final = 500
-SETTLE_S: Final = 1.0
+SETTLE_S: Final = 0.5
 """Seconds in which a server returns the memory of its buffers."""
 MEAN: Final = Target("memory of the data sets, to redis: geometric mean", 1.9, 1.5, smaller_is_better=True)
 
@@ -74,9 +79,15 @@ class Sizes(NamedTuple):
         return self.ironkv / self.redis
 
 
-def _resident(process: int) -> int:
-    """Return the private resident memory of a process, in bytes."""
-    return 1024 * int(re.findall(r"RssAnon:\s*(\d+)", Path(f"/proc/{process}/status").read_text())[0])
+def _held(port: int, process: int) -> int:
+    """Return the private resident bytes of a server, after it has freed what it can."""
+    with Client("127.0.0.1", port, timeout=60) as client:
+        wait_for(lambda: info(client.call("INFO"))["rdb_bgsave_in_progress"] == "0", "a snapshot ends", 120)
+        client.call("MEMORY", "PURGE")
+        time.sleep(SETTLE_S)
+        client.call("MEMORY", "PURGE")
+    resident_kb = re.findall(r"RssAnon:\s*(\d+)", Path(f"/proc/{process}/status").read_text())[0]
+    return 1024 * int(resident_kb)
 
 
 def measure(
@@ -96,8 +107,7 @@ def measure(
                 for port in servers:
                     with Driver(port, 1) as driver:
                         driver.run(load)
-                time.sleep(SETTLE_S)
-                sizes.append([*map(_resident, servers.values())])
+                sizes.append([_held(port, process) for port, process in servers.items()])
         growths = (max(after - before, 1) for before, after in zip(*sizes, strict=True))
         found[name] = Sizes(*(growth / (count * data.items) for growth in growths))
         log(f"{name:<32} {found[name].ratio:.1f} times the memory of redis")
