@@ -73,8 +73,12 @@ def runs(items: list[Any]) -> Iterator[tuple[list[Any], BulkHandler | None]]:
     if _is_one(items):
         yield items, BULK_HANDLERS[items[0][0]].handler
         return
-    begin = at = 0
-    while at < len(items):
+    begin, at, last = 0, 0, len(items) - RUN_MIN
+    while at <= last:
+        first, later = items[at], items[at + RUN_MIN - 1]
+        if type(first) is not list or type(later) is not list or first[0] != later[0]:
+            at += 1  # most places of a mixed batch
+            continue
         end = _end(items, at)
         if end - at >= RUN_MIN:
             if begin < at:
@@ -82,7 +86,7 @@ def runs(items: list[Any]) -> Iterator[tuple[list[Any], BulkHandler | None]]:
             yield items[at:end], BULK_HANDLERS[items[at][0]].handler
             begin = end
         at = end
-    if begin < at:
+    if begin < len(items):
         yield items[begin:], None
 
 
@@ -107,7 +111,7 @@ def _is_one(items: list[Any]) -> bool:
 def _end(items: list[Any], at: int) -> int:
     """Return the end of the run that begins at `at`: calls with the same command, key and number of words."""
     first = items[at]
-    if type(first) is not list or first[0] not in BULK_HANDLERS:
+    if first[0] not in BULK_HANDLERS:
         return at + 1
     name, size = first[0], len(first)
     _, sizes, any_key = BULK_HANDLERS[name]

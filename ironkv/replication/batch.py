@@ -177,7 +177,13 @@ class Batch:
         self.items.append(item)
         self.typed += 1
         self.unprepared += isinstance(item, NeedsState)
-        if owner.batch is self and self.owners and self.owners[-1] is owner:  # a pipeline: this saves a call
+        self.expect_replies(owner, 1)
+
+    def append_deferred(self, owner: ReplyReceiver, item: Deferred) -> None:
+        """Add a deferred reply at the end of `owner.batch`, which may be sealed."""
+        self.items.append(item)
+        self.typed += 1
+        if self.owners and self.owners[-1] is owner:  # a pipeline: this saves a call
             self.counts[-1] += 1
             owner.pending += 1
         else:
@@ -189,8 +195,11 @@ class Batch:
 
     def logged(self) -> list[object]:
         """Return the items for the log entry."""
-        items = [item for item in self.items if not isinstance(item, Deferred)]
-        forms = [item.logged() if isinstance(item, Item) else item for item in items]
+        forms = [
+            item.logged() if isinstance(item, Item) else item
+            for item in self.items
+            if not isinstance(item, Deferred)
+        ]
         return [form for form in forms if form is not None]
 
     def owned(self) -> Iterator[tuple[ReplyReceiver, Args | Item, int]]:

@@ -80,6 +80,8 @@ class Proposals:
         """Sealed batches before `open_batch`, oldest first. They are not proposed yet."""
         self._ahead: Batch | None = None
         """Batch of `add_ahead`, until the rest of the batch in preparation is postponed."""
+        self._spare = Batch()
+        """Empty batch for `_followers`, which mostly stays empty."""
         self.has_recorders = False
         """Whether a run of a session has begun in this term. Until then no batch is searched for one."""
 
@@ -129,7 +131,7 @@ class Proposals:
         batch = owner.batch
         assert batch is not None
         if batch.replies is None or batch.error is not None:
-            batch.append(owner, item)
+            batch.append_deferred(owner, item)
         else:  # its replies are being delivered
             batch.expect_replies(owner, 1)
             batch.replies.append(self.in_flight.reply_after_failure(item))
@@ -269,9 +271,11 @@ class Proposals:
         """Return what observers submit directly behind these commands, such as attempts of blocked pops."""
         if not self._events.submitted.callbacks:
             return None
-        outer, self.open_batch = self.open_batch, Batch()
+        outer, self.open_batch = self.open_batch, self._spare
         self._events.submitted(commands(), database)
         followers, self.open_batch = self.open_batch, outer
+        if self._spare.items:
+            self._spare = Batch()
         return followers if followers.items else None
 
     def _postpone(self, rest: Batch) -> None:

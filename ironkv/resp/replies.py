@@ -27,6 +27,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from itertools import chain
+from operator import itemgetter
 from typing import Any, Final, TypeAlias
 
 from ironkv.errors import ReplyError
@@ -193,7 +194,7 @@ def append_repeated(out: list[bytes], items: Sequence[Reply]) -> bool:
         if len(items[-1]) == size and [*map(len, items)].count(size) == len(items):
             out.append(BULK_HEADS[size] + _BEHIND_ANOTHER[size].join(items) + CRLF)
         else:
-            out.append(b"".join([_FORMATS[len(item)] for item in items]) % (*items,))
+            out.append(b"".join(itemgetter(*map(len, items))(_FORMATS)) % (*items,))
     except (TypeError, IndexError):
         return False
     return True

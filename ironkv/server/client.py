@@ -12,7 +12,7 @@ import logging
 from abc import abstractmethod
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple, Protocol, TypeVar, cast
 
 from ironkv.commands.reply_future import ReplyFuture
 from ironkv.commands.table import Args, Command, Refused
@@ -49,6 +49,10 @@ class Encoded(NamedTuple):
     wire: bytes
 
 
+class _StateLookup(Protocol):
+    def __call__(self, kind: type[S], /) -> S | None: ...
+
+
 class Client(Sender):
     """One client. `server.connection.Connection` adds the socket."""
 
@@ -58,8 +62,8 @@ class Client(Sender):
         "created", "db_index", "dirty", "ending", "fd", "follows_redirects", "gates", "id", "in_exec",
         "is_amid_reply", "is_confirmed", "is_current", "is_running", "largest_write", "last_active",
         "last_command", "later", "lib_name", "lib_version", "listens", "local_address", "lost", "no_evict",
-        "on_reply", "out", "output_bytes", "parser", "proto", "queue_bytes", "readonly", "replies", "user",
-        "waits_for",
+        "on_reply", "out", "output_bytes", "parser", "proto", "queue_bytes", "readonly", "replies", "state",
+        "user", "waits_for",
     )  # fmt: skip
 
     def __init__(self, clients: Clients) -> None:
@@ -83,6 +87,8 @@ class Client(Sender):
         """Whether a LOCAL command of its transaction is running. Such a command must not wait."""
         # Its states.
         self._states: dict[type[State], State] = {}
+        self.state = cast(_StateLookup, self._states.get)
+        """Returns its state of exactly this class, or None. A transaction asks a dozen times."""
         self.gates = clients.gates
         """The gates among its states, and those of all clients, in order."""
         self.listens = False
@@ -128,10 +134,6 @@ class Client(Sender):
         return ""
 
     # -- states
-
-    def state(self, kind: type[S]) -> S | None:
-        """Return the client's state of exactly this class, or None."""
-        return self._states.get(kind)  # type: ignore[return-value]  # `cast` would be a call
 
     @property
     def states(self) -> list[State]:

@@ -30,6 +30,7 @@ from ironkv.commands.admin.slowlog import (
     shortened,
 )
 from ironkv.commands.blocking import wait_ms
+from ironkv.commands.bulk import NAME
 from ironkv.commands.command_usage import Usage
 from ironkv.commands.scripting.effects import EFFECTS, apply_effects
 from ironkv.commands.table import TABLE, WRITE, Args, Command, Handler, every
@@ -80,6 +81,8 @@ class CommandStats:
         """Heavy command that runs now, or None."""
         self._timed_ns = 0
         """Time of the commands of the current batch that were timed individually, in nanoseconds."""
+        self._announced = 0
+        """Index of the last entry for which a heavy write has announced the commit."""
         self._slow: list[tuple[Command, Args, int]] = []
         """Slow heavy writes of the current batch. Their clients are known at its end."""
         group.machine.handlers = self._time_heavy_writes()
@@ -155,7 +158,9 @@ class CommandStats:
         def timed(database: Database, args: Args, now_ms: int) -> Reply:
             if database.keyspace.for_others:
                 return handler(database, args, now_ms)
-            if self._keyspace.applying and not self._group.loading:  # not on a draft, nor at a replay
+            keyspace = self._keyspace  # it is not applying while a write runs on a draft
+            if keyspace.applied_index != self._announced and keyspace.applying and not self._group.loading:
+                self._announced = keyspace.applied_index
                 self._group.driver.announce_commit()
             outer, self.heavy_command = self.heavy_command, command
             timed_ns, began = self._timed_ns, perf_counter_ns()
@@ -241,7 +246,7 @@ class CommandStats:
 
     def _charge_batch(self, batch: Batch, ns: int) -> int:
         """Charge the commands of a batch that took `ns` nanoseconds, and return their number."""
-        names = [args[0] for args in _writes(batch)]
+        names = [*map(NAME, _writes(batch))]
         share = ns // max(len(names), 1)
         for name, count in Counter(names).items():
             command = TABLE.get(name)

@@ -25,8 +25,8 @@ CALLS = {"SET, one client": 295, "SET, 50 clients": 24.4, "GET, one client": 14,
 """Calls per request on all three nodes. Update them when a change is worth its cost, or saves some."""
 REQUESTS = {"SET": "SET key value", "GET": "GET key", "EVAL": "EVAL return(redis.call('incr','count')) 0"}
 APPLICATIONS = {
-    "cache": 26, "sessions": 65, "rate limiter": 179, "queue": 94,
-    "leaderboard": 55, "events": 61, "counters": 141, "locks": 170,
+    "cache": 26, "sessions": 65, "rate limiter": 166, "queue": 88,
+    "leaderboard": 53, "events": 61, "counters": 141, "locks": 170,
 }  # fmt: skip
 """Calls per operation of multiplexing clients, on a single node."""
 GROWTH = 1.15

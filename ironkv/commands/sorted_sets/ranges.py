@@ -17,6 +17,7 @@ from ironkv.commands.sorted_sets.sorted_sets import take, zset_at
 from ironkv.commands.table import ONE_KEY, Args, Route, command
 from ironkv.errors import CommandError, SyntaxFault
 from ironkv.keyspace.keyspace import Database
+from ironkv.keyspace.recent import recent
 from ironkv.keyspace.values import unshared
 from ironkv.keyspace.zsets import LexBound, SortedSet
 from ironkv.resp.replies import Pairs, Reply
@@ -33,6 +34,9 @@ _number = re.compile(
     rb"|(0x(?:[0-9a-f]+\.?[0-9a-f]*|\.[0-9a-f]+)(?:p[+-]?\d+)?))\Z",
     re.I,
 ).match
+
+RANKS_BYTES: Final = 8
+"""Maximum bytes of both ends of a range that is likely to be repeated."""
 
 Range = tuple[int, int]
 """Ranks (start, stop). `stop` is exclusive."""
@@ -172,6 +176,12 @@ def parse_range(
 
     A command's name may imply `kind` and `backwards`.
     """
+    if len(words) <= 4 and len(words[0]) + len(words[1]) <= RANKS_BYTES:
+        return _parse_repeated(kind, backwards, stores, *words)
+    return _parse_range(kind, backwards, stores, *words)
+
+
+def _parse_range(kind: bytes | None, backwards: bool | None, stores: bool, *words: bytes) -> RangeQuery:
     with_scores = False
     offset, limit = 0, -1
     rest = iter(words[2:])
@@ -201,6 +211,10 @@ def parse_range(
     if kind == RANK:
         offset = 0
     return RangeQuery(FINDERS[kind](first, last, backwards=backwards), backwards, with_scores, offset, limit)
+
+
+_parse_repeated: Final = recent(256)(_parse_range)
+"""Most clients repeat a few short ranges, such as the first ten. The estimate needs them, too."""
 
 
 def _reply(db: Database, key: bytes, query: RangeQuery) -> Reply:
