@@ -58,7 +58,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "system.tls",
     },
     # These reach a node through its socket, as any client does, or its directory once it is stopped.
-    "client": {"system.tls"},
+    "client": {"keyspace.feature_level", "keyspace.shard_map", "message_pack", "system.tls"},
     "proxy": {"commands", "errors", "keyspace.feature_level", "resp", "system"},
     "archive": {
         "__version__", "client", "errors", "keyspace", "message_pack", "raft.log", "raft.messages",
@@ -72,7 +72,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     },
     "local": {"client", "diagnosis.progress", "system.process_info"},
     "pytest_plugin": {"testing"},
-    "testing": {"client", "local"},
+    "testing": {"client", "keyspace.slots", "local"},
 }  # fmt: skip
 
 CYCLE_MAX = 3

@@ -84,7 +84,7 @@ class NodeSet:
             if node is None or node is other_than:
                 return None
             with contextlib.suppress(OSError, ErrorReply), node.connect(2.0) as client:
-                client.call("EXISTS", "is anybody there")
+                client.call("DBSIZE")  # it names no key, which might belong to another shard
                 return node
             return None
 
@@ -170,7 +170,7 @@ def node_file(
 ) -> str:
     """Return the TOML file of a node in a cluster of `members` (id, client port, cluster port).
 
-    With one member, the node is standalone. The HTTP port is off unless `settings` enable it.
+    A single member is standalone, and the HTTP port is off, unless `settings` say otherwise.
     """
     port, cluster_port = next((p, c) for name, p, c in members if name == node_id)
     sections: dict[str, dict[str, TomlValue]] = {
@@ -193,7 +193,7 @@ def node_file(
     lines: list[str] = []
     for name, values in sections.items():
         lines += _toml_table(f"[{name}]", values)
-        if name == "cluster" and len(members) > 1:
+        if name == "cluster" and (len(members) > 1 or (values["enabled"] and "join" not in values)):
             for peer in peers:
                 lines += _toml_table("[[cluster.nodes]]", peer)
     return "\n".join(lines)

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import IO, Any
 from urllib.parse import quote
 
+from ironkv.client.access import Access
 from ironkv.client.connection import PASSWORDS, Client, ErrorReply, ProtocolFault, info, info_of_loading
 from ironkv.diagnosis.progress import progress_of
 from ironkv.local.processes import Process
@@ -270,6 +271,11 @@ class Node:
                 client.close()
                 raise
         return client
+
+    @property
+    def access(self) -> Access:
+        """Address and login of the node, which also hold for the other nodes of its cluster."""
+        return Access(self.host, self.port, "", self.password or None, self._context(), name=self.id)
 
     @property
     def password(self) -> str:

@@ -14,9 +14,10 @@ from ironkv.local.nodes import Node
 from ironkv.testing.cluster import Cluster
 from ironkv.testing.ports import free_ports
 from ironkv.testing.server import Server
+from ironkv.testing.sharded import ShardedCluster
 from ironkv.testing.workspace import surroundings
 
 __all__ = [
-    "TIMEOUT", "Cluster", "NeverHappened", "Node", "NodeSet", "Sections", "Server", "free_ports",
-    "surroundings", "wait_for",
+    "TIMEOUT", "Cluster", "NeverHappened", "Node", "NodeSet", "Sections", "Server", "ShardedCluster",
+    "free_ports", "surroundings", "wait_for",
 ]  # fmt: skip

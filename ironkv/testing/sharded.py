@@ -1,0 +1,165 @@
+"""Temporary sharded clusters of real nodes."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Self
+
+from ironkv.client import shards
+from ironkv.client.connection import ErrorReply
+from ironkv.client.leader import Leader
+from ironkv.keyspace.slots import SLOTS
+from ironkv.local.cluster import TIMEOUT, Sections, wait_for
+from ironkv.local.nodes import Node
+from ironkv.testing.cluster import Cluster
+
+
+class ShardedCluster:
+    """Several clusters that share the slots evenly, for clients of Redis Cluster.
+
+    `with ShardedCluster(3) as cluster:` starts the shards `shard1` to `shard3`, with `size` nodes each. At
+    the end it kills them and deletes their data. The other arguments are those of `Server`, and hold for
+    every node.
+    """
+
+    def __init__(
+        self,
+        count: int = 3,
+        size: int = 3,
+        *,
+        parent: Path | None = None,
+        settings: Sections | None = None,
+        environment: Mapping[str, str] | None = None,
+    ) -> None:
+        if count < 1:
+            raise ValueError("a sharded cluster needs at least one shard")
+        self._count, self._size, self._parent, self._environment = count, size, parent, environment
+        self._settings, self._secret = settings or {}, secrets.token_hex(16)
+        self._clusters: list[Cluster] = []
+        self.shards: dict[str, Cluster] = {}
+        """Cluster of each shard by its name, the first shard first."""
+
+    def __enter__(self) -> Self:
+        try:
+            self.shards = {f"shard{i + 1}": self._cluster() for i in range(self._count)}
+            for node in self.nodes:
+                node.start()
+            for cluster in self._clusters:
+                self._start(cluster)
+            with _leader(self.first) as first:
+                shards.found(first)
+            for cluster in self._clusters[1:]:
+                self._join(cluster)
+            for i, name in enumerate(self.shards):
+                self.move(
+                    f"{i * SLOTS // self._count}-{(i + 1) * SLOTS // self._count - 1}", name, wait=False
+                )
+            self.wait_until_settled()
+        except BaseException:
+            self.close()
+            raise
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Kill all nodes and delete their directories."""
+        for cluster in self._clusters:
+            cluster.close()
+
+    @property
+    def first(self) -> Cluster:
+        """The first shard, which holds the map."""
+        return self._clusters[0]
+
+    @property
+    def nodes(self) -> list[Node]:
+        return [node for cluster in self.shards.values() for node in cluster.nodes]
+
+    @property
+    def addresses(self) -> list[tuple[str, int]]:
+        """Host and port of each node of each shard."""
+        return [(node.host, node.port) for node in self.nodes]
+
+    @property
+    def url(self) -> str:
+        """URL of the first node, for `redis.RedisCluster.from_url`."""
+        return self.nodes[0].url
+
+    def status(self) -> shards.Status:
+        """Return the status that the leader of the first shard has."""
+        with _leader(self.first) as first:
+            status = shards.current_status(first)
+        assert status is not None
+        return status
+
+    def spare(self) -> Cluster:
+        """Start an empty cluster that can become a shard, and return it. It ends with this cluster."""
+        return self._start(self._cluster())
+
+    def add_shard(self) -> str:
+        """Start and add a shard without slots, and return its name."""
+        cluster = self.spare()
+        name = self._join(cluster)
+        self.shards[name] = cluster
+        return name
+
+    def move(self, slots: str, to: str, *, wait: bool = True) -> None:
+        """Move slots, such as `0-99,200`, to the shard with this name. Raises ErrorReply."""
+        with _leader(self.first) as first:
+            first.call("SHARDS", "MOVE", to, slots)
+        if wait:
+            self.wait_until_settled()
+
+    def wait_until_settled(self, timeout: float = TIMEOUT) -> None:
+        """Wait until no slots move, and each running node has the newest map and knows all leaders."""
+
+        def is_settled() -> bool:
+            status = self.status()
+            nodes = (node for name, each in self.shards.items() if status.named(name) for node in each.nodes)
+            return status.is_settled and all(_knows(node, status) for node in nodes if node.process())
+
+        wait_for(is_settled, "all moves have ended, and all nodes know it", timeout)
+
+    def _cluster(self) -> Cluster:
+        given = self._settings
+        settings = {
+            **given,
+            "server": {**given.get("server", {}), "on_follower_write": "redirect"},
+            "cluster": {
+                **({} if "secret_file" in given.get("cluster", {}) else {"secret": self._secret}),
+                **given.get("cluster", {}),
+                "enabled": True,
+                "name": f"shard{len(self._clusters) + 1}",
+            },
+        }
+        cluster = Cluster(self._size, parent=self._parent, settings=settings, environment=self._environment)
+        self._clusters.append(cluster)
+        return cluster
+
+    def _start(self, cluster: Cluster) -> Cluster:
+        cluster.__enter__()
+        with _leader(cluster) as leader:
+            shards.wait_for_level(leader)
+        return cluster
+
+    def _join(self, cluster: Cluster) -> str:
+        with _leader(self.first) as first, _leader(cluster) as new:
+            shards.join(first, new)
+        return new.name
+
+
+def _leader(cluster: Cluster) -> Leader:
+    return Leader(cluster.nodes[0].access, [(node.id, node.host, node.port) for node in cluster.nodes])
+
+
+def _knows(node: Node, newest: shards.Status) -> bool:
+    try:
+        with node.connect() as client:
+            status = shards.status_of(client)
+    except (OSError, ErrorReply):
+        return False
+    return status is not None and status.version >= newest.version and all(each.up for each in status.shards)
