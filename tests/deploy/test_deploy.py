@@ -8,6 +8,7 @@ import shutil
 import socket
 import subprocess
 import sys
+import textwrap
 from pathlib import Path
 from typing import Any
 
@@ -122,7 +123,7 @@ def test_systemd_accepts_the_unit_and_its_restrictions(tmp_path: Path, name: str
         if os.environ.get("CI"):
             pytest.fail("no systemd-analyze (Debian: apt install systemd)")
         pytest.skip("no systemd-analyze here (Debian: apt install systemd)")
-    unit = tmp_path / name.replace("@", "@node1")
+    unit = tmp_path / name.replace("@", "@shard1-node1")
     unit.write_text(re.sub(r"/opt/ironkv/bin/ironkv\S*", sys.executable, UNIT.with_name(name).read_text()))
     verify = subprocess.run(
         ["systemd-analyze", "verify", "--man=no", unit], capture_output=True, text=True, check=False
@@ -139,6 +140,28 @@ def test_cleaning_one_systemd_unit_deletes_no_data_of_other_nodes() -> None:
     """`systemctl clean --what=state` deletes all directories that `StateDirectory` names."""
     (directories,) = re.findall("^StateDirectory=(.+)", UNIT.read_text(), re.MULTILINE)
     assert directories.split() == ["ironkv/%i", "ironkv/%i.members"]
+
+
+def test_install_guide_puts_three_shards_on_three_machines(tmp_path: Path) -> None:
+    """The guide's commands run with another directory, and the unit's command line reads their files."""
+    guide = (ROOT / "docs" / "guides" / "install.md").read_text()
+    (block,) = re.findall(r"^    for shard in .*?^    done$", guide, re.MULTILINE | re.DOTALL)
+    script = textwrap.dedent(block).replace("-g ironkv ", "").replace("systemctl enable --now", "echo")
+    (command,) = re.findall(r"^ExecStart=\S+ (.+)", UNIT.read_text(), re.MULTILINE)
+    leaders = []
+    for machine in "123":
+        local = f"me={machine}\n" + script.replace("/etc/ironkv/", f"{tmp_path}/")
+        units = subprocess.run(
+            ["bash", "-euc", local], capture_output=True, text=True, check=True
+        ).stdout.split()
+        arguments = [command.replace("%i", unit.removeprefix("ironkv@")) for unit in units]
+        nodes = [sources.load(each.replace("/etc/ironkv/", f"{tmp_path}/").split(), {}) for each in arguments]
+        assert [node.cluster.name for node in nodes] == ["shard1", "shard2", "shard3"]
+        assert all(node.redirects for node in nodes)
+        used = [(node.server.port, node.cluster.port, node.http.port, node.node.data_dir) for node in nodes]
+        assert len({each for of_node in used for each in of_node}) == 12
+        leaders += [node.node.id for node in nodes if node.raft.priority]
+    assert leaders == ["shard1-node1", "shard2-node2", "shard3-node3"]
 
 
 def test_node_notifies_the_service_manager_when_it_is_ready(tmp_path: Path) -> None:
