@@ -54,8 +54,8 @@ MAY_IMPORT: dict[str, set[str]] = {
     "exit_status": set(),
     "diagnosis": {"storage.disk_space", "system.open_files", "system.tls"},
     "http": {
-        "commands", "config", "diagnosis", "errors", "features", "keyspace", "resp", "system.open_files",
-        "system.tls",
+        "client.shards", "commands", "config", "diagnosis", "errors", "features", "keyspace", "resp",
+        "system.open_files", "system.tls",
     },
     # These reach a node through its socket, as any client does, or its directory once it is stopped.
     "client": {"keyspace.feature_level", "keyspace.shard_map", "message_pack", "system.tls"},

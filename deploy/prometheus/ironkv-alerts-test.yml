@@ -142,3 +142,104 @@ tests:
             exp_annotations:
               summary: a refuses its new TLS files and keeps the old certificate
               description: The node may not start with these files. The log and `ironkv doctor` say why.
+
+  - name: all nodes of one shard are gone, and one node does not hear another shard
+    interval: 10s
+    input_series:
+      - {series: 'ironkv_shard_up{job="ironkv", instance="a", shard="s1"}', values: "1x30"}
+      - {series: 'ironkv_shard_up{job="ironkv", instance="b", shard="s1"}', values: "0x30"}
+      - {series: 'ironkv_shard_up{job="ironkv", instance="a", shard="s2"}', values: "1x5 0x25"}
+    alert_rule_test:
+      - {eval_time: 60s, alertname: IronKVShardDown, exp_alerts: []}
+      - eval_time: 2m
+        alertname: IronKVShardDown
+        exp_alerts:
+          - exp_labels: {severity: critical, job: ironkv, shard: s2}
+            exp_annotations:
+              summary: "s2 has no leader: its slots are not served"
+              description: "Too few of its nodes are up, or they do not reach each other."
+
+  - name: slots stay frozen, and a follower that was cut off during a hand-over does not count
+    interval: 10s
+    input_series:
+      - {series: 'ironkv_shard_held_seconds{job="ironkv", instance="a", shard="s1"}', values: "0 0.05 0 0+10x10"}
+      - {series: 'ironkv_raft_has_leader{job="ironkv", instance="a"}', values: "1x15"}
+      - {series: 'ironkv_shard_held_seconds{job="ironkv", instance="b", shard="s2"}', values: "0+10x15"}
+      - {series: 'ironkv_raft_has_leader{job="ironkv", instance="b"}', values: "0x15"}
+    alert_rule_test:
+      - {eval_time: 30s, alertname: IronKVSlotsFrozen, exp_alerts: []}
+      - eval_time: 60s
+        alertname: IronKVSlotsFrozen
+        exp_alerts:
+          - exp_labels: {severity: critical, job: ironkv, shard: s1}
+            exp_annotations:
+              summary: "moving slots of s1 have been frozen for 30s"
+              description: "Their requests get TRYAGAIN until the source, the target and the first shard have leaders."
+
+  - name: a move is blocked
+    interval: 10s
+    input_series:
+      - {series: 'ironkv_shard_move_blocked{job="ironkv", instance="a", shard="s1"}', values: "1x40"}
+      - {series: 'ironkv_shard_move_blocked{job="ironkv", instance="b", shard="s1"}', values: "0x40"}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: IronKVMoveBlocked, exp_alerts: []}
+      - eval_time: 6m
+        alertname: IronKVMoveBlocked
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ironkv, shard: s1}
+            exp_annotations:
+              summary: "a move of slots from s1 does not advance"
+              description: "`ironkv shards status` names the obstacle."
+
+  - name: one shard is a scrape behind during moves, one is stuck, and one was removed
+    interval: 10s
+    input_series:
+      - {series: 'ironkv_shard_map_version{job="ironkv", instance="a", shard="s1"}', values: "5+1x200"}
+      - {series: 'ironkv_shard_in_map{job="ironkv", instance="a", shard="s1"}', values: "1x200"}
+      - {series: 'ironkv_shard_map_version{job="ironkv", instance="b", shard="s2"}', values: "4+1x200"}
+      - {series: 'ironkv_shard_in_map{job="ironkv", instance="b", shard="s2"}', values: "1x200"}
+      - {series: 'ironkv_shard_map_version{job="ironkv", instance="c", shard="s3"}', values: "5x200"}
+      - {series: 'ironkv_shard_in_map{job="ironkv", instance="c", shard="s3"}', values: "1x200"}
+      - {series: 'ironkv_shard_map_version{job="ironkv", instance="d", shard="s4"}', values: "3x200"}
+      - {series: 'ironkv_shard_in_map{job="ironkv", instance="d", shard="s4"}', values: "0x200"}
+    alert_rule_test:
+      - {eval_time: 90s, alertname: IronKVShardMapLags, exp_alerts: []}
+      - eval_time: 5m
+        alertname: IronKVShardMapLags
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ironkv, shard: s3}
+            exp_annotations:
+              summary: "s3 has an old map of the slots"
+              description: "It cannot write, or the first shard does not reach its cluster ports."
+
+  - name: a removed shard still runs
+    interval: 10s
+    input_series:
+      - {series: 'ironkv_shard_in_map{job="ironkv", instance="a", shard="s1"}', values: "1x200"}
+      - {series: 'ironkv_shard_in_map{job="ironkv", instance="b", shard="s2"}', values: "0x200"}
+    alert_rule_test:
+      - {eval_time: 20m, alertname: IronKVShardNotInMap, exp_alerts: []}
+      - eval_time: 31m
+        alertname: IronKVShardNotInMap
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ironkv, shard: s2}
+            exp_annotations:
+              summary: "s2 runs, but is not in the map"
+              description: "Stop its nodes if it was removed. Otherwise run `ironkv shards add` again."
+
+  - name: an archive begins after 20 minutes, and covers one shard of two
+    interval: 10s
+    input_series:
+      - {series: 'ironkv_shard_in_map{job="ironkv", instance="a", shard="s1"}', values: "1x200"}
+      - {series: 'ironkv_shard_in_map{job="ironkv", instance="b", shard="s2"}', values: "1x200"}
+      - {series: 'ironkv_shard_in_map{job="ironkv", instance="c", shard="s3"}', values: "0x200"}
+      - {series: 'ironkv_archive_lag_seconds{job="ironkv", instance="a", archive="x"}', values: "_x120 0x80"}
+    alert_rule_test:
+      - {eval_time: 19m, alertname: IronKVShardNotArchived, exp_alerts: []}
+      - eval_time: 32m
+        alertname: IronKVShardNotArchived
+        exp_alerts:
+          - exp_labels: {severity: critical, job: ironkv, shard: s2}
+            exp_annotations:
+              summary: "other shards have an archive, but s2 has none"
+              description: "The cluster cannot be restored from the archive. The log of `ironkv archive` says why."

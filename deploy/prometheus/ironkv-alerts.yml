@@ -122,3 +122,47 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses its new TLS files and keeps the old certificate"
           description: "The node may not start with these files. The log and `ironkv doctor` say why."
+  # Only a cluster with shards has these metrics. All its nodes must be in one job.
+  - name: ironkv-shards
+    rules:
+      - alert: IronKVShardDown
+        expr: max by (job, shard) (ironkv_shard_up) == 0
+        for: 15s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.shard }} has no leader: its slots are not served"
+          description: "Too few of its nodes are up, or they do not reach each other."
+      - alert: IronKVSlotsFrozen
+        expr: max by (job, shard) (ironkv_shard_held_seconds and on (job, instance) ironkv_raft_has_leader == 1) > 10
+        labels: {severity: critical}
+        annotations:
+          summary: "moving slots of {{ $labels.shard }} have been frozen for {{ $value | humanizeDuration }}"
+          description: "Their requests get TRYAGAIN until the source, the target and the first shard have leaders."
+      - alert: IronKVMoveBlocked
+        expr: max by (job, shard) (ironkv_shard_move_blocked) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "a move of slots from {{ $labels.shard }} does not advance"
+          description: "`ironkv shards status` names the obstacle."
+      - alert: IronKVShardMapLags
+        expr: max by (job, shard) (ironkv_shard_map_version and ironkv_shard_in_map == 1) < on (job) group_left max by (job) (ironkv_shard_map_version offset 1m)
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.shard }} has an old map of the slots"
+          description: "It cannot write, or the first shard does not reach its cluster ports."
+      - alert: IronKVShardNotInMap
+        expr: max by (job, shard) (ironkv_shard_in_map) == 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.shard }} runs, but is not in the map"
+          description: "Stop its nodes if it was removed. Otherwise run `ironkv shards add` again."
+      - alert: IronKVShardNotArchived
+        expr: (max by (job, shard) (ironkv_shard_in_map) == 1 unless max by (job, shard) (ironkv_shard_in_map and on (job, instance) ironkv_archive_lag_seconds)) and on (job) ironkv_archive_lag_seconds
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "other shards have an archive, but {{ $labels.shard }} has none"
+          description: "The cluster cannot be restored from the archive. The log of `ironkv archive` says why."

@@ -7,5 +7,6 @@
     node_status     facts about one node, and its most important problem
     cluster_checks  checks across the nodes
     archive_checks  checks of the archives
+    shard_checks    checks across shards
     host_checks     checks of the nodes' machines
 """

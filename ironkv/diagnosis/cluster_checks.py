@@ -109,7 +109,7 @@ def _cluster_ids(there: Sequence[NodeStatus]) -> Iterator[Finding]:
     if len({*ids.values()}) > 1:
         yield trouble(
             "cluster",
-            f"the nodes form several clusters of the same name: {_shown(ids)}. Clients see different data. Keep the "
+            f"the nodes form several clusters of the same name: {by_value(ids)}. Clients see different data. Keep the "
             "cluster that has yours: docs/guides/members.md, `Two clusters of one name`",
         )
 
@@ -169,7 +169,7 @@ def _versions(there: Sequence[NodeStatus]) -> Iterator[Finding]:
     if len({*versions.values()}) > 1:
         yield warning(
             "versions",
-            f"the versions differ: {_shown(versions)}. This is normal only during an upgrade: finish it",
+            f"the versions differ: {by_value(versions)}. This is normal only during an upgrade: finish it",
         )
     elif there:
         yield fine("versions", f"{next(iter(versions.values()))} on all nodes")
@@ -177,7 +177,7 @@ def _versions(there: Sequence[NodeStatus]) -> Iterator[Finding]:
     if len({*levels.values()}) > 1:
         yield warning(
             "versions",
-            f"the feature level differs: {_shown(levels)}. A node with a lower level lacks the newest entries of the log. If "
+            f"the feature level differs: {by_value(levels)}. A node with a lower level lacks the newest entries of the log. If "
             "that persists, its log says why",
         )
 
@@ -188,7 +188,7 @@ def _settings(there: Sequence[NodeStatus]) -> Iterator[Finding]:
         values = {node.id: node.config[name] for node in there if name in node.config}
         if len({*values.values()}) > 1:
             yield warning(
-                "settings", f"{name} differs: {_shown(values)}. {result}. Set the same value on all nodes"
+                "settings", f"{name} differs: {by_value(values)}. {result}. Set the same value on all nodes"
             )
 
 
@@ -201,7 +201,7 @@ def _leases(there: Sequence[NodeStatus]) -> Iterator[Finding]:
         node.config.get("raft.reads") in ("auto", "lease") for node in there
     ):
         yield trouble(
-            "leases", f"raft.election_timeout_ms differs: {_shown(timeouts)}. A disconnected leader with a longer timeout "
+            "leases", f"raft.election_timeout_ms differs: {by_value(timeouts)}. A disconnected leader with a longer timeout "
             "may serve stale reads. Stop all nodes and set the same value on each",
         )  # fmt: skip
     for node in there:
@@ -229,7 +229,7 @@ def _memory_limits(there: Sequence[NodeStatus]) -> Iterator[Finding]:
     if len({*limits.values()}) > 1:
         shown = {node: "none" if limit == "0" else size(int(limit)) for node, limit in limits.items()}
         yield warning(
-            "memory", f"maxmemory differs: {_shown(shown)}. The leader's value applies, so a new leader may reject writes. "
+            "memory", f"maxmemory differs: {by_value(shown)}. The leader's value applies, so a new leader may reject writes. "
             "Set the same value on all nodes",
         )  # fmt: skip
     policies = {
@@ -238,11 +238,11 @@ def _memory_limits(there: Sequence[NodeStatus]) -> Iterator[Finding]:
     if len({*policies.values()}) > 1:
         yield warning(
             "memory",
-            f"maxmemory-policy differs: {_shown(policies)}. The leader's value applies. Set the same value on all nodes",
+            f"maxmemory-policy differs: {by_value(policies)}. The leader's value applies. Set the same value on all nodes",
         )
 
 
-def _shown(of_nodes: Mapping[str, str]) -> str:
+def by_value(of_nodes: Mapping[str, str]) -> str:
     """Group nodes by value: `300 on node1, node3; 2000 on node2`."""
     nodes: dict[str, list[str]] = {}
     for node, what in of_nodes.items():

@@ -133,14 +133,15 @@ class Console:
 
     async def _findings(self, request: web.Request) -> web.Response:
         """Return what is wrong with the cluster, in words."""
-        members = (await self._ask(self._source.stats))["nodes"]
+        stats = await self._ask(self._source.stats)
 
         def answer(member: Mapping[str, Any]) -> Awaitable[Mapping[str, Any]]:
             if member["id"] == self._source.id:
                 return self._ask(self._source.facts)
             return self._peers.ask(member["id"], member["peer_host"], member["http_port"], findings.PATH)
 
-        return json_response(await findings.judge({each["id"]: answer(each) for each in members}, members))
+        answers = {each["id"]: answer(each) for each in stats["nodes"]}
+        return json_response(await findings.judge(answers, stats))
 
     # -- the history
 

@@ -7,8 +7,9 @@ import time
 from collections.abc import Awaitable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
+from ironkv.client.shards import Status
 from ironkv.commands.admin.config_parameters import PARAMETERS, Password
-from ironkv.diagnosis import cluster_checks, host_checks
+from ironkv.diagnosis import cluster_checks, host_checks, shard_checks
 from ironkv.diagnosis.findings import Finding, Level
 from ironkv.diagnosis.node_status import NodeStatus
 from ironkv.features.admin.info import DEFAULT, SECTIONS
@@ -64,10 +65,13 @@ def _now_us() -> int:
     return time.time_ns() // 1000
 
 
-async def judge(answers: Mapping[str, Awaitable[Facts]], members: list[Facts]) -> list[dict[str, Any]]:
+async def judge(answers: Mapping[str, Awaitable[Facts]], stats: Facts) -> list[dict[str, Any]]:
     """Return what is wrong, the worst first. `answers` has the facts of each member by id."""
-    nodes = await asyncio.gather(*(timed(member, answers[member["id"]]) for member in members))
+    nodes = await asyncio.gather(*(timed(member, answers[member["id"]]) for member in stats["nodes"]))
     found = [*cluster_checks.judge(nodes), *host_checks.judge(nodes)]
+    if "shards" in stats:
+        status = Status.of({**stats["shards"], b"token": b""})
+        found += shard_checks.judge(shard_checks.AllShards(status, {status.shard: nodes}))
     wrong = sorted((each for each in found if each.level is not Level.FINE), key=lambda each: -each.level)
     return [_plain(each) for each in wrong]
 

@@ -128,10 +128,18 @@ async def types(run: Run, asked: TypesRequest) -> list[tuple[str, int]]:
     """Return the replies to TYPE and PTTL for each key."""
     found: list[tuple[str, int]] = []
     for start in range(0, len(asked.keys), AT_ONCE):
-        found += await asyncio.gather(
-            *(_type_and_ttl(run, key) for key in asked.keys[start : start + AT_ONCE])
-        )
+        found += await asyncio.gather(*(_listed(run, key) for key in asked.keys[start : start + AT_ONCE]))
     return found
+
+
+async def _listed(run: Run, key: bytes) -> tuple[str, int]:
+    """Return TYPE and PTTL of a key that a scan has found. One that has left this shard since is missing."""
+    try:
+        return await _type_and_ttl(run, key)
+    except ErrorReply as error:
+        if str(error).startswith("MOVED "):
+            return "none", -2
+        raise
 
 
 async def _type_and_ttl(run: Run, key: bytes) -> tuple[str, int]:

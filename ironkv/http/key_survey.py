@@ -47,13 +47,14 @@ class KeySurvey:
     def scan_some(self, keyspace: Keyspace, hottest: Iterable[tuple[int, bytes]]) -> None:
         """Visit some more slots, after the keys that are used most."""
         until = perf_counter_ns() + STEP_NS
+        owned = keyspace.database(0).owned
         for index, key in hottest:
             if (value := keyspace.database(index).values[slot_of(key)].get(key)) is not None:
                 self._big[index, key] = KEY_BYTES + getsizeof(key) + footprint(value, SAMPLES)
         databases = keyspace.used()
         # A look at the clock costs as much as some keys.
         while self._visited % 8 or perf_counter_ns() < until:
-            for database in databases:
+            for database in databases if owned[self._slot] else ():
                 self._visit(database.index, database.values[self._slot])
             self._slot = (self._slot + STRIDE) % SLOTS
             self._visited += 1
@@ -61,6 +62,9 @@ class KeySurvey:
                 self._last_big, self._complete = self._top(), self._prefixes
                 self._big, self._prefixes, self._visited = {}, {}, 0
                 break
+        for known in (self._big, self._last_big):  # slots may have moved to another shard
+            for index, key in [each for each in known if not owned[slot_of(each[1])]]:
+                del known[index, key]
         self._big = self._top()
         self._size_min = min(self._big.values()) if len(self._big) == KEPT else 0
 

@@ -30,7 +30,7 @@ class Collected(Collector):
 
     def collect(self) -> Iterator[Metric]:
         storage = _journal, _snapshots, _archives
-        for part in (_node, _raft, _commands, _clients, _keyspace, *storage, _migration, _times):
+        for part in (_node, _raft, _commands, _clients, _keyspace, *storage, _migration, _shards, _times):
             yield from part(self._stats)
 
 
@@ -335,6 +335,27 @@ def _migration(stats: Stats) -> Iterator[Metric]:
         yield _gauge("migration_keys", "Keys transferred from the source.", migration["keys"])
         yield _gauge("migration_offset", "Offset in the source's stream.", migration["offset"])
         yield _gauge("migration_lag_seconds", "Delay behind the source.", migration["lag_s"])
+
+
+def _shards(stats: Stats) -> Iterator[Metric]:
+    if not (shards := stats.get("shards")):
+        return
+    up = {each["name"]: each["up"] for each in shards["shards"]}
+    yield _labelled(
+        GaugeMetricFamily, "shard_up", "1 for each shard whose leader this node hears.", "shard", up
+    )
+    yield _gauge("shard_moves", "Moves of slots in the map, including those that wait.", len(shards["moves"]))
+    for name, field, what in (
+        ("in_map", "in_map", "0 if the node's shard was removed, or is not added yet."),
+        ("map_version", "version", "Version of the map that the node has."),
+        ("slots", "slots", "Slots that the node's shard owns."),
+        ("slots_moving", "slots_moving", "Slots that move to or from the node's shard now."),
+        ("held_seconds", "held_seconds", "Time for which moving slots have been frozen; 0 if none are."),
+        ("move_blocked", "move_blocked", "1 while a move from this shard has an obstacle (leader only)."),
+        ("move_keys", "move_keys", "Keys of the running move from this shard (leader only)."),
+        ("move_copied_keys", "move_copied", "Keys of that move that have been copied (leader only)."),
+    ):
+        yield _labelled(GaugeMetricFamily, f"shard_{name}", what, "shard", {shards["shard"]: shards[field]})
 
 
 def _times(stats: Stats) -> Iterator[Metric]:

@@ -21,6 +21,7 @@ from ironkv.http import health
 from ironkv.http.findings import facts_of
 from ironkv.http.key_survey import KeySurvey
 from ironkv.http.node_stats import collect_stats
+from ironkv.keyspace.slots import slot_of
 
 if TYPE_CHECKING:
     from ironkv.http.server import HttpServer
@@ -102,7 +103,8 @@ class NodeAdapter:
 
     def console_data(self) -> dict[str, Any]:
         node = self._node
-        hottest, survey = node.features.hot_keys.hottest(), self._survey
+        owned, survey = node.keyspace.database(0).owned, self._survey
+        hottest = [each for each in node.features.hot_keys.hottest() if owned[slot_of(each[1])]]
         # The page shows the survey of the leader.
         if node.group.leading:
             survey.scan_some(node.keyspace, [(db, key) for db, key, _ in hottest])

@@ -22,6 +22,7 @@ def collect_stats(node: Node) -> dict[str, Any]:
     """Return the node's stats. Units are seconds and bytes, unless a name says otherwise."""
     group, statistics, loaded = node.group, node.server.statistics, node.group.persistence.progress
     commands_s, in_s, out_s = statistics.rates()
+    shards = node.features.shard_status.stats()
     return {
         "id": node.settings.node.id,
         "version": node.features.info.version,
@@ -63,6 +64,7 @@ def collect_stats(node: Node) -> dict[str, Any]:
         "migration": _migration(node),
         "tls": _tls(node),
         "histograms": _histograms(node),
+        **({"shards": shards} if shards else {}),
     }  # fmt: skip
 
 

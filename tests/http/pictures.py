@@ -11,7 +11,7 @@ import time
 from pathlib import Path
 
 from ironkv.client.connection import Argument, Client, ErrorReply
-from ironkv.testing import Cluster
+from ironkv.testing import Cluster, ShardedCluster
 from tests.http.chromium import Page
 
 IMAGES = Path(__file__).resolve().parents[2] / "docs" / "images"
@@ -120,5 +120,21 @@ def take(page: Page, origin: str) -> None:
         page.picture(IMAGES / f"console-{name}.png")
 
 
+def take_shards() -> None:
+    """Take the picture of three shards, while the third receives its slots."""
+    with ShardedCluster(2, settings=SETTINGS) as cluster, Page() as page:
+        for shard in cluster.shards.values():
+            with shard.connect_to_leader() as client:
+                for batch in range(30):  # a shard refuses the half that the other one owns
+                    client.pipeline([["SET", f"book:{batch}:{each}", "x"] for each in range(10_000)])
+        third = cluster.add_shard()
+        page.emulate(1280, 740)
+        page.log_in(f"http://127.0.0.1:{cluster.first.wait_for_leader().settings.http_port}/cluster", TOKEN)
+        cluster.move("5461-8191,13654-16383", third, wait=False)
+        page.find("#move-list", " keys")
+        page.picture(IMAGES / "console-shards.png")
+
+
 if __name__ == "__main__":
     main()
+    take_shards()

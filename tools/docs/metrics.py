@@ -13,7 +13,7 @@ HEAD = """\
 
 Each node serves these metrics at `/metrics` of its HTTP port, in the formats of Prometheus and OpenMetrics.
 On Linux, it adds the standard `process_*` metrics. [Monitor](../guides/monitoring.md) shows how to scrape
-them, and explains the alerts."""
+them, and explains the alerts. Only the nodes of a cluster with shards have the metrics `ironkv_shard_*`."""
 
 
 class EveryFigure(Mapping[str, "EveryFigure"]):

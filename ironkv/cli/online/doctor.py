@@ -14,10 +14,13 @@ from ironkv.cli.files import must_exist
 from ironkv.cli.online import disk
 from ironkv.cli.online.connection import access, add_options
 from ironkv.cli.online.node_status import read_status
+from ironkv.cli.online.shard_status import read_shards
 from ironkv.client.access import Unreachable
-from ironkv.diagnosis import cluster_checks, host_checks
+from ironkv.diagnosis import cluster_checks, host_checks, shard_checks
 from ironkv.diagnosis.findings import Finding, Level, trouble
 
+SECTIONS: Final = ("default", "host")
+PARAMETERS: Final = (*cluster_checks.PARAMETERS, *host_checks.PARAMETERS)
 LEVELS: Final = {Level.FINE: "ok", Level.WARNING: "warning", Level.TROUBLE: "error"}
 MARKS: Final = {
     Level.FINE: "[green]✓[/green]",
@@ -44,15 +47,17 @@ def run(options: argparse.Namespace) -> int:
         raise WrongUsage(f"--data-dir: {options.data_dir} is not a directory")
     found: list[Finding] = []
     try:
-        nodes = read_status(
-            way, "default", "host", parameters=(*cluster_checks.PARAMETERS, *host_checks.PARAMETERS)
-        )
+        nodes = read_status(way, *SECTIONS, parameters=PARAMETERS)
+        shards = read_shards(way, nodes, *SECTIONS, parameters=PARAMETERS)
     except Unreachable as error:
         if is_rejected_login(error):
             raise
         found.append(trouble("nodes", f"the node does not answer: {error}"))
     else:
-        found += [*cluster_checks.judge(nodes), *host_checks.judge(nodes)]
+        if shards is None:
+            found += [*cluster_checks.judge(nodes), *host_checks.judge(nodes)]
+        else:
+            found += [*shard_checks.judge_each(shards), *shard_checks.judge(shards)]
     if options.data_dir is not None:
         found += disk.judge(options.data_dir)
     _print(found, options.json)

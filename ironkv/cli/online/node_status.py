@@ -30,18 +30,21 @@ def read_status(access: Access, *sections: str, parameters: Sequence[str] = ()) 
     `sections` are those of INFO, by default its default ones; `parameters` are for CONFIG GET.
     Raises Unreachable if the first node does not answer.
     """
-    first = _ask(access, "", access.host, access.port, sections, parameters)
+    first = ask_node(access, "", access.host, access.port, sections, parameters)
     if first.why:
         raise Unreachable(first.why)
     others = [member for member in first.members if member["id"] != first.id]
     with ThreadPoolExecutor(max(len(others), 1)) as pool:
-        rest = pool.map(lambda o: _ask(access, o["id"], o["host"], o["port"], sections, parameters), others)
+        rest = pool.map(
+            lambda o: ask_node(access, o["id"], o["host"], o["port"], sections, parameters), others
+        )
         return sorted([first, *rest], key=lambda each: each.id)
 
 
-def _ask(
+def ask_node(
     access: Access, node_id: str, host: str, port: int, sections: Sequence[str], parameters: Sequence[str]
 ) -> NodeStatus:
+    """Query one node. If that fails, the result has the reason."""
     try:
         with access.connect(host, port, node_id, ANSWER_S) as client:
             client.pipeline([["PING"]])  # the first round trip takes longer. A loading node replies LOADING

@@ -5,9 +5,9 @@ from __future__ import annotations
 import argparse
 import contextlib
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from rich.console import Group
 from rich.live import Live
@@ -19,8 +19,13 @@ from ironkv.cli import arguments, output
 from ironkv.cli.online import migrate
 from ironkv.cli.online.connection import access, add_options
 from ironkv.cli.online.node_status import read_status
+from ironkv.cli.online.shard_status import read_shards
 from ironkv.client.access import Access, Unreachable
+from ironkv.client.shards import count
+from ironkv.diagnosis import shard_checks
+from ironkv.diagnosis.findings import Level
 from ironkv.diagnosis.node_status import LEADER, NodeStatus, fields, leader_of, refused_scripts, remark
+from ironkv.diagnosis.shard_checks import AllShards
 
 COLUMNS: Final = (
     "node", "address", "role", ">term", ">applied", ">lag", ">ops/s", ">clients", ">keys", ">memory",
@@ -29,7 +34,31 @@ COLUMNS: Final = (
 DISPENSABLE: Final = frozenset({">term", ">clients", ">journal"})
 """Columns to omit on a narrow terminal."""
 WIDE: Final = 110
+NO_LEADER: Final = "there is no leader, so nothing can be written"
 STYLES: Final = {LEADER: "bold green", "follower": "", "unreachable": "bold red"}
+
+
+class Seen(NamedTuple):
+    """Result of one query: the nodes of the cluster, or of the queried shard and of all shards."""
+
+    nodes: Sequence[NodeStatus]
+    shards: AllShards | None = None
+
+    @classmethod
+    def through(cls, way: Access) -> Seen:
+        """Query all nodes. Raises Unreachable."""
+        nodes = read_status(way)
+        return cls(nodes, read_shards(way, nodes))
+
+    def problems(self) -> list[str]:
+        return problems(self.nodes) if self.shards is None else _problems_of_shards(self.shards)
+
+    def document(self) -> dict[str, Any]:
+        more = {} if self.shards is None else _document_of_shards(self.shards)
+        return {**document(self.nodes), **more}
+
+    def shown(self) -> Group:
+        return _shown(self.nodes) if self.shards is None else _shown_shards(self.shards)
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -47,12 +76,12 @@ def run(options: argparse.Namespace) -> int:
     way = access(options)
     if options.watch is not None:
         return _watch(way, max(options.watch, 0.1), as_json=options.json)
-    nodes = read_status(way)
+    seen = Seen.through(way)
     if options.json:
-        output.as_json(document(nodes))
+        output.as_json(seen.document())
     else:
-        output.report(_shown(nodes))
-    return 0 if not problems(nodes) else 1
+        output.report(seen.shown())
+    return 0 if not seen.problems() else 1
 
 
 def _watch(way: Access, every_s: float, *, as_json: bool) -> int:
@@ -65,11 +94,11 @@ def _watch(way: Access, every_s: float, *, as_json: bool) -> int:
     try:
         with live or contextlib.nullcontext():
             while True:
-                nodes, known, why = _read_again(known)
-                status = 1 if not nodes or problems(nodes) else 0
-                shown = _shown(nodes) if nodes else Text(why, "bold red")
+                seen, known, why = _read_again(known)
+                status = 1 if not seen.nodes or seen.problems() else 0
+                shown = seen.shown() if seen.nodes else Text(why, "bold red")
                 if as_json:
-                    output.as_json(document(nodes))
+                    output.as_json(seen.document())
                 elif live is not None:
                     live.update(shown, refresh=True)
                 else:
@@ -79,7 +108,7 @@ def _watch(way: Access, every_s: float, *, as_json: bool) -> int:
         return status
 
 
-def _read_again(known: list[Access]) -> tuple[list[NodeStatus], list[Access], str]:
+def _read_again(known: list[Access]) -> tuple[Seen, list[Access], str]:
     """Query the known nodes in turn until one answers.
 
     Returns the nodes, the nodes to query next time, and the reason if none answered.
@@ -87,13 +116,15 @@ def _read_again(known: list[Access]) -> tuple[list[NodeStatus], list[Access], st
     why = ""
     for way in known:
         try:
-            nodes = read_status(way)
+            seen = Seen.through(way)
         except Unreachable as error:
             why = why or str(error)
             continue
+        groups = [seen.nodes] if seen.shards is None else seen.shards.nodes.values()
+        nodes = [node for group in groups for node in group]
         others = [_towards(way, node) for node in nodes if (node.host, node.port) != (way.host, way.port)]
-        return nodes, [way, *others], ""
-    return [], known, why
+        return seen, [way, *others], ""
+    return Seen([]), known, why
 
 
 def _towards(way: Access, node: NodeStatus) -> Access:
@@ -105,7 +136,7 @@ def _towards(way: Access, node: NodeStatus) -> Access:
 
 def problems(nodes: Sequence[NodeStatus]) -> list[str]:
     """Return the problems of the cluster as a whole, and then those of its nodes."""
-    found = [] if leader_of(nodes) else ["there is no leader, so nothing can be written"]
+    found = [] if leader_of(nodes) else [NO_LEADER]
     down = {node.id for node in nodes if node.why}
     for node in nodes:
         # A node that is down has its own line, which the others need not repeat.
@@ -140,6 +171,32 @@ def document(nodes: Sequence[NodeStatus]) -> dict[str, Any]:
     }  # fmt: skip
 
 
+def _problems_of_shards(shards: AllShards) -> list[str]:
+    """Return the problems across the shards, and then those within each."""
+    found = _findings(shards, Level.TROUBLE)
+    down = {shard.name for shard in shards.status.shards if not shard.up}  # these have their line
+    for shard in shards.status.shards:
+        within = problems(shards.nodes[shard.name])
+        found += [f"{shard.name}: {each}" for each in within if each != NO_LEADER or shard.name not in down]
+    return found
+
+
+def _findings(shards: AllShards, level: Level) -> list[str]:
+    return [each.text for each in shard_checks.state(shards) if each.level is level]
+
+
+def _document_of_shards(shards: AllShards) -> dict[str, Any]:
+    return {
+        "problems": _problems_of_shards(shards),
+        "warnings": _findings(shards, Level.WARNING),
+        "moves": len(shards.status.moves),
+        "shards": [
+            {"shard": each.name, "slots": each.slot_count, **document(shards.nodes[each.name])}
+            for each in shards.status.shards
+        ],
+    }
+
+
 def lag(node: NodeStatus, leader: NodeStatus | None) -> int | None:
     """Return how many log entries a follower lacks on disk, as far as the leader knows; None if unknown."""
     if leader is None or node is leader:
@@ -168,24 +225,53 @@ def _shown(nodes: Sequence[NodeStatus]) -> Group:
         verdict = Text(healthy, "green")
     else:
         verdict = Text("\n".join(f"! {each}" for each in found), "yellow" if leader else "bold red")
-    if (count := refused_scripts(nodes)) > 0:
-        verdict.append(
-            f"\n! scripts that are refused because they crashed a node: {count} (see IRONKV REFUSED-SCRIPTS)",
-            "yellow",
+    for note in _notes(nodes):
+        verdict.append(f"\n! {note}", "yellow")
+    return Group(_table([_cells(node, leader) for node in nodes]), verdict)
+
+
+def _notes(nodes: Sequence[NodeStatus]) -> list[str]:
+    """Return what an operator should know, although it is no problem."""
+    notes = []
+    if (refused := refused_scripts(nodes)) > 0:
+        notes.append(
+            f"scripts that are refused because they crashed a node: {refused} (see IRONKV REFUSED-SCRIPTS)"
         )
-    if leader and (moving := migrate.summary(leader.info)):
-        verdict.append(f"\n! {moving}", "yellow")
-    return Group(_table(nodes, leader), verdict)
+    if (leader := leader_of(nodes)) and (moving := migrate.summary(leader.info)):
+        notes.append(moving)
+    return notes
 
 
-def _table(nodes: Sequence[NodeStatus], leader: NodeStatus | None) -> Table:
-    narrow = output.out.is_terminal and output.out.width < WIDE
-    columns = [column for column in COLUMNS if not (narrow and column in DISPENSABLE)]
+def _shown_shards(shards: AllShards) -> Group:
+    status, rows, notes = shards.status, [], _findings(shards, Level.WARNING)
+    for name, nodes in shards.nodes.items():
+        shard, leader = status.named(name), leader_of(nodes)
+        own = [_cells(node, leader) for node in nodes] or [{}]
+        own[0] |= {"shard": escape(name), "slots": f"{shard.slot_count:,}" if shard else "none"}
+        rows += own
+        notes += [f"{name}: {note}" for note in _notes(nodes)]
+    if found := _problems_of_shards(shards):
+        has_leaders = len(shards.leaders) == len(status.shards)
+        verdict = Text("\n".join(f"! {each}" for each in found), "yellow" if has_leaders else "bold red")
+    else:
+        healthy = sum(len(shards.nodes[each.name]) for each in status.shards)
+        verdict = Text(f"✓ every shard has a leader, and all {healthy} nodes are healthy", "green")
+    if status.moves:
+        moving = output.counted(sum(count(move.slots) for move in status.moves), "slot")
+        notes.append(f"{moving} still to move: `ironkv shards status` shows the progress")
+    for note in notes:
+        verdict.append(f"\n! {note}", "yellow")
+    return Group(_table(rows, "shard", ">slots"), verdict)
+
+
+def _table(rows: Sequence[Mapping[str, str | Text]], *first: str) -> Table:
+    """Return the table of the nodes, with the columns `first` in front."""
+    narrow = output.out.is_terminal and output.out.width < WIDE + 10 * len(first)
+    columns = [column for column in (*first, *COLUMNS) if not (narrow and column in DISPENSABLE)]
     table = output.table(time.strftime("%H:%M:%S"), *columns)
     for column in table.columns:
         column.no_wrap = True
-    for node in nodes:
-        cells = _cells(node, leader)
+    for cells in rows:
         table.add_row(*(cells.get(column.lstrip(">"), "") for column in columns))
     return table
 

@@ -13,6 +13,7 @@ import re
 import resource
 import time
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -46,6 +47,13 @@ def fingerprint(secret: bytes) -> str:
     They say too little about the secret to help an attacker to guess it.
     """
     return hashlib.blake2b(secret, digest_size=2, person=b"ironkv doctor").hexdigest() if secret else "none"
+
+
+@cache
+def machine_id() -> str:
+    """Return a mark of the running kernel, which the containers of a machine share; empty if unknown."""
+    boot = _read("/proc/sys/kernel/random/boot_id")
+    return hashlib.blake2b(boot.encode(), digest_size=4).hexdigest() if boot else ""
 
 
 Facts = Iterator[tuple[str, object]]

@@ -5,5 +5,5 @@ repeated or late, and any node may forget all of this. Each part only compares t
 heard, and takes the next step. A cluster without shards builds none of them.
 
 Read `shards` first, then `messages`, `directory` and `gate`. `export`, `importer` and `coordinator` make a
-move, and `shared` spreads users and functions.
+move, and `shared` spreads users and functions. `watch` and `status` inform operators.
 """

@@ -162,6 +162,7 @@ class Directory:
             group.machine.applied,
             move.id if move is not None and is_imported else 0,
             self.export_progress(),
+            group.settings.http.port if group.settings.http.enabled else 0,
         )
 
     def poll(self) -> None:

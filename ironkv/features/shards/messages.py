@@ -40,6 +40,8 @@ class Heartbeat(Struct, frozen=True, tag=10, array_like=True):
     imported: int
     """Id of the move whose import is complete, else 0."""
     export: Progress | None
+    http_port: int = 0
+    """Port of the leader's console; 0 if it has none."""
 
 
 class Ask(Struct, tag=11, array_like=True):

@@ -18,6 +18,7 @@ from ironkv.features.shards.importer import Importer
 from ironkv.features.shards.messages import Envelope, Published
 from ironkv.features.shards.own_log import OwnLog
 from ironkv.features.shards.shared import SharedCommands
+from ironkv.features.shards.watch import Watch
 from ironkv.keyspace.shard_map import format_ranges
 from ironkv.keyspace.slots import SLOTS, slot_of
 from ironkv.server.client import Client
@@ -109,6 +110,7 @@ class ShardNode:
         self.gate = SlotGate(server.clients, directory, neighbours.transactions)
         self.export = Export(own, directory, self._on_freezing)
         self.shared = SharedCommands(server, own, directory)
+        self.watch = Watch(own, directory)
         self._polls: list[Callable[[], None]] = [
             self._end_uses,
             self.gate.poll,
@@ -117,6 +119,7 @@ class ShardNode:
             Coordinator(own, directory).poll,
             directory.poll,
             self.shared.poll,
+            self.watch.poll,
         ]
         self._open = self._served = self._owned = b"\1" * SLOTS
         """Open, served and owned slots at the last call of `_end_uses`."""

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from ironkv.commands.cluster.shards import NOT_SHARDED
 from ironkv.commands.table import Args
 from ironkv.errors import CommandError
+from ironkv.features.admin.host_info import machine_id
 from ironkv.features.cluster.peers import Peer, ShardView, node_id, own_view
 from ironkv.features.shards.messages import Heartbeat
 from ironkv.features.shards.shards import ShardNode, Shards
@@ -78,6 +81,9 @@ class ShardStatus(Feature):
     @serves("SHARDS|STATUS")
     def shards_status(self, client: Client, args: Args) -> Reply:
         """Return this shard, the version of its map, all shards, and the moves in their order."""
+        return self._status()
+
+    def _status(self) -> dict[bytes, Any]:
         sharding = self._node.own.sharding
         return {
             b"shard": sharding.name.encode(),
@@ -106,6 +112,7 @@ class ShardStatus(Feature):
             b"up": int(view.is_up),
             b"version": 0 if heartbeat is None else heartbeat.version,
             b"members": members,
+            b"http_port": 0 if heartbeat is None else heartbeat.http_port,
         }
 
     def _move(self, move: Move) -> Reply:
@@ -125,18 +132,52 @@ class ShardStatus(Feature):
             b"obstacle": b"" if progress is None else progress.obstacle.encode(),
         }
 
+    def stats(self) -> dict[str, Any] | None:
+        """Return SHARDS STATUS as text, with this shard's figures, for the HTTP port. None without shards."""
+        if self._shards.node is None or self.group.loading:
+            return None
+        status, progress = self._status(), self._node.export.progress()
+        del status[b"token"]
+        return {
+            **_plain(status),
+            "slots": self._node.own.sharding.owned.count(1),
+            "slots_moving": self._slots_moving(),
+            "held_seconds": self._node.watch.held_s,
+            "move_blocked": progress is not None and bool(progress.obstacle),
+            "move_keys": 0 if progress is None else progress.keys,
+            "move_copied": 0 if progress is None else progress.copied,
+        }
+
+    def _slots_moving(self) -> int:
+        move = self._node.own.sharding.move
+        return 0 if move is None else bits_of(move.slots).bit_count()
+
     @reports("cluster")
     def _fields(self) -> Fields:
         if self._shards.node is None:
             return
         sharding, progress = self._node.own.sharding, self._node.export.progress()
-        moving = bits_of(sharding.move.slots).bit_count() if sharding.move is not None else 0
+        moving, watch = self._slots_moving(), self._node.watch
         yield "shard_name", sharding.name
         yield "shard_map_version", sharding.map.version
+        yield "shard_map_age_seconds", int(watch.map_age_s)
         yield "shard_count", len(sharding.map.shards)
         yield "shard_count_down", sum(not view.is_up for view in self.views())
         yield "shard_slots", sharding.owned.count(1)
         yield "shard_slots_moving", moving
         yield "shard_slots_held", moving if sharding.is_undecided else 0
+        yield "shard_held_seconds", int(watch.held_s)
         yield "shard_moves", len(sharding.map.moves)
         yield "shard_move_obstacle", "" if progress is None else progress.obstacle
+        strays = (f"{name}={each.host}:{each.port}" for name, each in watch.strays().items())
+        yield "shard_strays", ",".join(strays)
+        yield "shard_machine", machine_id()
+
+
+def _plain(reply: Any) -> Any:
+    """Return a reply with strings in place of bytes."""
+    if isinstance(reply, dict):
+        return {name.decode(): _plain(value) for name, value in reply.items()}
+    if isinstance(reply, list):
+        return [*map(_plain, reply)]
+    return reply.decode() if isinstance(reply, bytes) else reply

@@ -7,6 +7,7 @@ import { labelled, openDialog, sentence, toast } from "/console/dialog.js";
 import { bar, byId, dot, fill, make, update } from "/console/dom.js";
 import { behind, count, counted, duration, micro, moment, percent, percentile, size } from "/console/format.js";
 import { rolePill } from "/console/overview.js";
+import { drawShards } from "/console/shards.js";
 
 const CHANGE_MS = 50000;
 const ELECTIONS_SHOWN = 6;
@@ -82,6 +83,7 @@ function drawElections(state) {
 
 export function draw(state) {
   update(byId("about"), `IronKV ${state.mine.version} on ${state.mine.id}`);
+  drawShards();
   drawMembers(state);
   drawStorage(state);
   drawElections(state);

@@ -4,6 +4,7 @@ import { change } from "/console/api.js";
 import { decode, encode, escaped, isText, shown, unescaped } from "/console/bytes.js";
 import { labelled, openDialog, sentence, toast } from "/console/dialog.js";
 import { icon, make } from "/console/dom.js";
+import { elsewhere } from "/console/shards.js";
 
 export const NOUNS = {
   string: ["byte", "bytes"], hash: ["field", "fields"], list: ["element", "elements"],
@@ -98,7 +99,11 @@ function ttlInput(seconds = null) {
     () => (amount.value === "" ? null : Math.round(1000 * amount.value * unit.value))];
 }
 
-const send = (db, key, edit) => change("/api/edit", { db, key: btoa(key), edit });
+const send = (db, key, edit) => change("/api/edit", { db, key: btoa(key), edit }).catch((error) => {
+  const moved = elsewhere(error.message);
+  if (moved) error.message = make("span", {}, moved).textContent;
+  throw error;
+});
 
 export function createKey(db, done) {
   const inputs = new Inputs();

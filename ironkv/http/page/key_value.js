@@ -1,5 +1,6 @@
 // Value of one key, a page at a time.
 
+import { keysAddress } from "/console/address.js";
 import { post } from "/console/api.js";
 import { patternOf, shown } from "/console/bytes.js";
 import { openDialog, sentence } from "/console/dialog.js";
@@ -7,6 +8,7 @@ import { byId, figures, fill, icon, iconButton, make, segments, update } from "/
 import { count, counted, duration, moment, size } from "/console/format.js";
 import { KeyEditor, NOUNS } from "/console/key_editor.js";
 import { typeBadge } from "/console/key_tree.js";
+import { elsewhere } from "/console/shards.js";
 import { viewer } from "/console/viewer.js";
 
 const DATE_MAX_MS = 8.64e15;
@@ -70,8 +72,9 @@ export class ValuePane {
     } catch (error) {
       if (!isCurrent()) return;
       Object.assign(this, { value: null, starts: [""] });
-      this.drawNotice(error.status === 404 ? "This key does not exist. It may have expired, or been deleted." : sentence(error.message));
-      if (error.status === 404) this.tab.loaded(this.key, null);
+      const moved = elsewhere(error.message, keysAddress({ key: this.key }).slice(1));
+      this.drawNotice(moved ?? (error.status === 404 ? "This key does not exist. It may have expired, or been deleted." : sentence(error.message)));
+      if (moved || error.status === 404) this.tab.loaded(this.key, null);
     }
   }
 

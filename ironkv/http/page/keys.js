@@ -72,6 +72,9 @@ function drawAnalysis({ nodes, mine }) {
 export function draw(state) {
   byId("create").hidden = !state.mayChange;
   drawDatabases(state.mine);
+  const { shards } = state.mine;
+  byId("own-keys").hidden = !shards;
+  update(byId("own-keys"), shards && make("span", {}, `Only the keys of ${shards.shard}. `, make("a", { href: "/cluster" }, "All shards")));
   tree.tick(keysIn(state.mine, view.db));
   if (pane) pane.drawFacts();
   else drawAnalysis(state);

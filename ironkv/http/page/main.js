@@ -11,6 +11,7 @@ import { troubles, watchFindings } from "/console/findings.js";
 import { clock, counted } from "/console/format.js";
 import * as keys from "/console/keys.js";
 import * as overview from "/console/overview.js";
+import { learnShards } from "/console/shards.js";
 import * as shell from "/console/shell.js";
 
 const EVERY_MS = 1000;
@@ -61,7 +62,7 @@ function banner(...text) {
 const openTab = () => TABS[location.pathname] ?? "overview";
 
 function draw() {
-  const name = state.mine.cluster === DEFAULT_NAME ? null : state.mine.cluster;
+  const name = state.mine.cluster === DEFAULT_NAME && !state.mine.shards ? null : state.mine.cluster;
   byId("cluster-name").hidden = !name;
   update(byId("cluster-name"), name);
   document.title = [sentence(openTab()), name, "IronKV"].filter(Boolean).join(" · ");
@@ -100,6 +101,7 @@ function accept(answer) {
   const first = !state;
   state = { nodes: nodesOf(answer), mine: answer.node, leader: answer.node.raft.leader, mayChange: answer.may_change };
   record(state);
+  learnShards(state.mine);
   silentSince = null;
   banner();
   showPage(true);

@@ -2,6 +2,7 @@
 
 import { ask, change } from "/console/api.js";
 import { byId, make, update } from "/console/dom.js";
+import { elsewhere } from "/console/shards.js";
 
 const KEPT = 200;
 const LISTED = 40;
@@ -79,6 +80,8 @@ async function run(text) {
   db = answer.db;
   reply.textContent = answer.reply;
   reply.className = answer.reply.startsWith("(error)") ? "reason" : "";
+  const moved = elsewhere(answer.reply, "shell");
+  if (moved) reply.after(make("pre", { class: "soft" }, moved));
   update(byId("prompt"), prompt());
   output.scrollTop = output.scrollHeight;
 }

@@ -1,0 +1,72 @@
+"""State of all nodes of all shards, for `ironkv status` and `ironkv doctor`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from typing import Final
+
+from ironkv.cli.online.node_status import ANSWER_S, ask_node
+from ironkv.client.access import Access, Unreachable
+from ironkv.client.connection import ErrorReply, ProtocolFault
+from ironkv.client.shards import Shard, Status, status_of
+from ironkv.diagnosis.node_status import LEADER, NodeStatus
+from ironkv.diagnosis.shard_checks import AllShards
+
+AT_ONCE: Final = 64
+"""Maximum number of nodes that are queried at the same time."""
+
+
+def shard_of(nodes: Sequence[NodeStatus]) -> str:
+    """Return the name of the shard that these nodes form; empty for a cluster without shards."""
+    return next((node.info["shard_name"] for node in nodes if "shard_name" in node.info), "")
+
+
+def read_shards(
+    access: Access, nodes: Sequence[NodeStatus], *sections: str, parameters: Sequence[str] = ()
+) -> AllShards | None:
+    """Query the other shards of the cluster to which `nodes` belong. Return None if it has no shards.
+
+    The other arguments are those of `read_status`. Raises Unreachable if none of `nodes` names the shards.
+    """
+    if not (own := shard_of(nodes)):
+        return None
+    known: dict[str, Sequence[NodeStatus]] = {own: nodes}
+
+    def read(shards: Sequence[Shard]) -> None:
+        with ThreadPoolExecutor(AT_ONCE) as pool:
+            asked = {
+                shard.name: [
+                    pool.submit(ask_node, access, each.id, each.host, each.port, sections, parameters)
+                    for each in sorted(shard.members, key=lambda member: member.id)
+                ]
+                for shard in shards
+                if shard.name not in known
+            }
+        known.update({name: [each.result() for each in answers] for name, answers in asked.items()})
+
+    status = _status(access, nodes)
+    first = status.shards[0]
+    if first.name != own:
+        read([first])
+        try:
+            newest = _status(access, known[first.name])
+        except Unreachable:
+            newest = status
+        status = newest if newest.version >= status.version else status
+    read(status.shards)
+    return AllShards(status, {**{each.name: known[each.name] for each in status.shards}, own: nodes})
+
+
+def _status(access: Access, nodes: Sequence[NodeStatus]) -> Status:
+    """Ask the nodes of one shard for SHARDS STATUS, the best informed first. Raises Unreachable."""
+    why = "no node answers"
+    able = [node for node in nodes if "shard_name" in node.info]
+    for node in sorted(able, key=lambda each: (-each.number("shard_map_version"), each.role != LEADER)):
+        try:
+            with access.connect(node.host, node.port, node.id, ANSWER_S) as client:
+                if (status := status_of(client)) is not None:
+                    return status
+        except (OSError, ErrorReply, ProtocolFault) as error:
+            why = str(error)
+    raise Unreachable(f"cannot list the shards: {why}")
