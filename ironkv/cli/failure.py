@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import argparse
 import os
 import re
 import sys
@@ -36,6 +37,17 @@ class WrongUsage(Refused):
 
     def __init__(self, message: str) -> None:
         super().__init__(message, exit_status.USAGE)
+
+
+def confirm(options: argparse.Namespace, question: str) -> None:
+    """Ask the user, unless --yes is given. Raises Refused without the answer yes."""
+    if options.yes:
+        return
+    if not sys.stdin.isatty():
+        raise WrongUsage("cannot ask for confirmation without a terminal: use --yes")
+    print(f"{question} [y/N] ", end="", file=sys.stderr, flush=True)
+    if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+        raise Refused("not confirmed, so nothing was changed")
 
 
 def guarded(program: str, run: Callable[[], int]) -> int:

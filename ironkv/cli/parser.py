@@ -42,6 +42,7 @@ GROUPS: Final = {
         Subcommand("status", "online.status", "Show the nodes, their roles and their lag"),
         Subcommand("doctor", "online.doctor", "Find problems and say how to solve them"),
         Subcommand("members", "online.members", "List, add or remove nodes, or transfer leadership"),
+        Subcommand("shards", "online.shards", "Show, add or remove shards, or move slots between them"),
         Subcommand("snapshot", "online.snapshot", "Take a snapshot now"),
     ),
     "Move data": (

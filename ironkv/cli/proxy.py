@@ -25,13 +25,6 @@ log = logging.getLogger("ironkv.proxy")
 MEMORY_MIN: Final = 32 << 20
 
 
-def _node(text: str) -> tuple[str, int]:
-    match = re.fullmatch(r"(?:\[(.+)\]|([^:]+))(?::([0-9]+))?", text)
-    if match is None:
-        raise argparse.ArgumentTypeError("must have the form HOST[:PORT]")
-    return connection.host(match[1] or match[2]), arguments.port(match[3] or "6379")
-
-
 def _memory(text: str) -> int:
     try:
         size = parameters.parse_bytes(text)
@@ -55,7 +48,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "example:\n  ironkv proxy --port 6379 10.0.0.1:6379 10.0.0.2:6379 10.0.0.3:6379"
     )
     port = arguments.integer(0, 65535)
-    parser.add_argument("nodes", nargs="+", type=_node, metavar="HOST:PORT", help="client ports of nodes")
+    parser.add_argument(
+        "nodes", nargs="+", type=connection.address, metavar="HOST:PORT", help="client ports of nodes"
+    )
     parser.add_argument(
         "--failover-timeout",
         type=arguments.seconds,

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import secrets
 import time
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -19,6 +20,10 @@ from ironkv.message_pack import unpacker_of
 
 WITHOUT_SHARDS: Final = ("ERR this cluster has no shards", "ERR unknown command")
 """Beginnings of the replies to SHARDS STATUS from a cluster without shards, and from an older server."""
+ELECTION_S: Final = 15.0
+"""Seconds after which a shard without a leader counts as down."""
+SPREAD_S: Final = 5.0
+"""Maximum seconds for which `wait_until_known` waits."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -184,12 +189,12 @@ def join(first: Leader, new: Leader) -> Status:
             raise NoLeader(f"{reason} after {first.patience_s:g} s")
         time.sleep(PAUSE_S)
 
-    first_status = found(first)
+    found(first)
     while (known := first.call("SHARDS", "MAP")) and not _names_members(known):
         wait(f"the map does not name the nodes of {first.name}")
     assert isinstance(known, bytes)
     own = _become_shard(new, "JOIN", known)
-    if _decoded(new.call("SHARDS", "MAP")).id != first_status.token:
+    if not belong_together(first, new):
         raise ErrorReply(f"ERR {own.shard} is a shard of another cluster")
     first.call("SHARDS", "ADD", own.shard, own.token)
     while True:
@@ -202,6 +207,29 @@ def join(first: Leader, new: Leader) -> Status:
             f"{own.shard} is in the map, but the shards must share the cluster secret and reach each other's "
             f"cluster ports: {first.name} has not heard from it"
         )
+
+
+def belong_together(one: Leader, other: Leader) -> bool:
+    """Return whether two shards have the map of the same cluster. Raises Unreachable, ErrorReply."""
+    return _decoded(one.call("SHARDS", "MAP")).id == _decoded(other.call("SHARDS", "MAP")).id
+
+
+def wait_until_known(newest: Status, access: Access) -> None:
+    """Wait a few seconds at most until each node that answers has this map, and knows the leaders."""
+    deadline, up = time.monotonic() + SPREAD_S, {shard.name for shard in newest.shards if shard.up}
+    for node in (each for shard in newest.shards if shard.up for each in shard.members if each.online):
+        if time.monotonic() > deadline:
+            return
+        with suppress(OSError, ErrorReply), access.connect(node.host, node.port, node.id, SPREAD_S) as client:
+            while time.monotonic() < deadline:
+                status = status_of(client)
+                if (
+                    status
+                    and status.version >= newest.version
+                    and up <= {s.name for s in status.shards if s.up}
+                ):
+                    break
+                time.sleep(PAUSE_S)
 
 
 def _decoded(reply: Reply) -> ShardMap:

@@ -51,6 +51,7 @@ class Settings:
     has_secret: bool = False
     """True if the file sets the cluster's secret or its file."""
     priority: int = 0
+    cluster_name: str = ""
 
     @classmethod
     def read(cls, path: Path) -> Settings:
@@ -77,6 +78,7 @@ class Settings:
             members=tuple(member.get("id", "") for member in members),
             has_secret=bool(cluster.get("secret") or cluster.get("secret_file")),
             priority=document.get("raft", {}).get("priority", 0),
+            cluster_name=str(cluster.get("name", "ironkv")),
         )
 
 

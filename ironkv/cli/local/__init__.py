@@ -1,10 +1,12 @@
 """`ironkv cluster` and start_cluster.sh: a cluster on this machine, for development.
 
-This package needs only the standard library, so `status` and `stop` work before anything is installed.
+Apart from `sharding`, this package needs only the standard library. So `status` and `stop` work before
+anything is installed.
 
     start_cluster   the subcommands and their arguments
     directory       the files of a cluster: find, create, read, lock
     lifecycle       start and stop nodes
+    sharding        form, add and retire shards
     status          the table of the nodes
     smoke_test      the checks of `test`
 """

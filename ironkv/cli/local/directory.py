@@ -5,17 +5,19 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import os
+import re
 import secrets
 import shlex
 import sys
-from collections.abc import Iterator, Sequence
+import tomllib
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from ironkv import exit_status
 from ironkv.cli.failure import Refused, WrongUsage
-from ironkv.local.cluster import NodeSet, Sections, node_file
+from ironkv.local.cluster import NodeSet, Sections, TomlValue, node_file
 from ironkv.local.nodes import HTTP_ABOVE, Node, Settings
 from ironkv.local.processes import port_is_free
 from ironkv.system.process_info import port_holder
@@ -26,6 +28,11 @@ SECRET_FILE: Final = "IRONKV_CLUSTER_SECRET_FILE"
 MODE: Final = "IRONKV_SERVER_ON_FOLLOWER_WRITE"
 HOST: Final = "127.0.0.1"
 PORT_MAX: Final = 65535
+INHERITED: Final = {
+    "server": ("requirepass",), "cluster": ("secret", "secret_file"), "http": ("enabled", "token"),
+    "limits": None, "raft": None,
+}  # fmt: skip
+"""Settings that a further shard takes from the first node, by section. None stands for all."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,20 +56,45 @@ class ClusterDirectory:
         return f"ironkv cluster {words} --dir {shlex.quote(str(self.path))}"
 
     def files(self) -> list[Path]:
-        return sorted((self.path / "config").glob("node*.toml"))
+        return sorted((self.path / "config").glob("node*.toml"), key=lambda file: (_number(file), file))
 
     @property
     def forward_mark(self) -> Path:
         """File that `start --forward` leaves, so that a node that is started later forwards, too."""
         return self.path / "data" / "forward"
 
-    def create(self, port: int, count: int) -> None:
+    @property
+    def sharded_mark(self) -> Path:
+        """File which says that the nodes with the same `cluster.name` are a shard."""
+        return self.path / "config" / "sharded"
+
+    @property
+    def formed_mark(self) -> Path:
+        """File which says that the shards have been joined, and have got their slots."""
+        return self.path / "data" / "shards-formed"
+
+    @property
+    def removed(self) -> Path:
+        """Directory for the settings of the nodes of removed shards."""
+        return self.path / "config" / "removed"
+
+    def shards(self, cluster: NodeSet) -> dict[str, NodeSet]:
+        """Return the nodes of each shard by its name. A cluster without shards has one, without a name."""
+        if not self.sharded_mark.exists():
+            return {"": cluster}
+        names = dict.fromkeys(node.settings.cluster_name for node in cluster.nodes)
+        return {
+            name: NodeSet([node for node in cluster.nodes if node.settings.cluster_name == name])
+            for name in names
+        }
+
+    def create(self, port: int, count: int, shards: int = 0) -> None:
         """Write the files of `count` nodes, with the client ports `port`, `port` + 2 and so on.
 
-        The port after each is for the other nodes. Raises Refused, and then nothing is written: the user can
-        try again with another port.
+        The port after each is for the other nodes. With `shards`, each of these gets so many nodes.
+        Raises Refused, and then nothing is written: the user can try again with another port.
         """
-        ports = range(port, port + 2 * count)
+        ports = range(port, port + 2 * count * max(shards, 1))
         if ports[-1] > PORT_MAX:
             raise WrongUsage(f"--port must be at most {PORT_MAX + 1 - len(ports)}: each node needs two ports")
         for each in ports:
@@ -72,19 +104,40 @@ class ClusterDirectory:
                     f"and the cluster needs {port} to {ports[-1]}: choose others with --port",
                     exit_status.UNAVAILABLE,
                 )
-        members = [(f"node{number}", each, each + 1) for number, each in enumerate(ports[::2], 1)]
-        http_ports: dict[str, int] = {}
-        for name, client_port, _ in members:
-            http_ports[name] = _http_port(client_port, [*ports, *http_ports.values()])
-        settings: Sections = {
-            "cluster": {"name": "ironkv"},
-            "http": {"enabled": True},
-        }
+        reserved, files = [*ports], dict[str, str]()
+        for index in range(max(shards, 1)):
+            name, own = shard_name(index + 1) if shards else "", ports[2 * count * index :][: 2 * count]
+            files |= _node_files(1 + count * index, own, reserved, name, index)
+        self._write(files, is_sharded=bool(shards))
+
+    def add_shard(self, name: str) -> None:
+        """Write the files of a further shard of the size of the first, on the next free ports."""
+        cluster = self.open()
+        shards, files = self.shards(cluster), [*self.files(), *self.removed.glob("node*.toml")]
+        size = 2 * len(next(iter(shards.values())).nodes)
+        own = [(node.port, node.settings.cluster_port) for node in cluster.nodes]
+        reserved = [node.settings.http_port or 0 for node in cluster.nodes]
+        for port in range(max(map(max, own)) + 1, PORT_MAX + 2 - size, 2):
+            ports = range(port, port + size)
+            if all(each not in reserved and port_is_free(HOST, each) for each in ports):
+                break
+        else:
+            raise Refused("no ports are free for a further shard", exit_status.UNAVAILABLE)
+        reserved += [*ports, *(each for pair in own for each in pair)]
+        inherited = _inherited(cluster.nodes[0].settings.config)
+        if not self.sharded_mark.exists():
+            self.formed_mark.touch()
+        number = max(map(_number, files)) + 1
+        self._write(_node_files(number, ports, reserved, name, len(shards), inherited), is_sharded=True)
+
+    def _write(self, files: Mapping[str, str], *, is_sharded: bool) -> None:
         config = self.path / "config"
         config.mkdir(parents=True, exist_ok=True)
-        for name in http_ports:
-            (config / f"{name}.toml").write_text(node_file(name, members, settings, http_ports))
-        print(f"· created the settings of {count} node{'s' * (count > 1)} in {config}")
+        if is_sharded:
+            self.sharded_mark.write_text("The nodes with the same cluster.name are a shard.\n")
+        for name, text in files.items():
+            (config / f"{name}.toml").write_text(text)
+        print(f"· created the settings of {len(files)} node{'s' * (len(files) > 1)} in {config}")
 
     def open(self) -> NodeSet:
         """Return the nodes. Raises Refused if there are none, or if a file is invalid."""
@@ -112,6 +165,53 @@ class ClusterDirectory:
         with (self.path / "data" / "start_cluster.lock").open("w") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
             yield
+
+
+def shard_name(number: int) -> str:
+    return f"shard{number}"
+
+
+def _number(file: Path) -> int:
+    """Return the number in the name of a node's file; 0 if it has none."""
+    return int(found[0]) if (found := re.search("[0-9]+", file.stem)) else 0
+
+
+def _node_files(
+    number: int, ports: range, reserved: list[int], shard: str, index: int, inherited: Sections | None = None
+) -> dict[str, str]:
+    """Return the files of one cluster by the ids of its nodes, and add their HTTP ports to `reserved`.
+
+    The shard at `index` prefers the node at that position as its leader, as it would on shared machines.
+    """
+    members = [(f"node{each}", port, port + 1) for each, port in enumerate(ports[::2], number)]
+    http_ports: dict[str, int] = {}
+    for name, client_port, _ in members:
+        http_ports[name] = _http_port(client_port, reserved)
+        reserved.append(http_ports[name])
+    files = {}
+    for position, name in enumerate(http_ports):
+        settings = {section: dict(values) for section, values in (inherited or {}).items()}
+        settings.setdefault("cluster", {})["name"] = shard or "ironkv"
+        settings.setdefault("http", {}).setdefault("enabled", True)
+        if shard:
+            settings["cluster"]["enabled"] = True
+            settings.setdefault("server", {})["on_follower_write"] = "redirect"
+            settings.setdefault("raft", {})["priority"] = int(position == index % len(members))
+        files[name] = node_file(name, members, settings, http_ports)
+    return files
+
+
+def _inherited(file: Path) -> Sections:
+    """Return the settings of a node that also suit the nodes of a further shard, such as its password."""
+    document = tomllib.loads(file.read_text(encoding="utf-8"))
+    return {
+        section: {
+            name: value
+            for name, value in document.get(section, {}).items()
+            if isinstance(value, TomlValue) and (names is None or name in names)
+        }
+        for section, names in INHERITED.items()
+    }
 
 
 def _http_port(client_port: int, reserved: Sequence[int]) -> int:

@@ -18,6 +18,8 @@ from ironkv.local.nodes import Node
 from ironkv.local.processes import port_is_free
 from ironkv.system.process_info import port_holder
 
+GRACE_S = 15.0
+"""Default seconds from SIGTERM to SIGKILL."""
 START_TIMEOUT = 60.0
 """Seconds for which `start` waits for a leader. They begin again while a node loads its state."""
 TRANSFER_TIMEOUT = 20.0
@@ -49,11 +51,14 @@ def start(directory: ClusterDirectory, cluster: NodeSet, wanted: Sequence[Node])
         node.environment = {"IRONKV_NODE_START_COMMAND": command, **(node.environment or os.environ)}
         print(f"· starting {node.id} on {node.address}", flush=True)
         node.start()
-    if not wait_for_leader(cluster, absent):
-        # No exception: the status table that follows shows what is missing, and so does the exit status.
-        print(f"✗ no leader within {START_TIMEOUT:g} s: see `{directory.command('logs')}`", file=sys.stderr)
-    else:
-        _make_preferred_lead(cluster, absent)
+    for name, shard in directory.shards(cluster).items():
+        if not (own := [node for node in absent if node in shard.nodes]):
+            continue
+        if wait_for_leader(shard, own, name):
+            _make_preferred_lead(shard, own)
+        else:  # no exception: the status table that follows shows what is missing
+            logs = directory.command("logs")
+            print(f"✗ no leader within {START_TIMEOUT:g} s: see `{logs}`", file=sys.stderr)
     first = absent[0].settings
     if first.http_port is not None and first.tls is None:
         host = f"[{first.host}]" if ":" in first.host else first.host
@@ -105,7 +110,7 @@ def _check_ports(nodes: Sequence[Node]) -> None:
                 )
 
 
-def wait_for_leader(cluster: NodeSet, started: Sequence[Node]) -> bool:
+def wait_for_leader(cluster: NodeSet, started: Sequence[Node], shard: str = "") -> bool:
     """Wait until there is a leader, and the nodes that run answer and are not recovering.
 
     While the nodes of a new cluster recover, all of them are needed: the others would wait for what a missing
@@ -114,7 +119,7 @@ def wait_for_leader(cluster: NodeSet, started: Sequence[Node]) -> bool:
     """
     # Other nodes may be stopped on purpose, so only nodes that run are expected to answer.
     expected = [node for node in cluster.nodes if node in started or node.process() is not None]
-    print("· waiting for a leader", end="", flush=True)
+    print(f"· waiting for a leader{shard and f' of {shard}'}", end="", flush=True)
     deadline = time.monotonic() + START_TIMEOUT
     let_in = reported = time.monotonic()
     loading = ""

@@ -6,10 +6,12 @@ The docstrings of the checks are their titles in the output.
 from __future__ import annotations
 
 import contextlib
+import itertools
 import secrets
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from typing import Any
 
 from ironkv.client.connection import Client, ErrorReply, ProtocolFault
 from ironkv.keyspace.slots import slot_of
@@ -172,16 +174,20 @@ CHECKS: tuple[Callable[[Subject], None], ...] = (
 )
 
 
-def run(cluster: NodeSet) -> dict[str, str]:
+def run(cluster: NodeSet, shard: str = "") -> dict[str, str]:
     """Run all checks and print one line each, then the score. Return the problem by check; empty: passed."""
     leader = cluster.leader()
     if leader is None:
         print("✗ there is no leader: see the status")
         print(f"score: 0 of {len(CHECKS)}")
         return {check.__name__: "there is no leader" for check in CHECKS}
-    print(f"leader: {leader.id} at {leader.address}")
+    print(f"leader{shard and f' of {shard}'}: {leader.id} at {leader.address}")
+    prefix = _prefix_in(leader) if shard else _prefix()
+    if prefix is None:
+        print("· this shard has no slots to test")
+        return {}
     problems = {}
-    with _prepared(cluster, leader) as subject:
+    with _prepared(cluster, leader, prefix) as subject:
         for check in CHECKS:
             began = time.perf_counter()
             problem = problems[check.__name__] = _problem(check, subject)
@@ -202,9 +208,23 @@ def _problem(check: Callable[[Subject], None], on: Subject) -> str:
     return ""
 
 
+def _prefix() -> str:
+    return f"ironkv-quick-check:{secrets.token_hex(4)}:"
+
+
+def _prefix_in(leader: Node) -> str | None:
+    """Return a prefix whose hash tag is in a slot of this leader's shard; None if it has no slots."""
+    with leader.connect(TIMEOUT) as client:
+        ranges: Any = client.call("CLUSTER", "SLOTS")
+    for first, last, (_, port, *_), *_ in ranges:
+        if port == leader.port:
+            tag = next(each for each in itertools.count() if first <= slot_of(b"%d" % each) <= last)
+            return f"{_prefix()}{{{tag}}}:"
+    return None
+
+
 @contextlib.contextmanager
-def _prepared(cluster: NodeSet, leader: Node) -> Iterator[Subject]:
-    prefix = f"ironkv-quick-check:{secrets.token_hex(4)}:"
+def _prepared(cluster: NodeSet, leader: Node, prefix: str) -> Iterator[Subject]:
     with leader.connect(TIMEOUT) as client:
         try:
             yield Subject(cluster, leader, client, prefix)

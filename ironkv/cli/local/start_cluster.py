@@ -16,12 +16,12 @@ from ironkv.cli.arguments import add_command
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.local import lifecycle, smoke_test, status
 from ironkv.cli.local.directory import DEFAULT, VARIABLE, ClusterDirectory
+from ironkv.cli.local.lifecycle import GRACE_S
 from ironkv.local.cluster import NodeSet
 from ironkv.local.nodes import Node
 
 PORT: Final = 6379
 NODES: Final = 3
-GRACE_S: Final = 15.0
 
 EPILOG: Final = f"""\
 examples:
@@ -52,7 +52,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
             help=f"directory of the cluster (default: ./{DEFAULT})",
         )  # fmt: skip
     for each in (starting, stopping, restarting, tailing):
-        each.add_argument("ids", nargs="*", default=[], metavar="NODE", help="id of a node (default: all)")
+        each.add_argument(
+            "ids",
+            nargs="*",
+            default=[],
+            metavar="NODE",
+            help="id of a node, or name of a shard (default: all)",
+        )
     starting.epilog = (
         "If the directory holds no cluster, this creates one. Its nodes have the client ports PORT, PORT+2 "
         "and so on, and use the port after each among themselves. Their HTTP ports are 2000 higher. "
@@ -65,6 +71,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     starting.add_argument(
         "--nodes", type=arguments.integer(1, 9), metavar="N", help=f"size of a new cluster (default: {NODES})"
     )
+    starting.add_argument(
+        "--shards", type=arguments.integer(1, 100), metavar="N",
+        help="divide a new cluster into N shards, each of --nodes nodes, for clients of Redis Cluster",
+    )  # fmt: skip
     starting.add_argument(
         "--forward", action="store_true",
         help="let all nodes forward writes whatever their files say, until the cluster is stopped",
@@ -101,15 +111,22 @@ def _changing(directory: ClusterDirectory, options: argparse.Namespace) -> Itera
 
 def _start(options: argparse.Namespace) -> int:
     directory = _directory(options)
+    if options.forward and (options.shards or directory.sharded_mark.exists()):
+        raise WrongUsage("--forward does not work with shards, whose nodes redirect their clients")
     if not directory.files():
         with arguments.commentary(options):
-            directory.create(options.port or PORT, options.nodes or NODES)
+            directory.create(options.port or PORT, options.nodes or NODES, options.shards or 0)
     cluster = directory.open()
-    port, count = cluster.nodes[0].port, len(cluster.nodes)
-    if options.port not in (None, port) or options.nodes not in (None, count):
-        raise WrongUsage(
-            f"{directory.path} holds a cluster with --port {port} --nodes {count}: choose another --dir"
-        )
+    shards = directory.shards(cluster)
+    found = {
+        "port": cluster.nodes[0].port,
+        "nodes": len(next(iter(shards.values())).nodes),
+        "shards": 0 if "" in shards else len(shards),
+    }
+    if any(getattr(options, name) not in (None, value) for name, value in found.items()):
+        given = " ".join(f"--{name} {value}" for name, value in found.items() if value)
+        more = ", or use `ironkv shards add`" * ((options.shards or 0) > found["shards"])
+        raise WrongUsage(f"{directory.path} holds a cluster with {given}: choose another --dir{more}")
     with _changing(directory, options):
         running = [node.id for node in cluster.nodes if node.process() is not None]
         names = [node.id for node in _chosen(cluster, options.ids)]
@@ -122,6 +139,22 @@ def _start(options: argparse.Namespace) -> int:
             names += running
         cluster = directory.open()
         lifecycle.start(directory, cluster, _chosen(cluster, names))
+        _form_shards(directory, cluster)
+    return _show(directory, cluster, options)
+
+
+def _form_shards(directory: ClusterDirectory, cluster: NodeSet) -> None:
+    """Form the shards of a new directory, once all their nodes run."""
+    is_new = directory.sharded_mark.exists() and not directory.formed_mark.exists()
+    if is_new and all(node.process() is not None for node in cluster.nodes):
+        from ironkv.cli.local import sharding  # late, because it needs more than the standard library
+
+        sharding.form(directory, cluster)
+
+
+def _show(directory: ClusterDirectory, cluster: NodeSet, options: argparse.Namespace) -> int:
+    if directory.sharded_mark.exists():
+        return status.show_shards(directory.shards(cluster), as_json=options.json)
     return status.show(cluster, as_json=options.json)
 
 
@@ -142,19 +175,26 @@ def _restart(options: argparse.Namespace) -> int:
     with _changing(directory, options):
         lifecycle.stop(chosen, options.timeout)
         lifecycle.start(directory, cluster, chosen)
-    return status.show(cluster, as_json=options.json)
+        _form_shards(directory, cluster)
+    return _show(directory, cluster, options)
 
 
 def _status(options: argparse.Namespace) -> int:
-    return status.show(_directory(options).open(), as_json=options.json)
+    directory = _directory(options)
+    return _show(directory, directory.open(), options)
 
 
 def _test(options: argparse.Namespace) -> int:
-    cluster = _directory(options).open()
+    directory = _directory(options)
+    cluster = directory.open()
     if locked := status.wrong_password(cluster.nodes, cluster.facts()):
         raise Refused(locked, exit_status.NO_PERMISSION)
     with arguments.commentary(options):
-        problems = smoke_test.run(cluster)
+        problems = {
+            f"{name}: {check}" if name else check: problem
+            for name, shard in directory.shards(cluster).items()
+            for check, problem in smoke_test.run(shard, name).items()
+        }
     ok = not any(problems.values())
     if options.json:
         checks = [{"name": name, "problem": problem or None} for name, problem in problems.items()]
@@ -174,6 +214,11 @@ def _logs(options: argparse.Namespace) -> NoReturn:
 def _chosen(cluster: NodeSet, names: Sequence[str]) -> list[Node]:
     known = {node.id: node for node in cluster.nodes}
     for name in names:
-        if name not in known:
+        if name not in known and name not in (node.settings.cluster_name for node in cluster.nodes):
             raise WrongUsage(f"unknown node {name}: the nodes are {', '.join(known)}")
-    return [node for node in cluster.nodes if not names or node.id in names]
+    shards = {*names} - {*known}
+    return [
+        node
+        for node in cluster.nodes
+        if not names or node.id in names or node.settings.cluster_name in shards
+    ]

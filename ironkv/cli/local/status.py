@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import time
 import unicodedata
@@ -9,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from ironkv import exit_status
+from ironkv.client.connection import ErrorReply, info
 from ironkv.local.cluster import NodeSet
 from ironkv.local.nodes import CANDIDATE, FOLLOWER, LEADER, LOADING, LOCKED, Facts, Node
 from ironkv.system.process_info import port_holder
@@ -44,9 +46,46 @@ def show(cluster: NodeSet, *, as_json: bool = False) -> int:
         print(json.dumps(_document(rows), indent=1))
     else:
         print_table(rows)
+    return _exit_status(rows)
+
+
+def show_shards(shards: Mapping[str, NodeSet], *, as_json: bool = False) -> int:
+    """Print the state of the nodes of all shards, and return the exit status for it."""
+    tables = {name: _read_settled(shard) for name, shard in shards.items()}
+    status = max(map(_exit_status, tables.values()))
+    if as_json:
+        listed = [{"name": name, "slots": _slots(rows), **_document(rows)} for name, rows in tables.items()]
+        print(json.dumps({"ok": not status, "shards": listed}, indent=1))
+        return status
+    for name, rows in tables.items():
+        slots = _slots(rows)
+        print(name if slots is None else f"{name}, {slots:,} slots")
+        print_table(rows, is_shard=True)
+    if not status:
+        print(f"✓ the cluster is up: redis-cli -c{_how(next(iter(shards.values())).nodes[0])}")
+    return status
+
+
+def _slots(rows: Sequence[Row]) -> int | None:
+    """Return the number of slots that a shard owns; None if its leader does not answer."""
+    for row in rows:
+        if _role(row) == LEADER:
+            with contextlib.suppress(OSError, ErrorReply), row.node.connect() as client:
+                return int(info(client.call("INFO", "cluster")).get("shard_slots", 0))
+    return None
+
+
+def _how(node: Node) -> str:
+    """Return the options of redis-cli for a node."""
+    tls = node.settings.tls or {}
+    how = " --tls" * bool(tls) + (f" --cacert {tls['ca_cert_file']}" if tls.get("ca_cert_file") else "")
+    return f"{how} -p {node.port}"
+
+
+def _exit_status(rows: Sequence[Row]) -> int:
     if _is_healthy(rows):
         return 0
-    locked = wrong_password(cluster.nodes, {row.node.id: row.facts for row in rows})
+    locked = wrong_password([row.node for row in rows], {row.node.id: row.facts for row in rows})
     return exit_status.NO_PERMISSION if locked else exit_status.FAILED
 
 
@@ -112,7 +151,7 @@ def _role(row: Row) -> str:
     return row.facts.role if row.facts else ""
 
 
-def print_table(rows: Sequence[Row]) -> None:
+def print_table(rows: Sequence[Row], *, is_shard: bool = False) -> None:
     for row in rows:
         facts = row.facts
         up = row.pid is not None or (facts is not None and facts.role in ROLES)
@@ -134,9 +173,8 @@ def print_table(rows: Sequence[Row]) -> None:
     leaders = [row.node for row in rows if _role(row) == LEADER]
     loading = loading_nodes({row.node.id: row.facts for row in rows})
     if _is_healthy(rows):
-        tls = leaders[0].settings.tls or {}
-        how = " --tls" * bool(tls) + (f" --cacert {tls['ca_cert_file']}" if tls.get("ca_cert_file") else "")
-        print(f"✓ the cluster is up, and {leaders[0].id} leads: redis-cli{how} -p {leaders[0].port}")
+        if not is_shard:
+            print(f"✓ the cluster is up, and {leaders[0].id} leads: redis-cli{_how(leaders[0])}")
     elif all(row.is_up for row in rows) and (astray := _not_following(rows)):
         print(f"! {leaders[0].id} leads, and {', '.join(astray)} does not follow: its log says why")
     elif leaders and loading:

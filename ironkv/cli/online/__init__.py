@@ -8,6 +8,7 @@ report it. They get the list of members from one node, and then query all member
     status          a live table of the nodes
     doctor          the findings of `ironkv.diagnosis`, and a measurement of a disk (`disk`)
     members         list, add, remove and promote members; transfer leadership
+    shards          show and change shards (`shard_changes`, `shard_plan`, `shard_checks`)
     snapshot        take snapshots now
     backup          write a backup file, or verify one
     import_rdb      send the keys of a Redis file to the leader (`import_target`)

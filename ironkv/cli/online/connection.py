@@ -47,6 +47,14 @@ def host(text: str) -> str:
     return text
 
 
+def address(text: str) -> tuple[str, int]:
+    """Parse the client address of a node."""
+    match = re.fullmatch(r"(?:\[(.+)\]|([^:]+))(?::([0-9]+))?", text)
+    if match is None:
+        raise argparse.ArgumentTypeError("must have the form HOST[:PORT]")
+    return host(match[1] or match[2]), arguments.port(match[3] or "6379")
+
+
 def url(text: str) -> Url:
     """Parse a URL. The message of the error does not repeat it, because it may hold a password."""
     wrong = argparse.ArgumentTypeError(f"must have the form {URL_FORM}, or rediss://... for TLS")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import sys
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -11,7 +10,7 @@ from rich.markup import escape
 
 from ironkv.cli import arguments, output
 from ironkv.cli.arguments import add_command
-from ironkv.cli.failure import Refused, WrongUsage
+from ironkv.cli.failure import Refused, confirm
 from ironkv.cli.online import connection
 from ironkv.cli.online.connection import access, add_options
 from ironkv.cli.online.node_status import call_leader, read_status
@@ -113,19 +112,11 @@ def promote(options: argparse.Namespace) -> int:
 
 
 def remove(options: argparse.Namespace) -> int:
-    if not options.yes and not _sure(f"Remove {options.id} from the cluster? It loses its vote at once."):
-        raise Refused("not confirmed, so nothing was changed")
+    confirm(options, f"Remove {options.id} from the cluster? It loses its vote at once.")
     call_leader(access(options), "RAFT", "REMOVE", options.id)
     text = f"{options.id} is removed from the cluster. Stop it, and keep its data until you are sure"
     output.result(options, text, removed=options.id)
     return 0
-
-
-def _sure(question: str) -> bool:
-    if not sys.stdin.isatty():
-        raise WrongUsage("cannot ask for confirmation without a terminal: use --yes")
-    print(f"{question} [y/N] ", end="", file=sys.stderr, flush=True)
-    return sys.stdin.readline().strip().lower() in ("y", "yes")
 
 
 def transfer(options: argparse.Namespace) -> int:

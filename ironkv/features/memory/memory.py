@@ -127,6 +127,7 @@ class Memory(Feature):
         yield "mem_fragmentation_ratio", f"{usage.resident / max(usage.used, 1):.2f}"
         yield from _sized("used_memory_peak", usage.peak)
         yield "used_memory_peak_perc", f"{100 * usage.used / usage.peak:.2f}%"
+        yield "used_memory_startup", self.counted.empty
         yield from _sized("total_system_memory", _system_bytes())
         yield from _sized("maxmemory", limits.maxmemory)
         yield "maxmemory_policy", limits.maxmemory_policy

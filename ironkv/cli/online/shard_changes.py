@@ -1,0 +1,235 @@
+"""Changes of `ironkv shards`: each shows its plan, asks, hands it to the first shard, and watches.
+
+The cluster does the work. So the program may end at any time, and a second run continues to watch.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+import time
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from typing import Final
+
+from ironkv.cli import arguments, output
+from ironkv.cli.failure import Refused, confirm
+from ironkv.cli.online import shard_checks, shard_plan
+from ironkv.cli.online.shard_checks import Contents
+from ironkv.cli.online.shard_plan import Transfer, text_of
+from ironkv.client import shards
+from ironkv.client.connection import ErrorReply
+from ironkv.client.leader import Leader, NoLeader
+from ironkv.client.shards import Status
+from ironkv.keyspace.shard_map import bits_of
+
+POLL_S: Final = 0.1
+SHOWN_MAX: Final = 40
+"""Maximum characters of the ranges in a table."""
+NO_SHARDS: Final = "this cluster has no shards: `ironkv shards add` adds the second one"
+GO_ON: Final = "The moves go on. `ironkv shards status` shows them, and `ironkv shards cancel` ends them"
+FOUNDING: Final = """\
+{name} becomes the first shard, and keeps all slots for now. This cannot be undone. From then on:
+  - commands, transactions and scripts with keys of several slots get CROSSSLOT;
+  - applications need a client of Redis Cluster, and `ironkv proxy` refuses the cluster."""
+
+
+def current(first: Leader) -> Status:
+    """Return the newest status. Raises Refused if the cluster has no shards."""
+    if (status := shards.current_status(first)) is None:
+        raise Refused(NO_SHARDS)
+    return status
+
+
+def short(ranges: str) -> str:
+    """Return ranges for a table, without the last ones if they are many."""
+    return ranges if len(ranges) <= SHOWN_MAX else f"{ranges[:SHOWN_MAX].rpartition(',')[0]},…"
+
+
+def say(options: argparse.Namespace, text: str) -> None:
+    with arguments.commentary(options):
+        output.line(text)
+
+
+# -- a further shard
+
+
+def check_first(first: Leader) -> None:
+    """Raise Refused unless a cluster without shards can become the first one."""
+    _require(first, [*shard_checks.steps_to_shard(first, shard_checks.nodes_of(first))])
+
+
+def check_new(first: Leader, new: Leader) -> None:
+    """Raise Refused unless a cluster can become a further shard."""
+    status, own = shards.current_status(first), shards.current_status(new)
+    ours, theirs = shard_checks.nodes_of(first), shard_checks.nodes_of(new)
+    if own is not None and (status is None or not shards.belong_together(first, new)):
+        raise Refused(f"{new.name} is a shard of another cluster")
+    steps = [] if own is not None else [*shard_checks.steps_to_shard(new, theirs)]
+    if new.name == first.name or (status is not None and status.named(new.name)):
+        steps.append(f"Start a cluster with another cluster.name: a shard is already named {new.name}.")
+    _require(new, [*steps, *shard_checks.steps_to_join(ours, theirs)])
+
+
+def _require(cluster: Leader, steps: Sequence[str]) -> None:
+    if steps:
+        where = f"{cluster.name} at {cluster.access.host}:{cluster.access.port}"
+        lines = [f"Before {where} can be a shard:", *(f"  {n}. {step}" for n, step in enumerate(steps, 1))]
+        print("\n".join(lines), file=sys.stderr)
+        raise Refused(f"{cluster.name} cannot be a shard yet, so nothing was changed")
+
+
+# -- slots
+
+
+class Change:
+    """Transfers of slots, which follow the moves that are under way."""
+
+    def __init__(self, options: argparse.Namespace, first: Leader) -> None:
+        self._options, self._first = options, first
+        self.status = current(first)
+        self.earlier = shard_plan.under_way(self.status)
+        self.owners = shard_plan.after(shard_plan.owners(self.status), self.earlier)
+        """Owners once the moves under way have ended."""
+        self.transfers: Sequence[Transfer] = ()
+        self._contents: dict[str, Contents] = {}
+
+    def plan(self, transfers: Sequence[Transfer]) -> None:
+        """Show the transfers. Raises Refused if a shard is down, or a target lacks memory."""
+        self.transfers = transfers
+        if self.status.moves:
+            slots = output.counted(sum(each.slots.bit_count() for each in self.earlier), "slot")
+            say(self._options, f"Under way: {output.counted(len(self.status.moves), 'move')} with {slots}.")
+        if not transfers:
+            return
+        self._read_contents()
+        table = output.table("", "from", "to", ">slots", "ranges", ">keys", ">memory")
+        table.title = None
+        for source, target, slots_ in transfers:
+            contents = self._contents[source]
+            output.row(
+                table, source, target, f"{slots_.bit_count():,}", short(text_of(slots_)),
+                f"{contents.keys_in(slots_):,}", output.size(contents.bytes_in(slots_)),
+            )  # fmt: skip
+        with arguments.commentary(self._options):
+            output.report(table)
+        if not self._options.ignore_memory:
+            self._check_memory()
+
+    def _read_contents(self) -> None:
+        names = {name for each in (*self.earlier, *self.transfers) for name in each[:2]}
+        concerned = [shard for shard in self.status.shards if shard.name in names]
+
+        def read(shard: shards.Shard) -> Contents:
+            with shards.leader_of(shard, self._first.access, shards.ELECTION_S) as leader:
+                return Contents.read(leader)
+
+        with ThreadPoolExecutor(8) as pool:
+            self._contents = dict(
+                zip((each.name for each in concerned), pool.map(read, concerned), strict=True)
+            )
+
+    def _check_memory(self) -> None:
+        for target in dict.fromkeys(each.target for each in self.transfers):
+            arriving = [each.slots for each in (*self.earlier, *self.transfers) if each.target == target]
+            needed = sum(self._bytes_in(slots) for slots in arriving)
+            if (room := self._contents[target].room) is not None and needed > room.free:
+                raise Refused(
+                    f"{target} lacks memory, so nothing was moved: the keys need about "
+                    f"{output.size(needed)}, and {room.node} has {output.size(room.free)} left below "
+                    f"{room.limit}. Give it more memory, or use --ignore-memory if the estimate is wrong"
+                )
+
+    def _bytes_in(self, slots: int) -> int:
+        return sum(contents.bytes_in(slots) for contents in self._contents.values())
+
+    def facts(self) -> dict[str, object]:
+        """Return the plan for --json."""
+        return {
+            "dry_run": self._options.dry_run,
+            "moves_under_way": len(self.status.moves),
+            "transfers": [
+                {
+                    "source": source, "target": target, "slots": text_of(slots),
+                    "slot_count": slots.bit_count(), "keys": self._contents[source].keys_in(slots),
+                    "bytes": self._contents[source].bytes_in(slots),
+                }
+                for source, target, slots in self.transfers
+            ],
+        }  # fmt: skip
+
+    def confirm(self) -> None:
+        if self.transfers:
+            slots = sum(each.slots.bit_count() for each in self.transfers)
+            confirm(self._options, f"Move {output.counted(slots, 'slot')}?")
+
+    def run(self, *, wait: bool = True) -> None:
+        """Start the transfers, and wait for them and for the earlier moves. Raises Refused, Unreachable."""
+        try:
+            if _slots_of(self.earlier) & _slots_of(self.transfers):  # a slot is part of one move at most
+                self._watch(self.earlier)
+                self.earlier = []
+            self._submit()
+            if wait and (self.earlier or self.transfers):
+                shards.wait_until_known(self._watch([*self.earlier, *self.transfers]), self._first.access)
+        except KeyboardInterrupt:
+            print(f"\n{GO_ON}.", file=sys.stderr)
+            raise
+        except NoLeader as error:
+            raise Refused(f"{error}. Moves that have begun go on once it is back") from error
+
+    def _submit(self) -> None:
+        if not self.transfers:
+            return
+        words = [word for each in self.transfers for word in (each.target, text_of(each.slots))]
+        try:
+            self._first.call("SHARDS", "MOVE", *words)
+        except ErrorReply:  # after a lost reply, the second attempt meets the moves of the first
+            status = current(self._first)
+            if _missing(
+                shard_plan.after(shard_plan.owners(status), shard_plan.under_way(status)), self.transfers
+            ):
+                raise
+
+    def _watch(self, transfers: Sequence[Transfer]) -> Status:
+        """Report the progress until none of these slots moves. Raises Refused if some have not arrived."""
+        slots = _slots_of(transfers)
+        with output.progress(self._options.quiet) as report:
+            while True:
+                status = current(self._first)
+                moves = [move for move in status.moves if bits_of(move.slots) & slots]
+                if not moves:
+                    break
+                report(*_progress(status, moves, slots.bit_count()))
+                time.sleep(POLL_S)
+        if missing := _missing(shard_plan.owners(status), transfers):
+            raise Refused(f"the moves of {output.counted(missing, 'slot')} were cancelled")
+        return status
+
+
+def _slots_of(transfers: Sequence[Transfer]) -> int:
+    slots = 0
+    for each in transfers:
+        slots |= each.slots
+    return slots
+
+
+def _missing(owners: shard_plan.Owners, transfers: Sequence[Transfer]) -> int:
+    """Return the number of slots that their targets do not own."""
+    return sum((each.slots & ~owners.get(each.target, 0)).bit_count() for each in transfers)
+
+
+def obstacle_of(status: Status, move: shards.Move) -> str:
+    """Return why a move that has its turn does not go on; empty if it does."""
+    down = [each.name for each in status.shards if each.name in (move.source, move.target) and not each.up]
+    return "" if move.state == "waiting" else f"{down[0]} has no leader" if down else move.obstacle
+
+
+def _progress(status: Status, moves: Sequence[shards.Move], total: int) -> tuple[str, float | None]:
+    left = sum(shards.count(move.slots) for move in moves)
+    text = f"moving slots: {max(total - left, 0):,} of {total:,}"
+    for move in status.moves:
+        if obstacle := obstacle_of(status, move):
+            return f"{text}; move {move.id} waits, because {obstacle}", None
+    copied = sum(shards.count(move.slots) * move.copied / move.keys for move in moves if move.keys)
+    return text, max(total - left + copied, 0) / total

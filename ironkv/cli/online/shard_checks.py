@@ -1,0 +1,150 @@
+"""Checks of `ironkv shards` before a change: what keeps a cluster from being a shard, and free memory."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from collections.abc import Iterator, Sequence
+from typing import Any, Final, NamedTuple
+
+from ironkv.cli import output
+from ironkv.cli.online.node_status import read_status
+from ironkv.client.access import Access
+from ironkv.client.connection import mapped
+from ironkv.client.leader import Leader
+from ironkv.client.shards import wait_for_level
+from ironkv.diagnosis.host_checks import FULL
+from ironkv.diagnosis.node_status import NodeStatus, fields, leader_of
+from ironkv.keyspace.feature_level import SHARDS
+from ironkv.keyspace.shard_map import ranges_of, slots_in
+from ironkv.keyspace.slots import SLOTS
+
+LEVEL_S: Final = 5.0
+"""Seconds in which a cluster that has just started, or has just been upgraded, raises its feature level."""
+PARAMETERS: Final = ("cluster.enabled", "tls-cluster")
+_PROXY: Final = re.compile(rb" addr=(\S+):\d+ .* cmd=ironkv\|leader ")
+"""Line of CLIENT LIST for the connection on which a proxy asks a node for the leader."""
+
+
+def nodes_of(leader: Leader) -> list[NodeStatus]:
+    """Query all nodes of a cluster. Raises Unreachable."""
+    leader.call("PING")
+    sections = "server", "memory", "persistence", "raft", "cluster", "keyspace", "host"
+    return read_status(leader.access, *sections, parameters=PARAMETERS)
+
+
+def keys_by_database(node: NodeStatus) -> dict[int, int]:
+    found = ((re.fullmatch("db([0-9]+)", name), text) for name, text in node.info.items())
+    return {int(match[1]): int(fields(text)["keys"]) for match, text in found if match}
+
+
+def steps_to_shard(leader: Leader, nodes: Sequence[NodeStatus]) -> Iterator[str]:
+    """Yield what must be done before a cluster without shards can become one."""
+    there = [node for node in nodes if not node.why and not node.loading]
+    if absent := [node.id for node in nodes if node not in there]:
+        yield f"Start {', '.join(absent)}, or let it finish loading: every node must be checked."
+    if any(node.config.get("cluster.enabled") == "no" for node in there):
+        yield "Set cluster.enabled = true, and restart the node: a shard is a cluster, if only of one node."
+    newest = leader_of(there)
+    if newest is not None and newest.number("raft_feature_level") < SHARDS and not _reaches_level(leader):
+        yield f"Upgrade all nodes, and wait until INFO shows raft_feature_level:{SHARDS}."
+    if others := [str(index) for index in sorted(keys_by_database(newest) if newest else ()) if index]:
+        yield f"Move the keys of database {', '.join(others)} to 0, or delete them: shards have no other."
+    if proxies := sorted({host for node in there for host in _proxies(leader.access, node)}):
+        yield f"Stop `ironkv proxy` on {', '.join(proxies)}: it does not support shards."
+    if forwarding := [node.id for node in there if node.info.get("cluster_enabled") != "1"]:
+        yield (
+            f'Set server.on_follower_write = "redirect" on {", ".join(forwarding)}, and restart one node '
+            "at a time. Then applications must connect with a client of Redis Cluster."
+        )
+    if any(node.config.get("tls-cluster") == "yes" and _secrets(node) == {"none"} for node in there):
+        yield "Set cluster.secret_file on every node: shards know each other by a common secret."
+
+
+def steps_to_join(first: Sequence[NodeStatus], new: Sequence[NodeStatus]) -> Iterator[str]:
+    """Yield what else must be done before a cluster can become a further shard."""
+    ours, theirs = leader_of(first), leader_of(new)
+    if ours is None or theirs is None:
+        yield "Wait until both clusters have a leader."
+        return
+    if keys := keys_by_database(theirs).get(0):
+        yield f"Choose an empty cluster: this one has {output.counted(keys, 'key')}."
+    if not _secrets(ours) & _secrets(theirs):
+        yield "Give it the cluster secret of the first shard (cluster.secret_file), and restart it."
+    modes = [node.config.get("tls-cluster") for node in (ours, theirs)]
+    if all(modes) and modes[0] != modes[1]:
+        yield "Set tls.cluster as the first shard has it, and restart it."
+
+
+def _secrets(node: NodeStatus) -> set[str]:
+    """Return the fingerprints of the secrets that a node accepts."""
+    previous = node.info.get("host_previous_cluster_secret", "none")
+    return {node.info.get("host_cluster_secret", "none"), *{previous} - {"none"}}
+
+
+def _reaches_level(leader: Leader) -> bool:
+    with Leader(leader.access, patience_s=LEVEL_S) as impatient, contextlib.suppress(OSError):
+        wait_for_level(impatient)
+        return True
+    return False
+
+
+def _proxies(access: Access, node: NodeStatus) -> list[str]:
+    """Return the hosts of the proxies that use a node."""
+    with access.connect(node.host, node.port, node.id) as client:
+        listed = client.call("CLIENT", "LIST")
+    return [host.decode() for host in _PROXY.findall(listed)] if isinstance(listed, bytes) else []
+
+
+class Room(NamedTuple):
+    """Bytes that a node can still take, and the limit behind this number."""
+
+    free: int
+    node: str
+    limit: str
+
+
+class Contents(NamedTuple):
+    """Size of a shard's data, and its room for more."""
+
+    keys_by_slot: Sequence[int]
+    bytes_per_key: float
+    room: Room | None
+    """Least room among the nodes that answer, because each of them holds all data of the shard."""
+
+    @classmethod
+    def read(cls, leader: Leader) -> Contents:
+        """Query a shard. Raises Unreachable, ErrorReply."""
+        keys_by_slot = [0] * SLOTS
+        listed: Any = leader.call("CLUSTER", "SLOT-STATS", "SLOTSRANGE", 0, SLOTS - 1)
+        for slot, stats in listed:
+            keys_by_slot[slot] = mapped(stats)["key-count"]
+        return cls.of(keys_by_slot, nodes_of(leader))
+
+    @classmethod
+    def of(cls, keys_by_slot: Sequence[int], nodes: Sequence[NodeStatus]) -> Contents:
+        there = [node for node in nodes if not node.why and not node.loading]
+        data = min((_counted(node) - node.number("used_memory_startup") for node in there), default=0)
+        rooms = [room for node in there for room in _rooms(node)]
+        return cls(keys_by_slot, max(data, 0) / max(sum(keys_by_slot), 1), min(rooms, default=None))
+
+    def keys_in(self, slots: int) -> int:
+        return sum(self.keys_by_slot[slot] for slot in slots_in(ranges_of(slots)))
+
+    def bytes_in(self, slots: int) -> int:
+        """Return an estimate, for which all keys of the shard have the same size."""
+        return round(self.keys_in(slots) * self.bytes_per_key)
+
+
+def _counted(node: NodeStatus) -> int:
+    """Return the bytes that count against maxmemory."""
+    return node.number("used_memory") - max(node.number("mem_not_counted_for_evict"), 0)
+
+
+def _rooms(node: NodeStatus) -> Iterator[Room]:
+    if (limit := node.number("maxmemory")) > 0:
+        yield Room(max(limit - _counted(node), 0), node.id, f"its maxmemory of {output.size(limit)}")
+    for field, what in (("host_memory_limit", "container"), ("total_system_memory", "machine")):
+        if (limit := node.number(field)) > 0:
+            free = max(int(FULL * limit) - node.number("used_memory_rss"), 0)
+            yield Room(free, node.id, f"{FULL:.0%} of the {output.size(limit)} of its {what}")

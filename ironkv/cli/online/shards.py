@@ -1,0 +1,340 @@
+"""`ironkv shards`: shows, adds and removes shards, and moves slots between them."""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import asdict, replace
+from typing import Any, Final
+
+from ironkv import exit_status
+from ironkv.cli import arguments, output
+from ironkv.cli.arguments import add_command
+from ironkv.cli.failure import Refused, WrongUsage, confirm
+from ironkv.cli.local import sharding
+from ironkv.cli.local.directory import ClusterDirectory
+from ironkv.cli.online import connection, shard_changes, shard_checks, shard_plan
+from ironkv.cli.online.node_status import ANSWER_S
+from ironkv.cli.online.shard_changes import Change, say, short
+from ironkv.client import shards
+from ironkv.client.access import Access
+from ironkv.client.connection import ErrorReply, info
+from ironkv.client.leader import Leader, NoLeader
+from ironkv.client.shards import Shard, Status
+from ironkv.diagnosis.node_status import NodeStatus
+from ironkv.errors import CommandError
+from ironkv.keyspace.shard_map import bits_of, format_ranges, parse_ranges
+
+EPILOG: Final = """\
+examples:
+  ironkv shards add -h 10.0.0.1 10.0.0.4:6379    # an empty cluster becomes a shard without slots
+  ironkv shards rebalance -h 10.0.0.1            # it gets its share of the slots
+  ironkv shards remove -h 10.0.0.1 shard2
+
+Each change shows its plan first. The cluster moves the slots by itself, so a command may be interrupted and \
+repeated. Without a change, the command shows the status."""
+DRY: Final = "dry run: nothing was changed"
+
+
+def _slots(text: str) -> int:
+    try:
+        return bits_of(parse_ranges(text))
+    except CommandError:
+        raise argparse.ArgumentTypeError("must be slots from 0 to 16383, such as 0-99,200") from None
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.epilog = EPILOG
+    commands = parser.add_subparsers(title="commands", metavar="COMMAND", parser_class=arguments.Parser)
+    showing = add_command(commands, "status", "Show the shards, their slots, and the moves under way", run)
+    adding = add_command(commands, "add", "Make an empty cluster a further shard, without slots", add)
+    balancing = add_command(commands, "rebalance", "Move slots until all shards have equally many", rebalance)
+    moving = add_command(commands, "move", "Move these slots to one shard", move)
+    removing = add_command(commands, "remove", "Move the slots of a shard away, then remove it", remove)
+    cancelling = add_command(commands, "cancel", "Cancel moves that have not finished", cancel)
+    showing.epilog = (
+        "The exit status is 0 if every shard has a leader and no move is held up, and 1 otherwise."
+    )
+    adding.epilog = (
+        "A cluster without shards becomes the first shard. The same login must work at both clusters. If the "
+        "cluster at ADDRESS is a shard already, the command does nothing and succeeds. With --dir and "
+        "without ADDRESS, it starts the nodes of a new shard on this machine."
+    )
+    adding.add_argument(
+        "address", nargs="?", type=connection.address, metavar="ADDRESS",
+        help="HOST[:PORT] of any node of the new shard",
+    )  # fmt: skip
+    moving.add_argument("slots", type=_slots, metavar="SLOTS", help="numbers and ranges, such as 0-99,200")
+    moving.add_argument("--to", type=arguments.name, required=True, metavar="SHARD", help="their new owner")
+    removing.add_argument("shard", type=arguments.name, metavar="SHARD", help="name of the shard")
+    removing.epilog = "With --dir, the command also stops the nodes of the shard."
+    cancelling.add_argument(
+        "ids", nargs="*", type=arguments.index, default=[], metavar="ID", help="id of a move (default: all)"
+    )
+    cancelling.epilog = "The slots stay at their source. Nothing is lost, so this asks for no confirmation."
+    for each in (adding, balancing, moving, removing, cancelling):
+        each.add_argument("--dry-run", action="store_true", help="show the plan, and change nothing")
+        each.add_argument("-y", "--yes", action="store_true", help="do not ask for confirmation")
+    for each in (balancing, moving):
+        each.add_argument("--no-wait", action="store_true", help="return once the cluster has the plan")
+    for each in (balancing, moving, removing):
+        each.add_argument(
+            "--ignore-memory", action="store_true", help="move even if a target seems too small"
+        )
+        arguments.add_quiet(each)
+    for each in (parser, *commands.choices.values()):
+        each.add_argument(
+            "--dir", type=arguments.path, default=argparse.SUPPRESS, metavar="DIR",
+            help="directory of a cluster from `ironkv cluster start`, in place of -h and -p",
+        )  # fmt: skip
+        arguments.add_json(each)
+        connection.add_options(each)
+
+
+def _directory(options: argparse.Namespace) -> ClusterDirectory | None:
+    return ClusterDirectory.find(options.dir) if "dir" in options else None
+
+
+def _access(options: argparse.Namespace) -> Access:
+    given = connection.access(options)
+    if (directory := _directory(options)) is None:
+        return given
+    local = sharding.access(directory)
+    return local if given.password is None else replace(local, user=given.user, password=given.password)
+
+
+def _first(options: argparse.Namespace) -> Leader:
+    return shards.first_leader(_access(options))
+
+
+# -- status
+
+
+def run(options: argparse.Namespace) -> int:
+    """Show the status that the first shard has, or else that of the given node."""
+    way = _access(options)
+    with way.connect() as client:
+        status = shards.status_of(client)
+    if status is None:
+        output.result(options, shard_changes.NO_SHARDS, ok=True, shards=[], moves=[])
+        return 0
+    with contextlib.suppress(NoLeader), shards.leader_of(status.shards[0], way, ANSWER_S) as first:
+        status = shards.status_of(first) or status
+    with ThreadPoolExecutor(8) as pool:
+        rows = [*pool.map(lambda shard: _described(shard, way), status.shards)]
+    moves = [
+        {
+            **asdict(each),
+            "slots": format_ranges(each.slots),
+            "obstacle": shard_changes.obstacle_of(status, each),
+        }
+        for each in status.moves
+    ]
+    problems = [f"{row['name']} has no leader that answers" for row in rows if row["leader"] is None]
+    problems += [f"move {each['id']} waits, because {each['obstacle']}" for each in moves if each["obstacle"]]
+    if options.json:
+        output.as_json({"ok": not problems, "version": status.version, "shards": rows, "moves": moves})
+    else:
+        _print_shards(rows)
+        _print_moves(status.moves)
+        for text in [*(f"✗ {each}" for each in problems), *(f"! {each}" for each in _advice(status))]:
+            output.line(text)
+    return exit_status.FAILED if problems else 0
+
+
+def _described(shard: Shard, way: Access) -> dict[str, Any]:
+    leader = keys = memory = None
+    with contextlib.suppress(NoLeader), shards.leader_of(shard, way, ANSWER_S if shard.up else 0) as link:
+        node = NodeStatus("", "", 0, info(link.call("INFO", "memory", "keyspace")))
+        leader = {"id": link.access.name, "host": link.access.host, "port": link.access.port}
+        keys, memory = shard_checks.keys_by_database(node).get(0, 0), node.number("used_memory")
+    return {
+        "name": shard.name, "slots": format_ranges(shard.slots), "slot_count": shard.slot_count, "keys": keys,
+        "used_memory": memory, "leader": leader, "nodes": [asdict(each) for each in shard.members],
+    }  # fmt: skip
+
+
+def _print_shards(rows: Sequence[dict[str, Any]]) -> None:
+    table = output.table("", "shard", ">slots", "ranges", ">keys", ">memory", "leader", "nodes online")
+    table.title = None
+    for row in rows:
+        known = ["", "", "none", ""]
+        if (leader := row["leader"]) is not None:
+            known = [
+                f"{row['keys']:,}", output.size(row["used_memory"]),
+                f"{leader['id']} at {leader['host']}:{leader['port']}",
+                f"{sum(each['online'] for each in row['nodes'])} of {len(row['nodes'])}",
+            ]  # fmt: skip
+        output.row(table, row["name"], f"{row['slot_count']:,}", short(row["slots"]), *known)
+    output.report(table)
+
+
+def _print_moves(moves: Sequence[shards.Move]) -> None:
+    if not moves:
+        return
+    table = output.table("", ">move", "from", "to", "slots", "state", ">keys copied")
+    table.title = None
+    for each in moves:
+        copied = f"{each.copied:,} of {each.keys:,}" if each.keys else ""
+        ranges = short(format_ranges(each.slots))
+        output.row(table, str(each.id), each.source, each.target, ranges, each.state, copied)
+    output.line("")
+    output.report(table)
+
+
+def _advice(status: Status) -> Iterator[str]:
+    if not status.moves and any(not each.slots for each in status.shards):
+        yield "a shard has no slots: `ironkv shards rebalance` gives it its share"
+    leaders = Counter(each.leader.host for each in status.shards if each.leader is not None)
+    for shard in status.shards:
+        if shard.leader is not None:
+            idle = min(shard.members, key=lambda each: leaders[each.host])
+            if leaders[shard.leader.host] > leaders[idle.host] + 1:
+                yield (
+                    f"{shard.leader.host} runs {leaders[shard.leader.host]} leaders: set raft.priority = 1 "
+                    f"on {idle.id} of {shard.name}, so that {idle.host} leads that shard"
+                )
+                leaders.update({shard.leader.host: -1, idle.host: 1})
+
+
+# -- changes
+
+
+def add(options: argparse.Namespace) -> int:
+    directory = _directory(options)
+    if options.address is None and directory is None:
+        raise WrongUsage("name a node of the new shard, or the directory of a local cluster with --dir")
+    with _first(options) as first:
+        if options.address is None:
+            assert directory is not None
+            return _add_local(options, first, directory)
+        host, port = options.address
+        with Leader(replace(first.access, host=host, port=port, name="")) as new:
+            return _add_running(options, first, new)
+
+
+def _add_running(options: argparse.Namespace, first: Leader, new: Leader) -> int:
+    status, own = shards.current_status(first), shards.current_status(new)
+    if status is None:
+        shard_changes.check_first(first)
+    if not (status and own and status.named(new.name) and shards.belong_together(first, new)):
+        shard_changes.check_new(first, new)
+    elif own.in_map:
+        text = f"{new.name} is a shard of this cluster already"
+        output.result(options, text, shard=new.name, added=False, dry_run=options.dry_run)
+        return 0
+    if status is None:
+        say(options, shard_changes.FOUNDING.format(name=first.name))
+    say(options, f"{new.name} at {new.access.host}:{new.access.port} becomes a shard without slots.")
+    say(options, f"Its users, functions and encoding limits are replaced by those of {first.name}.")
+    if not options.dry_run:
+        confirm(options, f"Add {new.name}?")
+        shards.wait_until_known(shards.join(first, new), first.access)
+    return _added(options, new.name)
+
+
+def _add_local(options: argparse.Namespace, first: Leader, directory: ClusterDirectory) -> int:
+    if (status := shards.current_status(first)) is None:
+        shard_changes.check_first(first)
+        say(options, shard_changes.FOUNDING.format(name=first.name))
+    name = sharding.next_name(directory, [first.name] if status is None else [s.name for s in status.shards])
+    say(options, f"{name} starts in {directory.path}, and becomes a shard without slots.")
+    if not options.dry_run:
+        if status is None:  # otherwise nothing that exists is changed
+            confirm(options, f"Add {name}?")
+        with arguments.commentary(options), sharding.started(directory, name) as new:
+            shard_changes.check_new(first, new)
+            shards.wait_until_known(shards.join(first, new), first.access)
+    return _added(options, name)
+
+
+def _added(options: argparse.Namespace, name: str) -> int:
+    text = DRY if options.dry_run else f"{name} is a shard now. `ironkv shards rebalance` gives it slots"
+    output.result(options, text, shard=name, added=not options.dry_run, dry_run=options.dry_run)
+    return 0
+
+
+def rebalance(options: argparse.Namespace) -> int:
+    return _transfer(options, shard_plan.even, "the slots are even")
+
+
+def move(options: argparse.Namespace) -> int:
+    def plan(owners: shard_plan.Owners) -> list[shard_plan.Transfer]:
+        return shard_plan.moved(owners, options.slots, _known(options.to, owners))
+
+    return _transfer(options, plan, f"{options.to} owns {short(shard_plan.text_of(options.slots))}")
+
+
+def _transfer(
+    options: argparse.Namespace, plan: Callable[[shard_plan.Owners], list[shard_plan.Transfer]], goal: str
+) -> int:
+    with _first(options) as first:
+        change = Change(options, first)
+        change.plan(plan(change.owners))
+        if not (change.transfers or change.earlier):
+            text = f"{goal} already"
+        elif options.dry_run:
+            text = DRY
+        else:
+            change.confirm()
+            began = time.monotonic()
+            change.run(wait=not options.no_wait)
+            text = (
+                shard_changes.GO_ON if options.no_wait else f"{goal}, after {time.monotonic() - began:.1f} s"
+            )
+    output.result(options, text, **change.facts())
+    return 0
+
+
+def _known(name: str, owners: shard_plan.Owners) -> str:
+    if name not in owners:
+        raise Refused(f"there is no shard named {name}: the shards are {', '.join(owners)}")
+    return name
+
+
+def remove(options: argparse.Namespace) -> int:
+    with _first(options) as first:
+        change = Change(options, first)
+        name = _known(options.shard, change.owners)
+        if name == first.name:
+            raise Refused(
+                f"{name} is the first shard, which holds the map and cannot be removed. "
+                "`ironkv shards move` can take its slots away"
+            )
+        change.plan(shard_plan.emptied(change.owners, name))
+        say(options, f"{name} is removed once it has no slots.")
+        if options.dry_run:
+            output.result(options, DRY, shard=name, removed=False, **change.facts())
+            return 0
+        confirm(options, f"Remove {name}?")
+        change.run()
+        try:
+            first.call("SHARDS", "REMOVE", name)
+        except ErrorReply:
+            if shard_changes.current(first).named(name):  # else the command ran twice
+                raise
+        shards.wait_until_known(shard_changes.current(first), first.access)
+    with arguments.commentary(options):
+        is_stopped = (directory := _directory(options)) is not None and sharding.retire(directory, name)
+    text = f"{name} is removed" if is_stopped else f"{name} is removed. Its nodes can be stopped"
+    output.result(options, text, shard=name, removed=True, **change.facts())
+    return 0
+
+
+def cancel(options: argparse.Namespace) -> int:
+    with _first(options) as first:
+        moves = [each for each in shard_changes.current(first).moves if each.id in (options.ids or [each.id])]
+        with arguments.commentary(options):
+            _print_moves(moves)
+        if moves and not options.dry_run:
+            first.call("SHARDS", "CANCEL", *(each.id for each in moves))
+            owners = shard_plan.owners(shard_changes.current(first))
+            moves = [each for each in moves if owners.get(each.source, 0) & bits_of(each.slots)]
+    text = f"cancelled {output.counted(len(moves), 'move')}" if moves else "there is no move to cancel"
+    ids = [each.id for each in moves]
+    output.result(options, DRY if moves and options.dry_run else text, cancelled=ids, dry_run=options.dry_run)
+    return 0

@@ -1,0 +1,224 @@
+"""`ironkv shards` and `ironkv cluster start --shards` with real nodes."""
+
+from __future__ import annotations
+
+import gc
+import json
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+import redis
+
+from ironkv.cli.__main__ import main
+from ironkv.cli.local.directory import ClusterDirectory
+from ironkv.cli.online import shard_changes
+from ironkv.client.connection import Argument, Reply
+from ironkv.client.leader import Leader
+from ironkv.testing import Cluster, Sections, Server, ShardedCluster
+from tests.cli.ports import port_for_a_cluster
+
+PASSWORD = "a long password of this test"
+Ctl = Callable[..., tuple[int, str, str]]
+
+
+@pytest.fixture
+def ctl(capsys: pytest.CaptureFixture[str]) -> Ctl:
+    """Return a function that runs `ironkv`, and returns the exit status, stdout and stderr."""
+
+    def run(*words: object) -> tuple[int, str, str]:
+        return (main([*map(str, words)]), *capsys.readouterr())
+
+    return run
+
+
+def document(result: tuple[int, str, str]) -> Any:
+    assert result[0] == 0, result
+    return json.loads(result[1])
+
+
+def settings(name: str, secret: str = "s" * 32, mode: str = "redirect") -> Sections:
+    return {
+        "server": {"on_follower_write": mode, "requirepass": PASSWORD},
+        "cluster": {"enabled": True, "name": name, "secret": secret},
+    }
+
+
+def test_a_cluster_that_cannot_be_a_shard_is_told_all_steps(ctl: Ctl) -> None:
+    with Cluster(1) as cluster, Server() as other, redis.Redis.from_url(cluster.url, db=3) as client:
+        client.set("key", "through the proxy")
+        status, out, err = ctl("shards", "add", other.address, "-p", cluster.nodes[0].port, "--yes")
+        assert (status, out) == (1, "")
+        for step in ("cluster.enabled", "database 3", "Stop `ironkv proxy`", '"redirect" on node1'):
+            assert step in err
+        assert ctl("shards", "rebalance", "-p", other.port)[0] == 1
+        assert document(ctl("shards", "--json", "-p", other.port))["shards"] == []
+
+
+def test_a_cluster_grows_and_shrinks(ctl: Ctl) -> None:
+    with Cluster(1, settings=settings("a")) as a, Cluster(1, settings=settings("b")) as b:
+        at, new = ("-u", a.nodes[0].url), b.nodes[0].address
+        with a.connect_to_leader() as client:
+            client.pipeline([("SET", f"key{i}", "v" * 20_000) for i in range(1000)])
+        with Cluster(1, settings=settings("a", secret="t" * 32)) as unfit:
+            unfit.write("SET", "key", "value")
+            status, _, err = ctl("shards", "add", unfit.nodes[0].address, *at, "--yes")
+        assert status == 1
+        assert all(step in err for step in ("cluster.name", "1 key", "cluster secret"))
+        status, out, _ = ctl("shards", "add", new, *at, "--dry-run")
+        assert status == 0
+        assert "CROSSSLOT" in out
+        assert "users, functions" in out
+        assert ctl("shards", "add", new, *at)[0] == 64
+        assert document(ctl("shards", "--json", *at))["shards"] == []
+        assert [document(ctl("shards", "add", new, *at, "-y", "--json"))["added"] for _ in "12"] == [
+            True,
+            False,
+        ]
+
+        b.write("CONFIG", "SET", "maxmemory", used_memory(b) + (3 << 20))
+        status, _, err = ctl("shards", "rebalance", *at, "--yes")
+        assert status == 1
+        assert "b lacks memory" in err
+        assert "maxmemory" in err
+        b.write("CONFIG", "SET", "maxmemory", 0)
+        (planned,) = document(ctl("shards", "rebalance", *at, "--dry-run", "--json"))["transfers"]
+        assert (planned["slots"], planned["target"]) == ("8192-16383", "b")
+        assert 0.7 < planned["bytes"] / (20_000 * planned["keys"]) < 1.5
+        shown = document(ctl("shards", "status", "--json", *at))
+        assert ([each["slot_count"] for each in shown["shards"]], shown["moves"]) == ([16384, 0], [])
+
+        assert ctl("shards", "rebalance", "-u", b.nodes[0].url, "--yes")[0] == 0
+        assert b.write("DBSIZE") == planned["keys"]
+        assert ctl("shards", "rebalance", *at)[:2] == (0, "the slots are even already\n")
+        assert ctl("shards", "move", "0-9,9000", "--to", "b", *at, "--yes")[0] == 0
+        assert "0-9,8192-16383" in ctl("shards", *at)[1]
+
+        assert "cannot be removed" in ctl("shards", "remove", "a", *at, "--yes")[2]
+        assert ctl("shards", "remove", "b", *at, "--yes")[0] == 0
+        assert (a.write("DBSIZE"), b.write("DBSIZE")) == (1000, 0)
+        assert "no shard named b" in ctl("shards", "remove", "b", *at, "--yes")[2]
+        assert ctl("shards", "add", new, *at, "--yes")[0] == 0
+        assert ctl("shards", "move", "0", "--to", "b", *at, "--yes")[0] == 0
+
+
+def used_memory(cluster: Cluster) -> int:
+    with redis.Redis.from_url(cluster.nodes[0].url) as client:
+        return int(client.info("memory")["used_memory"])
+
+
+@pytest.fixture(scope="module")
+def running() -> Iterator[ShardedCluster]:
+    with ShardedCluster(1) as cluster:
+        cluster.add_shard()
+        yield cluster
+
+
+@pytest.fixture
+def cluster(running: ShardedCluster) -> Iterator[ShardedCluster]:
+    """Yield two shards of three nodes, of which the second has no slots."""
+    yield running
+    for each in running.shards.values():
+        each.start()
+    running.move("0-16383", "shard1")
+
+
+def test_an_obstacle_is_shown_and_its_moves_can_be_cancelled(
+    ctl: Ctl, cluster: ShardedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    at, target, reports = ("-p", cluster.nodes[0].port), cluster.shards["shard2"], []
+    progress = shard_changes._progress
+
+    def interrupt_at_the_obstacle(*given: Any) -> Any:
+        reports.append(progress(*given))
+        if "no room" in reports[-1][0]:
+            raise KeyboardInterrupt
+        return reports[-1]
+
+    monkeypatch.setattr(shard_changes, "_progress", interrupt_at_the_obstacle)
+    target.write("CONFIG", "SET", "maxmemory", 1)
+    try:
+        status, _, err = ctl("shards", "move", "0-1023", "--to", "shard2", *at, "--yes", "--ignore-memory")
+        assert status == 130
+        assert "The moves go on" in err
+        status, out, _ = ctl("shards", *at)
+        assert status == 1
+        assert "waits, because the target has no room" in out
+        first, second = (each.id for each in cluster.status().moves)
+        assert document(ctl("shards", "cancel", *at, "--dry-run", "--json"))["cancelled"] == [first, second]
+        assert document(ctl("shards", "cancel", second, *at, "--json"))["cancelled"] == [second]
+    finally:
+        target.write("CONFIG", "SET", "maxmemory", 0)
+    monkeypatch.undo()
+    assert ctl("shards", "move", "0-511", "--to", "shard2", *at)[0] == 0  # it only waits, so it need not ask
+    assert cluster.status().shards[1].slots == ((0, 511),)
+
+
+def test_a_rebalance_survives_a_lost_reply_and_the_death_of_the_leader(
+    ctl: Ctl, cluster: ShardedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    call, leader = Leader.call, cluster.first.wait_for_leader()
+
+    def lose_the_reply(self: Leader, *command: Argument) -> Reply:
+        if command[:2] == ("SHARDS", "MOVE") and leader.process():
+            call(self, *command)
+            leader.kill()
+        return call(self, *command)
+
+    monkeypatch.setattr(Leader, "call", lose_the_reply)
+    assert ctl("shards", "rebalance", "-p", leader.port, "--yes")[0] == 0
+    assert [each.slot_count for each in cluster.status().shards] == [8192, 8192]
+
+
+def test_a_change_fails_if_its_moves_are_cancelled(
+    ctl: Ctl, cluster: ShardedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    submit = shard_changes.Change._submit
+
+    def submit_and_cancel(self: shard_changes.Change) -> None:
+        cluster.shards["shard2"].write("CONFIG", "SET", "maxmemory", 1)
+        submit(self)
+        cluster.first.write("SHARDS", "CANCEL")
+        cluster.shards["shard2"].write("CONFIG", "SET", "maxmemory", 0)
+
+    monkeypatch.setattr(shard_changes.Change, "_submit", submit_and_cancel)
+    status, _, err = ctl("shards", "rebalance", "-p", cluster.nodes[0].port, "--yes")
+    assert status == 1
+    assert "were cancelled" in err
+
+
+@pytest.mark.filterwarnings("ignore:subprocess .* is still running")  # the nodes outlive the command
+def test_a_local_cluster_with_shards(ctl: Ctl, tmp_path: Path) -> None:
+    port, at = port_for_a_cluster(), ("--dir", tmp_path)
+    try:
+        started = document(ctl("cluster", "start", *at, "--shards", 2, "--nodes", 1, "-p", port, "--json"))
+        assert [(each["name"], each["slots"]) for each in started["shards"]] == [
+            ("shard1", 8192),
+            ("shard2", 8192),
+        ]
+        assert "--shards 2" in ctl("cluster", "start", *at, "--shards", 3)[2]
+        assert document(ctl("shards", "add", *at, "--json"))["shard"] == "shard3"
+        assert ctl("shards", "rebalance", "-p", port, "--yes")[0] == 0
+        assert ctl("shards", "remove", "shard2", *at, "--yes")[0] == 0
+        assert document(ctl("cluster", "stop", "shard3", *at, "--json")) == {"stopped": ["node3"]}
+        assert ctl("cluster", "status", *at)[0] == 1
+        status, out, _ = ctl("cluster", "start", *at)
+        assert status == 0
+        assert "shard3, 8,192 slots" in out
+        assert "shard2" not in out
+        assert ctl("cluster", "test", *at)[0] == 0
+    finally:
+        ClusterDirectory(tmp_path).open().kill_all()
+        gc.collect()
+
+
+def test_local_shards_prefer_leaders_at_different_positions(tmp_path: Path) -> None:
+    directory = ClusterDirectory(tmp_path)
+    directory.create(port_for_a_cluster(), 3, shards=2)
+    directory.add_shard("shard3")
+    nodes = directory.shards(directory.open())
+    preferred = {
+        name: [node.id for node in each.nodes if node.settings.priority] for name, each in nodes.items()
+    }
+    assert preferred == {"shard1": ["node1"], "shard2": ["node5"], "shard3": ["node9"]}
