@@ -100,6 +100,8 @@ class Bucket:
             yield
         except (errors.BaseError, OSError, ValueError) as error:
             reason = getattr(error, "strerror", None) or str(error).partition("\n\nDebug source")[0]
+            if "No CA certificates" in str(error):  # the reason itself only says "builder error"
+                reason = "this system has no certificate authorities: install ca-certificates"
             text = f"{self.where(name)}: {' '.join(reason.split())}"
             if isinstance(error, FileNotFoundError | errors.NotFoundError) or "404 Not Found" in reason:
                 raise Missing(text) from None

@@ -7,6 +7,7 @@ import io
 import secrets
 import shutil
 import signal
+import sys
 import threading
 from collections.abc import Iterator
 from contextlib import closing
@@ -439,6 +440,14 @@ def test_large_object_is_one_plain_request(
         threading.Thread(target=server.handle_request, daemon=True).start()
         Bucket(f"{scheme}://bucket/prefix").put("name", bytes(9 << 20))
     assert seen == [("/bucket/prefix/name", 9 << 20, (None, None))]
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="other systems do not keep them in files")
+def test_missing_authorities_of_the_system_are_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SSL_CERT_FILE", "/dev/null")
+    monkeypatch.setenv("SSL_CERT_DIR", str(tmp_path))
+    with pytest.raises(Unavailable, match="install ca-certificates"):
+        Bucket("s3://bucket/prefix")
 
 
 def test_uploader_works_with_tls_and_the_permissions_of_the_guide(

@@ -1,4 +1,4 @@
-"""Installs, upgrades, renews, rotates, grows, backs up and restores the Helm chart on a real kubelet.
+"""Installs, upgrades, renews, rotates, grows, archives and restores the Helm chart on a real kubelet.
 
 It needs root, Debian 12 and micromamba. It installs no package on the system, and everything that it starts
 or mounts ends with its namespaces.
@@ -17,8 +17,10 @@ import traceback
 from pathlib import Path
 from typing import Final
 
+from tests.archive import s3
 from tests.kubernetes import image, machine
 from tests.kubernetes.api import run
+from tests.redis_programs import BUILD
 
 CONDA: Final = (
     "kubernetes-server=1.34", "kubernetes-node=1.34", "kubernetes-client=1.34", "kubernetes-helm=4", "etcd"
@@ -36,6 +38,8 @@ def install(programs: Path) -> None:
     programs.mkdir(parents=True, exist_ok=True)
     if not (programs / "conda" / "bin" / "kubelet").exists():
         run("micromamba", "create", "--yes", "--prefix", programs / "conda", "-c", "conda-forge", *CONDA)
+    if not (BUILD / "garage" / "bin" / "garage").exists():
+        run("env", "-C", image.ROOT, *s3.INSTALL.split())
     if not (programs / "debian").exists():
         with tempfile.TemporaryDirectory(dir=programs) as folder:
             run("env", "-C", folder, "apt-get", "download", *DEBIAN)

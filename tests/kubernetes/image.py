@@ -31,6 +31,7 @@ ROOT: Final = Path(__file__).resolve().parents[2]
 REPOSITORY: Final = "registry.example/ironkv"
 SANDBOX: Final = "registry.example/sandbox:1"
 PROGRAMS: Final = ("sh", "date", "find", "rm", "sleep")
+AUTHORITIES: Final = "etc/ssl/certs/ca-certificates.crt"
 PACKAGES: Final = "opt/ironkv/lib"
 
 
@@ -68,6 +69,7 @@ def _write_layer(layer: Path) -> None:
     files = {f"bin/{name}": Path(shutil.which(name) or name) for name in PROGRAMS}
     files |= {f"{PACKAGES}/{path.relative_to(ROOT)}": path for path in (ROOT / "ironkv").rglob("*")}
     files |= _installed(project["dependencies"] + project["optional-dependencies"].get("archive", []), set())
+    files[AUTHORITIES] = Path("/", AUTHORITIES)
     library = Path(sysconfig.get_path("stdlib"))
     for part in library.iterdir():
         if part.name not in ("test", "site-packages") and not part.name.startswith("config-"):

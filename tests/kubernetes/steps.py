@@ -4,21 +4,26 @@ from __future__ import annotations
 
 import base64
 import json
+import re
 import secrets
 import ssl
+import tempfile
 import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
+import pyrage
 import pytest
 import trustme
 
 from ironkv.client.connection import Client, ErrorReply, ProtocolFault, info, maps
+from ironkv.diagnosis.node_status import fields
 from ironkv.testing import wait_for
+from tests.archive.s3 import S3Server
 from tests.deploy.chart import CHART
-from tests.kubernetes.api import apply, get, run
+from tests.kubernetes.api import ADDRESS, apply, get, run
 from tests.kubernetes.image import REPOSITORY
 
 WAIT_S: Final = 400
@@ -28,6 +33,7 @@ VALUES: Final = {
     "tls.enabled": "true", "tls.existingSecret": "tls", "tls.caConfigMap": "authorities",
     "settings.raft.election_timeout_ms": 2000, "settings.raft.heartbeat_ms": 200,
 }  # fmt: skip
+RELEASES: Final = ("shop", "copy", "heir")
 
 
 def until(reached: Callable[[], object], what: str) -> None:
@@ -92,6 +98,16 @@ class Release:
 
         until(lambda: votes() == ["voter"] * count, f"{count} voters")
 
+    def wait_for_archive(self) -> None:
+        """Wait until the archive has all that is committed now, and check that it never had a gap."""
+        committed = int(info(self.call("INFO", "raft"))["raft_commit_index"])
+
+        def mark() -> dict[str, str]:
+            return fields(info(self.call("INFO", "persistence")).get("ironkv_archive0", ""))
+
+        until(lambda: int(mark().get("uploaded_index", 0)) >= committed, f"the archive of {self.name}")
+        assert mark()["last_gap_time"] == "0"
+
 
 class Writer(threading.Thread):
     """Client that opens a new connection for every five writes, and repeats nothing."""
@@ -117,13 +133,14 @@ class Writer(threading.Thread):
 class Operator:
     """The steps. Each run has a namespace of its own, so that it can be repeated after `--keep`."""
 
-    def __init__(self) -> None:
+    def __init__(self, s3: S3Server) -> None:
         self.namespace = f"test-{secrets.token_hex(2)}"
+        self._s3, self._identity = s3, pyrage.x25519.Identity.generate()
         self.first, self.second = trustme.CA(), trustme.CA()
         context = ssl.create_default_context()
         for authority in (self.first, self.second):
             authority.configure_trust(context)
-        self.shop, self.copy = (Release(name, self.namespace, context) for name in ("shop", "copy"))
+        self.shop, self.copy, self.heir = (Release(name, self.namespace, context) for name in RELEASES)
         self.writer = Writer(self.shop)
 
     def _object(self, kind: str, name: str, **more: object) -> dict[str, Any]:
@@ -151,7 +168,7 @@ class Operator:
         """Replace the TLS Secret as cert-manager does, and return the certificate in DER."""
         domain = f"{self.namespace}.svc"
         made = authority.issue_cert(
-            *(f"{name}.{domain}" for name in ("shop", "*.shop-nodes", "copy", "*.copy-nodes"))
+            *(f"{name}.{domain}" for each in RELEASES for name in (each, f"*.{each}-nodes"))
         )
         certificate = made.cert_chain_pems[0].bytes().decode()
         files = {"tls.crt": certificate, "tls.key": made.private_key_pem.bytes().decode()}
@@ -173,17 +190,27 @@ class Operator:
         assert not status().get("failed"), "the backup has failed"
         return max(each.name for each in self._path("shop-backup").glob("*.backup"))
 
+    def _archive(self, prefix: str) -> dict[str, str]:
+        return {
+            "archive.url": f"s3://backups/{prefix}", "archive.existingSecret": "s3",
+            "archive.recipients[0]": str(self._identity.to_public()), "archive.snapshotEverySeconds": "60",
+            "archive.resources.requests.cpu": "10m",
+        }  # fmt: skip
+
     def install(self) -> None:
         local = {"provisioner": "kubernetes.io/no-provisioner", "allowVolumeExpansion": True}
-        claims = ["shop-backup", *(f"data-shop-{n}" for n in range(5)), *(f"data-copy-{n}" for n in range(3))]
+        claims = ["shop-backup", *(f"data-{name}-{number}" for name in RELEASES for number in range(5))]
         apply(
             self._object("Namespace", self.namespace),
             self._object("StorageClass", "local", apiVersion="storage.k8s.io/v1", **local),
+            self._object("Secret", "s3", stringData=self._s3.environment),
+            self._object("Secret", "age", stringData={"identity": str(self._identity)}),
             *map(self._volume, claims),
         )
         self._trust(self.first)
         self._issue(self.first)
-        self.shop.install({"backup.enabled": "true", "backup.storageClass": "local", "backup.size": "1Gi"})
+        backup = {"backup.enabled": "true", "backup.storageClass": "local", "backup.size": "1Gi"}
+        self.shop.install(backup | self._archive("shop"))
         self.writer.start()
 
     def rolling_upgrade(self) -> None:
@@ -254,11 +281,23 @@ class Operator:
         self.shop.upgrade({"replicas": 5})
         self.shop.wait_for_voters(5)
 
+    def verify_archive(self) -> None:
+        shop, verify = self.shop, {"enabled": "true", "schedule": "* * * * *", "identitySecret": "age"}
+        shop.upgrade({f"archive.verify.{name}": value for name, value in verify.items()})
+
+        def has_succeeded() -> bool:
+            return "lastSuccessfulTime" in shop.get("cronjobs", "shop-verify", "apis/batch/v1")["status"]
+
+        until(has_succeeded, "a scheduled verification")
+        said = shop.kubectl("logs", "--selector=app.kubernetes.io/name=ironkv-verify")
+        assert re.search("gave the cluster's digest: [1-9]", said), said
+
     def back_up_and_restore(self) -> None:
         keys, file = [*self.writer.keys], self._back_up("last")
         self.writer.stop.set()
         self.writer.join()
         assert self.shop.call("EXISTS", *self.writer.keys) == len(self.writer.keys), "writes are lost"
+        self.shop.wait_for_archive()
         run("helm", "uninstall", "shop", "-n", self.namespace)
         source = {"restore.from": file, "restore.claim": "shop-backup"}
         self.copy.install({**source, "clusterName": "copy", "founders": 1, "replicas": 1})
@@ -266,21 +305,44 @@ class Operator:
         self.copy.wait_for_voters(3)
         for pod in self.copy.pods():
             assert self.copy.call("EXISTS", *keys, pod=pod) == len(keys), "the backup lacks writes"
+        run("helm", "uninstall", "copy", "-n", self.namespace)
+
+    def restore_archive(self) -> None:
+        heir, keys = self.heir, self.writer.keys
+        values = {
+            "restore.from": "s3://backups/shop", "restore.identitySecret": "age", "clusterName": "heir",
+            "founders": 1, "replicas": 1,
+        }  # fmt: skip
+        with pytest.raises(RuntimeError, match="new prefix"):
+            heir.install(values | self._archive("shop"))
+        heir.install(values | self._archive("heir"))
+        heir.upgrade({"restore.from": "", "replicas": 3})
+        heir.wait_for_voters(3)
+        for pod in heir.pods():
+            assert heir.call("EXISTS", *keys, pod=pod) == len(keys), "the archive lacks writes"
+        heir.wait_for_archive()
 
 
-def main() -> None:
-    operator, began = Operator(), time.monotonic()
-    writer = operator.writer
+def run_steps(operator: Operator) -> None:
+    writer, began = operator.writer, time.monotonic()
     for step in (
         operator.install, operator.rolling_upgrade, operator.renew_certificate_and_authority,
-        operator.rotate_secrets, operator.enlarge_volumes, operator.add_nodes, operator.back_up_and_restore,
+        operator.rotate_secrets, operator.enlarge_volumes, operator.add_nodes, operator.verify_archive,
+        operator.back_up_and_restore, operator.restore_archive,
     ):  # fmt: skip
         step()
+        if writer.is_alive():
+            operator.shop.wait_for_archive()
         what, seconds = step.__name__.replace("_", " "), time.monotonic() - began
         print(
             f"{seconds:4.0f} s  {what}: {len(writer.keys):,} writes, {len(writer.errors)} errors", flush=True
         )
     assert not writer.errors, "\n".join(writer.errors)
+
+
+def main() -> None:
+    with tempfile.TemporaryDirectory(dir=Path.home()) as folder, S3Server(Path(folder), ADDRESS) as s3:
+        run_steps(Operator(s3))
 
 
 if __name__ == "__main__":
