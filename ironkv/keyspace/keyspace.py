@@ -557,6 +557,11 @@ class Database:
         """By slot: 1 unless its keys arrive from another shard, or are left over from a move."""
         return _ALL_OWNED if self.keyspace.sharding is None else self.keyspace.sharding.owned
 
+    @property
+    def served(self) -> bytes:
+        """By slot: 1 if it is owned, and not frozen for a move."""
+        return _ALL_OWNED if self.keyspace.sharding is None else self.keyspace.sharding.served
+
     def key_count(self) -> int:
         """Return the number of keys in the owned slots, including expired keys that are not purged yet."""
         return sum(map(len, compress(self.values, self.owned)))

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Sequence
-from functools import cached_property
+from functools import cached_property, lru_cache
 from typing import Annotated, Final, TypeAlias
 
 from msgspec import Meta, Struct
@@ -29,7 +29,6 @@ MOVE_SLOTS: Final = 512
 SHARDS_MAX: Final = 1_000
 
 _RANGE: Final = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?")
-_ONES: Final = re.compile(b"\1+")
 _DIGIT_TO_BYTE: Final = bytes.maketrans(b"01", b"\0\1")
 
 
@@ -41,6 +40,7 @@ def bits_of(ranges: Iterable[tuple[int, int]]) -> int:
     return bits
 
 
+@lru_cache(maxsize=8)  # each part of a move makes a new state with the same tables
 def table_of(bits: int) -> bytes:
     """Return a byte for each slot: 1 if it is in the set, else 0."""
     return f"{bits:0{SLOTS}b}".encode()[::-1].translate(_DIGIT_TO_BYTE)
@@ -48,7 +48,11 @@ def table_of(bits: int) -> bytes:
 
 def ranges_of(bits: int) -> Ranges:
     """Return the fewest ranges that cover a set of slots."""
-    return tuple((found.start(), found.end() - 1) for found in _ONES.finditer(table_of(bits)))
+    table, ranges, end = table_of(bits) + b"\0", [], 0
+    while (first := table.find(1, end)) >= 0:
+        end = table.find(0, first)
+        ranges.append((first, end - 1))
+    return tuple(ranges)
 
 
 def slots_in(ranges: Ranges) -> list[int]:

@@ -19,7 +19,7 @@ from typing import TypeAlias
 from msgspec import Struct
 from msgspec.structs import replace
 
-from ironkv.keyspace.shard_map import Move, Shard, ShardMap, bits_of, table_of
+from ironkv.keyspace.shard_map import Move, Ranges, Shard, ShardMap, bits_of, ranges_of, table_of
 from ironkv.keyspace.slots import SLOTS
 
 Attempt: TypeAlias = tuple[int, int]
@@ -71,7 +71,7 @@ class Sharding(Struct, frozen=True, array_like=True, dict=True):
 
     @cached_property
     def owned(self) -> bytes:
-        """By slot: 1 if it is served or frozen. Commands that list, count or evict keys see only these."""
+        """By slot: 1 if it is served or frozen. Commands that list or count keys see only these."""
         return table_of(self._owned_bits)
 
     @cached_property
@@ -85,10 +85,10 @@ class Sharding(Struct, frozen=True, array_like=True, dict=True):
         return table_of(self._moving_bits if self.is_undecided else 0)
 
     @cached_property
-    def foreign(self) -> bytes:
-        """By slot: 1 if its keys are left over."""
+    def foreign(self) -> Ranges:
+        """Slots whose keys are left over."""
         arriving = self._moving_bits if self.imported is not None and self.imported.parts else 0
-        return table_of((1 << SLOTS) - 1 & ~self._owned_bits & ~arriving)
+        return ranges_of((1 << SLOTS) - 1 & ~self._owned_bits & ~arriving)
 
     @property
     def _owned_bits(self) -> int:

@@ -95,8 +95,8 @@ def _examined(database: Database, policy: Policy, slots: range) -> tuple[Sequenc
     """Return the evictable keys of some slots, and their scores. The lowest belongs to the coldest key."""
     accesses = database.accesses
     all_keys = database.deadlines if policy.volatile else database.values
-    owned = database.owned
-    found = [(slot, own) for slot in slots if (own := all_keys[slot]) and owned[slot]]
+    served = database.served
+    found = [(slot, own) for slot in slots if (own := all_keys[slot]) and served[slot]]
     if any(len(keys) > SLOT_KEYS_MAX for _, keys in found):
         found = [(slot, _window(keys)) for slot, keys in found]  # type: ignore[misc]
     keys = [*chain.from_iterable(keys for _, keys in found)]
@@ -150,7 +150,7 @@ class VictimChooser:
     def has_candidates(self) -> bool:
         """Return whether the policies allow the eviction of any key."""
         return any(
-            any(compress(db.deadlines if policy.volatile else db.values, db.owned))
+            any(compress(db.deadlines if policy.volatile else db.values, db.served))
             for db, policy in self._evictable()
         )
 

@@ -28,7 +28,12 @@ from ironkv.peers.probes import Probe
 from ironkv.peers.secret import Sides, check_nonce, check_proof, nonce, proof
 from ironkv.raft.messages import Message
 from ironkv.system import clock
-from ironkv.system.open_files import PEER_PORT_LEAVES, strangers_allowed
+from ironkv.system.open_files import (
+    CLIENT_PORT_LEAVES,
+    PEER_PORT_LEAVES,
+    descriptor_ceiling,
+    strangers_allowed,
+)
 from ironkv.system.tls import Port, PortLimits
 
 log = logging.getLogger(__name__)
@@ -557,6 +562,8 @@ class Link(asyncio.Protocol):
             raise wire.WireError("it is a node of a shard, and this cluster is none")
         elif self.transport.get_extra_info("sslcontext") is not None and not links.secret:
             raise wire.WireError("shards need a cluster.secret, because any client may have a certificate")
+        elif self.transport.get_extra_info("socket").fileno() >= descriptor_ceiling(CLIENT_PORT_LEAVES):
+            raise wire.WireError("it is a node of a shard, and only reserved file descriptors are left")
         if not links.allow_insecure:
             check_nonce(links.secret, self.mine, hello)
         self.theirs = hello

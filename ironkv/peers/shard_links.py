@@ -2,15 +2,22 @@
 
 A node dials another one when it first has a message for it, and only sends on that connection. The handshake
 is that of `peers.links`, with `wire.ANY_SHARD` as the name of the cluster. A message may be lost.
+
+So a node may have two connections for each node of the other shards. They never use the file descriptors that
+are reserved for its own shard and its disk (`system.open_files`).
 """
 
 from __future__ import annotations
 
 import asyncio
+import logging
 from typing import Final, cast
 
 from ironkv.peers import wire
 from ironkv.peers.links import HELLO_S, QUEUED_MAX, RETRY_FIRST_S, Address, Link, Links
+from ironkv.system.open_files import OWN_FILES, raise_open_files_limit, unreserved
+
+log = logging.getLogger(__name__)
 
 IDLE_S: Final = 120.0
 """Seconds without a message after which a connection is closed. Its node may have left the cluster."""
@@ -23,11 +30,30 @@ class ShardLinks:
         self._links = links
         self._to: dict[Address, _ToShard] = {}
         self._tasks: set[asyncio.Task[None]] = set()
+        self._dialling = 0
+        """Number of connections that are being made. Their sockets may not exist yet."""
+        self._wanted = 0
+        """Connections of clients and shards at the last call of `expect`."""
+
+    def expect(self, nodes: int, clients: int) -> None:
+        """Raise the limit on open files for the connections with so many nodes, beside so many clients."""
+        before, self._wanted = self._wanted, clients + 2 * nodes
+        if self._wanted != before and raise_open_files_limit(self._wanted) < self._wanted:
+            log.warning(
+                "%d clients and the %d nodes of other shards may need %d file descriptors, which the system "
+                "does not allow: increase 'ulimit -n', or lower maxclients",
+                clients,
+                nodes,
+                self._wanted + OWN_FILES,
+            )
 
     def send(self, address: Address, data: bytes) -> None:
         """Send a message. It is dropped if the node cannot be reached, or does not read."""
         link = self._to.get(address)
         if link is None:
+            if unreserved() <= self._dialling:
+                return
+            self._dialling += 1
             link = self._to[address] = _ToShard(self._links)
             task = asyncio.create_task(self._dial(address, link))
             self._tasks.add(task)
@@ -35,10 +61,8 @@ class ShardLinks:
         link.send(wire.shard_message(data))
 
     async def _dial(self, address: Address, link: _ToShard) -> None:
-        loop = asyncio.get_running_loop()
         try:
-            async with asyncio.timeout(HELLO_S):
-                await loop.create_connection(lambda: link, *address, ssl=self._links.dialling_tls)
+            await self._connect(address, link)
         except (OSError, RuntimeError):  # RuntimeError: no thread can be started for the look-up
             await asyncio.sleep(RETRY_FIRST_S)
         else:
@@ -49,6 +73,14 @@ class ShardLinks:
             finally:
                 link.transport.close()
         del self._to[address]
+
+    async def _connect(self, address: Address, link: _ToShard) -> None:
+        loop = asyncio.get_running_loop()
+        try:
+            async with asyncio.timeout(HELLO_S):
+                await loop.create_connection(lambda: link, *address, ssl=self._links.dialling_tls)
+        finally:
+            self._dialling -= 1
 
     async def close(self) -> None:
         """Close all connections."""

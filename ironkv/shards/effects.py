@@ -6,6 +6,7 @@ changes nothing. A step is the only item of its entry (`fence`).
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from itertools import compress, islice
 from typing import Any, Final, TypeAlias
 
@@ -17,7 +18,6 @@ from ironkv.errors import Fault
 from ironkv.keyspace.keyspace import Database
 from ironkv.keyspace.shard_map import Member, ShardMap, slots_in
 from ironkv.keyspace.sharding import Attempt, Import, Sharding
-from ironkv.keyspace.slots import SLOTS
 from ironkv.message_pack import Mismatch, pack_fast, unpacker_of
 from ironkv.resp.replies import OK, Reply
 from ironkv.shards import parts
@@ -134,9 +134,11 @@ def _import(db: Database, sharding: Sharding, part: Part) -> None:
     keyspace.set_sharding(replace(sharding, imported=state))
 
 
-def leftover_slots(db: Database, sharding: Sharding) -> list[int]:
-    """Return the foreign slots that still have keys."""
-    return [*filter(db.values.__getitem__, compress(range(SLOTS), sharding.foreign))]
+def leftover_slots(db: Database, sharding: Sharding) -> Iterator[int]:
+    """Yield the foreign slots that still have keys."""
+    for first, last in sharding.foreign:
+        if any(values := db.values[first : last + 1]):
+            yield from compress(range(first, last + 1), values)
 
 
 def _sweep(db: Database, sharding: Sharding, maximum: int) -> None:

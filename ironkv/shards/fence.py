@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
-from ironkv.commands.scripting.effects import EFFECTS
+from ironkv.commands.scripting.effects import EFFECTS, EVICTIONS
 from ironkv.commands.slot_checks import ONE_DATABASE, keys_of, refusal_of_slot
 from ironkv.commands.table import Args, Handler, command_named, find, logged_handler
 from ironkv.commands.transactions import EXEC
@@ -62,10 +62,14 @@ def refusal(sharding: Sharding, write: list[Any]) -> ReplyError | None:
 
 
 def named_keys(commands: Sequence[object]) -> Iterator[bytes]:
-    """Yield the keys of logged commands. What has no row in the table names none."""
+    """Yield the keys of logged commands and evictions. Other effects name none."""
     for args in commands:
-        if type(args) is list and (command := command_named(args[0])) is not None:
+        if type(args) is not list:
+            continue
+        if (command := command_named(args[0])) is not None:
             try:
                 yield from keys_of(find(args) if command.subcommands else command, args)
             except CommandError:  # applying it stops this node
                 continue
+        elif args[0] in EVICTIONS:
+            yield from args[1:]

@@ -3,7 +3,8 @@
 The kernel always hands out the lowest free descriptor. So a port that closes every accepted connection with a
 descriptor among the highest N leaves N for others, in whatever state its own connections are:
 
-    lowest    clients, the node's permanent files, and everything below while there is room
+    lowest    clients, connections with other shards, the node's permanent files, and everything below
+              while there is room
               HTTP: probes and metrics
               connections that other nodes have dialled
     highest   files that the node opens itself, and connections that it dials
@@ -60,16 +61,22 @@ def _without(reserved: int, limit: int) -> int:
     return limit - min(reserved, reserved * limit // (2 * OWN_FILES))
 
 
+def unreserved() -> int:
+    """Return the distance from the lowest free descriptor to the reserves. At most so many are free there."""
+    with contextlib.suppress(OSError):
+        lowest_free = os.open(os.devnull, os.O_RDONLY)
+        os.close(lowest_free)
+        return descriptor_ceiling(CLIENT_PORT_LEAVES) - lowest_free
+    return 0
+
+
 def strangers_allowed(usual: int) -> int:
     """Return how many idle or unidentified connections a port may keep, `usual` if descriptors are plenty.
 
     Otherwise they could fill the port's share, and keep out the next probe or peer.
     """
-    with contextlib.suppress(OSError):
-        lowest_free = os.open(os.devnull, os.O_RDONLY)
-        os.close(lowest_free)
-        if lowest_free < descriptor_ceiling(CLIENT_PORT_LEAVES):
-            return usual
+    if unreserved() > 0:
+        return usual
     # Those of the HTTP port and of the peer port lie in the share of HTTP. A third of it stays free.
     share = descriptor_ceiling(HTTP_PORT_LEAVES) - descriptor_ceiling(CLIENT_PORT_LEAVES)
     return max(1, min(usual, share // 3))

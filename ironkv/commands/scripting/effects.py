@@ -21,6 +21,7 @@ from ironkv.keyspace.draft import Draft
 from ironkv.keyspace.feature_level import check_supported
 from ironkv.keyspace.keyspace import Database
 from ironkv.keyspace.libraries import Library
+from ironkv.keyspace.slots import slot_of
 from ironkv.resp.replies import OK, Reply
 
 log = logging.getLogger(__name__)
@@ -141,8 +142,10 @@ def _raise_feature_level(db: Database, item: list[Any], now_ms: int) -> Reply:
 
 def _evict(db: Database, item: list[Any], now_ms: int) -> Reply:
     """Apply [EVICT, key, …]. The leader has chosen the keys (`features.memory.eviction`)."""
-    keyspace = db.keyspace
-    evicted = db.remove_all(item[1:])
+    keyspace, keys = db.keyspace, item[1:]
+    if keyspace.sharding is not None:  # a slot may have been frozen since, and its copy must stay exact
+        keys = [key for key in keys if keyspace.sharding.served[slot_of(key)]]
+    evicted = db.remove_all(keys)
     keyspace.evicted += len(evicted)
     keyspace.changes += len(evicted)
     if keyspace.listener is not None:

@@ -24,6 +24,7 @@ from ironkv.commands.blocking import wait_ms, with_less_time
 from ironkv.commands.costs.meter import TooCostly
 from ironkv.commands.costs.model import FREE, UNKNOWN, Cost, Sizes, cost_of_state
 from ironkv.commands.reply_future import WouldBlock
+from ironkv.commands.slot_checks import SLOT_IS_MOVING
 from ironkv.commands.streams.stream_reads import parse_read
 from ironkv.commands.table import READ, WRITE, Args, Command, Filled, Key, command_named
 from ironkv.errors import CommandError, NoRoom, NotAvailable, ReplyError, WrongType
@@ -155,7 +156,9 @@ class Blocking(Feature):
     def tried(self, waiter: Waiter, reply: Reply) -> None:
         """Handle the reply of an attempt."""
         nothing = reply is None or reply is NULL_ARRAY
-        if isinstance(reply, NotAvailable) and not isinstance(reply, NoRoom) and waiter.queued:
+        if reply is SLOT_IS_MOVING and waiter.queued:  # the attempt was logged behind the freeze of its slot
+            reply = _SENT_BACK if waiter.overdue is None else waiter.overdue
+        elif isinstance(reply, NotAvailable) and not isinstance(reply, NoRoom) and waiter.queued:
             reply = STEPPED_DOWN if waiter.overdue is None else waiter.overdue  # the attempt had no effect
         elif isinstance(reply, WrongType) and waiter.queued and waiter.type_name != b"stream":
             nothing = not self._wakes_to_wrong_type(waiter)

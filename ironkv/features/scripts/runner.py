@@ -44,6 +44,7 @@ from ironkv.server.admission import Shortage
 from ironkv.server.budget import Budget
 from ironkv.server.client import Client
 from ironkv.server.server import Server
+from ironkv.shards import fence
 
 
 class TakesLong(EndOfRun):
@@ -268,6 +269,12 @@ class Runner:
     def _result(self, run: Run, db: Database, now_ms: int, context: Context) -> Result:
         """Run a request to its end. Raises TakesLong and ExpiryNotLogged."""
         began, original, encoded = perf_counter_ns(), run.original, None
+        if (sharding := db.keyspace.sharding) is not None:  # a new leader's gate may not have known a freeze
+            refusal = fence.refusal(
+                sharding, original.write if isinstance(original, Transaction) else original
+            )
+            if refusal is not None:
+                return Result(self, run, refusal, context, None)
         value: Reply
         self.context, encoding_limits.active = context, db.keyspace.encoding_limits
         try:

@@ -77,6 +77,7 @@ class Coordinator:
     def _on_shared_state(self, envelope: Envelope, share: Share) -> None:
         own = self._own
         if envelope.token == envelope.cluster and not own.sharding.is_first:
-            is_new = share.image != SharedState.of(self._group.keyspace).encode()
-            if is_new and share.index >= own.sharding.shared_index:
+            # An equal state is recorded, too. Its index keeps out a late message with an earlier state.
+            differs = share.image != SharedState.of(self._group.keyspace).encode()
+            if (share.index, differs) > (own.sharding.shared_index, False):
                 own.submit((Share, share.index), share)

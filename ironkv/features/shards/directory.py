@@ -177,6 +177,8 @@ class Directory:
     def _ask(self) -> None:
         sharding = self._own.sharding
         nodes = sum(len(shard.members) for shard in sharding.map.shards)
+        own = 0 if sharding.own is None else len(sharding.own.members)
+        self.links.expect(nodes - own, self._group.settings.limits.maxclients)
         self._silent_ms = SILENT_ROUNDS * HEARTBEAT_MS * max(1, ceil(nodes / FANOUT))
         self.heard = {name: heard for name, heard in self.heard.items() if name in sharding.map.by_name}
         for shard in sharding.map.shards:

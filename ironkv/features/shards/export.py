@@ -45,9 +45,12 @@ VALUE_MAX: Final = 1 << 30
 class _Transfer:
     """One attempt to copy the slots of a move."""
 
-    def __init__(self, move: Move, attempt: Attempt, backlog: parts.Backlog, keys: int) -> None:
+    def __init__(
+        self, move: Move, attempt: Attempt, backlog: parts.Backlog, keys: int, frozen_at_ms: int
+    ) -> None:
         self.move, self.attempt, self.backlog, self.keys = move, attempt, backlog, keys
-        self.unconfirmed: deque[Part] = deque([Part(move.id, attempt, 0, [])])
+        self.opening = Part(move.id, attempt, 0, [], frozen_at_ms)
+        self.unconfirmed = deque([self.opening])
         self.confirmed = 0
         """Number of parts that the target has applied."""
         self.has_sent_last = self.is_complete = False
@@ -105,10 +108,13 @@ class Export:
         group, db = self._group, self._group.keyspace.database(0)
         keys = sum(len(db.values[slot]) for slot in slots_in(move.slots))
         attempt = group.driver.core.term, next(self._attempts)
-        self._transfer = _Transfer(move, attempt, parts.Backlog(db, move.slots), keys)
+        self._transfer = _Transfer(move, attempt, parts.Backlog(db, move.slots), keys, self._frozen_at_ms())
         group.events.batch_applied.subscribe(self._on_applied)  # all further entries are its own batches
         log.info("move %d: copying %d keys to %s", move.id, keys, move.target)
         return self._transfer
+
+    def _frozen_at_ms(self) -> int:
+        return self._group.keyspace.stamp_ms if self._own.sharding.is_frozen else 0
 
     def _abandon(self) -> None:
         self._group.events.batch_applied.unsubscribe(self._on_applied)
@@ -136,7 +142,12 @@ class Export:
             return
         if self._own.sharding.is_frozen or not self._is_nearly_done(transfer):
             self._send_next(transfer, now)
-        elif not (transfer.unconfirmed or self.freezing or self._obstacle(transfer)):
+        elif self._obstacle(transfer):
+            transfer.backlog.copied_again = 0  # else the changes of a long wait would be left for the pause
+            if not transfer.unconfirmed and now >= transfer.resend_at_ms:
+                transfer.sent_to, transfer.resend_at_ms = leader, now + RESEND_MS
+                self._send(transfer, transfer.opening)  # its receipt tells the target's time again
+        elif not (transfer.unconfirmed or self.freezing):
             self._own.submit(Freeze, Freeze(transfer.move.id))
             if Freeze in self._own.in_flight:
                 self.freezing = transfer.move
@@ -165,7 +176,7 @@ class Export:
         records = backlog.take()
         transfer.has_sent_last = is_frozen and backlog.has_copied_all and not backlog.changed
         number = transfer.confirmed + len(transfer.unconfirmed)
-        frozen_at_ms = self._group.keyspace.stamp_ms if is_frozen else 0
+        frozen_at_ms = self._frozen_at_ms()
         part = Part(transfer.move.id, transfer.attempt, number, records, frozen_at_ms, transfer.has_sent_last)
         if not transfer.unconfirmed:
             transfer.resend_at_ms = now + transfer.resend_ms

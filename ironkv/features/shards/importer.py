@@ -53,8 +53,9 @@ class Importer:
             return "the target follows a Redis server"
         if offer.part.frozen_at_ms:  # clients wait for it
             return ""
-        if offer.part.number == 0 and offer.shared != self._own.shared_digest():
-            return "source and target do not have the same users and functions yet"
+        if offer.part.number == 0:  # it needs no room, and frees that of an earlier attempt
+            is_equal = offer.shared == self._own.shared_digest()
+            return "" if is_equal else "source and target do not have the same users and functions yet"
         no_room = self._admission.confirmed_no_room()
         return "" if no_room is None else f"the target has no room: {no_room}"
 
@@ -82,7 +83,7 @@ class Importer:
             self._send_receipt()
         now = sharding.map.version, None if sharding.imported is None else sharding.imported.attempt
         if self._swept != now and Sweep not in own.in_flight:
-            if leftover_slots(self._group.keyspace.database(0), sharding):
+            if next(leftover_slots(self._group.keyspace.database(0), sharding), None) is not None:
                 own.submit(Sweep, Sweep(SWEEP_KEYS))
             else:
                 self._swept = now

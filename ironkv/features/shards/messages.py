@@ -1,4 +1,7 @@
-"""Messages between the nodes of different shards. Any of them may be lost, repeated or late."""
+"""Messages between the nodes of different shards.
+
+Any of them may be lost or late. All but `Request` and `Published`, which are sent once, may be repeated.
+"""
 
 from __future__ import annotations
 

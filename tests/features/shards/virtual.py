@@ -71,6 +71,9 @@ class Shards:
     def _links(self, links: Links) -> Shards:
         return self
 
+    def expect(self, nodes: int, clients: int) -> None:
+        """Do nothing, because these links need no file descriptors."""
+
     def send(self, address: Address, data: bytes) -> None:
         self._messages.append((address, data))
 

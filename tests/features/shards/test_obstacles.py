@@ -1,0 +1,155 @@
+"""Moves that meet evictions, clocks, full targets, new leaders and late messages."""
+
+from __future__ import annotations
+
+import pytest
+
+from ironkv.commands.scripting.effects import EVICT
+from ironkv.errors import OUT_OF_MEMORY
+from ironkv.features.shards import export
+from ironkv.features.shards.messages import Envelope, Receipt
+from ironkv.features.shards.shards import ShardNode
+from ironkv.keyspace.victims import POLICIES, VictimChooser
+from ironkv.replication.items import Effects
+from ironkv.shards import parts
+from ironkv.shards.effects import Share
+from tests.features.shards.test_moves import (
+    MOVING,
+    begin,
+    moved_to,
+    resume,
+    stored,
+    without_last_part,
+    without_report,
+)
+from tests.features.shards.virtual import Shard, Shards
+
+
+def parts_of(shard: Shard) -> ShardNode:
+    node = shard.leader().features.shards.node
+    assert node is not None
+    return node
+
+
+def evict(shard: Shard, key: bytes) -> None:
+    leader = shard.leader()
+    leader.group.submit_item(leader.features.memory.eviction, Effects([[EVICT, key]]))
+    shard.settle()
+
+
+def test_key_that_is_evicted_after_its_copy_does_not_come_back(
+    shards: Shards, first: Shard, second: Shard
+) -> None:
+    first.ask("SET a 1")
+    begin(shards, second, lambda envelope, to: not (type(envelope.body) is Receipt and stored(second)))
+    evict(first, b"a")
+    assert first.ask("GET a") == [None]
+    resume(shards)
+    assert second.ask("GET a") == [None]
+
+
+def test_frozen_keys_are_not_evicted(shards: Shards, first: Shard, second: Shard) -> None:
+    first.ask("SET a 1")
+    begin(shards, second, without_report)
+    chooser = VictimChooser(first.leader().keyspace)
+    chooser.policies = [POLICIES["allkeys-random"]]
+    assert (chooser.has_candidates(), chooser.coldest(1)) == (False, {})
+    evict(first, b"a")  # it was chosen before the freeze was applied
+    assert stored(first) == 1
+
+
+def test_move_goes_on_when_the_clocks_agree_again(shards: Shards, first: Shard) -> None:
+    second = shards.add(walls=dict.fromkeys(["node1", "node2", "node3"], -60_000.0))
+    begin(shards, second, lambda envelope, to: True)
+    assert first.sharding.map.moves
+    for node in second.nodes.values():
+        node.wall_off_ms = 0.0
+    shards.advance(200)
+    second.elect(second.followers()[0].id)
+    shards.wait_for_moves()
+
+
+def test_changes_do_not_pile_up_for_the_pause_while_a_move_waits(
+    shards: Shards, first: Shard, second: Shard, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(export, "LEFT_KEYS", 2)
+    monkeypatch.setattr(export, "CATCH_UP_MIN", 5)
+    monkeypatch.setattr(export, "SKEW_MAX_MS", -1)
+    begin(shards, second, lambda envelope, to: True)
+    for number in range(5):
+        first.ask(*(f"SET {{a}}{number}.{n} 1" for n in range(10)))
+        shards.advance(100)
+    assert stored(second) == 50
+
+
+def test_full_target_deletes_the_keys_of_an_abandoned_attempt(
+    shards: Shards, first: Shard, second: Shard, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(parts, "PART_KEYS", 1)
+    monkeypatch.setattr(export, "WINDOW", 1)
+    first.ask(*(f"SET {{a}}{n} 1" for n in range(3)))
+    admission = second.leader().server.admission
+    monkeypatch.setattr(admission, "confirmed_no_room", lambda: OUT_OF_MEMORY if stored(second) > 1 else None)
+    begin(shards, second, lambda envelope, to: True)
+    assert stored(second) == 2
+    first.ask("DEL {a}0 {a}1")
+    first.elect(first.followers()[0].id)
+    shards.wait_for_moves()
+    assert second.ask("DBSIZE") == [1]
+
+
+def test_frozen_slots_do_not_wait_for_equal_users_under_a_new_leader(
+    shards: Shards, first: Shard, second: Shard
+) -> None:
+    def without_users(envelope: Envelope, to: Shard) -> bool:
+        return type(envelope.body) is not Share
+
+    begin(
+        shards, second, lambda envelope, to: without_last_part(envelope, to) and without_users(envelope, to)
+    )
+    first.ask("ACL SETUSER ada")
+    first.elect(first.followers()[0].id)
+    shards.passes = without_users
+    shards.wait_for_moves()
+
+
+def test_script_behind_the_freeze_is_refused_as_a_whole(shards: Shards, first: Shard, second: Shard) -> None:
+    begin(shards, second, without_last_part)
+    gate = parts_of(first).gate
+    gate.open = b"\1" * len(gate.open)  # as at a new leader that has not applied the freeze
+    script = "EVAL redis.call('incr','b');redis.call('incr',KEYS[1]) 1 a"
+    assert first.ask(script, "MULTI", script, "EXEC", "GET b") == [MOVING, b"OK", b"QUEUED", MOVING, None]
+
+
+def test_blocked_client_whose_attempt_follows_the_freeze_is_redirected(
+    shards: Shards, first: Shard, second: Shard
+) -> None:
+    popper = first.client()
+    popper.ask("BLPOP a 0")
+    leader, node = first.leader(), parts_of(first)
+    (waiter,) = leader.features.blocking.queues[0, b"a"]
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(
+            leader.features.blocking, "send_back", lambda is_lost: None
+        )  # the freeze wakes it later
+        begin(shards, second, without_last_part)
+    assert node.own.sharding.is_frozen
+    leader.features.blocking._attempt(waiter)
+    resume(shards)
+    assert popper.take() == [moved_to(second)]
+
+
+def test_late_message_does_not_bring_a_deleted_user_back(shards: Shards, first: Shard, second: Shard) -> None:
+    late: list[Envelope] = []
+
+    def holding_back(envelope: Envelope, to: Shard) -> bool:
+        if type(envelope.body) is Share and b"ada" in envelope.body.image:
+            late.append(envelope)
+        return envelope not in late
+
+    shards.passes = holding_back
+    first.ask("ACL SETUSER ada")
+    assert first.ask("ACL DELUSER ada") == [1]
+    shards.passes = lambda envelope, to: type(envelope.body) is not Share
+    parts_of(second).directory._dispatch(late[0])
+    assert second.settle().ask("ACL USERS") == [[b"default"]]
