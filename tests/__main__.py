@@ -43,6 +43,7 @@ LONG = (
 NIGHT = {
     "whole nodes in virtual time, fresh seeds": ("tools/sim", "--minutes", "120"),
     "whole nodes in virtual time, seeds that have failed": ("tools/sim", "--failed"),
+    "shards in virtual time, fresh seeds": (sys.executable, "-m", "tests.sim.shards", "--seeds", "5000"),
     "the Raft core in virtual time": (sys.executable, "-m", "tests.sim", "1", "20000"),
     "real nodes under kills, beside one Redis": (sys.executable, "-m", "tests.serial", "--minutes", "30"),
     "real nodes under faults": ("tools/chaos", "--minutes", "30"),

@@ -13,7 +13,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from tests.mutation.plants import CORE, PLANTS, STORIES, WHOLE, Plant
+from tests.mutation.plants import CORE, PLANTS, SHARDS, STORIES, WHOLE, Plant
 
 ROOT = Path(__file__).resolve().parents[2]
 COPIED = ("ironkv", "tests", "pyproject.toml", "config", "docs", "tools")
@@ -28,6 +28,7 @@ SUITES: dict[str, tuple[int, tuple[str, ...]]] = {
     STORIES: (200, (*PYTEST, "tests/raft")),
     CORE: (300, ("-m", "tests.sim", "1", "60")),
     WHOLE: (600, ("-m", "tests.sim.whole", "-x", "--first", "1", "--seeds", "60", "--jobs", "1")),
+    SHARDS: (600, ("-m", "tests.sim.shards", "-x", "--first", "1", "--seeds", "300")),
 }
 """Maximum seconds and arguments of each suite. Other names of suites are files for pytest."""
 

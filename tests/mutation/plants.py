@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-STORIES, CORE, WHOLE = "stories", "core", "whole"
+STORIES, CORE, WHOLE, SHARDS = "stories", "core", "whole", "shards"
 RAFT: Final = (STORIES, CORE, WHOLE)
 SESSIONS = ("tests/features/sessions", "tests/features/forwarding/test_failover.py")
 READS: Final = ("tests/replication/test_linearizable_reads.py", WHOLE, "tests/server/test_pipelines.py")
@@ -1167,5 +1167,143 @@ PLANTS: Final = (
         "if entry.index != index or not",
         "if not",
         WIRE,
+    ),
+    # -- shards: the traps of docs/decisions/0036-shards.md
+    Plant(
+        "shards, M1: the target serves as soon as it has all keys",
+        "keyspace/sharding.py",
+        "        return 0 if self.own is None else bits_of(self.own.slots)\n",
+        "        arrived = self._moving_bits if self.imported and self.imported.is_complete else 0\n"
+        "        return 0 if self.own is None else bits_of(self.own.slots) | arrived\n",
+        (SHARDS,),
+    ),
+    Plant(
+        "shards, M2: the new map is sent before it is committed",
+        "features/shards/coordinator.py",
+        "            own.submit((Finish, move.id), Finish(move.id))\n",
+        "            own.submit((Finish, move.id), Finish(move.id))\n"
+        "            directory.send([envelope.node], MapNews(known.finished(move.id)))\n",
+        (SHARDS,),
+    ),
+    Plant(
+        "shards, M3: a new leader of the source begins a complete import again",
+        "shards/effects.py",
+        " or (state is not None and state.is_complete):",
+        ":",
+        (SHARDS,),
+        also=(("features/shards/importer.py", "imported.is_complete or (part.attempt", "(part.attempt"),),
+    ),
+    Plant(
+        "shards, M4: the slots are frozen only when few changes are left",
+        "features/shards/export.py",
+        " or has_given_up)",
+        ")",
+        (SHARDS,),
+    ),
+    Plant(
+        "shards, M5: the sweep after a cancelled move deletes what the next one brings",
+        "keyspace/sharding.py",
+        " & ~arriving)",
+        ")",
+        (SHARDS,),
+        also=(("shards/effects.py", "if state.parts or not any(", "if True or not any("),),
+    ),
+    Plant(
+        "shards, M5: an import begins among leftover keys",
+        "shards/effects.py",
+        "if state.parts or not any(",
+        "if True or not any(",
+        (SHARDS,),
+    ),
+    Plant(
+        "shards, M6: the pause holds for all slots",
+        "features/shards/gate.py",
+        "            key = args[1]\n",
+        "            key = args[1]\n"
+        "            if self._held is not None:\n"
+        "                return SLOT_IS_MOVING if self._refuses else None\n",
+        (SHARDS,),
+    ),
+    Plant(
+        "shards, M6: the pause ends after a fixed time",
+        "features/shards/gate.py",
+        "            self._refuses = True\n",
+        "            self._refuses, self.open = True, self._sharding.owned\n",
+        (SHARDS,),
+    ),
+    Plant(
+        "shards, M7: the pause answers with an error that no client knows",
+        "commands/slot_checks.py",
+        '"TRYAGAIN the slot is',
+        '"ERR the slot is',
+        (SHARDS,),
+    ),
+    Plant(
+        "shards, M8: MOVED names the cluster port",
+        "features/shards/gate.py",
+        "{leader.port}",
+        "{leader.cluster_port}",
+        (SHARDS,),
+    ),
+    Plant(
+        "shards, M9: ownership is not checked when an entry is applied",
+        "shards/fence.py",
+        "    served = sharding.served\n",
+        "    return True\n",
+        (SHARDS,),
+    ),
+    Plant(
+        "shards, M10: only the leader knows of the freeze",
+        "shards/effects.py",
+        "is_frozen=True))",
+        "is_frozen=not keyspace.for_others))",
+        (SHARDS,),
+    ),
+    Plant(
+        "shards, M11: a shard with slots is merged into the first one",
+        "keyspace/shard_map.py",
+        "        if shard.slots:\n",
+        "        if shard.slots and not self.moves:\n"
+        "            first, *others = (each for each in self.shards if each is not shard)\n"
+        "            first = replace(first, slots=ranges_of(bits_of(first.slots + shard.slots)))\n"
+        "            return self._next((first, *others), ())\n"
+        "        if shard.slots:\n",
+        (SHARDS,),
+    ),
+    Plant(
+        "shards, M12: commands list and count arriving keys",
+        "keyspace/keyspace.py",
+        "else self.keyspace.sharding.owned\n",
+        "else _ALL_OWNED\n",
+        (SHARDS,),
+    ),
+    Plant(
+        "shards, M12: arriving and frozen keys are evicted",
+        "keyspace/keyspace.py",
+        "else self.keyspace.sharding.served\n",
+        "else _ALL_OWNED\n",
+        (SHARDS,),
+        also=(("commands/scripting/effects.py", " if keyspace.sharding.served[slot_of(key)]]", "]"),),
+    ),
+    Plant(
+        "shards, M12: an eviction at the source is not copied",
+        "shards/fence.py",
+        "elif args[0] in EVICTIONS:",
+        "elif False:",
+        (SHARDS,),
+    ),
+    Plant(
+        "shards, M13: moved keys lose their deadlines",
+        "shards/parts.py",
+        "db.set_deadline(key, deadline_ms)",
+        "pass",
+        (SHARDS,),
+    ),
+    Plant(
+        "shards, M13: the target's time stays behind that of the freeze",
+        "shards/effects.py",
+        "        keyspace.advance(part.frozen_at_ms)\n",
+        "",
+        (SHARDS,),
     ),
 )

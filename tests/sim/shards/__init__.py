@@ -1,0 +1,13 @@
+"""Simulation of shards: real nodes move slots under faults, from one seed (docs/internals/testing.md).
+
+A run lasts only a few simulated seconds. Its faults and requests are aimed at the steps of the moves, because
+random times would seldom meet one. Clocks, disks and threads are those of `tests.sim.whole`.
+
+    machine    a machine, its node and their connections
+    cluster    the shards, the network between the machines, and the run
+    operator   founds, adds and removes shards, and orders moves
+    clients    requests that follow MOVED, and their history
+    faults     what may fail at a step of a move
+    checks     the invariants
+    scale      measurements of a cluster of many shards
+"""

@@ -1,0 +1,224 @@
+"""Invariants of a sharded cluster. They are checked after each entry that changes the state of a shard."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from ironkv.commands.table import TABLE
+from ironkv.keyspace.field_expiry import ExpiringHash
+from ironkv.keyspace.hashes import Hash
+from ironkv.keyspace.keyspace import Keyspace
+from ironkv.keyspace.packing import PackedValue
+from ironkv.keyspace.shard_map import ShardMap, bits_of
+from ironkv.keyspace.sharding import Sharding
+from ironkv.keyspace.slots import SLOTS, slot_of
+from ironkv.shards.shared_state import SharedState
+from ironkv.snapshots.slot_codec import digest_of_keyspace
+from tests.sim.checks import must
+from tests.sim.shards.clients import SLOTS_IN_USE
+from tests.sim.shards.machine import Machine, Process, Task
+
+if TYPE_CHECKING:
+    from tests.sim.shards.cluster import Cluster, Shard
+
+REST_MS = 20_000.0
+"""Time within which a cluster without faults must come to rest."""
+NEVER = 1 << 62
+
+Content = dict[tuple[bytes, ...], tuple[Any, int, int]]
+"""(Key,) or (key, field) -> its value, the deadline of the key, and that of the field."""
+
+
+class Left(NamedTuple):
+    """Slot at the entry with which a shard has stopped serving it."""
+
+    shard: str
+    stamp_ms: int
+    content: Content
+
+
+class Checks:
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self.map = ShardMap(b"", ())
+        """Newest map that the first shard has committed."""
+        self._maps: dict[int, ShardMap] = {}
+        self._applied = dict.fromkeys(cluster.shards, 0)
+        """Highest index that a node of each shard has applied."""
+        self._states: dict[Shard, Sharding] = {}
+        self._served: dict[Shard, int] = {}
+        self._left: dict[int, Left] = {}
+        self._digests: dict[tuple[Shard, int], bytes] = {}
+
+    def watch(self, process: Process) -> None:
+        """Check each entry that a process applies."""
+        run, keyspace, machine = process.state_machine.run, process.keyspace, process.machine
+
+        def watched(index: int, stamp_ms: int, items: Sequence[object], receipts: Any = ()) -> list[Any]:
+            before, evicted = keyspace.sharding, keyspace.evicted
+            replies = run(index, stamp_ms, items, receipts)
+            must(
+                not process.state_machine.failed_effects,
+                f"an effect of entry {index} fails on {machine.name}",
+            )
+            is_new, after = index > self._applied[machine.shard], keyspace.sharding
+            if is_new:
+                self._applied[machine.shard] = index
+                self._cluster.counts["entries"] += 1
+                self._cluster.counts["keys evicted"] += keyspace.evicted - evicted
+            if after is not None and after is not before:
+                if is_new:
+                    self._changed(machine, keyspace, after)
+                if before is not None and before.served != after.served:
+                    self._same_digest(machine, index, keyspace)
+            return replies
+
+        process.state_machine.run = watched  # type: ignore[method-assign]
+        process.group.events.state_replaced.subscribe(
+            lambda: self._cluster.counts.update(["snapshots installed"])
+        )
+
+    def _same_digest(self, machine: Machine, index: int, keyspace: Keyspace) -> None:
+        if len(machine.shard.machines) > 1:
+            digest = digest_of_keyspace(keyspace)
+            first = self._digests.setdefault((machine.shard, index), digest)
+            must(first == digest, f"{machine.name} has another state at entry {index} than its peers")
+
+    # -- the committed state of each shard
+
+    def _changed(self, machine: Machine, keyspace: Keyspace, now: Sharding) -> None:
+        shard = machine.shard
+        before, self._states[shard] = self._states.get(shard, now), now
+        if now.is_first:
+            self.map = self._maps[now.map.version] = now.map
+        must(self._maps.get(now.map.version) == now.map, f"{shard.name} has a map that was never committed")
+        if shard not in self._served or now.served != before.served:
+            self._serves(shard, keyspace, int.from_bytes(now.served, "little"))
+        if self._cluster.chance.random() < 0.1:
+            self._lists_only_its_keys(machine, keyspace, now)
+        self._report_steps(machine, before, now)
+
+    def _serves(self, shard: Shard, keyspace: Keyspace, served: int) -> None:
+        before, self._served[shard] = self._served.get(shard, served), served
+        for other, its in self._served.items():
+            must(other is shard or not its & served, f"{shard.name} and {other.name} serve the same slot")
+        for slot in SLOTS_IN_USE:
+            had, has = before >> 8 * slot & 1, served >> 8 * slot & 1
+            if had and not has:
+                self._left[slot] = Left(shard.name, keyspace.stamp_ms, content_of(keyspace, slot))
+            elif has and not had:
+                must(slot in self._left, f"{shard.name} serves slot {slot}, which no shard has given up")
+                self._takes_over(shard, keyspace, slot, self._left.pop(slot))
+
+    def _takes_over(self, shard: Shard, keyspace: Keyspace, slot: int, left: Left) -> None:
+        """Check that a shard serves a slot exactly as the last one has left it, apart from expiry."""
+        now_ms, what = keyspace.stamp_ms, f"{shard.name} has taken slot {slot} from {left.shard}"
+        must(now_ms >= left.stamp_ms, f"{what}, but its time is behind, and expired keys come back")
+        wanted, found = _live(left.content, now_ms), _live(content_of(keyspace, slot), now_ms)
+        wrong = {name: (wanted.get(name), found.get(name)) for name in sorted(wanted | found)}
+        wrong = {name: pair for name, pair in wrong.items() if pair[0] != pair[1]}
+        must(not wrong, f"{what} with other keys (as left, as taken): {wrong}")
+        cluster, source = self._cluster, self._cluster.by_name[left.shard]
+        cluster.counts["keys compared"] += len(found)
+        if source is not shard and self._states[source].is_frozen:
+            cluster.clients.meet_former_owner(slot, source, shard)
+
+    def _lists_only_its_keys(self, machine: Machine, keyspace: Keyspace, sharding: Sharding) -> None:
+        db, owned = keyspace.database(0), bits_of(sharding.own.slots if sharding.own else ())
+        own = {key for slot in SLOTS_IN_USE if owned >> slot & 1 for key in db.values[slot]}
+        if all(owned >> slot & 1 or not db.values[slot] for slot in SLOTS_IN_USE):
+            return
+        self._cluster.counts["listings"] += 1
+        args = (
+            self._cluster.chance.choice(("KEYS *", "SCAN 0 COUNT 1000", "DBSIZE", "RANDOMKEY"))
+            .encode()
+            .split()
+        )
+        reply: Any = TABLE[args[0]].handler(db, args, keyspace.now_ms)
+        if args[0] == b"DBSIZE":
+            must(reply == len(own), f"DBSIZE of {machine.name} is {reply}, and it owns {len(own)} keys")
+            return
+        keys = {b"KEYS": reply, b"SCAN": reply and reply[-1]}.get(args[0], [reply] if reply else [])
+        must(own >= {*keys}, f"{args[0]!r} at {machine.name} shows keys of the slots {[*map(slot_of, keys)]}")
+
+    def _report_steps(self, machine: Machine, before: Sharding, now: Sharding) -> None:
+        step = self._cluster.faults.step
+        if now.is_first and now.map.last_move > before.map.last_move:
+            step("planned", machine, now.map.moves[-1])
+        if now.is_first and now.map is not before.map:
+            for move in before.map.moves:
+                if now.map.owners[move.slots[0][0]].name == move.target:
+                    self._cluster.counts["moves"] += 1
+                    step("finished", machine, move)
+        if now.is_undecided and not before.is_undecided:
+            step("frozen" if now.is_frozen else "imported", machine, now.move)
+        if before.is_undecided and not now.is_undecided:
+            step("learned", machine, before.move)
+
+    # -- after the storm
+
+    def wait_for_rest(self) -> Task[None]:
+        world = self._cluster.world
+        until = world.now + REST_MS
+        while unrest := self._unrest():
+            must(world.now < until, f"long after the last fault, {unrest}")
+            yield 20.0
+
+    def _unrest(self) -> str:
+        """Return what has not come to rest yet, or an empty string."""
+        cluster = self._cluster
+        if self.map.moves:
+            return f"{self.map.moves[0]} does not end"
+        if cluster.operator.busy or cluster.clients.in_flight:
+            return "commands do not succeed"
+        shared = set()
+        for machine in cluster.by_port.values():
+            process, listed = machine.process, self.map.by_name.get(machine.shard.name)
+            if not machine.life:
+                continue
+            sharding = process and process.keyspace.sharding
+            if not process or not sharding or process.state_machine.applied < self._applied[machine.shard]:
+                return f"{machine.name} does not catch up"
+            if sharding.map != self.map:
+                return f"{machine.name} has version {sharding.map.version} of the map, not {self.map.version}"
+            values = process.keyspace.database(0).values
+            if any(values[slot] and self.map.owners[slot] is not listed for slot in SLOTS_IN_USE):
+                return f"{machine.name} keeps leftover keys"
+            if listed is not None:
+                if [each.port for each in listed.members] != [each.port for each in machine.shard.machines]:
+                    return f"the map names other members of {listed.name}"
+                shared.add(SharedState.of(process.keyspace).encode())
+        return "the shards have different users or functions" if len(shared) > 1 else ""
+
+    def at_last(self) -> None:
+        must(sum(each.bit_count() for each in self._served.values()) == SLOTS, "a slot is not served")
+        for machine in self._cluster.by_port.values():
+            if machine.process is not None:
+                self._same_digest(machine, machine.process.state_machine.applied, machine.process.keyspace)
+        history = self._cluster.clients.history
+        history.check()
+        self._cluster.counts["keys not judged"] += history.undecided
+
+
+def content_of(keyspace: Keyspace, slot: int) -> Content:
+    """Return all that a slot holds. Each field of a hash is an item, because it may expire alone."""
+    db = keyspace.database(0)
+    content: Content = {}
+    for key, stored in db.values[slot].items():
+        deadline_ms = (db.deadlines[slot] or {}).get(key, NEVER)
+        value: Any = stored.unpacked() if type(stored) is PackedValue else stored
+        if isinstance(value, Hash):
+            deadlines = value.deadlines_by_field() if type(value) is ExpiringHash else {}
+            for field in value.fields():
+                content[key, field] = value.get(field), deadline_ms, deadlines.get(field, NEVER)
+        elif type(value) is bytes:
+            content[key,] = value, deadline_ms, NEVER
+        else:
+            items = [item for piece in value.pieces(1_000) for item in piece]
+            content[key,] = (value.type_name, value.encoding(), items), deadline_ms, NEVER
+    return content
+
+
+def _live(content: Content, now_ms: int) -> Content:
+    return {name: item for name, item in content.items() if min(item[1:]) > now_ms}

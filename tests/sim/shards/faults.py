@@ -1,0 +1,224 @@
+"""Faults: what may fail at a step of a move. Each fault heals by itself after a short time."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Hashable, Iterator
+from itertools import product
+from typing import TYPE_CHECKING, Any, Final
+from unittest import mock
+
+from ironkv.features.shards.own_log import OwnLog
+from ironkv.keyspace.shard_map import Move, slots_in
+from ironkv.shards.effects import Finish, Freeze, Part, Step, Sweep
+from tests.sim.shards.machine import CLUSTER_PORTS, HOST, Machine, Task
+
+if TYPE_CHECKING:
+    from tests.sim.shards.cluster import Cluster, Shard
+
+STEPS: Final = (
+    "planned",  # the first shard has applied SHARDS MOVE
+    "opening",  # the target proposes part 0
+    "copying",  # the target proposes a part with keys
+    "freezing",  # the source proposes the freeze
+    "frozen",
+    "last part",  # the target proposes it
+    "imported",
+    "finishing",  # the first shard proposes the new owner
+    "finished",
+    "learned",  # source or target has recorded how the move has ended
+    "sweeping",  # a shard proposes to delete leftover keys
+)
+FAULTS: Final = (
+    "crash", "crash all", "power cut", "pause", "isolate", "cut shards", "delay", "lost disk", "snapshot",
+    "transfer", "members", "full disk", "memory", "clock", "cancel", "cancel, again",
+)  # fmt: skip
+OF_THREE: Final = ("isolate", "lost disk", "transfer", "members")
+"""Faults that need a shard of several nodes."""
+
+
+class Faults:
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster, self._chance, self._world = cluster, cluster.chance, cluster.world
+        self._aimed: list[tuple[str, str]] = []
+        """Faults that wait for their step."""
+        self._heals: list[Callable[[], Any]] = []
+        self._move: Move | None = None
+        """Move that has taken the last step."""
+
+    def aim(self) -> None:
+        """Choose the faults for the next move."""
+        for _ in range(self._chance.choice((1, 1, 2, 3))):
+            self._aimed.append((self._chance.choice(STEPS), self._chance.choice(FAULTS)))
+        if self._cluster.evicts and self._chance.random() < 0.4:  # only these evict keys that are copied
+            self._aimed.append((self._chance.choice(("copying", "freezing")), "memory"))
+
+    def end(self) -> None:
+        """End all faults."""
+        self._aimed.clear()
+        self._cluster.clients.is_active = False
+        self._world.run_until(self._world.now)  # a fault may be about to strike
+        while self._heals:
+            self._heals.pop()()
+        for machine in self._cluster.by_port.values():
+            machine.disk.cut_in = 0
+            if machine.life:
+                machine.start()
+
+    @contextlib.contextmanager
+    def applied(self) -> Iterator[None]:
+        """Observe the steps that leaders propose. `checks` reports those that are applied."""
+        submit = OwnLog.submit
+
+        def observed(own: OwnLog, name: Hashable, step: Step) -> None:
+            before, move = len(own.in_flight), own.sharding.move
+            submit(own, name, step)
+            machine: Any = self._world.turn_of
+            if len(own.in_flight) > before:
+                match step:
+                    case Part():
+                        self.step(
+                            "last part" if step.is_last else "copying" if step.number else "opening",
+                            machine,
+                            move,
+                        )
+                    case Freeze():
+                        self.step("freezing", machine, move)
+                    case Finish():
+                        self.step(
+                            "finishing", machine, next(m for m in own.sharding.map.moves if m.id == step.move)
+                        )
+                    case Sweep():
+                        self.step("sweeping", machine, self._move)
+
+        with mock.patch.object(OwnLog, "submit", observed):
+            yield
+
+    def step(self, step: str, machine: Machine, move: Move | None) -> None:
+        """Set off the requests and the faults for a step that a machine has just taken."""
+        cluster, self._move = self._cluster, move
+        assert move is not None
+        cluster.tell(f"step: {step} at {machine.name}, {move}")
+        cluster.clients.meet_step(slots_in(move.slots), machine)
+        for aimed in [each for each in self._aimed if each[0] == step]:
+            fault = aimed[1]
+            concerned = [machine.shard, machine.shard, cluster.shards[0]]
+            concerned += cluster.by_name[move.source], cluster.by_name[move.target]
+            concerned += [cluster.by_name[move.source]] * 5 * (fault == "memory")
+            fitting = [shard for shard in concerned if self._fits(fault, shard)]
+            if fitting:
+                self._aimed.remove(aimed)
+                cluster.spawn(self._strike(step, fault, self._chance.choice(fitting), move))
+
+    def _fits(self, fault: str, shard: Shard) -> bool:
+        if fault in OF_THREE and len(shard.machines) == 1:
+            return False
+        # Only one node at a time may lack what it has promised (`raft.voters`).
+        return fault not in ("lost disk", "members") or not (
+            shard.has_changed or any(machine.is_recovering for machine in shard.machines)
+        )
+
+    def _for_a_while(self, *heals: Callable[[], Any]) -> None:
+        def heal() -> None:
+            for each in heals:
+                if each in self._heals:
+                    self._heals.remove(each)
+                    each()
+
+        self._heals += heals
+        self._world.after(self._chance.choice((5, 40, 150, 300)), heal)
+
+    def _cut(self, pairs: list[tuple[Machine, Machine]]) -> None:
+        cuts = self._cluster.cuts
+        cuts += pairs
+        self._for_a_while(lambda: [cuts.remove(pair) for pair in pairs])
+
+    def _crash(self, *machines: Machine) -> None:
+        for machine in machines:
+            machine.crash()
+        self._for_a_while(*(machine.start for machine in machines))
+
+    def _strike(self, step: str, fault: str, shard: Shard, move: Move) -> Task[None]:
+        cluster, chance = self._cluster, self._chance
+        if chance.random() < 0.5:  # by then the entry may be on some disks
+            yield cluster.delay() + chance.expovariate(1 / cluster.disk_ms)
+        if not (cluster.clients.is_active and self._fits(fault, shard)):
+            return
+        cluster.counts[step, fault] += 1
+        leader = shard.leader()
+        peers = [each for each in shard.machines if each is not leader]
+        victim = chance.choice([leader, leader, *peers])
+        cluster.tell(f"fault: {fault} at {leader.name} or {victim.name}")
+        match fault:
+            case "crash":
+                self._crash(leader)
+            case "crash all":
+                self._crash(*shard.machines)
+            case "power cut":
+                leader.disk.cut_in, leader.disk.cut_lands = 1, chance.random() < 0.5
+            case "pause":
+                leader.pause()
+                self._for_a_while(leader.resume)
+            case "isolate":  # other shards and clients still reach it
+                self._cut([*product(peers, [leader]), *product([leader] * chance.randrange(2), peers)])
+            case "cut shards":
+                others = [each for each in cluster.by_port.values() if each.shard is not shard]
+                inward, outward = [*product(others, shard.machines)], [*product(shard.machines, others)]
+                self._cut(chance.choice((inward, outward, inward + outward)))
+            case "delay":
+                cluster.slow_until[shard] = self._world.now + chance.choice((20, 100, 300))
+            case "lost disk":
+                self._snapshot(leader)
+                victim.lose_disk()
+                self._crash(victim)
+            case "snapshot" if peers and chance.random() < 0.5:  # a follower needs the leader's snapshot
+                peers[0].crash()
+                yield chance.choice((3.0, 15.0))
+                self._snapshot(leader)
+                self._world.after(300, peers[0].start)
+            case "snapshot":
+                for machine in shard.machines:
+                    self._snapshot(machine)
+                yield chance.choice((1.0, 15.0, 15.0))
+                if cluster.clients.is_active:
+                    self._crash(victim)
+            case "transfer":
+                yield from leader.ask([b"RAFT", b"TRANSFER"])
+            case "members":
+                shard.has_changed = True
+                cluster.operator.beside(self._remove_and_add(victim))
+            case "full disk":
+                self._fill_disk(leader)
+            case "memory":
+                leader.is_short_of_memory = True
+                leader.do(lambda: leader.process and leader.process.features.memory.recheck())
+                self._for_a_while(lambda: setattr(leader, "is_short_of_memory", False))
+            case "clock":  # only an election sets the time of a shard
+                wall_off_ms = cluster.wall_off()
+                for machine in shard.machines:
+                    machine.wall_off_ms = wall_off_ms
+                self._crash(leader)
+            case _:
+                yield from cluster.operator.cancel(again=fault != "cancel")
+
+    def _snapshot(self, machine: Machine) -> None:
+        machine.do(lambda: machine.process and machine.process.persistence.begin())
+
+    def _fill_disk(self, machine: Machine) -> None:
+        """Leave only the reserve of the disk, or nothing."""
+        disk = machine.disk
+        disk.free_bytes, disk.full = 2 << 20, self._chance.random() < 0.5
+
+        def make_room() -> None:
+            disk.make_room()
+            disk.full = False
+            machine.start()
+
+        self._for_a_while(make_room)
+
+    def _remove_and_add(self, machine: Machine) -> Task[None]:
+        shard, operator = machine.shard, self._cluster.operator
+        yield from operator.insist(shard, "RAFT", "REMOVE", machine.id, done="not a member")
+        yield self._chance.choice((0.0, 50.0))
+        address = HOST, str(machine.port), str(machine.port + CLUSTER_PORTS)
+        yield from operator.insist(shard, "RAFT", "ADD", machine.id, *address, done="member already")

@@ -1,0 +1,42 @@
+"""Simulated runs of shards (`tests.sim.shards`) with fixed seeds. The nightly run tries new ones."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+
+from tests.sim.shards import cluster, scale
+from tests.sim.whole import knobs
+
+
+def simulate(*words: str, hash_seed: str = "0") -> str:
+    done = subprocess.run(
+        [sys.executable, "-m", "tests.sim.shards", "--failures", os.devnull, *words],
+        env={**os.environ, "PYTHONHASHSEED": hash_seed},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert done.returncode == 0, done.stdout[-3_000:] + done.stderr
+    return done.stdout
+
+
+def test_each_drawn_constant_exists() -> None:
+    for path in cluster.OF_SHARDS:
+        assert knobs.holders(path)
+
+
+def test_seeds_that_failed_before() -> None:
+    simulate("--failed")
+
+
+def test_a_seed_gives_the_same_run_in_a_campaign_and_alone() -> None:
+    mark = simulate("--replay", "12", hash_seed="1").split()[-1]
+    assert simulate("--first", "1", "--seeds", "12", hash_seed="2").split()[-1] == mark
+
+
+def test_idle_leader_sends_a_bounded_number_of_messages() -> None:
+    found = scale.measure(shards=20, nodes=1, idle_s=2, moves=1)
+    assert 10 * 20 < found.messages_a_second <= 16 * 20
+    assert max(found.learned_by_all_ms) < 200
