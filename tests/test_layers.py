@@ -68,7 +68,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "archive",
         "__main__", "client", "commands", "config", "diagnosis", "errors", "exit_status", "keyspace", "local",
         "message_pack", "proxy", "raft.configuration", "raft.messages", "rdb", "replication.entry_codec",
-        "replication.state_machine", "resp", "snapshots", "storage", "system", "version",
+        "replication.state_machine", "resp", "shards", "snapshots", "storage", "system", "version",
     },
     "local": {"client", "diagnosis.progress", "system.process_info"},
     "pytest_plugin": {"testing"},

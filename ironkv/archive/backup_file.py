@@ -23,9 +23,19 @@ from isal.isal_zlib import crc32
 from ironkv.client.connection import Client, ErrorReply, ProtocolFault
 from ironkv.errors import Fault
 from ironkv.keyspace.keyspace import Keyspace
+from ironkv.keyspace.sharding import Sharding
 from ironkv.message_pack import UnpackError, pack, unpack
-from ironkv.snapshots.slot_codec import GROUPS
-from ironkv.snapshots.store import Group, Manifest, Record, SnapshotStore, check_whole, loading
+from ironkv.snapshots.slot_codec import GROUPS, sharding_in
+from ironkv.snapshots.store import (
+    EXTRAS,
+    Group,
+    Manifest,
+    Record,
+    SnapshotStore,
+    check_whole,
+    loading,
+    open_record,
+)
 
 if TYPE_CHECKING:
     from _typeshed import SupportsRead, SupportsWrite
@@ -135,7 +145,7 @@ class Reader:
             raise Fault(f"{self.name} holds more data after its last frame")
 
 
-def fetch(client: Client, out: SupportsWrite[bytes], report: Report) -> Manifest:
+def fetch(client: Client, out: SupportsWrite[bytes], report: Report) -> tuple[Manifest, Sharding | None]:
     """Let a node take a snapshot, and write it as a backup. Raises ErrorReply, ProtocolFault, OSError."""
     report("waiting for the snapshot", None)
     begun = _begin(client)
@@ -145,15 +155,26 @@ def fetch(client: Client, out: SupportsWrite[bytes], report: Report) -> Manifest
     manifest = Manifest.unpacked(packed)
     writer = Writer(out, Header(manifest, cluster.decode(), version.decode(), time.time_ns() // 1_000_000))
     after = b""
+    extras: list[Record] = []
     while True:
         flat: Any = client.call("IRONKV", "RECORDS", manifest.index, after)
         if not flat:
             break
         writer.add(flat)
+        extras += (each for each in zip(flat[::2], flat[1::2], strict=True) if _is_extra(each))
         after = flat[-2]
         report("reading the snapshot", min(0.99, after[0] / 255 + int.from_bytes(after[1:3], "big") / 2048))
     writer.finish()
-    return manifest
+    return manifest, sharding_of(Path(cluster.decode()), extras)
+
+
+def _is_extra(record: Record) -> bool:
+    return SnapshotStore.group_of(record[0]) == EXTRAS
+
+
+def sharding_of(path: Path, extras: list[Record]) -> Sharding | None:
+    """Return the place in its cluster that a snapshot has, from its records outside the slots."""
+    return sharding_in(b"".join(part for record in extras for part in open_record(path, *record)[1::2]))
 
 
 def _begin(client: Client) -> Any:

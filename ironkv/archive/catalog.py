@@ -22,9 +22,12 @@ from typing import Final, NamedTuple
 from ironkv.errors import Fault
 
 DESCRIPTION: Final = "archive.json"
+SHARDS: Final = "shards/"
+"""Folder with the archives of further shards (`archive.shards`)."""
 UNLIMITED: Final = 1 << 62
 
 _SEGMENT: Final = re.compile(r"log/(\d{16})-(\d{16})-([1-9]\d*|0)-([1-9]\d{0,12}|0)", re.ASCII)
+_OF_SHARD: Final = re.compile(rf"{SHARDS}[^/]+/[0-9a-f]{{16}}/.")
 _PART: Final = re.compile(
     r"snapshots/(\d{16})-([1-9]\d*|0)-([1-9]\d{0,12}|0)-(start|periodic)-([0-9a-f]{8})/(\d{6})-of-(\d{6})",
     re.ASCII,
@@ -108,6 +111,10 @@ class Catalog:
 
     def __init__(self, sizes: Mapping[str, int], known: int = 0) -> None:
         """`sizes` has the bytes of each object. `known` is an entry that the archive is known to have had."""
+        folders = {tuple(name.split("/")[1:3]) for name in sizes if _OF_SHARD.match(name)}
+        self.shards = sorted(folders)
+        """Name and cluster id of each further shard. Their objects count nowhere else here."""
+        sizes = {name: size for name, size in sizes.items() if not _OF_SHARD.match(name)}
         self.size = sum(sizes.values())
         self.objects = len(sizes)
         self.segments: list[Segment] = []

@@ -13,10 +13,11 @@ from typing import IO, Final, NamedTuple
 
 from ironkv.archive import backup_file
 from ironkv.archive.bucket import BucketError
-from ironkv.archive.catalog import Point
+from ironkv.archive.catalog import UNLIMITED, Point
 from ironkv.archive.objects import stamp_of, unpack_entries
 from ironkv.client.access import Access, Unreachable
 from ironkv.client.connection import Argument, Client, ErrorReply, ProtocolFault, Reply, maps
+from ironkv.client.shards import Status
 from ironkv.keyspace.migration import NO_EXPIRY_MS
 from ironkv.message_pack import Mismatch
 from ironkv.raft.messages import Entry
@@ -50,13 +51,19 @@ class Source:
     """Connection to one node, for one thread. Its methods raise NodeError and WrongCluster."""
 
     def __init__(
-        self, seeds: Sequence[Access], tls: Callable[[], ssl.SSLContext | None] = lambda: None
+        self,
+        seeds: Sequence[Access],
+        tls: Callable[[], ssl.SSLContext | None] = lambda: None,
+        shard: str = "",
     ) -> None:
         """`seeds` are the nodes that the operator has named. The other members are learned from them.
 
-        `tls` makes the context for each connection anew, because certificates are renewed meanwhile.
+        `tls` makes the context for each connection anew, because certificates are renewed meanwhile. `shard`
+        names a further shard. Without it, seeds of any shard lead to the first one.
         """
-        self._seeds, self._tls = seeds, tls
+        self._seeds, self._tls, self._shard = seeds, tls, shard
+        self.is_shard = False
+        """Whether a node has reported that its cluster is a shard."""
         self.nodes = deque(seeds)
         """Known nodes, the current one first."""
         self.cluster_id = ""
@@ -76,6 +83,8 @@ class Source:
     def switch(self) -> None:
         """Use the next node from now on."""
         self.close()
+        known = {(each.host, each.port) for each in self.nodes}
+        self.nodes += (each for each in [*self._seeds] if (each.host, each.port) not in known)  # a new map's
         self.nodes.rotate(-1)
 
     def _connected(self) -> Client:
@@ -110,7 +119,8 @@ class Source:
     def read(self, first: int) -> Reading:
         """Return some committed entries from `first` on; none if the node does not have that one."""
         match self.call("IRONKV", "ENTRIES", first):
-            case [bytes(cluster_id), int(is_current), int(first_index), int(applied), bytes(packed)]:
+            case [bytes(cluster_id), int(is_current), int(first_index), int(applied), bytes(packed), *shard]:
+                self._check_shard(shard)
                 self.cluster_id = self.cluster_id or cluster_id.decode()
                 if cluster_id.decode() != self.cluster_id:
                     raise WrongCluster(
@@ -120,6 +130,19 @@ class Source:
                 with suppress(ValueError, Mismatch):
                     return Reading(bool(is_current), first_index, applied, unpack_entries(packed))
         raise self._failed(ProtocolFault("not a reply to IRONKV ENTRIES"))
+
+    def _check_shard(self, reported: Sequence[Reply]) -> None:
+        """Raise NodeError if the node is of another shard. The first shard's nodes are tried next."""
+        self.is_shard |= bool(reported)
+        if (reported or [b""])[0] == self._shard.encode():
+            return
+        error = NodeError(f"{self.address} is not a node of {self._shard or 'the first shard'}")
+        if not self._shard and (members := Status.of(self.call("SHARDS", "STATUS")).shards[0].members):
+            login = self.nodes[0]
+            self._seeds = [replace(login, host=each.host, port=each.port, name=each.id) for each in members]
+            self.nodes = deque(self._seeds)
+        self.close()
+        raise error
 
     def snapshot(self) -> tuple[Point, IO[bytes]]:
         """Return a backup of the node as its point and a temporary file, which the caller closes.
@@ -136,10 +159,11 @@ class Source:
             raise
 
     def _write_snapshot(self, file: IO[bytes]) -> Point:
+        self.read(UNLIMITED)  # this finds the first shard
         try:
             client = self._connected()
             client.socket.settimeout(backup_file.TIMEOUT_S)
-            manifest = backup_file.fetch(client, file, lambda doing, done: None)
+            manifest, _ = backup_file.fetch(client, file, lambda doing, done: None)
             client.socket.settimeout(ANSWER_S)
             file.flush()
         except (OSError, ErrorReply, ProtocolFault) as error:

@@ -6,6 +6,7 @@ import argparse
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Final
 
 from ironkv import exit_status
 from ironkv.archive import bucket, encryption
@@ -13,9 +14,13 @@ from ironkv.archive.backup_file import Reader
 from ironkv.archive.catalog import Catalog
 from ironkv.archive.encryption import Keys
 from ironkv.archive.objects import Archive
+from ironkv.archive.shards import folder_of
 from ironkv.cli import arguments
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.files import reading
+
+SUFFIX: Final = ".backup"
+"""End of the names of the files in the backup of a sharded cluster."""
 
 
 def url(text: str) -> str:
@@ -84,3 +89,10 @@ def listed(location: str, keys: Keys = ()) -> tuple[Archive, Catalog]:
     if archive.description is None and not (catalog.segments or catalog.snapshots):
         raise Refused(f"{location} holds no archive", exit_status.NO_INPUT)
     return archive, catalog
+
+
+def further_shards(url: str, first: Catalog, keys: Keys = ()) -> Iterator[tuple[str, Archive, Catalog]]:
+    """Open and list the archives of the shards after the first one, and yield them with the shards' names."""
+    for name, cluster_id in first.shards:
+        archive = Archive(bucket.Bucket(folder_of(url, name, cluster_id)), identities=keys)
+        yield name, archive, archive.catalog()

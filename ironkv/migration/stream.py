@@ -24,6 +24,8 @@ TRANSACTION_BYTES: Final = 128 << 20
 """Maximum bytes of a transaction. It must fit into one log entry."""
 IDLE_BYTES: Final = 64 << 10
 """Bytes without a write after which a part only moves the offset."""
+_OF_SLOT_MOVES: Final = (b"RESTORE-ASKING", b"TRIMSLOTS", b"CLUSTER")
+"""Commands that Redis Cluster and Valkey send to their replicas only for a move of slots."""
 
 
 class Unusable(Exception):
@@ -125,6 +127,8 @@ class Stream:
         if name == b"REPLCONF":
             self.wants_ack |= len(args) > 1 and args[1].upper() == b"GETACK"
             return
+        if name in _OF_SLOT_MOVES:
+            raise CommandError("the source moves slots between its primaries")
         command = find(args)
         if name == b"SELECT":
             self._database = integer(args[1])

@@ -334,6 +334,15 @@ def decode_globals(keyspace: Keyspace, image: bytes) -> None:
         raise Fault(f"the image of the state outside the slots cannot be read: {error!r}") from error
 
 
+def sharding_in(image: bytes) -> Sharding | None:
+    """Return only the sharding in a result of `encode_globals`, which may be of a newer version."""
+    try:
+        found = _unpack_map(image).get(b"sharding")
+        return None if found is None else _unpack_sharding(found)
+    except (ValueError, TypeError, UnpackError, Mismatch) as error:
+        raise Fault(f"the image of the state outside the slots cannot be read: {error!r}") from error
+
+
 def _unpack_map(image: bytes) -> dict[bytes, Any]:
     found = unpack(image, max_bin_len=_LONGEST, max_array_len=_LONGEST, max_ext_len=0)
     if type(found) is not dict:

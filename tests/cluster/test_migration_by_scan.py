@@ -170,11 +170,11 @@ def test_a_slow_switch_is_undone(managed: SourceServer, monkeypatch: pytest.Monk
     monkeypatch.setattr(source_fence, "PAUSE_MS", 50)
     with managed.connect() as client:
         fence = source_fence.Fence(client)
-        with pytest.raises(OSError, match="Try again"), fence.raised():
+        with pytest.raises(OSError, match="Try again"), source_fence.raised([fence]):
             time.sleep(0.1)  # the source accepts writes again, which the cluster would not get
         assert client.call("SET", "a", 1) == "OK"
         monkeypatch.undo()
-        with fence.raised():
+        with source_fence.raised([fence]):
             pass
         fence.reject_delayed()
         with pytest.raises(ErrorReply, match="NOREPLICAS"):
@@ -196,7 +196,7 @@ def test_a_shard_of_a_redis_cluster_is_refused(
         wait_for(lambda: b"cluster_size:2" in client.call("CLUSTER", "INFO"), "the shards know each other")  # type: ignore[operator]
         for mode in ("replica", "scan"):
             assert ctl(cluster, "--mode", mode, f"redis://127.0.0.1:{source.port}") == 1
-            assert "one of several shards" in capfd.readouterr().err
+            assert "Each primary needs one empty shard: add 1 with" in capfd.readouterr().err
 
 
 def is_paused(client: Client) -> bool:

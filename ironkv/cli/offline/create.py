@@ -134,13 +134,13 @@ def lay_out(
             write_identity(path, name, cluster, members, secrets.randbits(62))
     except (IronKVError, OSError, lmdb.Error):
         for path in begun:
-            _remove_parts(path)
+            remove_parts(path)
         raise
     finally:
         release(held)
 
 
-def _remove_parts(path: Path) -> None:
+def remove_parts(path: Path) -> None:
     """Remove what `lay_out` has written, and the directory unless it has other files."""
     for part in (path / name for name in (*PARTS, "LOCK")):
         with contextlib.suppress(OSError):

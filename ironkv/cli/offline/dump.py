@@ -15,7 +15,7 @@ from typing import Any
 
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, WrongUsage
-from ironkv.cli.offline import key_listing
+from ironkv.cli.offline import key_listing, shard_listing
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.offline.key_listing import Key
 from ironkv.cli.output import as_json, out, quoted, shown, styled, table
@@ -27,6 +27,7 @@ from ironkv.raft.configuration import Configuration
 from ironkv.raft.messages import Entry, EntryKind
 from ironkv.replication import entry_codec
 from ironkv.replication.state_machine import StateMachine
+from ironkv.shards.effects import SHARD
 
 NO_LIMIT = 1 << 62
 BIGGEST = 10
@@ -111,7 +112,7 @@ def _log(node: OfflineNode, options: argparse.Namespace) -> None:
                 }  # fmt: skip
                 print(json.dumps(record))
             elif options.format == "resp":
-                if words and words[0] not in (b"NOOP", b"TICK", b"MEMBERS"):
+                if words and words[0] not in (b"NOOP", b"TICK", b"MEMBERS", SHARD, b"SHARDS"):
                     sys.stdout.buffer.write(encode([b"SELECT", b"%d" % (database or 0)]) + encode(words))
             elif writer is not None:
                 writer.writerow([entry.index, entry.term, stamp_ms, int(sure), database, *map(shown, words)])
@@ -124,7 +125,7 @@ def _log(node: OfflineNode, options: argparse.Namespace) -> None:
 def lines_of(entry: Entry) -> tuple[int, list[tuple[int | None, list[bytes]]]]:
     """Return (stamp_ms, [(database, command)]).
 
-    An entry without commands gives one pseudo-command: MEMBERS, NOOP or TICK.
+    An entry without commands gives one pseudo-command: MEMBERS, NOOP, TICK, or SHARD for a step of sharding.
     """
     if entry.kind is EntryKind.CONFIG:
         return 0, [(None, [b"MEMBERS", entry.data])]
@@ -139,6 +140,10 @@ def _commands(items: Iterable[Any]) -> Iterator[tuple[int | None, list[bytes]]]:
     for item in items:
         if isinstance(item, int):
             database = item
+        elif item[0] == EFFECTS and len(item) == 2 and (step := shard_listing.step_in(item[1])):
+            yield None, step
+        elif item[0] == b"SHARDS" and item[1].upper() == b"JOIN":
+            yield database, [*item[:4], b"(map)"]
         elif item[0] == EFFECTS and len(item) == 2:
             effects = list(as_redis_commands(item[1]))
             is_one = sum(type(each) is list for each in effects) == 1
@@ -300,7 +305,7 @@ def _overview(node: OfflineNode, machine: StateMachine, options: argparse.Namesp
     if options.format == "json":
         as_json(facts)
         return
-    for name in ("node", "journal"):
+    for name in filter(facts.__contains__, ("node", "shard", "journal")):
         rows = table(name, "", "")
         for key, value in facts[name].items():
             output.row(rows, key, output.size(value) if key.startswith("bytes") else str(value))
@@ -367,6 +372,7 @@ def overview(node: OfflineNode, machine: StateMachine) -> dict[str, Any]:
             "voted for": journal.voted_for or "none",
             "recovering": "yes: it does not vote yet" if hard is not None and hard.recovering else "no",
         },
+        **shard_listing.facts(machine.keyspace),
         "journal": {
             "first entry": journal.first_index,
             "last entry": journal.last_index,
@@ -410,7 +416,7 @@ def _census(machine: StateMachine) -> dict[str, Any]:
         "stamp_ms": machine.keyspace.stamp_ms,
         "keys": counts.total(),
         "with_deadline": mortal,
-        "dead": sum(map(len, machine.keyspace.used())) - counts.total(),
+        "dead": sum(db.key_count() for db in machine.keyspace.used()) - counts.total(),
         "types": [
             {"db": db, "type": kind, "keys": count, "elements": elements[db, kind], "bytes": sizes[db, kind]}
             for (db, kind), count in sorted(counts.items())

@@ -105,6 +105,8 @@ def run(options: argparse.Namespace) -> int:
         aux |= {"ironkv-node": str(node.identity["node"]), "ironkv-index": str(machine.applied)}
         libraries = [library.text for library in machine.keyspace.libraries]
         version = _version(machine.keyspace, options)
+        if (sharding := machine.keyspace.sharding) is not None:
+            print(f"warning: the file has only the keys of the shard {sharding.name}", file=sys.stderr)
         with destination.open() as stream:
             keys = _reported(machine.keyspace, report)
             count = file.write(stream, keys, aux=aux, libraries=libraries, version=version)
@@ -120,7 +122,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _reported(keyspace: Keyspace, report: Report) -> Iterator[Item]:
-    total = sum(map(len, keyspace.used()))
+    total = sum(db.key_count() for db in keyspace.used())
     for number, item in enumerate(items(keyspace)):
         report("writing the file", number / total)
         yield item

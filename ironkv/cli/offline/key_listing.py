@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass
+from itertools import compress
 from math import isfinite
 from typing import Any
 
@@ -64,12 +65,12 @@ def _item_weight(item: Any) -> int:
 
 
 def keys(keyspace: Keyspace, database: int | None = None, pattern: bytes = b"*") -> Iterator[Key]:
-    """Yield the live keys, database by database, in the order of SCAN."""
+    """Yield the live keys, database by database, in the order of SCAN. A shard has those of its own slots."""
     matches = matcher(pattern)
     for db in keyspace.used():
         if database is not None and db.index != database:
             continue
-        for slot in range(len(db.values)):
+        for slot in compress(range(len(db.values)), db.owned):
             for name in db.live(slot) if db.values[slot] else ():
                 if pattern == b"*" or matches(name):
                     yield Key(db.index, name, db.find(name), db.deadline(name))

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, WrongUsage
+from ironkv.cli.offline import one_shard
 from ironkv.cli.offline.create import build, must_be_empty
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.output import as_json, line
@@ -28,7 +29,9 @@ uses the entries before the damage.
 
 The old directory is not changed. The new cluster needs another name, so that no node of the old cluster can
 join it. Set `cluster.name`, leave only this node in `cluster.nodes`, and start it. Then add new nodes with
-`--join`."""
+`--join`.
+
+A shard keeps its name, and needs `--rejoin` with the address of a node of another shard."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -50,6 +53,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--dry-run", action="store_true", help="show what would be done")
     arguments.add_json(parser)
     arguments.add_quiet(parser)
+    one_shard.add_options(parser)
 
 
 def run(options: argparse.Namespace) -> int:
@@ -60,7 +64,7 @@ def run(options: argparse.Namespace) -> int:
     node = OfflineNode(options.directory, accept_loss=options.accept_loss)
     with node:
         name, old = str(node.identity["node"]), node.identity.get("cluster")
-        if old == options.cluster:
+        if old == options.cluster and not options.rejoin:
             raise Refused(
                 f"the old cluster is named {old!r} too, and its nodes could join: choose another name"
             )
@@ -73,6 +77,7 @@ def run(options: argparse.Namespace) -> int:
             )
         with output.progress(options.quiet) as report:
             machine = node.state(node.last, report)
+        one_shard.adapt(machine.keyspace, options)
         members = sorted(machine.membership[1].everybody - {name})
         facts = {
             "node": name, "cluster": options.cluster, "old cluster": old, "other nodes": members,

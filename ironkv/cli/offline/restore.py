@@ -16,18 +16,20 @@ from itertools import takewhile
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from ironkv.archive.backup_file import Header, Reader
+from ironkv.archive.backup_file import Header, Reader, sharding_of
 from ironkv.archive.bucket import is_url
 from ironkv.archive.catalog import UNLIMITED, Catalog
 from ironkv.archive.objects import Archive, stamp_of
 from ironkv.cli import arguments, backups, output
 from ironkv.cli.failure import Refused, WrongUsage
+from ironkv.cli.offline import one_shard, restore_shards
 from ironkv.cli.offline.create import founders, lay_out, must_be_empty, scratch_in, write_snapshot
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.output import Report, as_json, counted, line
+from ironkv.keyspace.sharding import Sharding
 from ironkv.raft.messages import Entry
 from ironkv.replication.state_machine import StateMachine
-from ironkv.snapshots.store import Manifest, SnapshotStore
+from ironkv.snapshots.store import EXTRAS, Manifest, SnapshotStore
 
 
 class Limit(NamedTuple):
@@ -56,7 +58,11 @@ examples:
 The new cluster needs another name, so that no node of the old cluster can join it. Set `cluster.name` and the
 nodes' ids accordingly. A single --into makes a node that runs alone. An archive is restored to its newest
 point, or to --at (an entry or a time). For a file, --journal names the data directory of a stopped node. Its
-entries after the backup that are known to be committed are added, up to --at."""
+entries after the backup that are known to be committed are added, up to --at.
+
+All shards of a sharded cluster are restored together, from the folder of `ironkv backup`, an archive, or a
+folder with one stopped node's directory for each shard. Then --into has the form SHARD/ID=DIR, and each node
+of the first shard needs --address. The new shards are named NAME-1, NAME-2 and so on."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -89,9 +95,14 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="INDEX|TIME",
         help="with a URL or --journal: the last entry or time to restore",
     )
+    parser.add_argument(
+        "--address", type=restore_shards.address, action="append", default=[],
+        metavar="SHARD/ID=HOST:PORT:CLUSTER_PORT", help="for all shards: where a new node will listen",
+    )  # fmt: skip
     backups.add_identities(parser)
     arguments.add_json(parser)
     arguments.add_quiet(parser)
+    one_shard.add_options(parser)
 
 
 def run(options: argparse.Namespace) -> int:
@@ -103,6 +114,8 @@ def run(options: argparse.Namespace) -> int:
     nodes: dict[str, Path] = options.into
     must_be_empty(nodes)
     keys, limit = backups.identities(options), options.at or NEWEST
+    if restore_shards.is_wanted(options):
+        return restore_shards.run(options, *limit)
     with ExitStack() as stack:
         if is_archive:
             archive, catalog = backups.listed(options.file, keys)
@@ -111,7 +124,7 @@ def run(options: argparse.Namespace) -> int:
                 print(f"{options.program}: warning: {arguments.one_line(problem)}", file=sys.stderr)
         else:
             backup, later = stack.enter_context(backups.opened(options.file, keys)), None
-        if backup.header.cluster == options.cluster and not options.same_name:
+        if backup.header.cluster == options.cluster and not (options.same_name or options.rejoin):
             raise Refused(
                 f"the backup is of a cluster named {options.cluster!r} too, and its nodes could join: choose "
                 "another name (or --same-name if the old cluster is gone)"
@@ -119,7 +132,8 @@ def run(options: argparse.Namespace) -> int:
         if options.journal:
             later = _from_journal(stack.enter_context(OfflineNode(options.journal)), backup.header, limit)
         report = stack.enter_context(output.progress(options.quiet))
-        manifest = create(backup, later, nodes, options.cluster, report, joinable=options.joinable)
+        joinable = options.joinable or options.rejoin
+        manifest = create(backup, later, nodes, options.cluster, report, joinable=joinable, options=options)
     if options.json:
         directories = {name: str(path) for name, path in nodes.items()}
         as_json({"index": manifest.index, "digest": manifest.digest.hex(), "directories": directories})
@@ -128,7 +142,7 @@ def run(options: argparse.Namespace) -> int:
         keys = counted(manifest.keys, "key")
         line(f"cluster {options.cluster}: {names}; entry {manifest.index:,}, {keys}")
         line(f"state {manifest.digest.hex()}")
-        line(_next_step(options.cluster, nodes, options.joinable))
+        line(_next_step(options.cluster, nodes, joinable))
     return 0
 
 
@@ -140,14 +154,24 @@ def create(
     report: Report,
     *,
     joinable: bool = False,
+    options: argparse.Namespace | None = None,
 ) -> Manifest:
-    """Make the directories from a backup and the entries after it. Raises Fault, OSError."""
+    """Make the directories from a backup and the entries after it. Raises Refused, Fault, OSError.
+
+    `options` say what becomes of a single shard (`one_shard`). Without them, its state stays as it is.
+    """
     with scratch_in(nodes) as scratch:
         source = scratch / "snapshots"
         manifest = _unpack(backup, source, report)
         if later is not None and later.last > manifest.index:
             manifest = _replay(source, manifest, later, scratch / "later", report)
             source = scratch / "later"
+        if options is not None:
+            one_shard.check(sharding := sharding_at(source, manifest), options)
+            if sharding is not None:
+                machine, source = _load(source, manifest, report), scratch / "adapted"
+                one_shard.adapt(machine.keyspace, options)
+                manifest = write_snapshot(source, machine, manifest.term, report)
         lay_out(nodes, cluster, founders(nodes, joinable=joinable), source, manifest, report)
     return manifest
 
@@ -203,6 +227,15 @@ def _unpack(reader: Reader, path: Path, report: Report) -> Manifest:
         manifest = replace(reader.header.manifest, base=reader.header.manifest.index)
         snapshots.finish(manifest)
         return manifest
+    finally:
+        snapshots.close()
+
+
+def sharding_at(path: Path, manifest: Manifest) -> Sharding | None:
+    """Return the place in its cluster of the only snapshot in `path`, without loading its keys."""
+    snapshots = SnapshotStore(path, readonly=True)
+    try:
+        return sharding_of(path, snapshots.records(EXTRAS, manifest.index))
     finally:
         snapshots.close()
 

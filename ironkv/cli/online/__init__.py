@@ -10,7 +10,8 @@ report it. They get the list of members from one node, and then query all member
     members         list, add, remove and promote members; transfer leadership
     shards          show and change shards (`shard_changes`, `shard_plan`, `shard_checks`)
     snapshot        take snapshots now
-    backup          write a backup file, or verify one
+    backup          write a backup file, or verify one (`backup_shards`)
     import_rdb      send the keys of a Redis file to the leader (`import_target`)
-    migrate         take over a running Redis (`scan_source`, `source_fence`)
+    migrate         take over a running Redis (`scan_source`, `source_fence`, `migrate_shards`,
+                    `redis_cluster`)
 """

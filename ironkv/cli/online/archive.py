@@ -7,8 +7,10 @@ import logging
 import signal
 import ssl
 import threading
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -17,16 +19,21 @@ from ironkv import exit_status
 from ironkv.archive import verification
 from ironkv.archive.bucket import Bucket
 from ironkv.archive.catalog import Catalog, Point, shown_time
+from ironkv.archive.encryption import Keys
 from ironkv.archive.objects import Archive
+from ironkv.archive.shards import Uploaders, folder_of, further_shards, log_of
 from ironkv.archive.source import Source
 from ironkv.archive.upkeep import Policy
-from ironkv.archive.uploader import INTERVAL_S, Uploader
+from ironkv.archive.uploader import INTERVAL_S
 from ironkv.cli import arguments, backups, output
 from ironkv.cli.arguments import add_command
 from ironkv.cli.failure import Refused
-from ironkv.cli.offline import restore
+from ironkv.cli.offline import restore, restore_shards
 from ironkv.cli.online import connection
 from ironkv.cli.output import counted, line, size
+from ironkv.client.access import Access
+from ironkv.client.connection import ErrorReply
+from ironkv.client.shards import status_of
 from ironkv.system import log_format
 
 log = logging.getLogger(__name__)
@@ -115,7 +122,7 @@ def run(options: argparse.Namespace) -> int:
             log.warning("keeping the old certificates: %s", error)
         return context
 
-    uploader = Uploader(archive, lambda: Source(seeds, renewed), policy)
+    uploader = Uploaders(archive, seeds, lambda nodes, shard: Source(nodes, renewed, shard), policy)
     log_format.begin("info", "json" if options.json else "text")
     with closing(uploader):
         if options.once:
@@ -129,58 +136,113 @@ def run(options: argparse.Namespace) -> int:
 
 
 def forget(options: argparse.Namespace) -> int:
-    with connection.access(options).connect() as client:
-        if not client.call("IRONKV", "FORGET-ARCHIVE", options.archive):
-            raise Refused(f"this node does not know {options.archive}: `ironkv doctor` names the archives")
+    known = 0
+    for nodes, url in _marks(connection.access(options), options.archive):
+        with nodes.connect() as client:
+            known += bool(client.call("IRONKV", "FORGET-ARCHIVE", url))
+    if not known:
+        raise Refused(f"this node does not know {options.archive}: `ironkv doctor` names the archives")
     text = f"{options.archive}: the nodes no longer keep entries for it; its objects remain"
     output.result(options, text, url=options.archive)
     return 0
 
 
+def _marks(way: Access, url: str) -> Iterator[tuple[Access, str]]:
+    """Yield a node of each shard, with the URL under which that shard knows an archive."""
+    yield way, url
+    with way.connect() as client:
+        try:
+            if status_of(client) is None:
+                return
+        except ErrorReply:  # the user may not ask
+            return
+    with closing(Source([way], lambda: way.context)) as first:
+        shards = further_shards(first)
+    yield first.nodes[0], url
+    for name, seeds in shards.items():
+        if seeds:
+            cluster_id = log_of(source := Source(seeds, lambda: way.context, name))
+            yield source.nodes[0], folder_of(url, name, cluster_id)
+
+
+def _each_shard(
+    options: argparse.Namespace, keys: Keys, work: Callable[[Archive, Catalog], dict[str, Any]]
+) -> dict[str, Any]:
+    """Do some work for the archive of each shard. Return the facts of the first, with those of the others."""
+    archive, catalog = backups.listed(options.archive, keys)
+    facts = work(archive, catalog)
+    for name, archive, its in backups.further_shards(options.archive, catalog, keys):
+        facts.setdefault("shards", []).append({"shard": name, **work(archive, its)})
+        facts["problems"] += (f"{name}: {problem}" for problem in facts["shards"][-1]["problems"])
+    return facts
+
+
 def show(options: argparse.Namespace) -> int:
-    archive, catalog = backups.listed(options.archive)
-    problems, is_encrypted = catalog.problems(), bool(archive.description and archive.description.encrypted)
+    facts = _each_shard(options, (), partial(_show, options))
     if options.json:
-        output.as_json({**_facts(archive, catalog, problems), "encrypted": is_encrypted})
-    else:
+        output.as_json(facts)
+    return exit_status.FAILED if facts["problems"] else 0
+
+
+def _show(options: argparse.Namespace, archive: Archive, catalog: Catalog) -> dict[str, Any]:
+    problems, is_encrypted = catalog.problems(), bool(archive.description and archive.description.encrypted)
+    if not options.json:
         contents = f"{counted(catalog.objects, 'object')}, {size(catalog.size)}{', encrypted' * is_encrypted}"
-        line(f"{options.archive}: cluster {archive.cluster_id or 'unknown'}, {contents}")
+        line(f"{archive.bucket.url}: cluster {archive.cluster_id or 'unknown'}, {contents}")
         rows = output.table("", "from", "to", ">first entry", ">last entry", ">snapshots")
         for one in catalog.ranges:
             times = shown_time(one.begin.time_ms), shown_time(one.end.time_ms)
             output.row(rows, *times, str(one.begin.entry), str(one.end.entry), str(len(one.snapshots)))
         output.report(rows) if catalog.ranges else line("nothing can be restored")
         _print_flaws(catalog, problems)
-    return exit_status.FAILED if problems else 0
+    return {**_facts(archive, catalog, problems), "encrypted": is_encrypted}
 
 
 def verify(options: argparse.Namespace) -> int:
-    archive, catalog = backups.listed(options.archive, backups.identities(options))
-    manifest = None
+    keys, is_sharded = backups.identities(options), False
+
+    def work(archive: Archive, catalog: Catalog) -> dict[str, Any]:
+        nonlocal is_sharded
+        facts, is_shard = _verify(options, archive, catalog)
+        is_sharded |= is_shard
+        return facts
+
+    facts = _each_shard(options, keys, work)
+    if is_sharded and not facts["problems"]:
+        with output.progress(options.quiet) as report:
+            problem = restore_shards.problem_of(options.archive, keys, report)
+        facts["problems"] += [problem] if problem else []
+        if not options.json:
+            line(f"problem: {problem}" if problem else "all shards together: ok")
+    if options.json:
+        output.as_json(facts)
+    return exit_status.FAULT if facts["problems"] else 0
+
+
+def _verify(options: argparse.Namespace, archive: Archive, catalog: Catalog) -> tuple[dict[str, Any], bool]:
+    """Verify one archive. Return its facts, and whether it is that of a shard."""
+    manifest, is_shard, url = None, False, archive.bucket.url
     with output.progress(options.quiet) as report:
         verdict = verification.verify(archive, catalog, report, latest=options.latest)
         with verdict.noting(), TemporaryDirectory(prefix="ironkv-verify-") as folder:
             backup, entries = restore.from_archive(archive, catalog, restore.NEWEST)
             manifest = restore.create(backup, entries, {"node1": Path(folder) / "node1"}, "verify", report)
+            is_shard = restore.sharding_at(Path(folder) / "node1" / "snapshots", manifest) is not None
     problems = verdict.problems
-    if options.json:
-        state = (
-            {"index": manifest.index, "keys": manifest.keys, "digest": manifest.digest.hex()}
-            if manifest
-            else {}
-        )
-        output.as_json({**_facts(archive, catalog, problems), "compared": verdict.compared, **state})
-    else:
+    if not options.json:
         _print_flaws(catalog, problems)
         if problems or manifest is None:
-            line(f"{options.archive}: {counted(len(problems), 'problem')}")
+            line(f"{url}: {counted(len(problems), 'problem')}")
         else:
             state_text = (
                 f"entry {manifest.index:,}, {counted(manifest.keys, 'key')}, state {manifest.digest.hex()}"
             )
-            line(f"{options.archive}: ok; {state_text}")
+            line(f"{url}: ok; {state_text}")
             line(f"replays that gave the cluster's digest: {verdict.compared}")
-    return exit_status.FAULT if problems else 0
+    state = (
+        {"index": manifest.index, "keys": manifest.keys, "digest": manifest.digest.hex()} if manifest else {}
+    )
+    return {**_facts(archive, catalog, problems), "compared": verdict.compared, **state}, is_shard
 
 
 def _print_flaws(catalog: Catalog, problems: list[str]) -> None:

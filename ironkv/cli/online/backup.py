@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import time
+from contextlib import suppress
 
 from ironkv import exit_status
 from ironkv.archive import backup_file
@@ -11,9 +12,12 @@ from ironkv.archive.encryption import encrypting
 from ironkv.cli import arguments, backups, output
 from ironkv.cli.failure import Refused
 from ironkv.cli.files import Destination
+from ironkv.cli.online import backup_shards
 from ironkv.cli.online.connection import access, add_options
 from ironkv.cli.output import counted, size
+from ironkv.client.access import Access
 from ironkv.client.connection import ErrorReply
+from ironkv.client.shards import Status, status_of
 from ironkv.keyspace.keyspace import Keyspace
 from ironkv.snapshots.store import Manifest
 
@@ -26,7 +30,7 @@ examples:
 
 Any node can be backed up, and it serves clients meanwhile. The backup holds everything that the node had
 applied at the time of the request. With --leader, that includes every acknowledged write. `ironkv restore`
-makes data directories from the file."""
+makes data directories from the file. For a sharded cluster, FILE is a folder with a file per shard."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -54,9 +58,13 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _make(options: argparse.Namespace) -> int:
-    destination = Destination(options.file, force=options.force)
     keys, began = backups.recipients(options), time.monotonic()
+    if not (options.file and options.file.is_dir()):
+        Destination(options.file, force=options.force)  # wrong arguments show before any connection
     way = access(options)
+    if (shards := _shards(way)) is not None:
+        return backup_shards.make(options, way, shards, keys)
+    destination = Destination(options.file, force=options.force)
     if options.leader:
         found = way.to_leader()
         if found is None:
@@ -70,7 +78,9 @@ def _make(options: argparse.Namespace) -> int:
                 destination.open() as file,
                 encrypting(file, keys) as out,
             ):
-                manifest = backup_file.fetch(client, out, report)
+                manifest, sharding = backup_file.fetch(client, out, report)
+                if sharding is not None:
+                    raise Refused("the cluster has shards, and their backup needs the command SHARDS STATUS")
         except ErrorReply as error:
             raise Refused(f"{way.host}:{way.port} replied: {error}") from error
     with destination.report():
@@ -79,8 +89,17 @@ def _make(options: argparse.Namespace) -> int:
     return 0
 
 
+def _shards(way: Access) -> Status | None:
+    """Return the shards of the cluster; None if it has none, or does not tell."""
+    with way.connect() as client, suppress(ErrorReply):
+        return status_of(client)
+    return None
+
+
 def _verify(options: argparse.Namespace) -> int:
     keys = backups.identities(options)
+    if options.file is not None and any(options.file.glob(f"*{backups.SUFFIX}")):
+        return backup_shards.verify(options, keys)
     with backups.opened(options.file, keys) as reader, output.progress(options.quiet) as report:
         backup_file.load(reader, Keyspace(), report)
     _print(options, reader.name, reader.offset, reader.header.manifest, "ok")

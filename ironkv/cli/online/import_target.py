@@ -2,7 +2,8 @@
 
 A key is in the cluster if it has the value and the deadline that the file has, no matter which attempt wrote
 it. So every batch can be repeated, and so can the whole import. As long as most keys are there already, the
-import compares a batch with the cluster before it writes.
+import compares a batch with the cluster before it writes. With shards, a batch follows MOVED from one shard
+to the next until each key has reached its owner.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ import time
 from collections import deque
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
-from itertools import chain
+from itertools import chain, count
 from typing import Final
 
 from ironkv.cli.failure import Refused
@@ -22,6 +23,7 @@ from ironkv.client.access import Access, Unreachable
 from ironkv.client.connection import Client, ErrorReply, ProtocolFault, maps
 from ironkv.keyspace.hashes import Hash
 from ironkv.keyspace.sets import Set
+from ironkv.keyspace.slots import slot_of
 from ironkv.keyspace.value_types import type_of
 from ironkv.keyspace.values import Value, type_name
 from ironkv.rdb import file, payload
@@ -277,7 +279,7 @@ class Import:
                 return
 
     def _write_in_parts(self, item: file.Item) -> None:
-        name = TEMPORARY + item.key
+        name = temporary_name(item.key)
         end = [[b"RENAME" if self._replace else b"RENAMENX", name, item.key]]
         if item.deadline_ms is not None:
             end.insert(0, [b"PEXPIREAT", name, b"%d" % item.deadline_ms])
@@ -285,6 +287,13 @@ class Import:
             (reply,) = self._cluster.run(item.db, [command], repeatable=False)
             if isinstance(reply, ErrorReply):
                 raise Refused(f"key {item.key!r} in database {item.db}: {reply}")
+
+
+def temporary_name(key: bytes) -> bytes:
+    """Return the name of a large key while it is built. It has the key's slot, so that RENAME accepts it."""
+    slot = slot_of(key)
+    tag = next(tag for tag in (b"%d" % number for number in count()) if slot_of(tag) == slot)
+    return b"%b{%b}%b" % (TEMPORARY, tag, key)
 
 
 def _is_same(item: file.Item, held: object, deadline: object) -> bool:

@@ -21,19 +21,15 @@ from typing import Any, Final
 from urllib.parse import quote
 
 from ironkv.cli import arguments, output
-from ironkv.cli.failure import WrongUsage
-from ironkv.cli.online import connection, scan_source
+from ironkv.cli.failure import Refused, WrongUsage
+from ironkv.cli.online import connection, migrate_shards, redis_cluster, scan_source
 from ironkv.cli.online.connection import access, add_options
 from ironkv.cli.online.import_target import Cluster
-from ironkv.cli.online.source_fence import Fence, release
+from ironkv.cli.online.source_fence import CATCH_UP_S, NEAR_BYTES, Fence, offset_of, raised, release
 from ironkv.client.access import Access, StillLoading, Unreachable
 from ironkv.client.connection import Argument, Client, ErrorReply, info, maps
 
 PASSWORD: Final = "IRONKV_SOURCE_PASSWORD"
-CATCH_UP_S: Final = 30.0
-"""Maximum seconds in which writes are paused while the cluster receives the rest."""
-NEAR_BYTES: Final = 1 << 20
-"""Maximum distance in the stream at which the switch begins."""
 LEADER_S: Final = 30.0
 TRY_AGAIN: Final = ("NOTLEADER", "MOVED", "READONLY", "CLUSTERDOWN", "UNKNOWN", "LOADING", "TRYAGAIN")
 SHOW_EVERY_S: Final = 2.0
@@ -43,7 +39,8 @@ examples:
   ironkv migrate -p 7000 redis://10.0.0.5:6379    # copy the data, and keep following the source
   ironkv migrate -p 7000 --finish                 # move the writes to the cluster
 
-The connection options name a node of the IronKV cluster, which must be empty."""
+The connection options name a node of the IronKV cluster, which must be empty. For a Redis Cluster, SOURCE is
+any of its nodes, and the IronKV cluster needs one shard for each primary."""
 
 Status = Mapping[str, str]
 
@@ -84,12 +81,16 @@ def run(options: argparse.Namespace) -> int:
 
 def _run_step(target: Target, options: argparse.Namespace) -> str:
     """Run the step, and return the state in which it leaves the migration."""
-    if options.abort:
-        _abort(target)
-        return "aborted"
     if options.release_source:
         _release(_source(options))
         return "released"
+    if options.source is not None or options.mode == "scan" or not (options.abort or options.finish):
+        _source(options)  # wrong usage shows before any connection
+    if int(info(target.call("INFO", "cluster")).get("shard_count", 1)) > 1:
+        return _run_for_shards(target, options)
+    if options.abort:
+        _abort(target)
+        return "aborted"
     if options.mode == "scan":
         _scan(target, options)
     elif options.finish:
@@ -98,6 +99,23 @@ def _run_step(target: Target, options: argparse.Namespace) -> str:
         _begin(target, options)
         return "following"
     return "finished"
+
+
+def _run_for_shards(target: Target, options: argparse.Namespace) -> str:
+    way = target.leader()
+    if options.abort:
+        migrate_shards.abort(way)
+        return "aborted"
+    if options.mode == "scan":
+        raise Refused("--mode scan needs a cluster without shards: add them after the migration")
+    if options.finish:
+        migrate_shards.finish(way, lambda status: _source(options, status), force=options.force)
+        return "finished"
+    source = _source(options)
+    _prepare(target, source)
+    migrate_shards.begin(way, source, _progress)
+    _explain_finish(options)
+    return "following"
 
 
 # -- source and cluster
@@ -176,34 +194,32 @@ class Target:
 # -- begin
 
 
-def _check_source(source: Access) -> Status:
-    """Return INFO of the source. Raises OSError if it has only a part of the keys."""
+def _check_source(source: Access) -> None:
+    """Raise Refused if the source has only a part of the keys."""
+    with source.connect() as client:
+        is_cluster = info(client.call("INFO")).get("cluster_enabled") == "1"
+        primaries = int(info(client.call("CLUSTER", "INFO"))["cluster_size"]) if is_cluster else 1
+    if primaries != 1:
+        raise migrate_shards.wrong_count(primaries, 1)
+
+
+def _prepare(target: Target, source: Access) -> Status:
+    """Return INFO of a source that can be followed. Raises OSError."""
     with source.connect() as client:
         fields = info(client.call("INFO"))
-        if (
-            fields.get("cluster_enabled") == "1"
-            and info(client.call("CLUSTER", "INFO"))["cluster_size"] != "1"
-        ):
-            raise OSError(
-                "the source is one of several shards of a Redis Cluster: IronKV cannot merge shards"
-            )
+    if "ironkv_version" in fields:
+        raise OSError("the source is an IronKV node: ironkv backup copies its data")
+    if source.password is not None and info(target.call("INFO", "host")).get("host_cluster_secret") == "none":
+        output.line("without cluster.secret, the journals will hold the source's password as it is")
     return fields
 
 
 def _begin(target: Target, options: argparse.Namespace) -> None:
     """Start the migration, and show it until the cluster follows the source."""
     source = _source(options)
-    fields = _check_source(source)
-    if "ironkv_version" in fields:
-        raise OSError("the source is an IronKV node: ironkv backup copies its data")
-    if source.password is not None and info(target.call("INFO", "host")).get("host_cluster_secret") == "none":
-        output.line("without cluster.secret, the journals will hold the source's password as it is")
-    words: list[Argument] = [source.host, source.port]
-    if source.context is not None:
-        words.append("TLS")
-    if source.password is not None:
-        words += "AUTH", source.user, source.password
-    target.call("IRONKV", "FOLLOW", *words)
+    fields = _prepare(target, source)
+    _check_source(source)
+    target.call("IRONKV", "FOLLOW", *migrate_shards.follow_words(source))
     output.line(f"taking over {_product(fields)} at {source.host}:{source.port}")
     shown_at = 0.0
     while True:
@@ -220,6 +236,10 @@ def _begin(target: Target, options: argparse.Namespace) -> None:
             output.line(_progress(status))
         time.sleep(0.1)
     output.line(f"{int(status['migration_keys']):,} keys are here, and the cluster follows the source.")
+    _explain_finish(options)
+
+
+def _explain_finish(options: argparse.Namespace) -> None:
     given = vars(options)
     address = "".join(f" --{name} {given[name]}" for name in ("host", "port") if name in given)
     output.line(f"Reads work here. To move the writes: ironkv migrate{address} --finish")
@@ -288,7 +308,7 @@ def _finish(target: Target, options: argparse.Namespace) -> None:
         fence.check(force=options.force)
         _wait_until_near(target, source)
         began = time.monotonic()
-        with fence.raised():
+        with raised([fence]):
             _wait_until_equal(target, source)
         # From here on nothing is undone: the outcome of the next command may be unknown.
         target.call("IRONKV", "FOLLOW", "NO", "ONE")
@@ -304,14 +324,10 @@ def _same_server(source: Client, status: Status) -> bool:
     return status.get("migration_replid") in (fields.get("master_replid"), fields.get("master_replid2"))
 
 
-def _offset(source: Client) -> int:
-    return int(info(source.call("INFO", "replication"))["master_repl_offset"])
-
-
 def _wait_until_near(target: Target, source: Client) -> None:
     """Wait until little of the stream is missing, so that the pause is short. Raises OSError."""
     give_up = time.monotonic() + CATCH_UP_S
-    while _offset(source) - int(target.status().get("migration_offset", 0)) > NEAR_BYTES:
+    while offset_of(source)[1] - int(target.status().get("migration_offset", 0)) > NEAR_BYTES:
         if time.monotonic() > give_up:
             raise OSError("the cluster is too far behind the source. Try again later")
         time.sleep(0.1)
@@ -319,7 +335,7 @@ def _wait_until_near(target: Target, source: Client) -> None:
 
 def _wait_until_equal(target: Target, source: Client) -> None:
     """Wait until the cluster has everything that the source has accepted. Raises OSError."""
-    wanted = _offset(source)
+    wanted = offset_of(source)[1]
     give_up = time.monotonic() + CATCH_UP_S
     while time.monotonic() < give_up:
         with target.leader().connect() as client:
@@ -359,7 +375,14 @@ def _abort(target: Target) -> None:
 
 
 def _release(source: Access) -> None:
-    """Let the source accept writes again."""
-    with source.connect() as client:
-        release(client)
-    output.line(f"{source.host}:{source.port} accepts writes again")
+    """Let the source accept writes again: all nodes, if it is a Redis Cluster."""
+    failures: list[OSError] = []
+    for node in redis_cluster.nodes([source]):
+        try:
+            with (source if "myself" in node.flags else node.access).connect() as client:
+                release(client)
+            output.line(f"{node.address} accepts writes again")
+        except OSError as error:
+            failures.append(error)
+    for failure in failures:
+        raise failure

@@ -21,7 +21,7 @@ from typing import Any, Final
 
 from ironkv.cli import output
 from ironkv.cli.online.import_target import Cluster
-from ironkv.cli.online.source_fence import Fence
+from ironkv.cli.online.source_fence import Fence, raised
 from ironkv.client.access import Access, Unreachable
 from ironkv.client.connection import Client, ErrorReply, ProtocolFault, info, mapped
 from ironkv.keyspace.keyspace import DATABASES
@@ -232,7 +232,7 @@ def _attempt(access: Access, cluster: Cluster, *, at_once: bool, force: bool) ->
             copy.copy_functions()
             copy.catch_up()
             began = time.monotonic()
-            with fence.raised():
+            with raised([fence]):
                 copy.catch_up(to_the_end=True)
                 if _unseen(source) != unseen:
                     raise Restart("the source has run FLUSHALL, FLUSHDB or SWAPDB")

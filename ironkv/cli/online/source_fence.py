@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from ironkv.cli import output
@@ -18,6 +18,10 @@ FENCE: Final = 1_000_000_000
 """Added to `min-replicas-to-write`, so that the source refuses all writes and the old value is not lost."""
 FOREVER_MS: Final = 10 * 365 * 86_400_000
 PAUSE_MS: Final = 60_000
+CATCH_UP_S: Final = 30.0
+"""Maximum seconds in which writes are paused while the cluster receives the rest."""
+NEAR_BYTES: Final = 1 << 20
+"""Maximum distance in the stream at which the switch begins."""
 
 
 class Fence:
@@ -25,7 +29,7 @@ class Fence:
 
     def __init__(self, source: Client) -> None:
         """Try the commands with the values that the source has, so that nothing changes."""
-        self._source = source
+        self.source = source
         self.may_pause = self.may_refuse = self.is_durable = False
         with contextlib.suppress(ErrorReply):
             source.call("CLIENT", "PAUSE", 1, "WRITE")
@@ -39,7 +43,7 @@ class Fence:
 
     def check(self, *, force: bool) -> None:
         """Print what the source cannot do. Raises OSError if it can do nothing, unless forced."""
-        if not force and info(self._source.pipeline([["INFO", "replication"]])[0]).get("role") == "slave":
+        if not force and info(self.source.pipeline([["INFO", "replication"]])[0]).get("role") == "slave":
             raise OSError(
                 "the source is a replica, so its primary would accept writes after the switch. Use --force, "
                 "and stop all clients of the primary before the switch"
@@ -54,36 +58,17 @@ class Fence:
         if not self.is_durable:
             output.line("the source cannot save its settings: it will accept writes again after a restart")
 
-    @contextlib.contextmanager
-    def raised(self) -> Iterator[None]:
-        """Delay writes during the block, and refuse them from its end on. Undo both if the block fails.
-
-        Raises OSError if the block took so long that the source has accepted writes again.
-        """
-        began = time.monotonic()
-        try:
-            if self.may_pause:
-                self._source.call("CLIENT", "PAUSE", PAUSE_MS if self.may_refuse else FOREVER_MS, "WRITE")
-            elif self.may_refuse:
-                self._refuse()
-            yield
-            if self.may_pause and self.may_refuse:
-                self._refuse()
-                if time.monotonic() - began > PAUSE_MS / 1000:
-                    raise OSError("the switch took longer than the source delays writes. Try again")
-        except BaseException:
-            if self.may_pause or self.may_refuse:
-                try:
-                    release(self._source)
-                    output.line("nothing was changed: the source accepts writes again")
-                except OSError:
-                    output.line("the source may refuse writes now: see --release-source")
-            raise
+    def delay(self) -> None:
+        """Let the source delay writes, or refuse them if it cannot."""
+        if self.may_pause:
+            self.source.call("CLIENT", "PAUSE", PAUSE_MS if self.may_refuse else FOREVER_MS, "WRITE")
+        elif self.may_refuse:
+            self.refuse()
 
     def reject_delayed(self) -> None:
         """Let the source refuse the writes that it has delayed."""
         if self.may_pause and self.may_refuse:
-            self._source.call("CLIENT", "UNPAUSE")
+            self.source.call("CLIENT", "UNPAUSE")
 
     def explain(self, address: str) -> None:
         """Print until when the source does not accept writes."""
@@ -96,12 +81,58 @@ class Fence:
         if not self.is_durable:
             output.line("source:  stop it, or keep its clients away: writes to it would be lost")
 
-    def _refuse(self) -> None:
-        value = _min_replicas(self._source)
+    def refuse(self) -> None:
+        """Let the source refuse writes. Raises ErrorReply if it cannot."""
+        value = _min_replicas(self.source)
         if value < FENCE:
-            self._source.call("CONFIG", "SET", "min-replicas-to-write", value + FENCE)
+            self.source.call("CONFIG", "SET", "min-replicas-to-write", value + FENCE)
         if self.is_durable:
-            self._source.call("CONFIG", "REWRITE")
+            self.source.call("CONFIG", "REWRITE")
+
+
+@contextlib.contextmanager
+def raised(fences: Sequence[Fence]) -> Iterator[None]:
+    """Delay writes during the block, and refuse them from its end on. Undo both if the block fails.
+
+    Raises OSError if the block took so long that a source has accepted writes again.
+    """
+    began = time.monotonic()
+    try:
+        for fence in fences:
+            fence.delay()
+        yield
+        expiring = [fence for fence in fences if fence.may_pause and fence.may_refuse]
+        for fence in expiring:
+            fence.refuse()
+        if expiring and time.monotonic() - began > PAUSE_MS / 1000:
+            raise OSError("the switch took longer than the source delays writes. Try again")
+    except BaseException:
+        _undo([fence for fence in fences if fence.may_pause or fence.may_refuse])
+        raise
+
+
+def _undo(fences: Sequence[Fence]) -> None:
+    result = "nothing was changed: the source accepts writes again"
+    for fence in fences:
+        try:
+            release(fence.source)
+        except OSError:
+            result = "the source may refuse writes now: see --release-source"
+    if fences:
+        output.line(result)
+
+
+def is_fenced(source: Client) -> bool:
+    """Return whether a source refuses writes since a switch."""
+    with contextlib.suppress(ErrorReply):
+        return _min_replicas(source) >= FENCE
+    return False
+
+
+def offset_of(source: Client) -> tuple[str, int]:
+    """Return the replication id of a source, and the end of its stream."""
+    fields = info(source.call("INFO", "replication"))
+    return fields["master_replid"], int(fields["master_repl_offset"])
 
 
 def release(source: Client) -> None:

@@ -14,7 +14,7 @@ During a migration, only the source writes (`read_only`). See docs/decisions/002
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from enum import IntEnum
 from typing import Any, Final, NamedTuple
@@ -26,11 +26,12 @@ from ironkv.commands.admin import (
 )
 from ironkv.commands.arguments import integer
 from ironkv.commands.scripting import effects
-from ironkv.commands.slot_checks import refuse_during_move
+from ironkv.commands.slot_checks import keys_of, refuse_during_move
 from ironkv.commands.table import TABLE, Args, Handler, Route, command
 from ironkv.errors import CommandError, Fault, SyntaxFault
 from ironkv.keyspace.keyspace import Database, Keyspace
 from ironkv.keyspace.migration import NO_EXPIRY_MS, READ_ONLY, Migration, Phase
+from ironkv.keyspace.slots import slot_of
 from ironkv.rdb import payload
 from ironkv.rdb.corrupt import Corrupt
 from ironkv.resp.quoting import decode_text
@@ -154,7 +155,7 @@ def _check_empty(keyspace: Keyspace) -> None:
                 f"ERR the cluster is in use: database {database.index} has keys. Only an empty cluster can "
                 "follow a Redis server. FLUSHALL deletes all keys"
             )
-    if len(keyspace.libraries):
+    if len(keyspace.libraries) and has_own_libraries(keyspace):
         raise CommandError("ERR the cluster is in use: it has function libraries. See FUNCTION FLUSH")
 
 
@@ -177,7 +178,13 @@ def _end(keyspace: Keyspace, now_ms: int, *, discard: bool) -> Reply:
 
 def _clear(keyspace: Keyspace) -> None:
     keyspace.clear()
-    keyspace.own_libraries().clear()
+    if has_own_libraries(keyspace):
+        keyspace.own_libraries().clear()
+
+
+def has_own_libraries(keyspace: Keyspace) -> bool:
+    """Return False for a further shard, which has the functions of the first one and ignores the source's."""
+    return keyspace.sharding is None or keyspace.sharding.is_first
 
 
 def read_only(handlers: Mapping[bytes, Handler]) -> Callable[[bytes], Handler | None]:
@@ -232,6 +239,8 @@ def _add_keys(keyspace: Keyspace, current: Migration, now_ms: int, count: int, p
         return
     for index, records in zip(parts[::2], parts[1::2], strict=True):
         db = keyspace.database(index)
+        if keyspace.sharding is not None and _stops_at_foreign(db, current, records[::3]):
+            return
         for at in range(0, len(records), 3):
             key, deadline_ms, value = records[at : at + 3]
             db.set(key, value if type(value) is bytes else payload.load(value[0]))
@@ -271,6 +280,8 @@ def _run(
         if type(each) is int:
             db = keyspace.database(each)
             continue
+        if keyspace.sharding is not None and _stops_at_foreign(db, current, _keys_in(each)):
+            return
         try:
             source_commands.apply(db, each, now_ms)
         except (Fault, MemoryError, RecursionError):
@@ -283,6 +294,25 @@ def _run(
             _stop(keyspace, current, now_ms, text.encode("utf-8", "replace"))
             return
     keyspace.migration = replace(current, offset=end, database=database)
+
+
+def _keys_in(item: list[Any]) -> Sequence[bytes]:
+    row = TABLE.get(item[0])
+    if row is None:
+        return ()
+    return keys_of(row.subcommands.get(item[1].upper(), row) if row.subcommands else row, item)
+
+
+def _stops_at_foreign(db: Database, current: Migration, keys: Sequence[bytes]) -> bool:
+    """Stop the migration of a shard at a key that it does not own. No command would ever see that key."""
+    for key in keys:
+        if db.index or not db.owned[slot_of(key)]:
+            name = key[:64].decode("utf-8", "replace")
+            why = f"of slot {slot_of(key)}, which this shard does not own. Has the source moved that slot?"
+            why = f"of database {db.index}, and shards have only database 0" if db.index else why
+            _stop(db.keyspace, current, 0, f"the source has sent the key {name!r} {why}".encode())
+            return True
+    return False
 
 
 def _rename(keyspace: Keyspace, current: Migration, now_ms: int, replid: bytes) -> None:

@@ -13,6 +13,7 @@ import logging
 import secrets
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from itertools import compress
 from typing import ClassVar, Final, TypeAlias
 
 from ironkv.commands.reply_future import ReplyFuture
@@ -76,6 +77,8 @@ class RdbTransfer:
         self._writer: file.Writer | None = None
         """Writer of the file, once it has begun."""
         self._manifest: Manifest | None = None
+        self._owned = b""
+        """By slot: 1 unless its keys in the snapshot arrive from another shard, or are left over."""
         self._records: list[bytes] = []
         """Key and record, alternately, of the current part of the snapshot."""
         self._work: Iterator[Work | None] = iter(())
@@ -124,6 +127,7 @@ class RdbTransfer:
             return
         try:
             if not self._group.is_suspect:
+                self._owned = self._group.keyspace.database(0).owned  # the snapshot is of this very state
                 self._group.persistence.backup().then(self._taken)
                 return
         except CommandError:  # a snapshot is being taken or received, and may lack the newest writes
@@ -198,7 +202,7 @@ class RdbTransfer:
                 slot_codec.decode_globals(scratch, b"".join(content[1::2]))
                 self._add_libraries(scratch)
                 continue
-            for part in content[1::2]:
+            for part in compress(content[1::2], map(self._owned.__getitem__, content[::2])):
                 if self._reader.has_large(part):
                     yield self._add_large
                 for item in self._reader.take(group[0], part):

@@ -11,10 +11,10 @@ import time
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from ironkv.commands.admin import sealed_password, source_commands
-from ironkv.commands.admin.follow import SOURCE, Kind, seal_password
+from ironkv.commands.admin.follow import SOURCE, Kind, has_own_libraries, seal_password
 from ironkv.commands.costs.model import FREE, Cost
 from ironkv.commands.scripting import redis_call
 from ironkv.commands.table import Args, Command, find
@@ -56,6 +56,15 @@ class Progress(NamedTuple):
     keys_per_second: float = 0.0
     left_s: float | None = None
     """Expected seconds until the end of the transfer; None if they are unknown."""
+
+
+def _without_functions(received: Received) -> list[Any]:
+    """Return the values of a part without the commands that change function libraries."""
+    values = received.values
+    if received.kind not in (Kind.FOLLOW, Kind.COMMANDS):
+        return values
+    items = [each for each in values[3] if isinstance(each, int) or each[0] != b"FUNCTION"]
+    return [*values[:3], items, *values[4:]]
 
 
 class RedisImporter(Feature, ReplyReceiver):
@@ -211,7 +220,9 @@ class RedisImporter(Feature, ReplyReceiver):
             self._end(session, str(no_room))
             return False
         values = received.values
-        if received.has_code:
+        if not has_own_libraries(self.keyspace):
+            values = _without_functions(received)
+        elif received.has_code:
             if self._waits_for_script():
                 return False
             try:

@@ -1,0 +1,101 @@
+"""One shard alone in `ironkv restore` and `ironkv recover`: when its old state may run again.
+
+An old state may own slots that have moved away, and would accept writes for them. It would also learn that it
+owns the slots that have arrived since, and serve them without their keys. So it may return to its cluster
+only with exactly the slots that the cluster expects of it. The first shard never may: its map would go back.
+"""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Iterable
+
+from ironkv.archive.cuts import owned
+from ironkv.cli.failure import Refused
+from ironkv.cli.online import connection
+from ironkv.client.shards import current_status, first_leader
+from ironkv.commands.cluster.shards import decode_map
+from ironkv.keyspace.keyspace import Keyspace
+from ironkv.keyspace.shard_map import ShardMap, bits_of, format_ranges, ranges_of
+from ironkv.keyspace.sharding import Sharding
+from ironkv.keyspace.slots import SLOTS
+
+ALL_TOGETHER = "restore all shards together (docs/guides/backup.md#with-shards)"
+
+
+def add_options(parser: argparse.ArgumentParser) -> None:
+    ways = parser.add_argument_group("one shard of a sharded cluster").add_mutually_exclusive_group()
+    ways.add_argument(
+        "--rejoin", action="store_true",
+        help="replace a lost shard of the running cluster that the connection options name",
+    )  # fmt: skip
+    ways.add_argument(
+        "--unsharded", action="store_true", help="make a cluster without shards from the shard's own keys"
+    )
+    connection.add_options(parser)
+
+
+def check(sharding: Sharding | None, options: argparse.Namespace) -> None:
+    """Raise Refused unless the options say what becomes of a shard, and only of a shard."""
+    if sharding is None:
+        if options.rejoin or options.unsharded:
+            raise Refused("this is not a shard: omit --rejoin and --unsharded")
+    elif not (options.rejoin or options.unsharded):
+        raise Refused(
+            f"this is only the shard {sharding.name} of a sharded cluster: {ALL_TOGETHER}, replace it in the "
+            "running cluster with --rejoin, or take its keys alone with --unsharded"
+        )
+
+
+def adapt(keyspace: Keyspace, options: argparse.Namespace) -> None:
+    """Change the state of a shard as the options say. Raises Refused, OSError."""
+    sharding = keyspace.sharding
+    check(sharding, options)
+    if sharding is None:
+        return
+    keep_slots(keyspace, owned(sharding))
+    if options.unsharded:
+        keyspace.set_sharding(None)
+        return
+    if sharding.is_first:
+        raise Refused(f"{sharding.name} is the first shard, whose map must never go back: {ALL_TOGETHER}")
+    if options.cluster != sharding.name:
+        raise Refused(f"a shard rejoins under its own name: use --cluster {sharding.name}")
+    with first_leader(connection.access(options)) as first:
+        if (status := current_status(first)) is None:
+            raise Refused("the connection options name a cluster without shards")
+        packed = first.call("SHARDS", "MAP")
+    assert isinstance(packed, bytes)
+    if (running := status.named(sharding.name)) is not None and running.up:
+        raise Refused(f"{sharding.name} still has a leader: stop all of its nodes first")
+    keyspace.set_sharding(rejoined(sharding, decode_map(packed)))
+
+
+def rejoined(old: Sharding, current: ShardMap) -> Sharding:
+    """Return an old state with the map of the running cluster. Raises Refused if its slots have changed.
+
+    No move of a shard ends while it is down, so the result stays true until the shard runs.
+    """
+    new = Sharding(old.name, old.token, current, shared_index=old.shared_index)
+    if current.id != old.map.id or new.own is None:
+        raise Refused(f"the running cluster does not have this shard {old.name}")
+    if moves := [str(move.id) for move in current.moves if old.name in (move.source, move.target)]:
+        raise Refused(f"moves from or to {old.name} are under way: cancel them first ({', '.join(moves)})")
+    changes = (owned(new) & ~owned(old), "gained"), (owned(old) & ~owned(new), "lost")
+    if found := [f"{verb} the slots {format_ranges(ranges_of(slots))}" for slots, verb in changes if slots]:
+        raise Refused(f"{old.name} has {' and '.join(found)} since: use a newer state, or {ALL_TOGETHER}")
+    return new
+
+
+def keep_slots(keyspace: Keyspace, slots: int) -> None:
+    """Delete the keys of all other slots."""
+    db = keyspace.database(0)
+    keyspace.applying = True  # as in an entry: expired keys need no tick
+    for first, last in _others(slots):
+        for slot in range(first, last + 1):
+            db.remove_all([*db.values[slot]])
+    keyspace.applying = False
+
+
+def _others(slots: int) -> Iterable[tuple[int, int]]:
+    return ranges_of(bits_of([(0, SLOTS - 1)]) & ~slots)

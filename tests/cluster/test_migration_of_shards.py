@@ -1,0 +1,144 @@
+"""Migration from a real Redis Cluster under writes, which moves a slot and fails over meanwhile."""
+
+from __future__ import annotations
+
+import threading
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+import redis
+
+from ironkv.client.connection import ErrorReply, info
+from ironkv.keyspace.slots import slot_of
+from ironkv.testing import ShardedCluster, free_ports, wait_for
+from tests.archive.helpers import Ran, ironkv
+from tests.migration.source_server import PASSWORD, SourceServer, running_source
+
+KEYS = 2_000
+LIBRARY = "#!lua name=lib\nredis.register_function('one', function() return 1 end)"
+B = slot_of(b"b")
+"""A slot of the first primary."""
+
+
+def call(server: SourceServer, *words: Any) -> Any:
+    with server.connect() as client:
+        return client.call(*words)
+
+
+def id_of(server: SourceServer) -> Any:
+    return call(server, "CLUSTER", "MYID")
+
+
+@pytest.fixture
+def source(tmp_path: Path) -> Iterator[list[SourceServer]]:
+    """Provide two primaries with uneven slots, and a replica of the second."""
+    with ExitStack() as stack:
+        ports = free_ports(3)
+        options = "--cluster-enabled", "yes", "--masterauth", PASSWORD, "--cluster-port"
+        servers = [stack.enter_context(running_source(tmp_path / str(at), *options, str(at))) for at in ports]
+        one, two, replica = servers
+        call(one, "CLUSTER", "ADDSLOTSRANGE", 0, 7999, 9000, 9099)
+        call(two, "CLUSTER", "ADDSLOTSRANGE", 8000, 8999, 9100, 16383)
+        for number, server in enumerate(servers):
+            call(server, "CLUSTER", "SET-CONFIG-EPOCH", number + 1)
+        for server in servers:
+            for other, port in zip(servers, ports, strict=True):
+                call(server, "CLUSTER", "MEET", "127.0.0.1", other.port, port)
+        wait_for(lambda: id_of(two) in call(replica, "CLUSTER", "NODES"), "the nodes have met")
+        call(replica, "CLUSTER", "REPLICATE", id_of(two))
+        for server in servers:
+            wait_for(
+                lambda at=server: info(call(at, "CLUSTER", "INFO"))["cluster_state"] == "ok", "it serves"
+            )  # type: ignore[misc]
+        yield servers
+
+
+@contextmanager
+def writing(server: SourceServer) -> Iterator[Counter[str]]:
+    """Increment counters until the source refuses that, and provide their acknowledged values."""
+    counts: Counter[str] = Counter()
+    stopping = threading.Event()
+
+    def work() -> None:
+        with redis.RedisCluster("127.0.0.1", server.port, password=PASSWORD) as client:
+            while not stopping.wait(0.001):
+                key = f"counter:{counts.total() % 50}"
+                try:
+                    counts[key] = client.incr(key)
+                except redis.ResponseError:
+                    return
+
+    thread = threading.Thread(target=work)
+    thread.start()
+    try:
+        yield counts
+    finally:
+        stopping.set()
+        thread.join()
+
+
+def open_move(source: SourceServer, target: SourceServer) -> None:
+    call(target, "CLUSTER", "SETSLOT", B, "IMPORTING", id_of(source))
+    call(source, "CLUSTER", "SETSLOT", B, "MIGRATING", id_of(target))
+
+
+def end_move(source: SourceServer, target: SourceServer) -> None:
+    keys = call(source, "CLUSTER", "GETKEYSINSLOT", B, 100)
+    call(source, "MIGRATE", "127.0.0.1", target.port, "", 0, 5000, "AUTH", PASSWORD, "KEYS", *keys)
+    for server in (target, source):
+        call(server, "CLUSTER", "SETSLOT", B, "NODE", id_of(target))
+
+
+def test_each_primary_gets_a_shard(
+    source: list[SourceServer], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("IRONKV_SOURCE_PASSWORD", PASSWORD)
+    one, two, replica = source
+    with redis.RedisCluster("127.0.0.1", one.port, password=PASSWORD) as client:
+        client.mset_nonatomic({f"key:{number}": number for number in range(KEYS)} | {"b": 1})
+    address = f"redis://127.0.0.1:{two.port}"
+    with ShardedCluster(2, 1, parent=tmp_path) as cluster:
+
+        def migrate(*words: str) -> Ran:
+            return ironkv("migrate", "-p", cluster.nodes[1].port, *words)
+
+        call(two, "FUNCTION", "LOAD", LIBRARY)
+        assert "load the same libraries into all primaries" in migrate(address).err
+        call(one, "FUNCTION", "LOAD", LIBRARY)
+        assert "all 2 shards follow" in migrate(address).out
+
+        open_move(one, two)
+        assert f"the source is moving slot {B}" in migrate("--finish").err
+        end_move(one, two)
+        assert "the source has moved slots" in migrate("--finish").err
+        open_move(two, one)
+        end_move(two, one)
+        assert "the source moves slots between its primaries" in migrate("--finish").err
+        assert migrate("--abort").status == 0
+
+        assert migrate(address).status == 0
+        wait_for(
+            lambda: info(call(replica, "INFO", "replication"))["master_link_status"] == "up",
+            "it is a replica",
+        )
+        call(replica, "CLUSTER", "FAILOVER")
+        wait_for(lambda: call(two, "ROLE")[0] == b"slave", "the source has failed over")
+        wait_for(lambda: "has failed over" in migrate("--finish").err, "all primaries know it")
+        with writing(one) as counts:
+            assert migrate(address).status == 0
+            wait_for(lambda: counts.total() > 200, "clients write")
+            finished = migrate("--finish")
+            assert "all 2 shards accept writes" in finished.out, finished.err
+        with redis.RedisCluster.from_url(cluster.url) as client:
+            assert {key: int(client.get(key)) for key in counts} == counts
+            assert client.dbsize(target_nodes="primaries") == KEYS + 1 + len(counts)
+            assert (client.incr("a"), client.incr("b"), client.fcall("one", 1, "a")) == (1, 2, 1)
+    with pytest.raises(ErrorReply, match="NOREPLICAS"):
+        call(one, "SET", "b", 1)
+    assert call(two, "CONFIG", "GET", "min-replicas-to-write")[1] != b"0", "it could be promoted"
+    assert ironkv("migrate", "--release-source", address).out.count("accepts writes again") == 3
+    assert call(one, "SET", "b", 1) == "OK"
