@@ -13,7 +13,7 @@ RESOURCES: Final = {
     "v1": {"secrets": "Secret", "configmaps": "ConfigMap", "services": "Service",
            "persistentvolumeclaims": "PersistentVolumeClaim"},
     "apps/v1": {"statefulsets": "StatefulSet"},
-    "batch/v1": {"cronjobs": "CronJob"},
+    "batch/v1": {"cronjobs": "CronJob", "jobs": "Job"},
     "networking.k8s.io/v1": {"networkpolicies": "NetworkPolicy"},
     "policy/v1": {"poddisruptionbudgets": "PodDisruptionBudget"},
 }  # fmt: skip

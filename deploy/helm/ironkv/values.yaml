@@ -19,6 +19,10 @@ shrinkTo: 0
 # single node, set this and `replicas` to 1. You may raise `replicas` once that node serves.
 founders: 3
 
+# Number of shards, each with `replicas` nodes. More than one needs onFollowerWrite=redirect, and no proxy. If you raise
+# it, a job moves slots to the new shards. Before you lower it, run `ironkv shards remove` (docs/guides/kubernetes.md).
+shards: 1
+
 # Name of the cluster. A data directory belongs to one cluster.
 clusterName: ironkv
 # Default: the release's name, followed by the chart's name unless it contains that already.
@@ -53,6 +57,7 @@ tls:
   enabled: false
   # A Secret of type kubernetes.io/tls with ca.crt. Its certificate must be valid for *.<fullname>-nodes.<namespace>.svc
   # and for <fullname>.<namespace>.svc, the name for clients and for nodes that join. Default: <fullname>-tls.
+  # Each further shard needs the same two names, with <fullname>-shard2 and so on.
   existingSecret: ""
   # A ConfigMap whose key ca.crt replaces that of the Secret, such as a bundle of trust-manager. It can hold two
   # authorities while you change from one to the other.
@@ -156,6 +161,7 @@ archive:
 restore:
   # Begin a new cluster with the data of a backup: the name of a file in the volume `claim`, or the URL of an archive,
   # whose credentials are those of `archive`. It needs founders=1, replicas=1 and another clusterName than the backup has.
+  # Shards keep their clusterName instead (docs/guides/kubernetes.md).
   from: ""
   # Default: <fullname>-backup, the volume of the backups above.
   claim: ""

@@ -8,9 +8,14 @@
 {{- end -}}
 {{- end -}}
 
+{{/* Labels of one shard's nodes. The selector of the first shard cannot change, so it must not match the others. */}}
 {{- define "ironkv.selector" -}}
-app.kubernetes.io/name: {{ .Chart.Name }}
+{{- $isFurther := include "ironkv.shardSuffix" . -}}
+app.kubernetes.io/name: {{ .Chart.Name }}{{ if $isFurther }}-shard{{ end }}
 app.kubernetes.io/instance: {{ .Release.Name }}
+{{- if $isFurther }}
+ironkv/shard: {{ quote .shard }}
+{{- end }}
 {{- end -}}
 
 {{- define "ironkv.labels" -}}
@@ -47,7 +52,7 @@ fsGroupChangePolicy: OnRootMismatch
 seccompProfile: {type: RuntimeDefault}
 {{- end -}}
 
-{{/* Settings that all pods share. */}}
+{{/* Settings that all pods of a shard share. */}}
 {{- define "ironkv.sections" -}}
 {{- $tls := dict -}}
 {{- if .Values.tls.enabled -}}
@@ -65,7 +70,9 @@ seccompProfile: {type: RuntimeDefault}
   "audit" (dict "file" "audit.log")
   "log" (dict "format" "json")
   "tls" $tls -}}
-{{- mustMergeOverwrite $sections (deepCopy .Values.settings) | toJson -}}
+{{- $sections = mustMergeOverwrite $sections (deepCopy .Values.settings) -}}
+{{- with include "ironkv.shardSuffix" . }}{{ $_ := set $sections.cluster "name" (print $sections.cluster.name .) }}{{ end -}}
+{{- toJson $sections -}}
 {{- end -}}
 
 {{- define "ironkv.toml" -}}

@@ -4,6 +4,24 @@
 {{- if not $isRemote }}{{ .Values.restore.claim | default (printf "%s-backup" (include "ironkv.fullname" .)) }}{{ end -}}
 {{- end -}}
 
+{{- define "ironkv.mustHaveNewArchive" -}}
+{{- if eq (trimSuffix "/" .Values.restore.from) (trimSuffix "/" .Values.archive.url) -}}
+{{- fail "archive.url is the archive of the old cluster, to which a restored one cannot write: give it a new prefix" -}}
+{{- end -}}
+{{- end -}}
+
+{{/* Volumes with the backup and with its key. */}}
+{{- define "ironkv.restoreVolumes" -}}
+{{- with include "ironkv.restoreClaim" . -}}
+- {name: restore, persistentVolumeClaim: {claimName: {{ . }}, readOnly: true}}
+{{- else -}}
+- {name: restore, emptyDir: {}}
+{{- end }}
+{{- with .Values.restore.identitySecret }}
+- {name: age, secret: {secretName: {{ . }}, defaultMode: 0440}}
+{{- end }}
+{{- end -}}
+
 {{/* Init container that fills an empty volume. */}}
 {{- define "ironkv.restoreContainer" -}}
 {{- $restore := .Values.restore -}}
@@ -11,9 +29,7 @@
 {{- if ne (int .Values.replicas) 1 -}}
 {{- fail "restore.from fills a single node: set founders=1 and replicas=1. Once it serves, raise replicas and set restore.from=\"\"" -}}
 {{- end -}}
-{{- if eq (trimSuffix "/" $restore.from) (trimSuffix "/" .Values.archive.url) -}}
-{{- fail "archive.url is the archive of the old cluster, to which a restored one cannot write: give it a new prefix" -}}
-{{- end -}}
+{{- include "ironkv.mustHaveNewArchive" . -}}
 name: restore
 {{ include "ironkv.archiveContainer" . }}
 workingDir: /backup

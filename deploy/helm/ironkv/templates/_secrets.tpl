@@ -40,11 +40,13 @@ which the nodes accept as well. The result is kept in .Values, so that all templ
 {{- end -}}
 
 {{- define "ironkv.mustBeRolledOut" -}}
-{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "ironkv.fullname" .) -}}
+{{- range prepend (include "ironkv.furtherShards" . | fromJsonArray) (include "ironkv.fullname" .) -}}
+{{- with lookup "apps/v1" "StatefulSet" $.Release.Namespace . -}}
   {{- $isSeen := ge (int (dig "status" "observedGeneration" 0 .)) (int (dig "metadata" "generation" 0 .)) -}}
   {{- if not (and $isSeen (eq (int (dig "status" "updatedReplicas" 0 .)) (int .spec.replicas))) -}}
     {{- fail (printf "some pods may still need the previous secrets: wait for `kubectl -n %s rollout status statefulset/%s`" .metadata.namespace .metadata.name) -}}
   {{- end -}}
+{{- end -}}
 {{- end -}}
 {{- end -}}
 

@@ -1,5 +1,8 @@
 {{- if .Values.backup.enabled }}
 {{- $name := include "ironkv.fullname" . -}}
+{{- /* The backup of shards is a folder, also after `shards` has gone back to 1. */ -}}
+{{- $present := lookup "batch/v1" "CronJob" .Release.Namespace (print $name "-backup") -}}
+{{- $hasFolders := or (ne (include "ironkv.shards" .) "1") (contains "-exec rm -r" (toJson $present.spec)) -}}
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
@@ -56,7 +59,7 @@ spec:
                   {{- if .Values.backup.verify }}
                   ironkv backup "$file" --verify
                   {{- end }}
-                  find /backup -maxdepth 1 -name '{{ $name }}-*.backup' ! -path "$file" -mtime +{{ .Values.backup.keepDays }} -delete
+                  find /backup -maxdepth 1 -name '{{ $name }}-*.backup' ! -path "$file" -mtime +{{ .Values.backup.keepDays }} {{ ternary "-exec rm -r {} +" "-delete" $hasFolders }}
               resources: {{- toYaml .Values.backup.resources | nindent 16 }}
               securityContext: {{- include "ironkv.securityContext" . | nindent 16 }}
               volumeMounts:

@@ -13,6 +13,10 @@ spec:
     - {{ $name }}
     - {{ $name }}.{{ .Release.Namespace }}.svc
     - "*.{{ $name }}-nodes.{{ .Release.Namespace }}.svc"
+    {{- range include "ironkv.furtherShards" . | fromJsonArray }}
+    - {{ . }}.{{ $.Release.Namespace }}.svc
+    - "*.{{ . }}-nodes.{{ $.Release.Namespace }}.svc"
+    {{- end }}
     {{- if (.Values.proxy).enabled }}
     - {{ $name }}-proxy
     - {{ $name }}-proxy.{{ .Release.Namespace }}.svc

@@ -1,4 +1,5 @@
-{{- $name := include "ironkv.fullname" . -}}
+{{- define "ironkv.configMap" -}}
+{{- $name := include "ironkv.shardName" . -}}
 {{- /* --reuse-values of an older release has no `founders`. */ -}}
 {{- $founders := int (.Values.founders | default 3) -}}
 {{- $replicas := int .Values.replicas -}}
@@ -18,6 +19,11 @@ data:
   {{- $joins := or (ge $number $founders) (and (eq $founders 1) (gt $replicas 1)) }}
   {{- if $joins }}
   {{- $_ := set $sections.cluster "join" (printf "%s.%s.svc:6379" $name $.Release.Namespace) }}
+  {{- end }}
+  {{- /* The first pod of each shard leads, and these pods are spread over the machines. */}}
+  {{- if and (eq $number 0) (ne (include "ironkv.shards" $) "1") }}
+  {{- $raft := $sections.raft | default dict }}
+  {{- $_ := set $sections "raft" (set $raft "priority" (add1 $raft.priority)) }}
   {{- end }}
   {{ $name }}-{{ $number }}.toml: |
     # Settings of pod {{ $name }}-{{ $number }}, which gets its name from IRONKV_NODE_ID.
@@ -40,3 +46,5 @@ data:
     http_port = 8379
     {{- end }}
   {{- end }}
+{{- end -}}
+{{ include "ironkv.forEachShard" (list . "ironkv.configMap") }}

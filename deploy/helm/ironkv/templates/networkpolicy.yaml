@@ -6,13 +6,15 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels: {{- include "ironkv.labels" . | nindent 4 }}
 spec:
-  podSelector:
-    matchLabels: {{- include "ironkv.selector" . | nindent 6 }}
+  {{- $nodes := include "ironkv.allNodes" . }}
+  {{- if eq (include "ironkv.shards" .) "1" }}
+  {{- $nodes = print "matchLabels:" (include "ironkv.selector" . | nindent 2) }}
+  {{- end }}
+  podSelector: {{- $nodes | nindent 4 }}
   policyTypes: [Ingress]
   ingress:
     - ports: [{port: redis}, {port: http}]
     - ports: [{port: cluster}]
       from:
-        - podSelector:
-            matchLabels: {{- include "ironkv.selector" . | nindent 14 }}
+        - podSelector: {{- $nodes | nindent 12 }}
 {{- end }}

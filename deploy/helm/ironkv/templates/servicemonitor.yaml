@@ -10,10 +10,17 @@ metadata:
     {{- toYaml . | nindent 4 }}
     {{- end }}
 spec:
+  {{- if eq (include "ironkv.shards" .) "1" }}
   selector:
     matchLabels:
       {{- include "ironkv.selector" . | nindent 6 }}
       ironkv/scrape: "true"
+  {{- else }}
+  # All shards are in one job, within which the alerts compare them.
+  jobLabel: ironkv/scrape-job
+  selector:
+    matchLabels: {app.kubernetes.io/instance: {{ .Release.Name }}, ironkv/scrape: "true"}
+  {{- end }}
   endpoints:
     - port: http
       path: /metrics

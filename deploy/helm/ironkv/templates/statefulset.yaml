@@ -1,4 +1,5 @@
-{{- $name := include "ironkv.fullname" . -}}
+{{- define "ironkv.statefulSet" -}}
+{{- $name := include "ironkv.shardName" . -}}
 {{- $image := include "ironkv.image" . -}}
 {{- $scheme := ternary "HTTPS" "HTTP" .Values.tls.enabled -}}
 {{- /* Without access to Kubernetes, as in `helm template`, the present number is unknown. */ -}}
@@ -13,16 +14,22 @@
 {{- fail (printf "Kubernetes cannot change the volumes of a StatefulSet. Enlarge each claim with `kubectl patch pvc`, run `kubectl -n %s delete statefulset %s --cascade=orphan`, which keeps the pods running, and repeat this upgrade (docs/guides/kubernetes.md)" .Release.Namespace $name) -}}
 {{- end -}}
 {{- $restores := (.Values.restore | default dict).from -}}
+{{- /* A job restores all shards together, before they have pods. */ -}}
+{{- if and $restores (ne (include "ironkv.shards" .) "1") -}}
+{{- $restores = "" -}}
+{{- $replicas = 0 -}}
+{{- end -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $name }}
   namespace: {{ .Release.Namespace }}
   labels: {{- include "ironkv.labels" . | nindent 4 }}
-  annotations: {ironkv/volume-size: {{ quote $size }}}
+  annotations: {ironkv/volume-size: {{ quote $size }}
+  {{- if gt .shard 1 }}, ironkv/cluster-name: {{ (include "ironkv.sections" . | fromJson).cluster.name | quote }}{{ end }}}
 spec:
   serviceName: {{ $name }}-nodes
-  replicas: {{ .Values.replicas }}
+  replicas: {{ $replicas }}
   # A node is ready only when there is a leader, so pods must start together. Updates still replace one pod at a time.
   podManagementPolicy: Parallel
   updateStrategy: {type: RollingUpdate}
@@ -70,6 +77,15 @@ spec:
                 labelSelector:
                   matchLabels: {{- include "ironkv.selector" . | nindent 20 }}
           {{- end }}
+      {{- if gt .shard 1 }}
+      # Pods with the same number avoid each other, and so do the leaders.
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector: {{- include "ironkv.allNodes" . | nindent 12 }}
+          matchLabelKeys: [apps.kubernetes.io/pod-index]
+      {{- end }}
       {{- with .Values.nodeSelector }}
       nodeSelector: {{- toYaml . | nindent 8 }}
       {{- end }}
@@ -139,14 +155,7 @@ spec:
         - {{ include "ironkv.tlsVolume" . }}
         {{- end }}
         {{- if $restores }}
-        {{- with include "ironkv.restoreClaim" . }}
-        - {name: restore, persistentVolumeClaim: {claimName: {{ . }}, readOnly: true}}
-        {{- else }}
-        - {name: restore, emptyDir: {}}
-        {{- end }}
-        {{- with .Values.restore.identitySecret }}
-        - {name: age, secret: {secretName: {{ . }}, defaultMode: 0440}}
-        {{- end }}
+        {{- include "ironkv.restoreVolumes" . | nindent 8 }}
         {{- end }}
   volumeClaimTemplates:
     - metadata: {name: data}
@@ -156,3 +165,5 @@ spec:
         storageClassName: {{ . }}
         {{- end }}
         resources: {requests: {storage: {{ .Values.persistence.size }}}}
+{{- end -}}
+{{ include "ironkv.forEachShard" (list . "ironkv.statefulSet") }}

@@ -1,0 +1,106 @@
+{{/* Number of shards. --reuse-values of an older release has no `shards`. */}}
+{{- define "ironkv.shards" -}}
+{{- $shards := ternary (int .Values.shards) 1 (hasKey .Values "shards") -}}
+{{- if lt $shards 1 }}{{ fail "shards must be an integer of at least 1" }}{{ end -}}
+{{- $shards -}}
+{{- end -}}
+
+{{/*
+Renders a template for each shard, given as (list $ NAME). Its context has the number of the shard in `.shard`. The
+first shard has the names and labels of a release without shards, so that such a release can grow.
+*/}}
+{{- define "ironkv.forEachShard" -}}
+{{- $root := first . -}}
+{{- range $index := until (include "ironkv.shards" $root | int) -}}
+{{- if $index }}{{ print "\n---\n" }}{{ end -}}
+{{- include (last $) (dict "Values" $root.Values "Release" $root.Release "Chart" $root.Chart "shard" (add1 $index)) -}}
+{{- end -}}
+{{- end -}}
+
+{{/* What the names of a further shard have in addition to those of the first. */}}
+{{- define "ironkv.shardSuffix" -}}
+{{- if gt (int (index . "shard")) 1 }}-shard{{ .shard }}{{ end -}}
+{{- end -}}
+
+{{/* Name of a shard's StatefulSet, which has at most 52 characters. */}}
+{{- define "ironkv.shardName" -}}
+{{- $name := include "ironkv.fullname" . -}}
+{{- with include "ironkv.shardSuffix" . }}{{ $name | trunc 42 | trimSuffix "-" }}{{ . }}{{ else }}{{ $name }}{{ end -}}
+{{- end -}}
+
+{{/* Names of the StatefulSets of all further shards, as JSON. */}}
+{{- define "ironkv.furtherShards" -}}
+{{- $names := list -}}
+{{- range $shard := untilStep 2 (include "ironkv.shards" . | add1 | int) 1 -}}
+{{- $names = append $names (include "ironkv.shardName" (dict "Values" $.Values "Release" $.Release "Chart" $.Chart "shard" $shard)) -}}
+{{- end -}}
+{{- toJson $names -}}
+{{- end -}}
+
+{{/* Selector of the nodes of all shards. */}}
+{{- define "ironkv.allNodes" -}}
+matchLabels: {app.kubernetes.io/instance: {{ .Release.Name }}}
+matchExpressions: [{key: app.kubernetes.io/name, operator: In, values: [{{ .Chart.Name }}, {{ .Chart.Name }}-shard]}]
+{{- end -}}
+
+{{/*
+Pod of a job that runs a script, given as (list $ SCRIPT REFERENCE-TO-THE-PASSWORD). In the script, `ask` is the program
+`ironkv` with the options that reach the first shard.
+*/}}
+{{- define "ironkv.shardsPod" -}}
+{{- $script := index . 1 -}}
+{{- $password := index . 2 -}}
+{{- with first . -}}
+metadata:
+  labels: {app.kubernetes.io/name: {{ .Chart.Name }}-job, app.kubernetes.io/instance: {{ .Release.Name }}}
+spec:
+  restartPolicy: Never
+  automountServiceAccountToken: false
+  enableServiceLinks: false
+  securityContext: {{- include "ironkv.podSecurityContext" . | nindent 4 }}
+  imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
+  nodeSelector: {{ toJson .Values.nodeSelector }}
+  tolerations: {{ toJson .Values.tolerations }}
+  containers:
+    - name: shards
+      image: {{ include "ironkv.image" . }}
+      imagePullPolicy: {{ .Values.image.pullPolicy }}
+      env:
+        - name: IRONKV_PASSWORD
+          valueFrom: {secretKeyRef: {{ $password }}}
+      command:
+        - sh
+        - -euc
+        - |
+          trap 'exit 1' TERM
+          ask() { ironkv "$@" --host={{ include "ironkv.fullname" . }}.{{ .Release.Namespace }}.svc
+          {{- if .Values.tls.enabled }} --tls --cacert=/etc/ironkv/tls/ca.crt --cert=/etc/ironkv/tls/tls.crt --key=/etc/ironkv/tls/tls.key{{ end }}; }
+          {{- trim $script | nindent 10 }}
+      resources: {requests: {cpu: 10m, memory: 64Mi}}
+      securityContext: {{- include "ironkv.securityContext" . | nindent 8 }}
+      {{- if .Values.tls.enabled }}
+      volumeMounts: [{name: tls, mountPath: /etc/ironkv/tls, readOnly: true}]
+  volumes:
+    - {{ include "ironkv.tlsVolume" . }}
+      {{- end }}
+{{- end -}}
+{{- end -}}
+
+{{/* Script that adds the missing shards, and gives them slots. It changes nothing if every shard has slots. */}}
+{{- define "ironkv.addShards" -}}
+{{- range include "ironkv.furtherShards" . | fromJsonArray }}
+until ask shards add {{ . }}.{{ $.Release.Namespace }}.svc:6379 --yes; do sleep 5; done
+{{- end }}
+until status=$(ask status --json); do echo "waiting until all nodes are healthy"; sleep 5; done
+case $status in *'"slots": 0,'*) until ask shards rebalance --yes; do sleep 5; done ;; esac
+{{- end -}}
+
+{{/* Script that fails unless these shards, given as a list of names, are known to be out of the map. */}}
+{{- define "ironkv.checkShards" -}}
+status=$(ask status --json) || { echo "$status"; echo "no shard is deleted while the cluster has problems"; exit 1; }
+for name in {{ join " " . }}; do
+  case $status in *"\"shard\": \"$name\""*)
+    echo "$name is still part of the cluster: first run 'ironkv shards remove $name', which moves its slots away"; exit 1 ;;
+  esac
+done
+{{- end -}}
