@@ -8,6 +8,7 @@ import json
 import subprocess
 import sys
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -41,6 +42,19 @@ def ironkv(*words: object) -> Ran:
     with contextlib.redirect_stdout(out), contextlib.redirect_stderr(err):
         status = main([*map(str, words)])
     return Ran(status, out.getvalue(), err.getvalue())
+
+
+def at_owner(node: Access, *words: Any) -> Any:
+    """Run a command, and follow MOVED. redis-py leaves sockets to the garbage collector after a redirect."""
+    while True:
+        try:
+            with node.connect() as client:
+                return client.call(*words)
+        except ErrorReply as error:
+            if error.code == "MOVED":
+                node = replace(node, port=int(str(error).rpartition(":")[2]))
+            elif error.code not in ("TRYAGAIN", "CLUSTERDOWN"):
+                raise
 
 
 def restore(url: str, into: Path, *words: object) -> Ran:

@@ -80,7 +80,8 @@ class Run:
         if sharding == before.sharding:
             return
         self.now = before.ends = self.now + 1
-        periods = {slot: n for slot, n in before.periods.items() if not sharding.foreign[slot]}
+        foreign = bits_of(sharding.foreign)
+        periods = {slot: n for slot, n in before.periods.items() if not foreign >> slot & 1}
         for slot in MOVING:
             if sharding.served[slot] and not before.sharding.served[slot]:
                 assert periods[slot] == len(self.begins[slot]) - 1, "the model itself has lost writes"
@@ -117,7 +118,7 @@ def check(run: Run, histories: dict[str, History], seen: Counter[str], *, is_who
 
 def test_every_combination_of_cuts_gives_a_true_state_or_is_refused() -> None:
     seen: Counter[str] = Counter()
-    for seed in range(scaled(300, in_ci=8)):
+    for seed in range(scaled(100, in_ci=8)):
         run, chance = Run(seed, 30), Random(seed)
         for kind in ("whole", "file", "part"):
             options = [

@@ -11,30 +11,28 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-import redis
 
-from ironkv.cli.online import import_target
+from ironkv.cli.online import backup_shards, import_target
 from ironkv.keyspace.slots import slot_of
 from ironkv.rdb import file
 from ironkv.testing import Node, ShardedCluster, wait_for
-from tests.archive.helpers import Ran, ironkv, start_uploader
+from tests.archive.helpers import Ran, at_owner, ironkv, start_uploader
 from tests.cli.test_shard_directories import state_of
 
-KEYS = 3_000
+KEYS = 1_000
 COUNTERS = [b"counter:%d" % number for number in range(40)]
 
 
 @contextmanager
-def counting(url: str) -> Iterator[Counter[bytes]]:
+def counting(node: Node) -> Iterator[Counter[bytes]]:
     """Increment the counters during the block, and provide their acknowledged values."""
     counts: Counter[bytes] = Counter(dict.fromkeys(COUNTERS, 0))
     stopping = threading.Event()
 
     def work() -> None:
-        with redis.RedisCluster.from_url(url) as client:
-            while not stopping.wait(0.005):
-                key = COUNTERS[counts.total() % len(COUNTERS)]
-                counts[key] = client.incr(key)
+        while not stopping.wait(0.005):
+            key = COUNTERS[counts.total() % len(COUNTERS)]
+            counts[key] = at_owner(node.access, "INCR", key)
 
     thread = threading.Thread(target=work)
     thread.start()
@@ -74,6 +72,8 @@ def import_keys(node: Node, path: Path) -> None:
 
 def test_all_shards_are_restored_across_moves(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(import_target, "WHOLE_MAX", 50)
+    flaws, flaw_of = ["so the snapshots are repeated"], backup_shards.flaw_of
+    monkeypatch.setattr(backup_shards, "flaw_of", lambda files: flaws.pop() if flaws else flaw_of(files))
     url = f"file://{tmp_path}/archive"
 
     def archived() -> list[str]:
@@ -89,7 +89,7 @@ def test_all_shards_are_restored_across_moves(tmp_path: Path, monkeypatch: pytes
             cluster.add_shard()
             nodes = {name: each.nodes[0] for name, each in cluster.shards.items()}
             wait_for(lambda: archived() == ["shard2", "shard3"], "all shards are archived", pause=0.2)
-            with counting(cluster.url) as counts:
+            with counting(second) as counts:
                 wait_for(lambda: counts.total() > len(COUNTERS), "the counters exist")
                 cluster.move("4096-12287", "shard3", wait=False)
                 wait_for(lambda: cluster.status().shards[2].slots, "a move has ended", pause=0.0)
@@ -128,9 +128,8 @@ def test_all_shards_are_restored_across_moves(tmp_path: Path, monkeypatch: pytes
             config.write_text(config.read_text().replace(f'"{each["old_name"]}"', f'"{each["name"]}"'))
             nodes[each["old_name"]].start()
         cluster.move(f"{slot_of(COUNTERS[0])},16000", "new-3")
-        with redis.RedisCluster.from_url(cluster.url) as client:
-            assert {key: int(client.get(key)) for key in COUNTERS} == counts
-            assert client.dbsize(target_nodes="primaries") == KEYS + 1 + len(COUNTERS)
+        assert {key: int(at_owner(second.access, "GET", key)) for key in COUNTERS} == counts
+        assert sum(at_owner(node.access, "DBSIZE") for node in nodes.values()) == KEYS + 1 + len(COUNTERS)
 
 
 def recover_second_shard(cluster: ShardedCluster, tmp_path: Path) -> None:

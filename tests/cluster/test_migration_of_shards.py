@@ -5,17 +5,18 @@ from __future__ import annotations
 import threading
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
 import pytest
-import redis
 
+from ironkv.client.access import Access
 from ironkv.client.connection import ErrorReply, info
+from ironkv.client.leader import Leader
 from ironkv.keyspace.slots import slot_of
 from ironkv.testing import ShardedCluster, free_ports, wait_for
-from tests.archive.helpers import Ran, ironkv
+from tests.archive.helpers import Ran, at_owner, ironkv
 from tests.migration.source_server import PASSWORD, SourceServer, running_source
 
 KEYS = 2_000
@@ -64,13 +65,10 @@ def writing(server: SourceServer) -> Iterator[Counter[str]]:
     stopping = threading.Event()
 
     def work() -> None:
-        with redis.RedisCluster("127.0.0.1", server.port, password=PASSWORD) as client:
+        with suppress(ErrorReply):
             while not stopping.wait(0.001):
                 key = f"counter:{counts.total() % 50}"
-                try:
-                    counts[key] = client.incr(key)
-                except redis.ResponseError:
-                    return
+                counts[key] = at_owner(Access(port=server.port, password=PASSWORD), "INCR", key)
 
     thread = threading.Thread(target=work)
     thread.start()
@@ -93,13 +91,20 @@ def end_move(source: SourceServer, target: SourceServer) -> None:
         call(server, "CLUSTER", "SETSLOT", B, "NODE", id_of(target))
 
 
+def unable_to_end_at_the_second_shard(leader: Leader, *words: Any, real: Any = Leader.call) -> Any:
+    if leader.name == "shard2" and words[2:] == ("NO", "ONE"):
+        raise OSError("it is down")
+    return real(leader, *words)
+
+
 def test_each_primary_gets_a_shard(
     source: list[SourceServer], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("IRONKV_SOURCE_PASSWORD", PASSWORD)
     one, two, replica = source
-    with redis.RedisCluster("127.0.0.1", one.port, password=PASSWORD) as client:
-        client.mset_nonatomic({f"key:{number}": number for number in range(KEYS)} | {"b": 1})
+    for server in (one, two):  # each refuses the keys of the other
+        with server.connect() as client:
+            client.pipeline([("SET", key, 1) for key in ("b", *(f"key:{number}" for number in range(KEYS)))])
     address = f"redis://127.0.0.1:{two.port}"
     with ShardedCluster(2, 1, parent=tmp_path) as cluster:
 
@@ -131,12 +136,16 @@ def test_each_primary_gets_a_shard(
         with writing(one) as counts:
             assert migrate(address).status == 0
             wait_for(lambda: counts.total() > 200, "clients write")
+            with monkeypatch.context() as patch:
+                patch.setattr(Leader, "call", unable_to_end_at_the_second_shard)
+                assert "Some shards may accept writes already" in migrate("--finish").err
+            assert "a switch may have been interrupted" in migrate("--abort").err
             finished = migrate("--finish")
             assert "all 2 shards accept writes" in finished.out, finished.err
-        with redis.RedisCluster.from_url(cluster.url) as client:
-            assert {key: int(client.get(key)) for key in counts} == counts
-            assert client.dbsize(target_nodes="primaries") == KEYS + 1 + len(counts)
-            assert (client.incr("a"), client.incr("b"), client.fcall("one", 1, "a")) == (1, 2, 1)
+        first = cluster.nodes[0].access
+        assert {key: int(at_owner(first, "GET", key)) for key in counts} == counts
+        assert sum(at_owner(node.access, "DBSIZE") for node in cluster.nodes) == KEYS + 1 + len(counts)
+        assert [at_owner(first, *each.split()) for each in ("INCR a", "INCR b", "FCALL one 1 a")] == [1, 2, 1]
     with pytest.raises(ErrorReply, match="NOREPLICAS"):
         call(one, "SET", "b", 1)
     assert call(two, "CONFIG", "GET", "min-replicas-to-write")[1] != b"0", "it could be promoted"

@@ -274,12 +274,13 @@ def _switch(links: Sequence[_Link], everything: Sequence[tuple[Target, Node]]) -
     try:
         for link in links:
             link.target.leader.call("IRONKV", "FOLLOW", "NO", "ONE")
+        return time.monotonic() - began
     except (OSError, ErrorReply) as error:
         raise Refused(f"{error}. Some shards may accept writes already: repeat --finish") from error
-    took = time.monotonic() - began
-    for link in links:
-        link.fence.reject_delayed()
-    return took
+    finally:
+        for link in links:
+            with contextlib.suppress(OSError):  # its pause ends by itself
+                link.fence.reject_delayed()
 
 
 def _catch_up(links: Sequence[_Link], near_bytes: int, pause_s: float) -> None:
