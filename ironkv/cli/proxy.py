@@ -121,7 +121,7 @@ def run(options: argparse.Namespace) -> int:
     import uvloop
 
     from ironkv.proxy.link import Address
-    from ironkv.proxy.process import Ports, serve
+    from ironkv.proxy.process import HasShards, Ports, serve
     from ironkv.proxy.proxy import Options
 
     if not (options.port or options.tls_port or options.unixsocket):
@@ -155,6 +155,11 @@ def run(options: argparse.Namespace) -> int:
         uvloop.run(serve(proxy, ports))
     except tls.TlsError as error:
         raise WrongUsage(str(error)) from None
+    except HasShards:  # with this status, systemd does not start it again
+        raise WrongUsage(
+            "this cluster has shards, which the proxy does not support: "
+            "connect to its nodes with a client of Redis Cluster"
+        ) from None
     except OSError as error:
         raise Refused(str(error), exit_status.UNAVAILABLE) from None
     return 0

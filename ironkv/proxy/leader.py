@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from ironkv.commands.table import Args
+from ironkv.errors import NO_PROXY
 from ironkv.proxy.link import Address, Link, Network, Receiver
 from ironkv.proxy.replies import decode, text_of
 
@@ -67,6 +68,8 @@ class _Probe(Receiver):
         """Number of the question that `answer` answers."""
         self.problem = ""
         """Why there is no answer."""
+        self.is_shard = False
+        """Whether the node has last answered as a shard."""
         self._link: Link | None = None
         self._is_asking = False
         self._asked_at = -REDIAL_S
@@ -86,11 +89,14 @@ class _Probe(Receiver):
 
     def _on_answer(self, number: int, wire: bytes) -> None:
         self._is_asking = False
-        answer = _parse(wire)
+        answer, self.is_shard = _parse(wire), wire == NO_PROXY.wire
         watch, address = self._watch, self.address
         if answer is None:
             self.problem = text_of(wire)
-            if watch.current is not None and watch.current.address == address:
+            if self.is_shard:
+                self.answer = None
+                watch.choose(self)
+            elif watch.current is not None and watch.current.address == address:
                 watch.heard_at = watch.now  # a rate limit says nothing about its role, but it is alive
             return
         if address.node and (answer.node != address.node or self.cluster not in (0, answer.cluster)):
@@ -148,6 +154,16 @@ class LeaderWatch:
     def is_removed(self, node: str) -> bool:
         """Return whether a node is no member any more. It may still answer, but it gets no further entry."""
         return bool(self._members) and node not in self._members
+
+    @property
+    def has_shards(self) -> bool:
+        """True if a node of this cluster answers as a shard, and no node answers otherwise.
+
+        A member's address that has never answered as that member may lead to any other server.
+        """
+        probes = self._probes.values()
+        is_told = any(probe.is_shard and (probe.answered or not probe.address.node) for probe in probes)
+        return is_told and all(probe.answer is None for probe in probes)
 
     def problems(self) -> str:
         """Return what each node says, for a message about a missing leader."""

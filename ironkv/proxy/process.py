@@ -54,6 +54,10 @@ class Ports:
     sni: str
 
 
+class HasShards(Exception):
+    """A cluster that has shards, or has got them while the proxy was running."""
+
+
 class _Sockets:
     """The real `Network`."""
 
@@ -132,11 +136,12 @@ def _tune(transport: asyncio.BaseTransport) -> None:
 
 
 async def serve(options: Options, ports: Ports) -> None:
-    """Run a proxy until SIGTERM or SIGINT. SIGHUP reloads the certificates. Raises OSError."""
+    """Run a proxy until SIGTERM or SIGINT. SIGHUP reloads the certificates. Raises OSError, HasShards."""
     loop, stopping = asyncio.get_running_loop(), asyncio.Event()
     of_clients, of_nodes = ports.contexts()
     network = _Sockets(of_nodes, ports.sni)
     proxy = Proxy(options, network)
+    proxy.on_shards = stopping.set
     limits = tls.PortLimits(
         CLIENT_PORT_LEAVES, lambda: options.maxclients - len(proxy.clients), lambda: TOO_MANY_CLIENTS
     )
@@ -177,6 +182,8 @@ async def serve(options: Options, ports: Ports) -> None:
             sd_notify("READY=1")
             await stopping.wait()
         sd_notify("STOPPING=1")
+        if proxy.leader.has_shards:
+            raise HasShards
         log.info("stopping")
         proxy.drain()
         ends_at = loop.time() + DRAIN_S

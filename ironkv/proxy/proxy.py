@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
+from ironkv.errors import NO_PROXY
 from ironkv.proxy.leader import LeaderWatch
 from ironkv.proxy.link import Address, Network
 from ironkv.proxy.session import Session
@@ -82,6 +84,8 @@ class Proxy:
         self._has_warned = self._is_draining = self._is_stopped = False
         self.grown = 0
         """Bytes that buffers may have taken since the last check. Each tick looks at this, too."""
+        self.on_shards: Callable[[], None] = lambda: None
+        """Called at each tick once the cluster has shards, which the proxy cannot serve."""
 
     def start(self) -> None:
         self._tick()
@@ -111,6 +115,10 @@ class Proxy:
         before, self._ticked_at = self._ticked_at, self.network.now()
         self.now += min(self._ticked_at - before, STEP_MAX_S)
         self.leader.tick(self.now, self.session.id)
+        if self.leader.current is None and self.leader.has_shards:
+            for client in [*self.clients]:
+                client.close(NO_PROXY.wire)
+            self.on_shards()
         silent_s = self.now - self.leader.heard_at
         if silent_s >= min(READY_S, self.options.failover_timeout_s) and not self._has_warned:
             self._has_warned = True

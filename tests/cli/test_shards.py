@@ -171,6 +171,12 @@ def test_a_rebalance_survives_a_lost_reply_and_the_death_of_the_leader(
     assert [each.slot_count for each in cluster.status().shards] == [8192, 8192]
 
 
+def test_other_subcommands_know_of_the_other_shards(ctl: Ctl, cluster: ShardedCluster) -> None:
+    at = ("-p", cluster.nodes[-1].port)
+    assert len(document(ctl("snapshot", "--all", "--json", *at))) == 6
+    assert "members of shard2" in ctl("members", *at)[1]
+
+
 def test_a_change_fails_if_its_moves_are_cancelled(
     ctl: Ctl, cluster: ShardedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -18,7 +18,9 @@ import redis
 
 from ironkv import exit_status
 from ironkv.cli.__main__ import main
-from ironkv.testing import TIMEOUT, Server, free_ports, surroundings, wait_for
+from ironkv.client import shards
+from ironkv.client.leader import Leader
+from ironkv.testing import TIMEOUT, Cluster, Sections, Server, free_ports, surroundings, wait_for
 from tests.server.test_tls import Authority, node
 
 
@@ -116,3 +118,17 @@ def test_a_changed_certificate_is_used(tmp_path: Path) -> None:
 def test_wrong_usage(words: str, complaint: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["proxy", *words.split()]) == exit_status.USAGE
     assert complaint in capsys.readouterr().err
+
+
+def test_a_proxy_ends_when_its_cluster_gets_shards() -> None:
+    [port] = free_ports(1)
+    settings: Sections = {"server": {"on_follower_write": "redirect"}, "cluster": {"enabled": True}}
+    with Cluster(1, settings=settings) as cluster, Leader(cluster.nodes[0].access) as leader:
+        with proxy("--port", port, cluster.nodes[0].address) as (child, http):
+            wait_for(lambda: get(f"{http}/readyz"), "the proxy is ready")
+            shards.wait_for_level(leader)
+            shards.found(leader)
+            assert child.wait(TIMEOUT) == exit_status.USAGE
+        with proxy("--port", port, cluster.nodes[0].address) as (child, _):
+            assert "error: this cluster has shards" in child.communicate(timeout=TIMEOUT)[1]
+            assert child.returncode == exit_status.USAGE

@@ -55,7 +55,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Show the members as the leader lists them, because only the leader knows the followers' progress."""
-    nodes = read_status(access(options), "persistence", "raft", "server")
+    nodes = read_status(access(options), "persistence", "raft", "server", "cluster")
     leader = leader_of(nodes)
     members = (leader or next(node for node in nodes if not node.why)).members
     loading = {node.id: progress for node in nodes if (progress := progress_of(node.info))}
@@ -68,6 +68,8 @@ def run(options: argparse.Namespace) -> int:
         output.as_json(shown)
     else:
         output.report(_table(shown))
+        if shard := next((node.info["shard_name"] for node in nodes if "shard_name" in node.info), ""):
+            output.line(f"These are the members of {shard}. `ironkv shards` lists the other shards")
     return 0
 
 

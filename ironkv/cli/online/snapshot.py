@@ -9,6 +9,7 @@ from dataclasses import replace
 from ironkv.cli import arguments, output
 from ironkv.cli.online.connection import access, add_options
 from ironkv.client.connection import Client, ErrorReply, maps
+from ironkv.client.shards import status_of
 
 TIMEOUT_S = 600.0
 
@@ -25,8 +26,14 @@ def run(options: argparse.Namespace) -> int:
     way = access(options)
     nodes = {f"{way.host}:{way.port}": way}
     with way.connect() as client:
-        members = maps(client.call("RAFT", "MEMBERS"))
-    if options.all:
+        members, status = maps(client.call("RAFT", "MEMBERS")), status_of(client) if options.all else None
+    if options.all and status is not None and status.in_map:
+        nodes = {
+            f"{shard.name}/{each.id}": replace(way, host=each.host, port=each.port, name=each.id)
+            for shard in status.shards
+            for each in shard.members
+        }
+    elif options.all:
         nodes = {
             each["id"]: replace(way, host=each["host"], port=each["port"], name=each["id"])
             for each in members

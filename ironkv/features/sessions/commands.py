@@ -8,12 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Final
 
 from ironkv.commands.arguments import integer
 from ironkv.commands.reply_future import ReplyFuture
 from ironkv.commands.table import Args, Command, heads_run
-from ironkv.errors import UNKNOWN, CommandError, OutcomeUnknown, ReplyError, SyntaxFault
+from ironkv.errors import NO_PROXY, UNKNOWN, CommandError, OutcomeUnknown, ReplyError, SyntaxFault
 from ironkv.features.acl.authorization import NOAUTH
 from ironkv.features.sessions.sessions import Sessions
 from ironkv.keyspace.sessions import Ticket
@@ -21,10 +20,6 @@ from ironkv.resp.replies import OK, Reply
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
-
-NO_PROXY: Final = (
-    "ERR this cluster has shards, which the proxy does not support: use a client of Redis Cluster"
-)
 
 
 class SessionCommands(Feature):
@@ -45,7 +40,7 @@ class SessionCommands(Feature):
         if len(args) > 3:
             raise SyntaxFault
         if self.keyspace.sharding is not None:
-            raise CommandError(NO_PROXY)
+            return NO_PROXY
         if len(args) == 3:
             self._sessions.hear(args[2])
         group = self.group
