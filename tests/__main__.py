@@ -51,6 +51,7 @@ NIGHT = {
     "applications behind the proxy, under kills": (sys.executable, "-m", "tests.applications"),
     "a large migration from Redis": (sys.executable, "-m", "tests.migration"),
     "an archive under kills and an absent bucket": (sys.executable, "-m", "tests.archive"),
+    "shards that grow and shrink under kills": (sys.executable, "-m", "tests.shards"),
     "benchmarks, time limits and builds": ("tools/test", "-m", "nightly"),
     "the Helm chart on a real kubelet": ("tools/kubernetes-test",),
     "planted bugs": ("tools/mutate",),

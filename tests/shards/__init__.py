@@ -1,0 +1,1 @@
+"""Shards on real processes. `python -m tests.shards` runs the long checks."""
