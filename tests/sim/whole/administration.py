@@ -114,7 +114,8 @@ def terminate(cluster: Cluster, computer: Computer) -> None:
 def restart_from_snapshot(cluster: Cluster, computer: Computer) -> None:
     """Restart a node with --recover-snapshot. It may refuse one that it lacks, or that its journal misses."""
     assert computer.process is not None
-    if not (cluster.planting or computer.disk.damaged):  # an older snapshot would revive a wrong state
+    # An older snapshot would revive a wrong state, and a full disk could not delete the newer ones.
+    if not (cluster.planting or computer.disk.damaged or computer.disk.full):
         held = [each.index for each in computer.process.persistence.snapshots.manifests]
         computer.crash()
         computer.start(cluster.chance.choice([*held, *held, 1]))
