@@ -99,6 +99,7 @@ def test_cluster_links_lists_all_connections(redirecting: Cluster) -> None:
             links = client.execute_command("CLUSTER LINKS")
             nodes = client.cluster("NODES").values()
         others = {each["node_id"] for each in nodes if "myself" not in each["flags"]}
+        assert [link["direction"] for link in links] == ["to", "from"] * len(others)
         assert {(link["direction"], link["node"]) for link in links} == {*product(("to", "from"), others)}
         assert all(isinstance(link["create-time"], int) for link in links)
 

@@ -177,8 +177,13 @@ class ClusterCommands(Feature):
 
     @serves("CLUSTER|LINKS")
     def links(self, client: Client, args: Args) -> Reply:
-        """Reply with a map for each connection. Each node opens two to every other node (`peers.probes`)."""
+        """Reply with a map for the connection to each other node, and next to it for that from the node.
+
+        A node also accepts a connection for probes (`peers.probes`). Only the fuller of the two is shown.
+        """
         self._check_enabled()
+        fullest_last = sorted(self.group.links.view(), key=lambda link: (link.unsent, -link.made_ms))
+        shown = {(link.peer, not link.dialled): link for link in fullest_last}
         return [
             {
                 b"direction": b"to" if link.dialled else b"from",
@@ -188,7 +193,7 @@ class ClusterCommands(Feature):
                 b"send-buffer-allocated": link.unsent,
                 b"send-buffer-used": link.unsent,
             }
-            for link in self.group.links.view()
+            for _, link in sorted(shown.items())
         ]
 
     @serves("CLUSTER|MYID")
