@@ -382,10 +382,17 @@ def state_of(keyspace: Keyspace) -> int:
     """Return a checksum over the encoded slots that are not empty."""
     total = crc32(encode_globals(keyspace), keyspace.stamp_ms & 0xFFFFFFFF)
     for database in keyspace.used():
-        for slot, values in enumerate(database.values):
+        total = state_of_database(keyspace, database.index, total)
+    return total
+
+
+def state_of_database(keyspace: Keyspace, index: int, total: int = 0) -> int:
+    """Continue a checksum with the slots of one database."""
+    for database in keyspace.used():
+        for slot, values in enumerate(database.values if database.index == index else ()):
             if values:
                 for part in encode_slot(values, database.deadlines[slot]):
-                    total = crc32(part, crc32(b"%d/%d" % (database.index, slot), total))
+                    total = crc32(part, crc32(b"%d/%d" % (index, slot), total))
     return total
 
 

@@ -37,7 +37,7 @@ from tests.sim.whole import (
 )
 from tests.sim.whole.archiver import Archiver
 from tests.sim.whole.callers import FIRST_PORT, Caller, Request
-from tests.sim.whole.checks import Checks
+from tests.sim.whole.checks import Checks, state_of_database
 from tests.sim.whole.clients import CACHE, CACHED_KEYS, Client
 from tests.sim.whole.computer import Broken, Computer, Process
 from tests.sim.whole.knobs import Knobs
@@ -55,6 +55,8 @@ CALM_MS = 3000.0
 CLIENTS = 6
 SETTLING_MS = 1500.0
 """Additional length of the calm in runs that change members."""
+REPAIR_MS = 20_000.0
+"""Further time after the calm in which the nodes must find and repair a planted difference."""
 KEY_BYTES = 300
 """Memory that a key of the evicting database counts. Other keys count nothing."""
 EVICTING = {
@@ -457,7 +459,22 @@ class Cluster:
             if self.planting:
                 self._move_clients_if_idle(0)
             self.world.run_until(STORM_MS + CALM_MS + SETTLING_MS * (self.changing or self.planting))
+            if self.planted:
+                self._await_repair()
             self._demand_progress()
+
+    def _await_repair(self) -> None:
+        """Write until the planted difference is gone. With tiny chunks, one comparison takes seconds."""
+        until = self.world.now + REPAIR_MS
+        while self.world.now < until and not self._is_repaired():
+            for leader in self.leaders():
+                self.order(leader, [[b"SET", b"repair", b"1"]])
+            self.world.run_until(self.world.now + 1000)
+
+    def _is_repaired(self) -> bool:
+        groups = [each.process.group for each in self.computers.values() if each.process is not None]
+        held = {state_of_database(each.keyspace, 9) for each in groups}
+        return len(held) == 1 and len(self.leaders()) == 1 and all(each.is_serving for each in groups)
 
     def _move_clients_if_idle(self, entries_before: int) -> None:
         """Move the clients to the leader if none writes. Nodes compare states only at entries."""
