@@ -10,6 +10,7 @@ from collections.abc import Callable
 from functools import cache
 from itertools import count
 from math import inf
+from string import ascii_lowercase
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ironkv.commands.slot_checks import SLOT_IS_MOVING
@@ -201,6 +202,11 @@ class Clients:
         if self.is_active:
             self.in_flight += 1
             self._cluster.spawn(requests())
+
+    def delete_some(self, slot: int, shard: Shard) -> Task[None]:
+        """Delete half of the keys that are not judged."""
+        keys = [f"{tag_of(slot)}{letter}".encode() for letter in self._chance.sample(ascii_lowercase, 13)]
+        yield from shard.leader().ask([b"DEL", *keys])
 
     def _begin(self, slot: int, machine: Machine | None, delay_ms: float) -> None:
         def request() -> Task[None]:

@@ -18,7 +18,7 @@ from typing import Any, Final
 from unittest import mock
 
 from ironkv.config.settings import Settings, validate
-from ironkv.features.shards.messages import Body, Request, decode_envelope
+from ironkv.features.shards.messages import Body, MapNews, Request, decode_envelope
 from ironkv.peers.links import Address
 from ironkv.peers.wire import WireError
 from tests.sim.checks import Violation, must
@@ -74,6 +74,8 @@ class Thresholds(Knobs):
         )
         self._share = 0.65
         self.constants |= self._draw(OF_SHARDS)
+        # Otherwise no journal would be trimmed, and no snapshot sent, while a move lasts.
+        self.constants |= {"snapshots.policy.MARK_BYTES": 1, "replication.group.STORAGE_INTERVAL_S": 0.03}
         self.settings, self.encodings = {}, {}
 
 
@@ -146,6 +148,8 @@ class Cluster:
         """Pairs of sender and receiver whose messages are lost, once for each partition."""
         self.slow_until: dict[Shard, float] = {}
         """Time until which the messages of a shard to other shards are held back."""
+        self.without_map: list[Shard] = []
+        """Shards that get no newer map."""
         self.mark = 0
         """Checksum of all bytes that callers were sent."""
         self.counts: Counter[Any] = Counter()
@@ -235,7 +239,8 @@ class Cluster:
                 except WireError as error:
                     raise Violation(f"{to.name} refuses a message: {error}") from error
 
-        self.post(sender, to, receive, once=type(body) is Request)
+        if not (type(body) is MapNews and to.shard in self.without_map):
+            self.post(sender, to, receive, once=type(body) is Request)
 
     # -- what a node learns from outside
 

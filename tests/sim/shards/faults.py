@@ -30,8 +30,8 @@ STEPS: Final = (
     "sweeping",  # a shard proposes to delete leftover keys
 )
 FAULTS: Final = (
-    "crash", "crash all", "power cut", "pause", "isolate", "cut shards", "delay", "lost disk", "snapshot",
-    "transfer", "members", "full disk", "memory", "clock", "cancel", "cancel, again",
+    "crash", "crash all", "power cut", "pause", "isolate", "cut shards", "delay", "lost map", "lost disk",
+    "snapshot", "transfer", "members", "full disk", "memory", "clock", "cancel", "cancel, again",
 )  # fmt: skip
 OF_THREE: Final = ("isolate", "lost disk", "transfer", "members")
 """Faults that need a shard of several nodes."""
@@ -50,6 +50,8 @@ class Faults:
         """Choose the faults for the next move."""
         for _ in range(self._chance.choice((1, 1, 2, 3))):
             self._aimed.append((self._chance.choice(STEPS), self._chance.choice(FAULTS)))
+        if self._chance.random() < 0.3:  # the source stays frozen while the target serves
+            self._aimed.append(("imported", "lost map"))
         if self._cluster.evicts and self._chance.random() < 0.4:  # only these evict keys that are copied
             self._aimed.append((self._chance.choice(("copying", "freezing")), "memory"))
 
@@ -104,14 +106,14 @@ class Faults:
             fault = aimed[1]
             concerned = [machine.shard, machine.shard, cluster.shards[0]]
             concerned += cluster.by_name[move.source], cluster.by_name[move.target]
-            concerned += [cluster.by_name[move.source]] * 5 * (fault == "memory")
+            concerned += [cluster.by_name[move.source]] * 5 * (fault in ("memory", "lost map"))
             fitting = [shard for shard in concerned if self._fits(fault, shard)]
             if fitting:
                 self._aimed.remove(aimed)
                 cluster.spawn(self._strike(step, fault, self._chance.choice(fitting), move))
 
     def _fits(self, fault: str, shard: Shard) -> bool:
-        if fault in OF_THREE and len(shard.machines) == 1:
+        if (fault in OF_THREE and len(shard.machines) == 1) or (fault == "lost map" and shard.number == 1):
             return False
         # Only one node at a time may lack what it has promised (`raft.voters`).
         return fault not in ("lost disk", "members") or not (
@@ -167,15 +169,19 @@ class Faults:
                 self._cut(chance.choice((inward, outward, inward + outward)))
             case "delay":
                 cluster.slow_until[shard] = self._world.now + chance.choice((20, 100, 300))
+            case "lost map":
+                cluster.without_map.append(shard)
+                self._for_a_while(lambda: cluster.without_map.remove(shard))
             case "lost disk":
-                self._snapshot(leader)
                 victim.lose_disk()
-                self._crash(victim)
-            case "snapshot" if peers and chance.random() < 0.5:  # a follower needs the leader's snapshot
+                for machine in shard.machines:
+                    self._snapshot(machine)
+                self._world.after(chance.choice((5, 120, 120)), victim.start)
+            case "snapshot" if peers and chance.random() < 0.7:  # a follower needs the leader's snapshot
                 peers[0].crash()
-                yield chance.choice((3.0, 15.0))
+                yield chance.choice((10.0, 30.0))
                 self._snapshot(leader)
-                self._world.after(300, peers[0].start)
+                self._world.after(120, peers[0].start)
             case "snapshot":
                 for machine in shard.machines:
                     self._snapshot(machine)
@@ -200,6 +206,8 @@ class Faults:
                 self._crash(leader)
             case _:
                 yield from cluster.operator.cancel(again=fault != "cancel")
+                if fault != "cancel":  # the target still has these keys
+                    yield from cluster.clients.delete_some(move.slots[0][0], cluster.by_name[move.source])
 
     def _snapshot(self, machine: Machine) -> None:
         machine.do(lambda: machine.process and machine.process.persistence.begin())
