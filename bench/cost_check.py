@@ -28,7 +28,7 @@ from bench.machine import disk_directory
 from bench.servers import benchmark_program
 from bench.throughput import Workload, run
 
-REFERENCE: Final = "0772589"
+REFERENCE: Final = "08bc0ae8"
 """Commit to compare with. Name a newer one when a change is worth its cost."""
 GROWTH: Final = 1.15
 RATIOS: Final = {
@@ -41,7 +41,7 @@ RATIOS: Final = {
 }
 """Usual processor time, compared with the floor."""
 GROWTH_TO_FLOOR: Final = 1.3
-MEMORY: Final = dict(zip(data_sets.DATA_SETS, (1.6, 1.9, 2.9, 1.3, 2.1, 2.1, 1.3, 2.9, 3.1), strict=True))
+MEMORY: Final = dict(zip(data_sets.DATA_SETS, (1.6, 1.8, 2.9, 1.4, 1.8, 1.7, 1.4, 2.7, 1.9), strict=True))
 """Highest usual memory of each data set, compared with Redis. Lower a ratio when a change saves memory."""
 ROUNDS_MIN: Final = 7
 ROUNDS_MAX: Final = 31

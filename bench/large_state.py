@@ -6,6 +6,7 @@ import random
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from statistics import median
 from typing import Final
@@ -114,9 +115,14 @@ def _restarts_beside_hashes(
 
 def _save_and_stop(cluster: Cluster) -> None:
     for node in cluster.nodes:
-        with node.connect(300) as client:
-            client.call("SAVE")
+        wait_for(partial(_saves, node), f"{node.id} has saved", 300)
     cluster.stop()
+
+
+def _saves(node: Node) -> bool:
+    """Take a snapshot. Return False if one is in progress, which may lack the last writes."""
+    with node.connect(300) as client:
+        return client.pipeline([["SAVE"]]) == ["OK"]
 
 
 def _resident(process: int) -> int:
