@@ -14,6 +14,7 @@ import subprocess
 import sys
 import tempfile
 import traceback
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
@@ -25,6 +26,7 @@ from tests.redis_programs import BUILD
 CONDA: Final = (
     "kubernetes-server=1.34", "kubernetes-node=1.34", "kubernetes-client=1.34", "kubernetes-helm=4", "etcd"
 )  # fmt: skip
+PARTS: Final = ("steps", "shards")
 DEBIAN: Final = ("containerd", "runc", "containernetworking-plugins")
 UNSHARE: Final = (
     "setpriv", "--pdeathsig=KILL",
@@ -48,11 +50,13 @@ def install(programs: Path) -> None:
             (Path(folder) / "all").rename(programs / "debian")
 
 
-def inside(work: Path, programs: Path, *, keep: bool) -> int:
+def inside(work: Path, programs: Path, parts: Sequence[str], *, keep: bool) -> int:
     """Run the test as process 1 of the namespaces."""
     try:
         machine.start(work, programs / "debian" / "usr" / "lib" / "cni")
-        status = subprocess.call([sys.executable, "-m", "tests.kubernetes.steps"])
+        status = int(
+            any(subprocess.call([sys.executable, "-m", f"tests.kubernetes.{each}"]) for each in parts)
+        )
     except Exception:
         traceback.print_exc()
         status = 1
@@ -65,10 +69,11 @@ def inside(work: Path, programs: Path, *, keep: bool) -> int:
 def main() -> int:
     parser = argparse.ArgumentParser(prog="tools/kubernetes-test", description=__doc__)
     parser.add_argument("--keep", action="store_true", help="keep Kubernetes running after a failure")
+    parser.add_argument("--only", choices=PARTS, help="run only the steps without shards, or those with")
     parser.add_argument("--inside", type=Path, help=argparse.SUPPRESS)
     options, programs = parser.parse_args(), image.ROOT / "build" / "kubernetes"
     if options.inside:
-        return inside(options.inside, programs, keep=options.keep)
+        return inside(options.inside, programs, [options.only] if options.only else PARTS, keep=options.keep)
     if os.geteuid() != 0:
         parser.error("it needs root, for namespaces and containers")
     os.umask(0o022)

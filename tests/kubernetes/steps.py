@@ -73,7 +73,7 @@ class Release:
             found = self.get("statefulsets", group="apis/apps/v1")
             status, count = found["status"], found["spec"]["replicas"]
             seen = status.get("observedGeneration") == found["metadata"]["generation"]
-            return seen and status.get("updatedReplicas") == status.get("availableReplicas") == count
+            return seen and status.get("updatedReplicas", 0) == status.get("availableReplicas", 0) == count
 
         until(is_done, f"the rollout of {self.name}")
 
@@ -133,6 +133,9 @@ class Writer(threading.Thread):
 class Operator:
     """The steps. Each run has a namespace of its own, so that it can be repeated after `--keep`."""
 
+    NAMES: tuple[str, ...] = RELEASES
+    """StatefulSets that get volumes and are named in the certificate."""
+
     def __init__(self, s3: S3Server) -> None:
         self.namespace = f"test-{secrets.token_hex(2)}"
         self._s3, self._identity = s3, pyrage.x25519.Identity.generate()
@@ -168,7 +171,7 @@ class Operator:
         """Replace the TLS Secret as cert-manager does, and return the certificate in DER."""
         domain = f"{self.namespace}.svc"
         made = authority.issue_cert(
-            *(f"{name}.{domain}" for each in RELEASES for name in (each, f"*.{each}-nodes"))
+            *(f"{name}.{domain}" for each in self.NAMES for name in (each, f"*.{each}-nodes"))
         )
         certificate = made.cert_chain_pems[0].bytes().decode()
         files = {"tls.crt": certificate, "tls.key": made.private_key_pem.bytes().decode()}
@@ -197,9 +200,13 @@ class Operator:
             "archive.resources.requests.cpu": "10m",
         }  # fmt: skip
 
-    def install(self) -> None:
+    def report(self, step: str, began: float) -> None:
+        done = f"{len(self.writer.keys):,} writes, {len(self.writer.errors)} errors"
+        print(f"{time.monotonic() - began:4.0f} s  {step.replace('_', ' ')}: {done}", flush=True)
+
+    def install(self, **more: str) -> None:
         local = {"provisioner": "kubernetes.io/no-provisioner", "allowVolumeExpansion": True}
-        claims = ["shop-backup", *(f"data-{name}-{number}" for name in RELEASES for number in range(5))]
+        claims = ["shop-backup", *(f"data-{name}-{number}" for name in self.NAMES for number in range(5))]
         apply(
             self._object("Namespace", self.namespace),
             self._object("StorageClass", "local", apiVersion="storage.k8s.io/v1", **local),
@@ -210,7 +217,7 @@ class Operator:
         self._trust(self.first)
         self._issue(self.first)
         backup = {"backup.enabled": "true", "backup.storageClass": "local", "backup.size": "1Gi"}
-        self.shop.install(backup | self._archive("shop"))
+        self.shop.install(backup | self._archive("shop") | more)
         self.writer.start()
 
     def rolling_upgrade(self) -> None:
@@ -333,10 +340,7 @@ def run_steps(operator: Operator) -> None:
         step()
         if writer.is_alive():
             operator.shop.wait_for_archive()
-        what, seconds = step.__name__.replace("_", " "), time.monotonic() - began
-        print(
-            f"{seconds:4.0f} s  {what}: {len(writer.keys):,} writes, {len(writer.errors)} errors", flush=True
-        )
+        operator.report(step.__name__, began)
     assert not writer.errors, "\n".join(writer.errors)
 
 
