@@ -79,6 +79,9 @@ class Checks:
             lambda: self._cluster.counts.update(["snapshots installed"])
         )
 
+    def has_joined(self, shard: Shard) -> bool:
+        return shard in self._states
+
     def _same_digest(self, machine: Machine, index: int, keyspace: Keyspace) -> None:
         if len(machine.shard.machines) > 1:
             digest = digest_of_keyspace(keyspace)

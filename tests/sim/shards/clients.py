@@ -231,7 +231,10 @@ class Clients:
         elif self._chance.random() < 0.1:  # a run, which is applied in bulk
             commands = [_words(f"SET K{n} V", tag_of(slot), next(self._values)) for n in range(6)]
         for _ in range(2):
-            replies = yield from (machine or self._owners[slot]).ask(*commands)
+            machine = machine or self._owners[slot]
+            if not self._cluster.checks.has_joined(machine.shard):  # with a key, it never could
+                break
+            replies = yield from machine.ask(*commands)
             machine = None
             if not self._follows(slot, _errors(replies or [])):
                 break
