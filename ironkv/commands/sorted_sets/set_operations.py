@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from itertools import islice, repeat
+from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
 from ironkv.commands import fills
@@ -285,12 +286,14 @@ def zintercard(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the size of the intersection: ZINTERCARD numkeys key [key ...] [LIMIT limit]."""
     sources, options = _gather(db, args, 1, LIMITING)
     smallest, *others = sorted(sources, key=lambda source: source.size)
-    count = 0
-    for member, _ in smallest.scored():
-        if all(other.score(member) is not None for other in others):
-            count += 1
-            if count == options.limit:
-                break
+    count, members = 0, map(itemgetter(0), smallest.scored())
+    while common := [*islice(members, 256)]:  # in parts, because LIMIT may end it early
+        for other in others:
+            assert other.value is not None, "it is not smaller than the first"
+            common = [*filter(other.value.__contains__, common)]
+        count += len(common)
+        if 0 < options.limit <= count:
+            return options.limit
     return count
 
 
