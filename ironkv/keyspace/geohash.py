@@ -174,19 +174,27 @@ def unsigned(score: float) -> int:
     return 1 << 63 if score < 0 else 0
 
 
-def texts_of(places: Sequence[Place]) -> list[bytes]:
-    """Return the standard geohash of each place: 11 letters, with latitudes up to the poles.
-
-    The bits are those of `cell_of`. They are spread all at once, in one long integer.
-    """
-    count, cells = len(places), float(1 << STEPS)
-    east = array("Q", [int((longitude + 180.0) / 360.0 * cells) for longitude, _ in places])
-    north = array("Q", [int((latitude + 90.0) / 180.0 * cells) for _, latitude in places])
+def _interleaved(places: Sequence[Place], latitude_max: float) -> int:
+    """Return the bits of `cell_of` for all places in one long integer, 64 for each."""
+    cells, width, height = float(1 << STEPS), 2 * LONGITUDE_MAX, 2 * latitude_max
+    east = array("Q", [int((longitude + LONGITUDE_MAX) / width * cells) for longitude, _ in places])
+    north = array("Q", [int((latitude + latitude_max) / height * cells) for _, latitude in places])
     longitudes, latitudes = int.from_bytes(east, sys.byteorder), int.from_bytes(north, sys.byteorder)
-    for shift, mask in _repeated_masks(_SPREADING, count):
+    for shift, mask in _repeated_masks(_SPREADING, len(places)):
         longitudes = (longitudes | longitudes << shift) & mask
         latitudes = (latitudes | latitudes << shift) & mask
-    bits, letters = latitudes | longitudes << 1, bytearray(b"00000000000 " * count)
+    return latitudes | longitudes << 1
+
+
+def scores_of(places: Sequence[Place]) -> Sequence[int]:
+    """Return the score of each place, which must be within the range of geohashes."""
+    return array("Q", _interleaved(places, LATITUDE_MAX).to_bytes(8 * len(places), sys.byteorder))
+
+
+def texts_of(places: Sequence[Place]) -> list[bytes]:
+    """Return the standard geohash of each place: 11 letters, with latitudes up to the poles."""
+    count = len(places)
+    bits, letters = _interleaved(places, 90.0), bytearray(b"00000000000 " * count)
     for letter in range(10):  # 52 bits make ten letters and two bits
         lowest = (bits >> 47 - 5 * letter).to_bytes(8 * count, sys.byteorder)[_LOWEST_BYTE::8]
         letters[letter::12] = lowest.translate(_LETTERS)

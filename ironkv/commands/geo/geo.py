@@ -15,9 +15,9 @@ from ironkv.keyspace.geohash import (
     LONGITUDE_MAX,
     Place,
     Point,
-    cell_of,
     distance,
     places_of,
+    scores_of,
     texts_of,
     unsigned,
 )
@@ -60,9 +60,9 @@ def as_zadd(args: Args) -> Args:
     options = args[2:start]
     if len(args) == start or (len(args) - start) % 3 or {b"NX", b"XX"} <= {word.upper() for word in options}:
         raise SyntaxFault
-    scored: list[bytes] = []
-    for at in range(start, len(args), 3):
-        scored += b"%d" % cell_of(point(args[at], args[at + 1])).bits, args[at + 2]
+    scores = scores_of([*map(point, args[start::3], args[start + 1 :: 3])])
+    scored = [b""] * (2 * len(scores))
+    scored[::2], scored[1::2] = [b"%d" % score for score in scores], args[start + 2 :: 3]
     return [b"ZADD", args[1], *options, *scored]
 
 
