@@ -33,6 +33,8 @@ ONLINE = {
     "status": "", "doctor": "", "members": "", "members add": "n4 127.0.0.1 1 2", "members remove": "n4 -y",
     "members promote": "n4", "members transfer": "n4", "snapshot": "", "backup": "new", "import": "rdb",
     "migrate": "redis://127.0.0.1:{port} --finish", "archive forget": "s3://bucket/prefix",
+    "shards": "", "shards status": "", "shards add": "127.0.0.1:1 -y", "shards rebalance": "-y",
+    "shards move": "0 --to s2 -y", "shards remove": "s2 -y", "shards cancel": "1",
 }  # fmt: skip
 """Arguments with which a subcommand gets as far as the node."""
 OFFLINE = {
@@ -168,6 +170,8 @@ def test_a_server_that_is_no_node(reply: bytes, run: Run) -> None:
         try:
             # An import needs no IronKV, and the changes of members are complete with any reply but an error.
             for name in ("status", "doctor", "members", "members transfer", "snapshot", "backup", "migrate"):
+                assert run(*line(name, server.server_address[1]))[0], name
+            for name in ("shards", "shards add", "shards rebalance"):
                 assert run(*line(name, server.server_address[1]))[0], name
             if not reply.startswith(b"-"):
                 assert run(*line("import", server.server_address[1]))[0] == exit_status.UNAVAILABLE

@@ -214,6 +214,9 @@ def test_a_local_cluster_with_shards(ctl: Ctl, tmp_path: Path) -> None:
         assert "shard3, 8,192 slots" in out
         assert "shard2" not in out
         assert ctl("cluster", "test", *at)[0] == 0
+        ClusterDirectory(tmp_path).formed_mark.unlink()  # as after an interrupted first start
+        assert ctl("cluster", "status", *at)[0] == 1
+        assert ctl("cluster", "start", *at)[0] == 0
     finally:
         ClusterDirectory(tmp_path).open().kill_all()
         gc.collect()

@@ -54,7 +54,8 @@ def working(cluster: ShardedCluster, rest_ms: int) -> Iterator[Counter[str]]:
 
         def read() -> None:
             for line in node.stdout or ():
-                rounds[line.strip()] += 1
+                if line.strip() in LIBRARIES:  # valkey-glide also logs each MOVED here
+                    rounds[line.strip()] += 1
             assert node.wait() == 0, "a library of Node.js has failed"
 
         def wait_for_rounds() -> None:

@@ -154,7 +154,8 @@ def _form_shards(directory: ClusterDirectory, cluster: NodeSet) -> None:
 
 def _show(directory: ClusterDirectory, cluster: NodeSet, options: argparse.Namespace) -> int:
     if directory.sharded_mark.exists():
-        return status.show_shards(directory.shards(cluster), as_json=options.json)
+        is_formed = directory.formed_mark.exists()
+        return status.show_shards(directory.shards(cluster), is_formed=is_formed, as_json=options.json)
     return status.show(cluster, as_json=options.json)
 
 

@@ -49,10 +49,10 @@ def show(cluster: NodeSet, *, as_json: bool = False) -> int:
     return _exit_status(rows)
 
 
-def show_shards(shards: Mapping[str, NodeSet], *, as_json: bool = False) -> int:
+def show_shards(shards: Mapping[str, NodeSet], *, is_formed: bool, as_json: bool = False) -> int:
     """Print the state of the nodes of all shards, and return the exit status for it."""
     tables = {name: _read_settled(shard) for name, shard in shards.items()}
-    status = max(map(_exit_status, tables.values()))
+    status = max([*map(_exit_status, tables.values()), 0 if is_formed else exit_status.FAILED])
     if as_json:
         listed = [{"name": name, "slots": _slots(rows), **_document(rows)} for name, rows in tables.items()]
         print(json.dumps({"ok": not status, "shards": listed}, indent=1))
@@ -61,7 +61,9 @@ def show_shards(shards: Mapping[str, NodeSet], *, as_json: bool = False) -> int:
         slots = _slots(rows)
         print(name if slots is None else f"{name}, {slots:,} slots")
         print_table(rows, is_shard=True)
-    if not status:
+    if not is_formed:
+        print("✗ the shards are not joined yet: `start` does that once all nodes run")
+    elif not status:
         print(f"✓ the cluster is up: redis-cli -c{_how(next(iter(shards.values())).nodes[0])}")
     return status
 

@@ -118,7 +118,8 @@ def run(options: argparse.Namespace) -> int:
     """Show the status that the first shard has, or else that of the given node."""
     way = _access(options)
     with way.connect() as client:
-        status = shards.status_of(client)
+        if (status := shards.status_of(client)) is None:
+            client.call("RAFT", "STATUS")  # Redis does not know SHARDS either
     if status is None:
         output.result(options, shard_changes.NO_SHARDS, ok=True, shards=[], moves=[])
         return 0
