@@ -229,4 +229,6 @@ class Faults:
         yield from operator.insist(shard, "RAFT", "REMOVE", machine.id, done="not a member")
         yield self._chance.choice((0.0, 50.0))
         address = HOST, str(machine.port), str(machine.port + CLUSTER_PORTS)
-        yield from operator.insist(shard, "RAFT", "ADD", machine.id, *address, done="member already")
+        for delay_ms in (0.0, 400.0):  # the network may repeat a removal that a follower has passed on
+            yield delay_ms
+            yield from operator.insist(shard, "RAFT", "ADD", machine.id, *address, done="member already")
