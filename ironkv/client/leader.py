@@ -67,6 +67,7 @@ class Leader:
                 if error.code not in NOT_NOW:
                     raise
                 reason = str(error)
+                self.close()  # a node may load its state for minutes, while another one leads
             except OSError as error:
                 if not self.members:
                     raise

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import gc
 import json
+import socketserver
+import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -11,6 +13,7 @@ from typing import Any
 import pytest
 import redis
 
+from ironkv import errors
 from ironkv.cli.__main__ import main
 from ironkv.cli.local.directory import ClusterDirectory
 from ironkv.cli.online import shard_changes
@@ -169,6 +172,22 @@ def test_a_rebalance_survives_a_lost_reply_and_the_death_of_the_leader(
     monkeypatch.setattr(Leader, "call", lose_the_reply)
     assert ctl("shards", "rebalance", "-p", leader.port, "--yes")[0] == 0
     assert [each.slot_count for each in cluster.status().shards] == [8192, 8192]
+
+
+def test_a_member_that_is_loading_is_passed_over(cluster: ShardedCluster) -> None:
+    class Loading(socketserver.BaseRequestHandler):
+        def handle(self) -> None:
+            while self.request.recv(1 << 16):
+                self.request.sendall(errors.LOADING.wire)
+
+    node = cluster.first.wait_for_leader()
+    with socketserver.TCPServer(("127.0.0.1", 0), Loading) as server:
+        serving = threading.Thread(target=server.handle_request)
+        serving.start()
+        members = [("loading", "127.0.0.1", server.server_address[1]), (node.id, node.host, node.port)]
+        with Leader(node.access, members, patience_s=20) as leader:
+            assert leader.call("PING") == "PONG"
+        serving.join()
 
 
 def test_other_subcommands_know_of_the_other_shards(ctl: Ctl, cluster: ShardedCluster) -> None:
