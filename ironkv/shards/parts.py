@@ -21,7 +21,7 @@ from ironkv.keyspace.slots import SLOTS, slot_of
 from ironkv.keyspace.values import Value
 from ironkv.snapshots.slot_codec import decode_slot, encode_slot
 
-PART_KEYS: Final = 1_000
+PART_KEYS: Final = 400
 PART_BYTES: Final = 256 << 10
 """Keys and bytes at which a part is closed. One value is never divided."""
 

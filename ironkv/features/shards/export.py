@@ -24,12 +24,12 @@ from ironkv.shards.fence import named_keys
 
 log = logging.getLogger(__name__)
 
-WINDOW: Final = 3
+WINDOW: Final = 1
 """Maximum parts that the target has not confirmed."""
 RESEND_MS: Final = 100.0
 RESEND_MAX_MS: Final = 5_000.0
 """Time without a receipt after which parts are sent again. It doubles, because a large part takes long."""
-LEFT_KEYS: Final = 1_000
+LEFT_KEYS: Final = 400
 """Number of changed keys that may be left when the slots are frozen."""
 CATCH_UP_MIN: Final = 20_000
 """Changed keys that are copied in any case. After so many, or as many as the slots have, they are frozen.

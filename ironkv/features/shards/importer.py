@@ -12,7 +12,7 @@ from ironkv.keyspace.sharding import Attempt, Import
 from ironkv.server.admission import Admission
 from ironkv.shards.effects import Sweep, leftover_slots
 
-SWEEP_KEYS: Final = 2_000
+SWEEP_KEYS: Final = 500
 """Maximum keys that one entry deletes."""
 
 
