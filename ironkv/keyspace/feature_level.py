@@ -26,6 +26,8 @@ ARCHIVE_MARKS: Final = 3
 """Level from which a node takes the marks of archives from its peers (`replication.archive_marks`)."""
 SHARDS: Final = 3
 """Level from which a cluster can be a shard (`keyspace.sharding`)."""
+STRICT_WEIGHTS: Final = 3
+"""Level from which SORT rejects an empty number, and one with blanks, as Redis 8.8 does."""
 LEVEL = 3
 """The highest level that this version supports. CONTRIBUTING.md says when to raise it."""
 

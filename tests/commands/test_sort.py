@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 
 from ironkv.commands.keys import sort as module
 from ironkv.commands.table import find
+from ironkv.keyspace.feature_level import STRICT_WEIGHTS
 from tests.commands.compare import answer
 from tests.commands.differential import answers_agree
 from tests.commands.local import Local
@@ -38,6 +39,24 @@ def test_sort_after_a_number_out_of_range(oracle: Oracle) -> None:
     for request in (b"RPUSH a 2.5 1", b"RPUSH b 1e400", b"SORT b", b"SORT a"):
         args = request.split()
         assert answer(local.ask, args) == answer(oracle.ask, args)
+
+
+@pytest.mark.parametrize("weight", [b"", b" 1", b"1 ", b"1\0x", b"\0", b"0x10", b"+1", b"1e-400"])
+def test_odd_weights_are_parsed_as_in_redis(oracle: Oracle, weight: bytes) -> None:
+    requests = [
+        [b"RPUSH", b"a", weight, b"2"],
+        [b"SORT", b"a"],
+        [b"RPUSH", b"b", b"x"],
+        [b"SET", b"wx", weight],
+    ]
+    answers_agree(oracle, [*requests, [b"SORT", b"b", b"BY", b"w*"]], 2)
+
+
+def test_older_members_get_the_weights_of_redis_7() -> None:
+    local = Local()
+    local.keyspace.feature_level = STRICT_WEIGHTS - 1
+    local.reply([b"RPUSH", b"a", b" 1", b""])
+    assert local.do("SORT a") == [b"", b" 1"]
 
 
 def test_equal_weights_give_the_same_order_on_every_node() -> None:

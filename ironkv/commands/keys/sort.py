@@ -15,6 +15,7 @@ from ironkv.commands.arguments import integer, real
 from ironkv.commands.deletion import delete
 from ironkv.commands.table import ONE_KEY, Args, Route, command
 from ironkv.errors import CommandError, SyntaxFault, WrongType
+from ironkv.keyspace.feature_level import STRICT_WEIGHTS
 from ironkv.keyspace.hashes import Hash
 from ironkv.keyspace.keyspace import Database
 from ironkv.keyspace.lists import List
@@ -191,7 +192,9 @@ def _elements(value: List | Set | SortedSet | None) -> list[bytes]:
 def _order(db: Database, sorting: Sorting, by: Pattern | None) -> Callable[[bytes], Any]:
     """Return the sort key function."""
     if not sorting.by_bytes:
-        return lambda element: (_weight(element if by is None else by.value(db, element)), element)
+        # The source of a migration may be a Redis 7, and sends only the commands that it has accepted.
+        is_strict = db.keyspace.feature_level >= STRICT_WEIGHTS and db.keyspace.migration is None
+        return lambda element: (_weight(element if by is None else by.value(db, element), is_strict), element)
     if by is None:
         return lambda element: element
 
@@ -202,15 +205,14 @@ def _order(db: Database, sorting: Sorting, by: Pattern | None) -> Callable[[byte
     return by_value
 
 
-def _weight(text: bytes | None) -> float:
-    """Parse a number as C's strtod does. A missing or empty value counts as 0."""
+def _weight(text: bytes | None, is_strict: bool) -> float:
+    """Parse a number. A missing one counts as 0. Unless `is_strict`, follow C's strtod, as Redis 7 does."""
     if text is None:
         return 0.0
-    text = text.partition(b"\0")[0]
-    if not text:
-        return 0.0
+    if not is_strict:
+        text = (text.partition(b"\0")[0] or b"0").lstrip(BLANKS)
     try:
-        return real(text.lstrip(BLANKS))
+        return real(text)
     except CommandError:
         raise CommandError("ERR One or more scores can't be converted into double") from None
 
