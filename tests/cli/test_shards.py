@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import json
+import shutil
 import socketserver
 import threading
 from collections.abc import Callable, Iterator
@@ -19,6 +20,7 @@ from ironkv.cli.local.directory import ClusterDirectory
 from ironkv.cli.online import shard_changes
 from ironkv.client.connection import Argument, Reply
 from ironkv.client.leader import Leader
+from ironkv.local.cluster import wait_for
 from ironkv.testing import Cluster, Sections, Server, ShardedCluster
 from tests.cli.ports import port_for_a_cluster
 
@@ -106,6 +108,28 @@ def test_a_cluster_grows_and_shrinks(ctl: Ctl) -> None:
         assert ctl("shards", "move", "0", "--to", "b", *at, "--yes")[0] == 0
 
 
+def test_a_shard_with_another_secret_or_without_its_state_is_named(ctl: Ctl) -> None:
+    with Cluster(1, settings=settings("a")) as a, Cluster(1, settings=settings("b")) as b:
+        at, node = ("-u", a.nodes[0].url), b.nodes[0]
+        assert ctl("shards", "add", node.address, *at, "--yes")[0] == 0
+        node.kill()
+        file = node.settings.config
+        file.write_text(file.read_text().replace("s" * 32, "t" * 32))
+        b.start()
+        wait_for(lambda: "b has a leader, but a does not hear it" in ctl("shards", *at)[1], "b is unheard")
+        assert ctl("shards", "move", "0", "--to", "b", *at, "--yes", "--no-wait")[0] == 0
+        wait_for(lambda: "b has no leader, or cannot be reached" in ctl("shards", *at)[1], "the move waits")
+        assert ctl("shards", "cancel", *at)[1].startswith("move")
+
+        node.kill()
+        shutil.rmtree(node.data_dir)
+        b.start()
+        for words in (["status"], ["rebalance", "--dry-run"]):
+            status, out, err = ctl("shards", *words, *at)
+            assert status == 1
+            assert "b has lost its state" in out + err
+
+
 def used_memory(cluster: Cluster) -> int:
     with redis.Redis.from_url(cluster.nodes[0].url) as client:
         return int(client.info("memory")["used_memory"])
@@ -150,6 +174,7 @@ def test_an_obstacle_is_shown_and_its_moves_can_be_cancelled(
         assert "waits, because the target has no room" in out
         first, second = (each.id for each in cluster.status().moves)
         assert document(ctl("shards", "cancel", *at, "--dry-run", "--json"))["cancelled"] == [first, second]
+        assert ctl("shards", "cancel", second + 1, *at)[1] == "no move with such an id is under way\n"
         assert document(ctl("shards", "cancel", second, *at, "--json"))["cancelled"] == [second]
     finally:
         target.write("CONFIG", "SET", "maxmemory", 0)

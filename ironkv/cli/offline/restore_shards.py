@@ -404,3 +404,4 @@ def _print(options: argparse.Namespace, results: list[dict[str, object]]) -> Non
         )
     output.report(rows)
     line(f"{counted(len(results), 'shard')}. To start the nodes, set cluster.name and node.data_dir of each.")
+    line('They also need cluster.nodes, a common cluster secret, and server.on_follower_write = "redirect".')

@@ -28,6 +28,10 @@ SHOWN_MAX: Final = 40
 """Maximum characters of the ranges in a table."""
 NO_SHARDS: Final = "this cluster has no shards: `ironkv shards add` adds the second one"
 GO_ON: Final = "The moves go on. `ironkv shards status` shows them, and `ironkv shards cancel` ends them"
+LOST: Final = (
+    "{name} has lost its state: the cluster at its addresses is not a shard. Stop its nodes, because they "
+    "answer without its keys, and restore it (docs/guides/repair.md#with-shards)"
+)
 FOUNDING: Final = """\
 {name} becomes the first shard, and keeps all slots for now. This cannot be undone. From then on:
   - commands, transactions and scripts with keys of several slots get CROSSSLOT;
@@ -39,6 +43,11 @@ def current(first: Leader) -> Status:
     if (status := shards.current_status(first)) is None:
         raise Refused(NO_SHARDS)
     return status
+
+
+def is_lost(leader: Leader) -> bool:
+    """Return whether the cluster at a shard's addresses is no shard, as after the loss of all its disks."""
+    return shards.status_of(leader) is None and shards.current_status(leader) is None
 
 
 def short(ranges: str) -> str:
@@ -95,7 +104,7 @@ class Change:
         self._contents: dict[str, Contents] = {}
 
     def plan(self, transfers: Sequence[Transfer]) -> None:
-        """Show the transfers. Raises Refused if a shard is down, or a target lacks memory."""
+        """Show the transfers. Raises Refused if a shard is down or lost, or a target lacks memory."""
         self.transfers = transfers
         if self.status.moves:
             slots = output.counted(sum(each.slots.bit_count() for each in self.earlier), "slot")
@@ -122,6 +131,8 @@ class Change:
 
         def read(shard: shards.Shard) -> Contents:
             with shards.leader_of(shard, self._first.access, shards.ELECTION_S) as leader:
+                if is_lost(leader):
+                    raise Refused(LOST.format(name=shard.name))
                 return Contents.read(leader)
 
         with ThreadPoolExecutor(8) as pool:
@@ -222,7 +233,9 @@ def _missing(owners: shard_plan.Owners, transfers: Sequence[Transfer]) -> int:
 def obstacle_of(status: Status, move: shards.Move) -> str:
     """Return why a move that has its turn does not go on; empty if it does."""
     down = [each.name for each in status.shards if each.name in (move.source, move.target) and not each.up]
-    return "" if move.state == "waiting" else f"{down[0]} has no leader" if down else move.obstacle
+    if move.state == "waiting":
+        return ""
+    return f"{down[0]} has no leader, or cannot be reached" if down else move.obstacle
 
 
 def _progress(status: Status, moves: Sequence[shards.Move], total: int) -> tuple[str, float | None]:

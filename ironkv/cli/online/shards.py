@@ -57,7 +57,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     removing = add_command(commands, "remove", "Move the slots of a shard away, then remove it", remove)
     cancelling = add_command(commands, "cancel", "Cancel moves that have not finished", cancel)
     showing.epilog = (
-        "The exit status is 0 if every shard has a leader and no move is held up, and 1 otherwise."
+        "The exit status is 1 if a shard has no leader or has lost its state, or if a move is held up."
     )
     adding.epilog = (
         "A cluster without shards becomes the first shard. The same login must work at both clusters. If the "
@@ -136,26 +136,32 @@ def run(options: argparse.Namespace) -> int:
         for each in status.moves
     ]
     problems = [f"{row['name']} has no leader that answers" for row in rows if row["leader"] is None]
+    problems += [shard_changes.LOST.format(name=row["name"]) for row in rows if row["lost"]]
     problems += [f"move {each['id']} waits, because {each['obstacle']}" for each in moves if each["obstacle"]]
     if options.json:
         output.as_json({"ok": not problems, "version": status.version, "shards": rows, "moves": moves})
     else:
         _print_shards(rows)
-        _print_moves(status.moves)
-        for text in [*(f"✗ {each}" for each in problems), *(f"! {each}" for each in _advice(status))]:
+        if status.moves:
+            output.line("")
+            _print_moves(status.moves)
+        for text in [*(f"✗ {each}" for each in problems), *(f"! {each}" for each in _advice(status, rows))]:
             output.line(text)
     return exit_status.FAILED if problems else 0
 
 
 def _described(shard: Shard, way: Access) -> dict[str, Any]:
     leader = keys = memory = None
+    lost = False
     with contextlib.suppress(NoLeader), shards.leader_of(shard, way, ANSWER_S if shard.up else 0) as link:
         node = NodeStatus("", "", 0, info(link.call("INFO", "memory", "keyspace")))
+        lost = shard_changes.is_lost(link)
         leader = {"id": link.access.name, "host": link.access.host, "port": link.access.port}
         keys, memory = shard_checks.keys_by_database(node).get(0, 0), node.number("used_memory")
     return {
         "name": shard.name, "slots": format_ranges(shard.slots), "slot_count": shard.slot_count, "keys": keys,
-        "used_memory": memory, "leader": leader, "nodes": [asdict(each) for each in shard.members],
+        "used_memory": memory, "leader": leader, "lost": lost,
+        "nodes": [asdict(each) for each in shard.members],
     }  # fmt: skip
 
 
@@ -183,11 +189,16 @@ def _print_moves(moves: Sequence[shards.Move]) -> None:
         copied = f"{each.copied:,} of {each.keys:,}" if each.keys else ""
         ranges = short(format_ranges(each.slots))
         output.row(table, str(each.id), each.source, each.target, ranges, each.state, copied)
-    output.line("")
     output.report(table)
 
 
-def _advice(status: Status) -> Iterator[str]:
+def _advice(status: Status, rows: Sequence[dict[str, Any]]) -> Iterator[str]:
+    for shard, row in zip(status.shards, rows, strict=True):
+        if not shard.up and row["leader"] is not None and not row["lost"]:
+            yield (
+                f"{shard.name} has a leader, but {status.shard} does not hear it: check that the shards have "
+                "the same cluster secret, and reach each other's cluster ports"
+            )
     if not status.moves and any(not each.slots for each in status.shards):
         yield "a shard has no slots: `ironkv shards rebalance` gives it its share"
     leaders = Counter(each.leader.host for each in status.shards if each.leader is not None)
@@ -335,7 +346,8 @@ def cancel(options: argparse.Namespace) -> int:
             first.call("SHARDS", "CANCEL", *(each.id for each in moves))
             owners = shard_plan.owners(shard_changes.current(first))
             moves = [each for each in moves if owners.get(each.source, 0) & bits_of(each.slots)]
-    text = f"cancelled {output.counted(len(moves), 'move')}" if moves else "there is no move to cancel"
+    none = "no move with such an id is under way" if options.ids else "there is no move to cancel"
+    text = f"cancelled {output.counted(len(moves), 'move')}" if moves else none
     ids = [each.id for each in moves]
     output.result(options, DRY if moves and options.dry_run else text, cancelled=ids, dry_run=options.dry_run)
     return 0
