@@ -23,7 +23,7 @@ from typing import Final, Protocol
 
 from ironkv.commands.table import Args
 from ironkv.errors import NotAvailable
-from ironkv.raft.config import Overloaded
+from ironkv.raft.config import Overloaded, Transferring
 from ironkv.raft.messages import Entry
 from ironkv.replication import entry_codec
 from ironkv.replication.batch import (
@@ -58,7 +58,7 @@ class Log(Protocol):
         """Index of the next entry; None while the log has entries that are not applied."""
 
     def append(self, data: bytes) -> Entry:
-        """Append an entry to the log. Raises NotAvailable or Overloaded."""
+        """Append an entry to the log. Raises NotAvailable, such as Overloaded or Transferring."""
 
     def confirm(self, confirmed: Callable[[NotAvailable | None], None]) -> None:
         """Call `confirmed` once the state is known to be current, perhaps at once, or with an error."""
@@ -229,7 +229,7 @@ class Proposals:
                 if recorded:
                     batch.receipts = receipts_of(recorded)
                 entry = log.append(entry_codec.encode(batch.stamp_ms, items, batch.receipts))
-            except Overloaded:
+            except (Overloaded, Transferring):
                 self.closed.insert(0, batch)  # this is not an error for clients: propose it later
                 return
             except NotAvailable as error:

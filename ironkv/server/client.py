@@ -19,6 +19,7 @@ from ironkv.commands.table import Args, Command, Refused
 from ironkv.commands.transactions import EXEC, aborted
 from ironkv.errors import UNKNOWN, OutcomeUnknown, ReplyError
 from ironkv.keyspace.users import DEFAULT_NAME
+from ironkv.replication.batch import Batch
 from ironkv.replication.items import KnownReply
 from ironkv.replication.receipts import Recorder
 from ironkv.resp import replies
@@ -282,6 +283,11 @@ class Client(Sender):
             self.clients.group.defer(self, KnownReply(reply))
         else:
             self.answer(reply)
+
+    def note_write(self, batch: Batch | None) -> None:
+        """Record the batch of a write that another receiver has answered. WAIT needs its index."""
+        if not self.pending:  # else its next reply must join the batch of the owed ones
+            self.batch = batch
 
     def refuse(self, command: Command | None, args: Args, error: ReplyError) -> None:
         """Reply with an error to a request that does not run. It also fails the client's transaction."""

@@ -42,7 +42,7 @@ class FutureReceiver(ReplyReceiver):
 
     def deliver(self, replies: list[Reply]) -> None:
         self.pending -= len(replies)
-        self.client.batch = self.batch  # WAIT needs the entry's index
+        self.client.note_write(self.batch)
         self.future.resolve(replies[0])
 
 

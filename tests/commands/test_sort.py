@@ -49,7 +49,10 @@ def test_odd_weights_are_parsed_as_in_redis(oracle: Oracle, weight: bytes) -> No
         [b"RPUSH", b"b", b"x"],
         [b"SET", b"wx", weight],
     ]
-    answers_agree(oracle, [*requests, [b"SORT", b"b", b"BY", b"w*"]], 2)
+    local = Local()
+    oracle.ask([b"FLUSHALL"])
+    for args in (*requests, [b"SORT", b"b", b"BY", b"w*"]):
+        assert answer(local.ask, args) == answer(oracle.ask, args)
 
 
 def test_older_members_get_the_weights_of_redis_7() -> None:

@@ -165,7 +165,7 @@ class Blocking(Feature):
         elif isinstance(reply, WrongType) and waiter.reading is not None:
             nothing = True  # XREAD ignores a key of another type, XREADGROUP returns the error
         if not nothing and reply is not NULL_ARRAY and (first := self._overtaken(waiter, reply)) is not None:
-            first.client.batch = waiter.batch
+            first.client.note_write(waiter.batch)
             self.resolve(first, reply)
             waiter.command.usage.unfinished -= 1  # the attempt was the call of `first`
             nothing = True

@@ -65,7 +65,7 @@ class Waiter(ReplyReceiver):
     def deliver(self, replies: list[Reply]) -> None:
         self.pending -= len(replies)
         if not self.future.done:
-            self.client.batch = self.batch  # WAIT needs the entry's index
+            self.client.note_write(self.batch)
             self._blocking.tried(self, replies[0])
 
     def read(self, keyspace: Keyspace, limits: Limits) -> Reply:

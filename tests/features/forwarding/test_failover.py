@@ -10,6 +10,7 @@ import pytest
 from ironkv.client.connection import encode
 from ironkv.errors import UNKNOWN
 from ironkv.features.sessions import sessions
+from ironkv.replication import proposals
 from ironkv.snapshots.slot_codec import digest_of_keyspace
 from tests.node.virtual import Client, Cluster, Maker
 
@@ -196,6 +197,24 @@ def test_message_behind_a_refused_write_waits_for_it(cluster: Cluster) -> None:
     cluster.advance(500)
     assert client.take() == [1, 1]
     assert subscriber.take() == [[b"message", b"c", b"done"]]
+
+
+@pytest.mark.parametrize("succeeds", [True, False])
+def test_writes_wait_for_a_transfer_that_the_core_has_begun(
+    cluster: Cluster, succeeds: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The core hands over by itself when its disk stalls, and then no gate holds the writes."""
+    monkeypatch.setattr(proposals, "ENTRY_COMMANDS", 1)
+    leader = cluster.leader()
+    cluster.cut.add(("node1", "node2"))
+    leader.core.transfer("node2", cluster.now)
+    client = leader.client()
+    assert client.ask("INCR n", "INCR n", "BLPOP jobs 0") == []
+    if succeeds:
+        cluster.heal()
+    cluster.advance(1000)
+    assert client.take() == [1, 2, [b"jobs", b"a"]]
+    assert leader.leading is not succeeds
 
 
 def test_watch_of_a_deposed_leader_fails(cluster: Cluster) -> None:
