@@ -14,6 +14,7 @@ from zlib import crc32
 from ironkv.errors import CommandError, Fault, NoRoom, NotAvailable
 from ironkv.features.forwarding.forwarder import Forwarder
 from ironkv.keyspace.keyspace import Keyspace
+from ironkv.keyspace.sessions import KEPT_MS
 from ironkv.raft.configuration import Configuration
 from ironkv.raft.messages import AppendReply, Entry, EntryKind, Message, Persist, Vote, VoteReply
 from ironkv.raft.voters import majority
@@ -324,7 +325,11 @@ class Checks:
         def watched(forwarded: Any, run: Any, kept: Any) -> None:
             self.cluster.tell(f"{computer.name} resumes {run.ticket}: {kept}")
             is_whole = kept is not None and None not in kept
-            must(is_whole or is_tight or self.cluster.planted, f"{computer.name} lacks a kept reply: {kept}")
+            state = forwarder._group.keyspace
+            known = None if run.ticket is None else state.sessions.newest(run.ticket)
+            is_old = known is not None and state.stamp_ms >= known.stamp_ms + KEPT_MS  # a clock was far ahead
+            may_lack = is_tight or is_old or self.cluster.planted
+            must(is_whole or may_lack, f"{computer.name} lacks a kept reply: {kept}")
             resumed(forwarded, run, kept)
 
         forwarder._resumed = watched  # type: ignore[method-assign]
