@@ -273,6 +273,7 @@ class Stage:
             actor.connect([*cluster.leaders(), self._node][0] if role in "CD" else self._node)
         computer = actor.computer
         if computer is None:
+            actor.play(step)  # it sends nothing, but an AUTH that was left out must end the scene
             return
         if step == "!gone":
             actor.hang_up()
