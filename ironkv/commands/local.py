@@ -134,7 +134,8 @@ declare(
     "noscript loading stale @connection +after_pending +needs_connection +changes_connection",
 )
 declare("CLIENT|CAPA", -3, "noscript loading stale @connection")
-declare("CLIENT|MAINT_NOTIFICATIONS", -3, "noscript loading stale @connection")
+# Libraries send it on every connection, and Redis does not know it. So no existing rule allows it.
+declare("CLIENT|MAINT_NOTIFICATIONS", -3, "noscript loading stale @connection +for_every_user")
 declare("CLIENT|NO-EVICT", 3, "admin noscript loading stale @connection +changes_connection")
 declare("CLIENT|NO-TOUCH", 3, "noscript loading stale @connection +changes_connection")
 declare("CLIENT|INFO", 2, "noscript loading stale @connection +text_reply")
@@ -376,14 +377,15 @@ declare("IRONKV|LEADER", -2, f"{_OF_SENDERS} +harmless +direct_only", secrets_fr
 declare("IRONKV|SESSION-OPEN", 2, f"{_OF_SENDERS} +needs_connection +direct_only")
 declare("IRONKV|SESSION-RESUME", 5, f"{_OF_SENDERS} +needs_connection +direct_only", secrets_from=2)
 declare("IRONKV|SESSION-RUN", 7, f"{_OF_SENDERS} +needs_connection +direct_only +heads_run", secrets_from=2)
-declare("IRONKV|BACKUP", 2, "admin noscript no_multi +audited")
+declare("IRONKV|BACKUP", 2, "admin noscript no_multi +audited +copies_state")
 declare("IRONKV|RECORDS", 4, "admin noscript no_multi")
 declare("IRONKV|ENTRIES", 3, "admin noscript no_multi")
 declare("IRONKV|ARCHIVED", 5, "admin noscript no_multi")
 declare("IRONKV|FORGET-ARCHIVE", 3, "admin noscript no_multi +audited +audits_arguments")
 declare("REPLCONF", -1, "admin noscript loading stale allow_busy +direct_only")
-declare("SYNC", 1, "admin noscript no_async_loading no_multi +after_pending +direct_only +audited")
-declare("PSYNC", -3, "admin noscript no_async_loading no_multi +after_pending +direct_only +audited")
+_SYNC: Final = "admin noscript no_async_loading no_multi +after_pending +direct_only +audited +copies_state"
+declare("SYNC", 1, _SYNC)
+declare("PSYNC", -3, _SYNC)
 declare(
     "SHUTDOWN",
     -1,

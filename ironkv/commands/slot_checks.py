@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Final
 
+from ironkv.commands.named_keys import keys_of
 from ironkv.commands.table import Args, Command
 from ironkv.errors import CommandError, NotAvailable
 from ironkv.keyspace.keyspace import Database
@@ -13,14 +13,6 @@ from ironkv.keyspace.slots import slot_of
 
 ONE_DATABASE: Final = "ERR SELECT is not allowed in cluster mode"
 SLOT_IS_MOVING: Final = NotAvailable("TRYAGAIN the slot is moving to another shard")
-
-
-def keys_of(command: Command, args: Args) -> Sequence[bytes]:
-    """Return the keys of a request; none if it is malformed, because it then fails on every shard."""
-    try:
-        return command.key_args(args)
-    except (CommandError, IndexError):
-        return ()
 
 
 def refusal_of_slot(sharding: Sharding, slot: int) -> NotAvailable:

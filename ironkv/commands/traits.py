@@ -33,6 +33,10 @@ class Traits:
     reports_roles: bool = False
     """Whether a loading node serves this administrative command, because INFO reports the same."""
 
+    # -- users
+    for_every_user: bool = False
+    """Whether no ACL rule can forbid it, as with `no_auth`. But the client must have authenticated."""
+
     # -- transactions
     not_queued: bool = False
     """Whether it runs at once after MULTI."""
@@ -55,6 +59,8 @@ class Traits:
     """WRITE: whether it changes users, functions or encoding limits. The first shard runs it for all."""
     founds_shard: bool = False
     """WRITE: whether it makes a cluster a shard, which the settings of the leader must allow."""
+    copies_state: bool = False
+    """LOCAL: whether it begins a copy of all keys. An empty copy must not pass for that of a lost shard."""
 
     # -- the proxy
     changes_connection: bool = False

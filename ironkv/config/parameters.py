@@ -256,6 +256,7 @@ READ_AT_START: Final = (
     "cluster.name",
     "cluster.join",
     "cluster.standby",
+    "cluster.sharded",
     "cluster.port",
     "journal.map_size",
     "limits.max_kept_reply",

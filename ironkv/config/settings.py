@@ -161,6 +161,7 @@ class ClusterSection(Struct):
         Meta(pattern=r"^(.+:[0-9]{1,5})?$", description="HOST:PORT, the client address of a cluster member"),
     ] = ""
     standby: bool = False
+    sharded: bool = False
 
 
 class TlsSection(Struct):
@@ -454,6 +455,11 @@ def _conflicts(settings: Settings) -> Iterator[tuple[Path, str]]:
         own[cluster.port] = "cluster.port"
     if settings.http.enabled and settings.http.port and settings.http.port in own:
         yield ("http", "port"), f"different from {own[settings.http.port]}"
+    if cluster.sharded and not (cluster.enabled and settings.redirects):
+        yield (
+            ("cluster", "sharded"),
+            'false without cluster.enabled and server.on_follower_write = "redirect"',
+        )
     if cluster.enabled:
         yield from _misfits(settings)
 

@@ -15,7 +15,8 @@ from ironkv.system.tls import is_loopback
 PARAMETERS: Final = (
     "bind", "requirepass", "protected-mode", "cluster.enabled", "cluster.secret", "cluster.secret_file",
     "cluster.allow_insecure", "tls-cluster", "maxclients", "maxmemory", "maxmemory-policy",
-    "raft.election_timeout_ms", "raft.reads", "node.start_command", "server.on_follower_write", "cluster.compare_every_s",
+    "raft.election_timeout_ms", "raft.reads", "node.start_command", "server.on_follower_write",
+    "cluster.compare_every_s",
 )  # fmt: skip
 SHARED: Final = {
     "server.on_follower_write": "Clients are served differently, depending on the node and on the leader",

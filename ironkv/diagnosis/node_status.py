@@ -64,6 +64,8 @@ def remark(node: NodeStatus) -> str:
         return progress_of(fields)
     if fields.get("raft_fresh") == "1":
         return "recovering: its disk is new or was lost, and it has not caught up yet"
+    if fields.get("shard_unjoined") == "1":
+        return "serves no keys until it is a shard: add it if it is new, restore it if it has lost its disks"
     if fields.get("ironkv_writes_refused", "no") != "no":
         return fields["ironkv_writes_refused"]
     if fields.get("aof_last_write_status") == "err":

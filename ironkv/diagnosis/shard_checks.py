@@ -95,7 +95,7 @@ def _map(cluster: AllShards) -> Iterator[Finding]:
             yield trouble(
                 "map",
                 f"{name} is in the map, but the cluster at its addresses is not a shard. It has probably "
-                "lost all its disks: keep clients away from it, and restore the cluster from a backup",
+                "lost all its disks: stop its nodes, and restore it from a backup",
             )
         elif version < newest and age_s > MAP_LAG_S:
             yield warning(
@@ -175,7 +175,10 @@ def _slots(cluster: AllShards) -> Iterator[Finding]:
             "shards rebalance` makes them even",
         )
     else:
-        yield fine("slots", f"each shard has {least.slot_count:,} to {most.slot_count:,}")
+        yield fine(
+            "slots",
+            f"each shard has {' to '.join(f'{n:,}' for n in sorted({least.slot_count, most.slot_count}))}",
+        )
 
 
 def _memory(cluster: AllShards) -> Iterator[Finding]:

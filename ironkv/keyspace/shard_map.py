@@ -193,8 +193,8 @@ class ShardMap(Struct, frozen=True, array_like=True, dict=True):
         number = self.last_move
         for name, ranges in wanted:
             bits = bits_of(ranges) & ~bits_of(self.shard(name).slots)
-            if bits & moving:
-                raise CommandError(f"ERR slot {ranges_of(bits & moving)[0][0]} is moving already")
+            if busy := bits_of(ranges) & moving:
+                raise CommandError(f"ERR slot {ranges_of(busy)[0][0]} is moving already")
             moving |= bits
             for source in self.shards:
                 slots = slots_in(ranges_of(own)) if (own := bits & bits_of(source.slots)) else []

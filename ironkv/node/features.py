@@ -53,6 +53,7 @@ from ironkv.features.sessions.sessions import Sessions
 from ironkv.features.shards.gate import SlotGate
 from ironkv.features.shards.shards import Neighbours, Shards
 from ironkv.features.shards.status import ShardStatus
+from ironkv.features.shards.unjoined import Unjoined
 from ironkv.features.tracking.tracked_client import TrackedClient
 from ironkv.features.tracking.tracking import Tracking
 from ironkv.features.transactions.queue import TransactionQueue
@@ -72,6 +73,7 @@ GATES: Final = (
     Loading,  # LOADING
     BusyScript,  # waits, then BUSY
     AllPaused,  # waits
+    Unjoined,  # CLUSTERDOWN
     SlotGate,  # CROSSSLOT, MOVED; waits, then TRYAGAIN
     TransactionQueue,  # QUEUED
     WritesPaused,  # waits

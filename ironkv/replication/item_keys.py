@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
+from ironkv.commands.named_keys import named_keys
 from ironkv.commands.scripting.effects import EFFECTS, EVICTIONS, REDIS_FORMS
 from ironkv.commands.table import ONE_KEY, TABLE, Args, command_named, find
 from ironkv.commands.transactions import EXEC
@@ -12,21 +13,10 @@ from ironkv.errors import CommandError
 from ironkv.raft.messages import BATCH, Entry
 from ironkv.replication import entry_codec
 from ironkv.replication.batch import Batch
-from ironkv.replication.items import BatchItem, NeedsState, commands_of
+from ironkv.replication.items import NeedsState, commands_of
 
 CHECKED_COMMANDS_MAX: Final = 2_000
 """Maximum commands to search for one that touches a watched key. Among more, one is assumed to."""
-
-
-def named_keys(item: BatchItem) -> Iterator[bytes]:
-    """Yield the keys that an item names. Scripts name theirs as arguments."""
-    for args in commands_of(item):
-        if isinstance(args, int):
-            continue
-        if args[0] in EVICTIONS:
-            yield from args[1:]
-        elif args[0].upper() in TABLE:
-            yield from find(args).key_args(args)
 
 
 def named_among(batches: Sequence[Batch], keys: set[bytes]) -> set[bytes]:
@@ -42,7 +32,7 @@ def named_among(batches: Sequence[Batch], keys: set[bytes]) -> set[bytes]:
                 if item[1] in keys:
                     found.add(item[1])
             else:
-                found |= keys.intersection(named_keys(item))
+                found |= keys.intersection(named_keys(commands_of(item)))
     return found
 
 

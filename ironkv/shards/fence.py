@@ -7,12 +7,13 @@ draft, which shows the state in front of its entry.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable
 from typing import Any
 
-from ironkv.commands.scripting.effects import EFFECTS, EVICTIONS
-from ironkv.commands.slot_checks import ONE_DATABASE, keys_of, refusal_of_slot
-from ironkv.commands.table import Args, Handler, command_named, find, logged_handler
+from ironkv.commands.named_keys import named_keys
+from ironkv.commands.scripting.effects import EFFECTS
+from ironkv.commands.slot_checks import ONE_DATABASE, refusal_of_slot
+from ironkv.commands.table import Args, Handler, command_named, logged_handler
 from ironkv.commands.transactions import EXEC
 from ironkv.errors import CommandError, ReplyError
 from ironkv.keyspace.keyspace import Database
@@ -59,17 +60,3 @@ def refusal(sharding: Sharding, write: list[Any]) -> ReplyError | None:
         if not sharding.served[slot]:
             return refusal_of_slot(sharding, slot)
     return None
-
-
-def named_keys(commands: Sequence[object]) -> Iterator[bytes]:
-    """Yield the keys of logged commands and evictions. Other effects name none."""
-    for args in commands:
-        if type(args) is not list:
-            continue
-        if (command := command_named(args[0])) is not None:
-            try:
-                yield from keys_of(find(args) if command.subcommands else command, args)
-            except CommandError:  # applying it stops this node
-                continue
-        elif args[0] in EVICTIONS:
-            yield from args[1:]

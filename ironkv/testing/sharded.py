@@ -131,6 +131,7 @@ class ShardedCluster:
             "server": {**given.get("server", {}), "on_follower_write": "redirect"},
             "cluster": {
                 **({} if "secret_file" in given.get("cluster", {}) else {"secret": self._secret}),
+                "sharded": True,
                 **given.get("cluster", {}),
                 "enabled": True,
                 "name": f"shard{len(self._clusters) + 1}",

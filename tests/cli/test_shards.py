@@ -75,6 +75,7 @@ def test_a_cluster_grows_and_shrinks(ctl: Ctl) -> None:
         assert status == 0
         assert "CROSSSLOT" in out
         assert "users, functions" in out
+        assert out.count("Set cluster.sharded = true") == 2
         assert ctl("shards", "add", new, *at)[0] == 64
         assert document(ctl("shards", "--json", *at))["shards"] == []
         assert [document(ctl("shards", "add", new, *at, "-y", "--json"))["added"] for _ in "12"] == [
@@ -123,7 +124,12 @@ def test_a_shard_with_another_secret_or_without_its_state_is_named(ctl: Ctl) -> 
 
         node.kill()
         shutil.rmtree(node.data_dir)
+        file.write_text(file.read_text().replace("[cluster]\n", "[cluster]\nsharded = true\n"))
         b.start()
+        for tool in ("status", "doctor"):
+            status, out, _ = ctl(tool, "-u", node.url)
+            assert status
+            assert "serves no keys until it is a shard" in " ".join(out.split())
         for words in (["status"], ["rebalance", "--dry-run"]):
             status, out, err = ctl("shards", *words, *at)
             assert status == 1

@@ -53,7 +53,7 @@ def test_each_shard_is_a_cluster_whose_first_pod_leads(found: list[dict[str, Any
             given = {**image_environment(), "IRONKV_NODE_ID": f"{name}-{number}"}
             settings = sources.load(["--config", str(toml)], given)
             assert (settings.cluster.name, settings.raft.priority) == (name, int(number == 0))
-            assert settings.raft.election_timeout_ms == 1000
+            assert (settings.raft.election_timeout_ms, settings.cluster.sharded) == (1000, True)
             assert settings.cluster.join == (f"{name}.ironkv.svc:6379" if number == 4 else "")
             assert {node.host.partition(".")[2] for node in settings.cluster.nodes} == {
                 f"{name}-nodes.ironkv.svc"

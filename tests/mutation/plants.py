@@ -1178,6 +1178,13 @@ PLANTS: Final = (
         (SHARDS,),
     ),
     Plant(
+        "shards, lost disks: an empty cluster at a shard's addresses answers",
+        "features/shards/unjoined.py",
+        "            clients.close_gate(self)\n",
+        "",
+        (SHARDS,),
+    ),
+    Plant(
         "shards, M2: the new map is sent before it is committed",
         "features/shards/coordinator.py",
         "            own.submit((Finish, move.id), Finish(move.id))\n",
@@ -1287,7 +1294,7 @@ PLANTS: Final = (
     ),
     Plant(
         "shards, M12: an eviction at the source is not copied",
-        "shards/fence.py",
+        "commands/named_keys.py",
         "elif args[0] in EVICTIONS:",
         "elif False:",
         (SHARDS,),

@@ -289,6 +289,7 @@ class Cluster:
         snapshot: Mapping[str, int] | None = None,
         on_follower_write: str = "reject",
         compare_every_s: int = 300,
+        sharded: bool = False,
         **limits: int,
     ) -> None:
         self.now = STARTED_MS
@@ -302,7 +303,7 @@ class Cluster:
         """Feature levels of nodes that run another version than this one, from their next start on."""
         self.limits = limits
         self.on_follower_write = on_follower_write
-        self.compare_every_s = compare_every_s
+        self.compare_every_s, self.sharded = compare_every_s, sharded
         self.snapshot = dict(snapshot or {})
         self.names = [f"node{n + 1}" for n in range(size)]
         self.nodes: dict[str, VirtualNode] = {}
@@ -362,6 +363,7 @@ class Cluster:
                     "nodes": members,
                     "allow_insecure": True,
                     "compare_every_s": self.compare_every_s,
+                    "sharded": self.sharded,
                 },
                 "raft": {"heartbeat_ms": 50, "election_timeout_ms": 300, "reads": self.reads},
                 "limits": self.limits,

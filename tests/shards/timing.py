@@ -19,7 +19,7 @@ from ironkv.client import shards
 from ironkv.client.leader import Leader
 from ironkv.keyspace.shard_map import MOVE_SLOTS
 from ironkv.keyspace.slots import SLOTS, slot_of
-from ironkv.testing import Node, ShardedCluster, wait_for
+from ironkv.testing import Cluster, Node, ShardedCluster, wait_for
 from tests.shards.router import UNKNOWN, Router, tag_of
 
 CALM: Final = {"raft": {"election_timeout_ms": 3_000}}
@@ -177,11 +177,12 @@ def cost(options: argparse.Namespace) -> bool:
     }
     is_reached = True
     with (
+        Cluster(options.nodes, settings=CALM) as plain,
         ShardedCluster(1, options.nodes, settings=CALM) as one,
         ShardedCluster(6, options.nodes, settings=CALM) as six,
         contextlib.ExitStack() as stack,
     ):
-        leaders = [each.wait_for_leader() for each in (one.spare(), one.first, six.first)]
+        leaders = [each.wait_for_leader() for each in (plain, one.first, six.first)]
         drivers = [stack.enter_context(Driver(node.port, 20)) for node in leaders]
         for driver in drivers:
             driver.run([chunk_of([("SET", key, value) for key in keys])])

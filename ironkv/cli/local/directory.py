@@ -26,6 +26,7 @@ VARIABLE: Final = "IRONKV_START_DIR"
 DEFAULT: Final = Path("ironkv-cluster")
 SECRET_FILE: Final = "IRONKV_CLUSTER_SECRET_FILE"
 MODE: Final = "IRONKV_SERVER_ON_FOLLOWER_WRITE"
+SHARDED: Final = "IRONKV_CLUSTER_SHARDED"
 HOST: Final = "127.0.0.1"
 PORT_MAX: Final = 65535
 INHERITED: Final = {
@@ -153,10 +154,11 @@ class ClusterDirectory:
         return cluster
 
     def share_mode(self, cluster: NodeSet) -> None:
-        """Pass `--forward` to the nodes in their environment, which overrides their files."""
-        if self.forward_mark.exists():
-            for node in cluster.nodes:
-                node.environment = {**(node.environment or os.environ), MODE: "forward"}
+        """Pass `--forward` or `--shards` to the nodes in their environment, which overrides their files."""
+        for mark, given in ((self.forward_mark, {MODE: "forward"}), (self.sharded_mark, {SHARDED: "true"})):
+            if mark.exists():
+                for node in cluster.nodes:
+                    node.environment = {**(node.environment or os.environ), **given}
 
     @contextlib.contextmanager
     def locked(self) -> Iterator[None]:

@@ -404,4 +404,7 @@ def _print(options: argparse.Namespace, results: list[dict[str, object]]) -> Non
         )
     output.report(rows)
     line(f"{counted(len(results), 'shard')}. To start the nodes, set cluster.name and node.data_dir of each.")
-    line('They also need cluster.nodes, a common cluster secret, and server.on_follower_write = "redirect".')
+    line(
+        "They also need cluster.nodes, a common cluster secret, cluster.sharded = true, and "
+        'server.on_follower_write = "redirect".'
+    )

@@ -29,8 +29,12 @@ SHOWN_MAX: Final = 40
 NO_SHARDS: Final = "this cluster has no shards: `ironkv shards add` adds the second one"
 GO_ON: Final = "The moves go on. `ironkv shards status` shows them, and `ironkv shards cancel` ends them"
 LOST: Final = (
-    "{name} has lost its state: the cluster at its addresses is not a shard. Stop its nodes, because they "
-    "answer without its keys, and restore it (docs/guides/repair.md#with-shards)"
+    "{name} has lost its state: the cluster at its addresses is not a shard. Stop its nodes, and "
+    "restore it (docs/guides/repair.md#with-shards)"
+)
+NO_SETTING: Final = (
+    "Set cluster.sharded = true for the next start of {nodes}. Without it, {name} would answer as an empty "
+    "cluster if all its disks were lost."
 )
 FOUNDING: Final = """\
 {name} becomes the first shard, and keeps all slots for now. This cannot be undone. From then on:

@@ -21,7 +21,7 @@ from ironkv.keyspace.slots import SLOTS
 
 LEVEL_S: Final = 5.0
 """Seconds in which a cluster that has just started, or has just been upgraded, raises its feature level."""
-PARAMETERS: Final = ("cluster.enabled", "tls-cluster")
+PARAMETERS: Final = ("cluster.enabled", "cluster.sharded", "tls-cluster")
 _PROXY: Final = re.compile(rb" addr=(\S+):\d+ .* cmd=ironkv\|leader ")
 """Line of CLIENT LIST for the connection on which a proxy asks a node for the leader."""
 
@@ -74,6 +74,11 @@ def steps_to_join(first: Sequence[NodeStatus], new: Sequence[NodeStatus]) -> Ite
     modes = [node.config.get("tls-cluster") for node in (ours, theirs)]
     if all(modes) and modes[0] != modes[1]:
         yield "Set tls.cluster as the first shard has it, and restart it."
+
+
+def without_setting(leader: Leader) -> list[str]:
+    """Return the nodes of a cluster that run without `cluster.sharded`. Raises Unreachable."""
+    return [node.id for node in nodes_of(leader) if node.config.get("cluster.sharded") == "no"]
 
 
 def _secrets(node: NodeStatus) -> set[str]:

@@ -243,6 +243,9 @@ def _add_running(options: argparse.Namespace, first: Leader, new: Leader) -> int
         say(options, shard_changes.FOUNDING.format(name=first.name))
     say(options, f"{new.name} at {new.access.host}:{new.access.port} becomes a shard without slots.")
     say(options, f"Its users, functions and encoding limits are replaced by those of {first.name}.")
+    for cluster in (new, first) if status is None else (new,):
+        if nodes := shard_checks.without_setting(cluster):
+            say(options, shard_changes.NO_SETTING.format(name=cluster.name, nodes=", ".join(nodes)))
     if not options.dry_run:
         confirm(options, f"Add {new.name}?")
         shards.wait_until_known(shards.join(first, new), first.access)

@@ -76,7 +76,7 @@ class Rules:
         self._channels = [matcher(pattern) for pattern in selector.channels]
 
     def allows(self, command: Command, args: Args) -> bool:
-        if "no_auth" in command.flags:
+        if "no_auth" in command.flags or command.for_every_user:
             return True
         known = self._commands.get(command.name, ...)
         if known is ... or known is None:

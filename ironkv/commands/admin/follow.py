@@ -25,8 +25,9 @@ from ironkv.commands.admin import (
     source_commands,
 )
 from ironkv.commands.arguments import integer
+from ironkv.commands.named_keys import keys_of
 from ironkv.commands.scripting import effects
-from ironkv.commands.slot_checks import keys_of, refuse_during_move
+from ironkv.commands.slot_checks import refuse_during_move
 from ironkv.commands.table import TABLE, Args, Handler, Route, command
 from ironkv.errors import CommandError, Fault, SyntaxFault
 from ironkv.keyspace.keyspace import Database, Keyspace

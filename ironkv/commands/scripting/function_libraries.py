@@ -99,11 +99,16 @@ def _loaded(context: Context, db: Database, text: bytes, others: Libraries) -> L
     """Run a library's code, which registers its functions. Raises CommandError, also for a name in use."""
     code = code_of(text)
     if code.name in others:
-        raise CommandError(f"ERR Library '{code.name.decode()}' already exists")
+        raise library_exists(code.name)
     found = run_watched(context, db, code.sha, eval.lua.functions, code.sha, code.source, _Loading(context))
     if not found:
         raise CommandError("ERR No functions registered")
     return Library(code.name, text, tuple(map(Function.from_plain, found)))
+
+
+def library_exists(name: bytes) -> CommandError:
+    """Return the error of FUNCTION LOAD for a name that is taken."""
+    return CommandError(f"ERR Library '{name.decode()}' already exists")
 
 
 def _is_repeated(db: Database, text: bytes) -> bool:

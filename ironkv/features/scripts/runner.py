@@ -13,6 +13,7 @@ from functools import partial
 from time import perf_counter, perf_counter_ns
 
 from ironkv.commands.costs.meter import LacksMemory, TooCostly, WriteMeter
+from ironkv.commands.named_keys import named_keys
 from ironkv.commands.scripting import redis_call
 from ironkv.commands.scripting.call_stats import CallStats
 from ironkv.commands.scripting.redis_call import (
@@ -36,7 +37,6 @@ from ironkv.keyspace import encoding_limits
 from ironkv.keyspace.draft import Draft
 from ironkv.keyspace.keyspace import Database, ExpiryNotLogged
 from ironkv.replication.events import Event
-from ironkv.replication.item_keys import named_keys
 from ironkv.replication.items import Later, NeedsState, Outcome, Prepared, Transaction
 from ironkv.resp.replies import Reply, size_of
 from ironkv.server import budget
@@ -167,7 +167,7 @@ class Runner:
         if run.shortage is None:
             self._admission.before_run()
         else:
-            spared = {*named_keys(run), *(run.spared or ())}
+            spared = {*named_keys(run.commands()), *(run.spared or ())}
             is_open_ended = run.command.runs_lua or type(run.original) is Transaction
             verdict = self._admission.before_rerun(run.shortage, spared, may_need_more=is_open_ended)
             if isinstance(verdict, ReplyError):

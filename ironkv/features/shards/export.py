@@ -6,11 +6,11 @@ Only this leader knows how far it has come. The next one begins a new attempt, w
 from __future__ import annotations
 
 import logging
-from collections import deque
 from collections.abc import Callable
 from itertools import count
 from typing import Final
 
+from ironkv.commands.named_keys import named_keys
 from ironkv.features.shards.directory import Directory
 from ironkv.features.shards.messages import Envelope, Offer, Progress, Receipt
 from ironkv.features.shards.own_log import OwnLog
@@ -20,15 +20,12 @@ from ironkv.replication.batch import Batch
 from ironkv.replication.items import commands_of
 from ironkv.shards import parts
 from ironkv.shards.effects import Freeze, Part
-from ironkv.shards.fence import named_keys
 
 log = logging.getLogger(__name__)
 
-WINDOW: Final = 1
-"""Maximum parts that the target has not confirmed."""
 RESEND_MS: Final = 100.0
 RESEND_MAX_MS: Final = 5_000.0
-"""Time without a receipt after which parts are sent again. It doubles, because a large part takes long."""
+"""Time without a receipt after which a part is sent again. It doubles, because a large part takes long."""
 LEFT_KEYS: Final = 400
 """Number of changed keys that may be left when the slots are frozen."""
 CATCH_UP_MIN: Final = 20_000
@@ -50,10 +47,9 @@ class _Transfer:
     ) -> None:
         self.move, self.attempt, self.backlog, self.keys = move, attempt, backlog, keys
         self.opening = Part(move.id, attempt, 0, [], frozen_at_ms)
-        self.unconfirmed = deque([self.opening])
-        self.confirmed = 0
-        """Number of parts that the target has applied."""
-        self.has_sent_last = self.is_complete = False
+        self.part = self.opening
+        """Newest part. The next one is taken once the target has applied it."""
+        self.is_confirmed = self.is_complete = False
         self.skew_ms = 0
         """Time by which the target's clock was ahead at its last receipt."""
         self.obstacle = ""
@@ -130,24 +126,21 @@ class Export:
     def _continue(self, transfer: _Transfer) -> None:
         if transfer.is_complete or self._group.keyspace.migration is not None:
             return
-        now, target = self._group.scheduler.steady_ms(), self._own.sharding.map.by_name[transfer.move.target]
-        leader = self._directory.leader(target)
-        if transfer.unconfirmed and (leader != transfer.sent_to or now >= transfer.resend_at_ms):
-            transfer.sent_to, transfer.resend_at_ms = leader, now + transfer.resend_ms
-            if transfer.confirmed:
-                transfer.resend_ms = min(2 * transfer.resend_ms, RESEND_MAX_MS)
-            for part in transfer.unconfirmed:
-                self._send(transfer, part)
-        if not transfer.confirmed or transfer.has_sent_last or len(transfer.unconfirmed) >= WINDOW:
-            return
-        if self._own.sharding.is_frozen or not self._is_nearly_done(transfer):
-            self._send_next(transfer, now)
+        now = self._group.scheduler.steady_ms()
+        leader = self._directory.leader(self._own.sharding.map.by_name[transfer.move.target])
+        if not transfer.is_confirmed:
+            if leader != transfer.sent_to or now >= transfer.resend_at_ms:
+                self._send(transfer, transfer.part, leader)
+                if transfer.part.number:
+                    transfer.resend_ms = min(2 * transfer.resend_ms, RESEND_MAX_MS)
+        elif self._own.sharding.is_frozen or not self._is_nearly_done(transfer):
+            transfer.part, transfer.is_confirmed = self._next_part(transfer), False
+            self._send(transfer, transfer.part, leader)
         elif self._obstacle(transfer):
             transfer.backlog.copied_again = 0  # else the changes of a long wait would be left for the pause
-            if not transfer.unconfirmed and now >= transfer.resend_at_ms:
-                transfer.sent_to, transfer.resend_at_ms = leader, now + RESEND_MS
-                self._send(transfer, transfer.opening)  # its receipt tells the target's time again
-        elif not (transfer.unconfirmed or self.freezing):
+            if now >= transfer.resend_at_ms:
+                self._send(transfer, transfer.opening, leader)  # its receipt tells the target's time again
+        elif not self.freezing:
             self._own.submit(Freeze, Freeze(transfer.move.id))
             if Freeze in self._own.in_flight:
                 self.freezing = transfer.move
@@ -170,25 +163,18 @@ class Export:
             return f"the clocks of source and target differ by {abs(transfer.skew_ms) // 1000} s"
         return ""
 
-    def _send_next(self, transfer: _Transfer, now: float) -> None:
-        """Send one further part. The next one follows after the clients have had a turn."""
-        backlog, is_frozen = transfer.backlog, self._own.sharding.is_frozen
+    def _next_part(self, transfer: _Transfer) -> Part:
+        backlog, number = transfer.backlog, transfer.part.number + 1
         records = backlog.take()
-        transfer.has_sent_last = is_frozen and backlog.has_copied_all and not backlog.changed
-        number = transfer.confirmed + len(transfer.unconfirmed)
-        frozen_at_ms = self._frozen_at_ms()
-        part = Part(transfer.move.id, transfer.attempt, number, records, frozen_at_ms, transfer.has_sent_last)
-        if not transfer.unconfirmed:
-            transfer.resend_at_ms = now + transfer.resend_ms
-        transfer.unconfirmed.append(part)
-        self._send(transfer, part)
-        self._own.wake()
+        is_last = self._own.sharding.is_frozen and backlog.has_copied_all and not backlog.changed
+        return Part(transfer.move.id, transfer.attempt, number, records, self._frozen_at_ms(), is_last)
 
-    def _send(self, transfer: _Transfer, part: Part) -> None:
+    def _send(self, transfer: _Transfer, part: Part, to: Member | None) -> None:
+        transfer.sent_to, transfer.resend_at_ms = to, self._group.scheduler.steady_ms() + transfer.resend_ms
         if parts.size_of(part.records) > VALUE_MAX:
             transfer.obstacle = f"slot {part.records[-1].slot} has a value that is too large to move"
-        elif transfer.sent_to is not None:
-            self._directory.send([transfer.sent_to], Offer(part, self._own.shared_digest()))
+        elif to is not None:
+            self._directory.send([to], Offer(part, self._own.shared_digest()))
 
     def _on_receipt(self, envelope: Envelope, receipt: Receipt) -> None:
         transfer, imported = self._transfer, receipt.imported
@@ -197,9 +183,10 @@ class Export:
         transfer.obstacle, transfer.skew_ms = receipt.obstacle, receipt.time_ms - self._group.leader_time_ms()
         if imported is not None and imported.is_complete:
             transfer.is_complete = True
-        elif imported is not None and imported.attempt == transfer.attempt:
-            while transfer.confirmed < imported.parts:
-                transfer.unconfirmed.popleft()
-                transfer.confirmed, transfer.resend_ms = transfer.confirmed + 1, RESEND_MS
-                transfer.resend_at_ms = self._group.scheduler.steady_ms() + RESEND_MS
+        elif (
+            imported is not None
+            and imported.attempt == transfer.attempt
+            and imported.parts > transfer.part.number
+        ):
+            transfer.is_confirmed, transfer.resend_ms = True, RESEND_MS
         self._own.wake()

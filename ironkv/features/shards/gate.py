@@ -10,7 +10,8 @@ from collections.abc import Iterable
 from functools import partial
 from typing import Final
 
-from ironkv.commands.slot_checks import ONE_DATABASE, SLOT_IS_MOVING, keys_of
+from ironkv.commands.named_keys import keys_of
+from ironkv.commands.slot_checks import ONE_DATABASE, SLOT_IS_MOVING
 from ironkv.commands.table import LOCAL, Args, Command
 from ironkv.errors import CommandError, NotAvailable, ReplyError
 from ironkv.features.shards.directory import Directory
@@ -40,7 +41,8 @@ class SlotGate(Gate):
         """By slot: 1 if its requests pass."""
         self._held: Move | None = None
         """Move whose slots make requests wait."""
-        self._refuses_from_ms = 0.0
+        self._held_ms = 0.0
+        """Time of the steady clock at which `_held` has changed."""
         self._refuses = False
 
     def renew(self, sharding: Sharding, freezing: Move | None) -> None:
@@ -51,16 +53,19 @@ class SlotGate(Gate):
             self.open = table_of(bits_of(sharding.own.slots) & ~bits_of(held.slots))
         if held != self._held:
             self._held, self._refuses = held, False
-            self._refuses_from_ms = self._clients.group.scheduler.steady_ms() + HOLD_MS
+            self._held_ms = self._clients.group.scheduler.steady_ms()
             self._clients.release(self)
+
+    @property
+    def held_s(self) -> float:
+        """Seconds for which requests for moving slots have been held; 0 if none are."""
+        return (
+            0.0 if self._held is None else (self._clients.group.scheduler.steady_ms() - self._held_ms) / 1000
+        )
 
     def poll(self) -> None:
         """End the waiting of requests if the hand-over takes too long."""
-        if (
-            self._held
-            and not self._refuses
-            and self._clients.group.scheduler.steady_ms() >= self._refuses_from_ms
-        ):
+        if self._held and not self._refuses and 1000 * self.held_s >= HOLD_MS:
             self._refuses = True
             self._clients.release(self)
 

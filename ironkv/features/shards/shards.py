@@ -17,7 +17,9 @@ from ironkv.features.shards.gate import SlotGate
 from ironkv.features.shards.importer import Importer
 from ironkv.features.shards.messages import Envelope, Published
 from ironkv.features.shards.own_log import OwnLog
+from ironkv.features.shards.replica_reads import ReplicaReads
 from ironkv.features.shards.shared import SharedCommands
+from ironkv.features.shards.unjoined import Unjoined
 from ironkv.features.shards.watch import Watch
 from ironkv.keyspace.shard_map import format_ranges
 from ironkv.keyspace.slots import SLOTS, slot_of
@@ -54,6 +56,7 @@ class Shards(Feature):
         self._neighbours = neighbours
         self.node: ShardNode | None = None
         """None while the cluster has no shards."""
+        self.unjoined = Unjoined(server.clients)
         self.keyspace.on_sharding = self._follow
         self.group.events.serving_changed.subscribe(self._follow)
         self.route(self._run_founding, lambda command: command.founds_shard)
@@ -65,6 +68,7 @@ class Shards(Feature):
         if self.keyspace.sharding is not None and not self.group.loading:
             self.node = self.node or ShardNode(self.server, self._neighbours)
             self.node.follow()
+            self.unjoined.follow()
 
     def _run_shared(self, here: Step, client: Client, command: Command, args: Args) -> bool:
         if self.node is None:
@@ -111,6 +115,7 @@ class ShardNode:
         self.export = Export(own, directory, self._on_freezing)
         self.shared = SharedCommands(server, own, directory)
         self.watch = Watch(own, directory)
+        self.replica_reads = ReplicaReads(server.group)
         self._polls: list[Callable[[], None]] = [
             self._end_uses,
             self.gate.poll,
@@ -133,6 +138,8 @@ class ShardNode:
         self._group.cron.every(0.0, self._poll)
         if not server.settings.redirects:
             log.error("this node belongs to a shard, and needs server.on_follower_write = redirect")
+        elif not server.settings.cluster.sharded:
+            log.warning("this node belongs to a shard: set cluster.sharded = true before its next start")
 
     def follow(self) -> None:
         """Follow a new state at once with the gate, and with all else between two entries."""

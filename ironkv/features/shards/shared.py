@@ -12,6 +12,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from ironkv.commands.reply_future import ReplyFuture
+from ironkv.commands.scripting.function_libraries import library_exists, parse_load
 from ironkv.commands.table import Args, Command, find
 from ironkv.errors import CommandError, NotAvailable, OutcomeUnknown
 from ironkv.features.shards.directory import Directory
@@ -51,6 +52,9 @@ class SharedCommands:
         self._number = random.SystemRandom().getrandbits(60)
         self._asked: dict[int, ReplyFuture] = {}
         self._unsent: list[_Unsent] = []
+        self._loaded: set[tuple[str, bytes]] = set()
+        """Name of a shard, and text of a library that its clients have loaded under this leader."""
+        server.group.events.role_changed.subscribe(self._loaded.clear)
         directory.on(Request, self._on_request)
         directory.on(Response, self._on_response)
 
@@ -89,6 +93,7 @@ class SharedCommands:
             self._directory.send([envelope.node], Response(request.number, reply))
 
         def done(reply: bytes, database: int) -> None:
+            reply = self._second_load(envelope.shard, request.args, reply) or reply
             self._unsent.append(_Unsent(partial(send, reply), self._scheduler.steady_ms() + SPREAD_MS))
             self._own.wake()
 
@@ -97,6 +102,20 @@ class SharedCommands:
             _ForAllShards(self._server, address, 0, done).run(request.args)
         else:
             send(None)
+
+    def _second_load(self, shard: str, args: Args, reply: bytes) -> bytes | None:
+        """Return the error of Redis if a shard's clients have just loaded the same library a second time.
+
+        The handler accepts that, because it cannot tell it from the copy that a client sends to each shard.
+        """
+        texts = {library.text for library in self._server.group.keyspace.libraries}
+        self._loaded -= {each for each in self._loaded if each[1] not in texts}
+        if find(args).name != "FUNCTION|LOAD" or not isinstance(name := _decoded(reply), bytes):
+            return None
+        if (shard, args[-1]) in self._loaded and not parse_load(args):
+            return library_exists(name).wire
+        self._loaded.add((shard, args[-1]))
+        return None
 
     def poll(self) -> None:
         """Send the replies that no shard delays any longer."""

@@ -36,7 +36,7 @@ class ShardStatus(Feature):
         """Return all shards in the order of the map. A cluster without shards is one that owns all slots."""
         own = own_view(self.group)
         if self._shards.node is None:
-            return [own]
+            return [own._replace(slots=()) if self._shards.unjoined.refuses else own]
         sharding = self._node.own.sharding
         own = own._replace(slots=() if sharding.own is None else sharding.own.slots)
         views = [own if shard is sharding.own else self._view(shard) for shard in sharding.map.shards]
@@ -142,7 +142,7 @@ class ShardStatus(Feature):
             **_plain(status),
             "slots": self._node.own.sharding.owned.count(1),
             "slots_moving": self._slots_moving(),
-            "held_seconds": self._node.watch.held_s,
+            "held_seconds": self._node.gate.held_s,
             "move_blocked": progress is not None and bool(progress.obstacle),
             "move_keys": 0 if progress is None else progress.keys,
             "move_copied": 0 if progress is None else progress.copied,
@@ -155,6 +155,8 @@ class ShardStatus(Feature):
     @reports("cluster")
     def _fields(self) -> Fields:
         if self._shards.node is None:
+            if self._shards.unjoined.refuses:
+                yield "shard_unjoined", 1
             return
         sharding, progress = self._node.own.sharding, self._node.export.progress()
         moving, watch = self._slots_moving(), self._node.watch
@@ -166,7 +168,7 @@ class ShardStatus(Feature):
         yield "shard_slots", sharding.owned.count(1)
         yield "shard_slots_moving", moving
         yield "shard_slots_held", moving if sharding.is_undecided else 0
-        yield "shard_held_seconds", int(watch.held_s)
+        yield "shard_held_seconds", int(self._node.gate.held_s)
         yield "shard_moves", len(sharding.map.moves)
         yield "shard_move_obstacle", "" if progress is None else progress.obstacle
         strays = (f"{name}={each.host}:{each.port}" for name, each in watch.strays().items())

@@ -1,4 +1,4 @@
-"""Watch: what only operators need to know of a shard, such as how long its slots have been frozen."""
+"""Watch: what only operators need to know of a shard, namely the age of its map, and shards outside it."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Final
 from ironkv.features.shards.directory import Directory
 from ironkv.features.shards.messages import Envelope, Heartbeat
 from ironkv.features.shards.own_log import OwnLog
-from ironkv.keyspace.shard_map import Member, Move
+from ironkv.keyspace.shard_map import Member
 
 STRAY_MS: Final = 5_000.0
 """Time without a heartbeat after which a shard outside the map is forgotten."""
@@ -20,19 +20,15 @@ class Watch:
         self._own, self._directory = own, directory
         self._now_ms = own.group.scheduler.steady_ms
         self._version, self._version_ms = 0, self._now_ms()
-        self._held: Move | None = None
-        self._held_ms = 0.0
         self._strays: dict[str, tuple[Member, float]] = {}
         """Leader and steady time of the last heartbeat, by the name of a shard that is not in the map."""
         directory.on(Heartbeat, self._on_heartbeat)
 
     def poll(self) -> None:
-        """Note when the map has changed, and when a hand-over has begun."""
+        """Note when the map has changed."""
         sharding = self._own.sharding
         if sharding.map.version != self._version:
             self._version, self._version_ms = sharding.map.version, self._now_ms()
-        if (held := sharding.move if sharding.is_undecided else None) != self._held:
-            self._held, self._held_ms = held, self._now_ms()
 
     def _on_heartbeat(self, envelope: Envelope, heartbeat: Heartbeat) -> None:
         if self._own.sharding.is_first and not self._directory.is_from(envelope, envelope.shard):
@@ -42,11 +38,6 @@ class Watch:
     def map_age_s(self) -> float:
         """Seconds for which this node has had its version of the map."""
         return (self._now_ms() - self._version_ms) / 1000
-
-    @property
-    def held_s(self) -> float:
-        """Seconds for which requests for moving slots have been held; 0 if none are."""
-        return 0.0 if self._held is None else (self._now_ms() - self._held_ms) / 1000
 
     def strays(self) -> dict[str, Member]:
         """Return the leaders of running shards that are not in the map. They report to the first shard."""

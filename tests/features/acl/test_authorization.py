@@ -275,6 +275,13 @@ def test_disabled_users_stay_connected_but_cannot_log_in(leader: VirtualNode) ->
     assert "-WRONGPASS" in str(leader.client().ask("AUTH bob pw"))
 
 
+def test_every_user_may_ask_for_maintenance_notifications(leader: VirtualNode) -> None:
+    request = "CLIENT MAINT_NOTIFICATIONS ON"
+    assert make(leader, "bob", "~a* +get").ask(request) == [b"OK"]
+    assert leader.client().ask("ACL LOG", "ACL SETUSER default resetpass >pw") == [[], b"OK"]
+    assert "NOAUTH" in leader.client().ask(request)[0]
+
+
 def test_acl_log(leader: VirtualNode) -> None:
     bob = make(leader, "bob", "~a* +get")
     bob.ask("SET a 1", "SET a 2", "GET b", "AUTH bob no")

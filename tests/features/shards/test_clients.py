@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from ironkv.features.shards import replica_reads
 from ironkv.keyspace.slots import slot_of
 from tests.features.shards.test_moves import A, moved_to
 from tests.features.shards.virtual import Shard, Shards
@@ -119,13 +120,16 @@ def test_users_functions_and_limits_are_the_same_on_all_shards(
     )
     for shard in (second, first):  # as a cluster client does
         assert shard.client().call(b"FUNCTION", b"LOAD", LIBRARY) == b"lib"
-    assert "already exists" in first.client().call(b"FUNCTION", b"LOAD", LIBRARY + b" ")
+    for text in (LIBRARY + b" ", LIBRARY):
+        assert first.client().call(b"FUNCTION", b"LOAD", text) == "-ERR Library 'lib' already exists"
+    assert first.client().call(b"FUNCTION", b"LOAD", b"REPLACE", LIBRARY) == b"lib"
     third = shards.add()
     for shard in (first, second, third):
         replies = shard.ask("AUTH ada secret", "FCALL one 0", "CONFIG GET set-max-intset-entries")
         assert replies == [b"OK", 1, [b"set-max-intset-entries", b"7"]]
     assert first.ask("ACL DELUSER ada", "FUNCTION DELETE lib") == [1, b"OK"]
     assert third.ask("ACL USERS", "FUNCTION LIST", "FUNCTION DELETE lib") == [[b"default"], [], b"OK"]
+    assert [shard.client().call(b"FUNCTION", b"LOAD", LIBRARY) for shard in (third, first)] == [b"lib"] * 2
     assert "inside a transaction" in second.ask("MULTI", "ACL SETUSER x")[1]
 
 
@@ -156,3 +160,15 @@ def test_wrong_changes_of_the_map_are_refused(shards: Shards, first: Shard, seco
         assert error in first.ask(f"SHARDS {command}")[0]
     assert "only the first shard" in second.ask("SHARDS CANCEL")[0]
     assert len(first.sharding.map.moves) == 1
+
+
+def test_replica_has_an_occasional_write_when_the_client_has_its_reply(shards: Shards, first: Shard) -> None:
+    reader = first.followers()[0].client()
+    assert reader.ask("READONLY") == [b"OK"]
+    for _ in range(2):
+        for _ in range(replica_reads.BUSY_STREAK - 1):
+            (number,) = first.ask("INCR a")
+            assert reader.ask("GET a") == [b"%d" % number]
+        first.ask("INCR a")
+        assert reader.ask("GET a") == [b"%d" % number], "constant writes cause no further messages"
+        shards.advance(100)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import random
+
 import pytest
 
 from ironkv.commands.scripting.effects import EVICT
@@ -86,7 +88,6 @@ def test_full_target_deletes_the_keys_of_an_abandoned_attempt(
     shards: Shards, first: Shard, second: Shard, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(parts, "PART_KEYS", 1)
-    monkeypatch.setattr(export, "WINDOW", 1)
     first.ask(*(f"SET {{a}}{n} 1" for n in range(3)))
     admission = second.leader().server.admission
     monkeypatch.setattr(admission, "confirmed_no_room", lambda: OUT_OF_MEMORY if stored(second) > 1 else None)
@@ -153,3 +154,25 @@ def test_late_message_does_not_bring_a_deleted_user_back(shards: Shards, first: 
     shards.passes = lambda envelope, to: type(envelope.body) is not Share
     parts_of(second).directory._dispatch(late[0])
     assert second.settle().ask("ACL USERS") == [[b"default"]]
+
+
+def test_value_that_is_too_large_stops_its_move_and_stays(
+    shards: Shards, first: Shard, second: Shard, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(export, "VALUE_MAX", 100)
+    value = random.Random(0).randbytes(1000).hex().encode()
+    first.ask(b"SET a " + value)
+    begin(shards, second, lambda envelope, to: True)
+    progress = parts_of(first).export.progress()
+    assert progress is not None
+    assert progress.obstacle == "slot 15495 has a value that is too large to move"
+    assert first.ask("GET a", "SHARDS CANCEL") == [value, 1]
+    shards.wait_for_moves()
+    assert first.ask("GET a") == [value]
+
+
+def test_slots_that_are_leaving_a_shard_cannot_be_moved_to_it(
+    shards: Shards, first: Shard, second: Shard
+) -> None:
+    begin(shards, second, without_last_part)
+    assert first.ask("SHARDS MOVE shard1 15495") == ["-ERR slot 15495 is moving already"]

@@ -39,7 +39,6 @@ OF_SHARDS: Final[Table] = {
     "keyspace.shard_map.MOVE_SLOTS": (1, 2),
     "shards.parts.PART_KEYS": (2, 4, 8),
     "shards.parts.PART_BYTES": (150, 600),
-    "features.shards.export.WINDOW": (1, 2, 8),
     "features.shards.export.LEFT_KEYS": (0, 2),
     "features.shards.export.CATCH_UP_MIN": (0, 5),
     "features.shards.export.RESEND_MS": (3.0, 30.0),
@@ -50,7 +49,12 @@ OF_SHARDS: Final[Table] = {
     "features.shards.directory.FANOUT": (1, 3),
     "features.shards.directory.HEARTBEAT_MS": (100.0, 200.0),
     "features.shards.directory.URGENT_MS": (10.0, 40.0),
+    "features.shards.directory.SILENT_ROUNDS": (2, 5),
     "features.shards.shared.SPREAD_MS": (0.0, 50.0),
+    "features.shards.shared.ANSWER_MS": (100.0, 500.0),
+    "features.shards.replica_reads.BUSY_STREAK": (0, 3),
+    "features.shards.watch.STRAY_MS": (50.0,),
+    "features.shards.unjoined.LOOK_S": (0.0,),
 }
 """Thresholds of shards. A seed replaces most of them, and a few of those that `OF_NODES` selects."""
 OF_NODES: Final = (
@@ -112,6 +116,7 @@ class Shard:
                     "port": machine.port + CLUSTER_PORTS,
                     "nodes": members,
                     "allow_insecure": True,
+                    "sharded": cluster.has_setting,
                 },
                 "raft": cluster.raft,
                 "snapshot": {"trailing_log_entries": 0, "trailing_log_bytes": 0},
@@ -132,6 +137,7 @@ class Cluster:
         self.script_time = ScriptTime(self.knobs.chance("scripts"))
         reads = chance.choice(("lease", "lease", "read_index"))
         self.raft: dict[str, Any] = {"heartbeat_ms": 50, "election_timeout_ms": 110, "reads": reads}
+        self.has_setting = chance.random() < 0.7
         self.evicts = chance.random() < 0.5
         policy = chance.choice(("volatile-lru", "volatile-ttl")) if self.evicts else "noeviction"
         self.limits: dict[str, Any] = {"maxmemory": MAXMEMORY, "maxmemory_policy": policy}
@@ -314,6 +320,8 @@ class Cluster:
             self.complete(self.clients.read_all())
             self.complete(self.checks.wait_for_rest())
             self.checks.at_last()
+            if self.has_setting and self.chance.random() < 0.2:
+                self.complete(self.faults.lose_all_disks(self.chance.choice(self.shards)))
 
 
 def run(seed: int, *, trace: bool = False) -> Cluster:

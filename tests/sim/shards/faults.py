@@ -11,6 +11,7 @@ from unittest import mock
 from ironkv.features.shards.own_log import OwnLog
 from ironkv.keyspace.shard_map import Move, slots_in
 from ironkv.shards.effects import Finish, Freeze, Part, Step, Sweep
+from tests.sim.checks import must
 from tests.sim.shards.machine import CLUSTER_PORTS, HOST, Machine, Task
 
 if TYPE_CHECKING:
@@ -208,6 +209,21 @@ class Faults:
                 yield from cluster.operator.cancel(again=fault != "cancel")
                 if fault != "cancel":  # the target still has these keys
                     yield from cluster.clients.delete_some(move.slots[0][0], cluster.by_name[move.source])
+
+    def lose_all_disks(self, shard: Shard) -> Task[None]:
+        """Start a shard with empty disks. From then on it must refuse all keys."""
+        machines = [each for each in shard.machines if each.life]
+        for machine in machines:
+            machine.lose_disk()
+        for machine in machines:
+            machine.start()
+        self._cluster.counts["shards lost"] += bool(machines)
+        for machine in machines * 12:
+            yield self._chance.uniform(0, 30)
+            replies = yield from machine.ask([b"READONLY"], [b"GET", b"a"], [b"SET", b"a", b"1"])
+            for reply in (replies or ())[1:]:
+                is_refused = str(reply).startswith(("CLUSTERDOWN", "LOADING"))
+                must(is_refused, f"{machine.name} answers {reply!r} after its shard has lost all disks")
 
     def _snapshot(self, machine: Machine) -> None:
         machine.do(lambda: machine.process and machine.process.persistence.begin())

@@ -20,6 +20,10 @@ data:
   {{- if $joins }}
   {{- $_ := set $sections.cluster "join" (printf "%s.%s.svc:6379" $name $.Release.Namespace) }}
   {{- end }}
+  {{- /* Only a start with an empty volume needs this, so it restarts no pod. */}}
+  {{- if ne (include "ironkv.shards" $) "1" }}
+  {{- $_ := set $sections.cluster "sharded" true }}
+  {{- end }}
   {{- /* The first pod of each shard leads, and these pods are spread over the machines. */}}
   {{- if and (eq $number 0) (ne (include "ironkv.shards" $) "1") }}
   {{- $raft := $sections.raft | default dict }}

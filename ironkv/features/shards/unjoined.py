@@ -1,0 +1,65 @@
+"""Unjoined: with `cluster.sharded`, an empty cluster serves no slot until it is a shard.
+
+A new node of Redis Cluster does the same. If all nodes of a shard lose their disks, they found an empty
+cluster at the addresses to which clients are sent. Only their settings remember that it must not answer.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import Final
+
+from ironkv.commands.named_keys import keys_of
+from ironkv.commands.table import LOCAL, Args, Command
+from ironkv.features.shards.gate import NO_OWNER
+from ironkv.server.client import Client
+from ironkv.server.clients import Clients
+from ironkv.server.states import Gate, Verdict
+
+log = logging.getLogger(__name__)
+
+LOOK_S: Final = 1.0
+"""Interval at which a node behind this gate looks for keys."""
+
+
+class Unjoined(Gate):
+    """Gate in front of all clients, from the start of a node until its state is a shard's or has a key.
+
+    So a cluster that is in use can get the setting before it becomes the first shard.
+    """
+
+    def __init__(self, clients: Clients) -> None:
+        self._clients, self._group = clients, clients.group
+        self._has_reported = False
+        if self._group.settings.cluster.sharded:
+            clients.close_gate(self)
+            self._group.cron.every(LOOK_S, self.follow)
+
+    @property
+    def refuses(self) -> bool:
+        """Whether this node serves no slot."""
+        keyspace = self._group.keyspace
+        return (
+            self in self._clients.gates and keyspace.sharding is None and not any(map(len, keyspace.used()))
+        )
+
+    def follow(self) -> None:
+        """Remove this gate for good once it is not needed."""
+        if not self.refuses:
+            self._clients.open_gate(self)
+        elif self._group.leading and self._group.driver.settled and not self._has_reported:
+            self._has_reported = True
+            log.warning(
+                "cluster.sharded is set, but this cluster is not a shard, so it serves no keys. If it is "
+                "new, run `ironkv shards add`. If it has lost its disks, restore it"
+            )
+
+    def admit(self, client: Client, command: Command, args: Args) -> Verdict:
+        return NO_OWNER if _needs_slots(command, args) and self.refuses else command
+
+
+def _needs_slots(command: Command, args: Args) -> bool:
+    if command.copies_state or keys_of(command, args):
+        return True
+    # Tools wait for a current state with DBSIZE.
+    return not (command.route is LOCAL or "admin" in command.flags or command.name == "DBSIZE")
