@@ -157,7 +157,7 @@ tests:
           - exp_labels: {severity: critical, job: ironkv, shard: s2}
             exp_annotations:
               summary: "s2 has no leader: its slots are not served"
-              description: "Too few of its nodes are up, or they do not reach each other."
+              description: "Too few of its nodes are up, they do not reach each other, or all have lost their disks. Run `ironkv doctor`."
 
   - name: slots stay frozen, and a follower that was cut off during a hand-over does not count
     interval: 10s

@@ -131,7 +131,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.shard }} has no leader: its slots are not served"
-          description: "Too few of its nodes are up, or they do not reach each other."
+          description: "Too few of its nodes are up, they do not reach each other, or all have lost their disks. Run `ironkv doctor`."
       - alert: IronKVSlotsFrozen
         expr: max by (job, shard) (ironkv_shard_held_seconds and on (job, instance) ironkv_raft_has_leader == 1) > 10
         labels: {severity: critical}

@@ -70,9 +70,10 @@ def _leaders(cluster: AllShards) -> Iterator[Finding]:
     advice = "Check that the shards have the same cluster secret, and reach each other's cluster ports"
     for shard in down:
         if shard.name in leaders:
-            yield trouble(
-                "shards", f"{shard.name} has a leader, but {status.shard} does not hear it. {advice}"
-            )
+            if leaders[shard.name].number("shard_map_version") >= 0:  # else `_map` gives the reason
+                yield trouble(
+                    "shards", f"{shard.name} has a leader, but {status.shard} does not hear it. {advice}"
+                )
             continue
         more = ". Moves and changes of users or functions wait for it" if shard is status.shards[0] else ""
         yield trouble(
@@ -95,7 +96,7 @@ def _map(cluster: AllShards) -> Iterator[Finding]:
             yield trouble(
                 "map",
                 f"{name} is in the map, but the cluster at its addresses is not a shard. It has probably "
-                "lost all its disks: stop its nodes, and restore it from a backup",
+                "lost all its disks: stop its nodes, and restore it (docs/guides/repair.md#with-shards)",
             )
         elif version < newest and age_s > MAP_LAG_S:
             yield warning(

@@ -559,7 +559,7 @@ class Link(asyncio.Protocol):
         if not self._is_of_shard(hello):
             self._check_member(hello)
         elif links.on_shard_message is None:
-            raise wire.WireError("it is a node of a shard, and this cluster is none")
+            raise wire.WireError("it is a node of a shard, and this node is still loading or is in no shard")
         elif self.transport.get_extra_info("sslcontext") is not None and not links.secret:
             raise wire.WireError("shards need a cluster.secret, because any client may have a certificate")
         elif self.transport.get_extra_info("socket").fileno() >= descriptor_ceiling(CLIENT_PORT_LEAVES):

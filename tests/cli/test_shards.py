@@ -109,7 +109,7 @@ def test_a_cluster_grows_and_shrinks(ctl: Ctl) -> None:
         assert ctl("shards", "move", "0", "--to", "b", *at, "--yes")[0] == 0
 
 
-def test_a_shard_with_another_secret_or_without_its_state_is_named(ctl: Ctl) -> None:
+def test_a_shard_with_another_secret_or_without_its_state_is_named(ctl: Ctl, tmp_path: Path) -> None:
     with Cluster(1, settings=settings("a")) as a, Cluster(1, settings=settings("b")) as b:
         at, node = ("-u", a.nodes[0].url), b.nodes[0]
         assert ctl("shards", "add", node.address, *at, "--yes")[0] == 0
@@ -130,10 +130,23 @@ def test_a_shard_with_another_secret_or_without_its_state_is_named(ctl: Ctl) -> 
             status, out, _ = ctl(tool, "-u", node.url)
             assert status
             assert "serves no keys until it is a shard" in " ".join(out.split())
+            out = " ".join(ctl(tool, *at)[1].split())
+            assert "lost all its disks" in out
+            assert "secret, and reach" not in out
         for words in (["status"], ["rebalance", "--dry-run"]):
-            status, out, err = ctl("shards", *words, *at)
+            status, out, err = ctl("shards", *words, "-u", node.url)
             assert status == 1
-            assert "b has lost its state" in out + err
+            assert "serves no keys until it is a shard" in out + err
+        for words in (
+            ["shards", "status", *at],
+            ["shards", "rebalance", "--dry-run", *at],
+            ["shards", "add", node.address, "--yes", *at],
+            ["shards", "add", a.nodes[0].address, "--yes", "-u", node.url],
+            ["backup", str(tmp_path / "backup"), *at],
+        ):
+            status, out, err = ctl(*words)
+            assert status == 1
+            assert "b has lost its state" in out + err, words
 
 
 def used_memory(cluster: Cluster) -> int:

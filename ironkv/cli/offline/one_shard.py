@@ -63,11 +63,13 @@ def adapt(keyspace: Keyspace, options: argparse.Namespace) -> None:
         raise Refused(f"a shard rejoins under its own name: use --cluster {sharding.name}")
     with first_leader(connection.access(options)) as first:
         if (status := current_status(first)) is None:
-            raise Refused("the connection options name a cluster without shards")
+            raise Refused(
+                "the connection options name a cluster without shards: name a node of another shard"
+            )
         packed = first.call("SHARDS", "MAP")
     assert isinstance(packed, bytes)
     if (running := status.named(sharding.name)) is not None and running.up:
-        raise Refused(f"{sharding.name} still has a leader: stop all of its nodes first")
+        raise Refused(f"{sharding.name} still has a leader: stop all of its nodes, and wait a few seconds")
     keyspace.set_sharding(rejoined(sharding, decode_map(packed)))
 
 

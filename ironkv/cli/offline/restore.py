@@ -61,8 +61,9 @@ point, or to --at (an entry or a time). For a file, --journal names the data dir
 entries after the backup that are known to be committed are added, up to --at.
 
 All shards of a sharded cluster are restored together, from the folder of `ironkv backup`, an archive, or a
-folder with one stopped node's directory for each shard. Then --into has the form SHARD/ID=DIR, and each node
-of the first shard needs --address. The new shards are named NAME-1, NAME-2 and so on."""
+folder with a backup file or a stopped node's directory for each shard. Then --into has the form SHARD/ID=DIR,
+and each node of the first shard needs --address. The new shards are named NAME-1, NAME-2 and so on, or keep
+their names with --same-name."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

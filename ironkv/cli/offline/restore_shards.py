@@ -88,7 +88,10 @@ def is_wanted(options: argparse.Namespace) -> bool:
 def run(options: argparse.Namespace, at_entry: int, at_ms: int) -> int:
     """Restore all shards. Raises Refused, Fault, OSError."""
     if options.journal or options.rejoin or options.unsharded or at_entry != UNLIMITED:
-        raise WrongUsage("--journal, --rejoin, --unsharded and --at INDEX are for one shard, not for all")
+        raise WrongUsage(
+            "--journal, --rejoin, --unsharded and --at INDEX are for one shard: name its own file or "
+            "archive, and use --into ID=DIR"
+        )
     into, addresses = _by_shard(options.into), dict(options.address)
     if unknown := addresses.keys() - options.into.keys():
         raise WrongUsage(f"--address names {min(unknown)}, but no --into does")

@@ -23,6 +23,7 @@ from ironkv.archive.encryption import Keys, encrypting
 from ironkv.cli import backups, output
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.files import must_exist
+from ironkv.cli.online import shard_changes
 from ironkv.cli.output import Report, counted, line, size
 from ironkv.client.access import Access, Unreachable
 from ironkv.client.connection import Client, ErrorReply
@@ -139,6 +140,8 @@ def _fetch_all(way: Access, status: Status, folder: Path, keys: Keys, *, only_le
             try:
                 manifest, sharding = backup_file.fetch(client, out, lambda doing, done: None)
             except ErrorReply as error:
+                if shard_changes.is_unjoined(client):
+                    raise Refused(shard_changes.LOST.format(name=shard.name)) from error
                 raise Refused(f"{shard.name} replied: {error}") from error
             if sharding is None or sharding.name != shard.name:
                 raise Refused(f"a node of {shard.name} does not have that shard's state yet: try again")

@@ -18,7 +18,7 @@ from ironkv.cli.online import shard_checks, shard_plan
 from ironkv.cli.online.shard_checks import Contents
 from ironkv.cli.online.shard_plan import Transfer, text_of
 from ironkv.client import shards
-from ironkv.client.connection import ErrorReply
+from ironkv.client.connection import Client, ErrorReply, info
 from ironkv.client.leader import Leader, NoLeader
 from ironkv.client.shards import Status
 from ironkv.keyspace.shard_map import bits_of
@@ -27,6 +27,10 @@ POLL_S: Final = 0.1
 SHOWN_MAX: Final = 40
 """Maximum characters of the ranges in a table."""
 NO_SHARDS: Final = "this cluster has no shards: `ironkv shards add` adds the second one"
+UNJOINED: Final = (
+    "this cluster serves no keys until it is a shard. If it is new, run `ironkv shards add`. If it has lost "
+    "its disks, restore it (docs/guides/repair.md#with-shards)"
+)
 GO_ON: Final = "The moves go on. `ironkv shards status` shows them, and `ironkv shards cancel` ends them"
 LOST: Final = (
     "{name} has lost its state: the cluster at its addresses is not a shard. Stop its nodes, and "
@@ -45,8 +49,13 @@ FOUNDING: Final = """\
 def current(first: Leader) -> Status:
     """Return the newest status. Raises Refused if the cluster has no shards."""
     if (status := shards.current_status(first)) is None:
-        raise Refused(NO_SHARDS)
+        raise Refused(UNJOINED if is_unjoined(first) else NO_SHARDS)
     return status
+
+
+def is_unjoined(node: Client | Leader) -> bool:
+    """Return whether a cluster has `cluster.sharded`, but is no shard and has no keys."""
+    return info(node.call("INFO")).get("shard_unjoined") == "1"
 
 
 def is_lost(leader: Leader) -> bool:
@@ -76,12 +85,22 @@ def check_new(first: Leader, new: Leader) -> None:
     """Raise Refused unless a cluster can become a further shard."""
     status, own = shards.current_status(first), shards.current_status(new)
     ours, theirs = shard_checks.nodes_of(first), shard_checks.nodes_of(new)
+    if own is None and status is not None and _is_at(status.named(new.name), new):
+        raise Refused(LOST.format(name=new.name))
+    if status is None and own is not None and _is_at(own.named(first.name), first):
+        raise Refused(LOST.format(name=first.name))
     if own is not None and (status is None or not shards.belong_together(first, new)):
         raise Refused(f"{new.name} is a shard of another cluster")
     steps = [] if own is not None else [*shard_checks.steps_to_shard(new, theirs)]
     if new.name == first.name or (status is not None and status.named(new.name)):
         steps.append(f"Start a cluster with another cluster.name: a shard is already named {new.name}.")
     _require(new, [*steps, *shard_checks.steps_to_join(ours, theirs)])
+
+
+def _is_at(shard: shards.Shard | None, cluster: Leader) -> bool:
+    """Return whether the leader of a cluster has the address of a node of this shard."""
+    address = (cluster.access.host, cluster.access.port)
+    return shard is not None and any((each.host, each.port) == address for each in shard.members)
 
 
 def _require(cluster: Leader, steps: Sequence[str]) -> None:

@@ -57,7 +57,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     removing = add_command(commands, "remove", "Move the slots of a shard away, then remove it", remove)
     cancelling = add_command(commands, "cancel", "Cancel moves that have not finished", cancel)
     showing.epilog = (
-        "The exit status is 1 if a shard has no leader or has lost its state, or if a move is held up."
+        "The exit status is 1 if a shard has no leader or has lost its state, if a move is held up, or if "
+        "the cluster waits to be added as a shard."
     )
     adding.epilog = (
         "A cluster without shards becomes the first shard. The same login must work at both clusters. If the "
@@ -120,6 +121,9 @@ def run(options: argparse.Namespace) -> int:
     with way.connect() as client:
         if (status := shards.status_of(client)) is None:
             client.call("RAFT", "STATUS")  # Redis does not know SHARDS either
+            if shard_changes.is_unjoined(client):
+                output.result(options, shard_changes.UNJOINED, ok=False, shards=[], moves=[])
+                return exit_status.FAILED
     if status is None:
         output.result(options, shard_changes.NO_SHARDS, ok=True, shards=[], moves=[])
         return 0
