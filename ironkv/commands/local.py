@@ -377,13 +377,13 @@ declare("IRONKV|LEADER", -2, f"{_OF_SENDERS} +harmless +direct_only", secrets_fr
 declare("IRONKV|SESSION-OPEN", 2, f"{_OF_SENDERS} +needs_connection +direct_only")
 declare("IRONKV|SESSION-RESUME", 5, f"{_OF_SENDERS} +needs_connection +direct_only", secrets_from=2)
 declare("IRONKV|SESSION-RUN", 7, f"{_OF_SENDERS} +needs_connection +direct_only +heads_run", secrets_from=2)
-declare("IRONKV|BACKUP", 2, "admin noscript no_multi +audited +copies_state")
+declare("IRONKV|BACKUP", 2, "admin noscript no_multi +audited +needs_slots")
 declare("IRONKV|RECORDS", 4, "admin noscript no_multi")
-declare("IRONKV|ENTRIES", 3, "admin noscript no_multi")
+declare("IRONKV|ENTRIES", 3, "admin noscript no_multi +needs_slots")
 declare("IRONKV|ARCHIVED", 5, "admin noscript no_multi")
 declare("IRONKV|FORGET-ARCHIVE", 3, "admin noscript no_multi +audited +audits_arguments")
 declare("REPLCONF", -1, "admin noscript loading stale allow_busy +direct_only")
-_SYNC: Final = "admin noscript no_async_loading no_multi +after_pending +direct_only +audited +copies_state"
+_SYNC: Final = "admin noscript no_async_loading no_multi +after_pending +direct_only +audited +needs_slots"
 declare("SYNC", 1, _SYNC)
 declare("PSYNC", -3, _SYNC)
 declare(
@@ -397,8 +397,9 @@ declare("DEBUG", -2, "admin noscript loading stale +after_pending +not_repeated 
 # -- the cluster
 
 declare("CLUSTER", -2)
-declare("CLUSTER|SLOTS", 2, "loading stale +harmless +shows_role")
-declare("CLUSTER|SHARDS", 2, "loading stale +shows_role")
+# After an error, clients ask the next node. After an empty map, ioredis drops the healthy shards, too.
+declare("CLUSTER|SLOTS", 2, "loading stale +harmless +shows_role +needs_slots")
+declare("CLUSTER|SHARDS", 2, "loading stale +shows_role +needs_slots")
 declare("CLUSTER|NODES", 2, "loading stale +harmless +text_reply +shows_role")
 declare("CLUSTER|INFO", 2, "loading stale +harmless +text_reply +shows_role")
 declare("CLUSTER|LINKS", 2, "loading stale")

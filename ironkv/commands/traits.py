@@ -59,8 +59,8 @@ class Traits:
     """WRITE: whether it changes users, functions or encoding limits. The first shard runs it for all."""
     founds_shard: bool = False
     """WRITE: whether it makes a cluster a shard, which the settings of the leader must allow."""
-    copies_state: bool = False
-    """LOCAL: whether it begins a copy of all keys. An empty copy must not pass for that of a lost shard."""
+    needs_slots: bool = False
+    """Whether a lost shard refuses it though it names no key: it copies the state, or routes clients."""
 
     # -- the proxy
     changes_connection: bool = False

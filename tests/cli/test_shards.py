@@ -280,6 +280,20 @@ def test_a_local_cluster_with_shards(ctl: Ctl, tmp_path: Path) -> None:
         ClusterDirectory(tmp_path).formed_mark.unlink()  # as after an interrupted first start
         assert ctl("cluster", "status", *at)[0] == 1
         assert ctl("cluster", "start", *at)[0] == 0
+
+        assert ctl("cluster", "stop", "shard1", *at)[0] == 0
+        shutil.rmtree(tmp_path / "data" / "node1")
+        status, out, _ = ctl("cluster", "start", *at)
+        assert status == 1
+        assert "shard1 is not a shard" in out
+        assert ctl("cluster", "test", *at)[0] == 1
+        third = ClusterDirectory(tmp_path).open()["node3"]
+        for words in (("add", *at), ("add", f"127.0.0.1:{port + 2}", "-p", third.port), ("rebalance", *at)):
+            assert "shard1 has lost its state" in ctl("shards", *words, "--yes")[2]
+        ClusterDirectory(tmp_path).formed_mark.unlink()
+        assert "shard1 has lost its state" in ctl("cluster", "start", *at)[2]
+        third.kill()  # so nothing proves the loss
+        assert "If it has lost its disks" in ctl("shards", "add", *at, "--dry-run")[1]
     finally:
         ClusterDirectory(tmp_path).open().kill_all()
         gc.collect()

@@ -13,7 +13,7 @@ from ironkv import exit_status
 from ironkv.cli.failure import Refused
 from ironkv.cli.local import lifecycle
 from ironkv.cli.local.directory import ClusterDirectory, shard_name
-from ironkv.cli.online import shard_plan
+from ironkv.cli.online import shard_changes, shard_plan
 from ironkv.client import shards
 from ironkv.client.access import Access
 from ironkv.client.leader import Leader
@@ -38,6 +38,7 @@ def form(directory: ClusterDirectory, cluster: NodeSet) -> None:
     ours, *others = directory.shards(cluster).values()
     with _leader(ours) as first:
         shards.wait_for_level(first)
+        shard_changes.check_not_lost(first, (node.access for node in cluster.nodes))
         status = shards.found(first)
         for shard in others:
             with _leader(shard) as new:

@@ -182,7 +182,11 @@ def run(cluster: NodeSet, shard: str = "") -> dict[str, str]:
         print(f"score: 0 of {len(CHECKS)}")
         return {check.__name__: "there is no leader" for check in CHECKS}
     print(f"leader{shard and f' of {shard}'}: {leader.id} at {leader.address}")
-    prefix = _prefix_in(leader) if shard else _prefix()
+    try:
+        prefix = _prefix_in(leader) if shard else _prefix()
+    except ErrorReply as error:
+        print(f"✗ {error}: see the status")
+        return {check.__name__: str(error) for check in CHECKS}
     if prefix is None:
         print("· this shard has no slots to test")
         return {}

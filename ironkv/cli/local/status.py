@@ -52,29 +52,35 @@ def show(cluster: NodeSet, *, as_json: bool = False) -> int:
 def show_shards(shards: Mapping[str, NodeSet], *, is_formed: bool, as_json: bool = False) -> int:
     """Print the state of the nodes of all shards, and return the exit status for it."""
     tables = {name: _read_settled(shard) for name, shard in shards.items()}
-    status = max([*map(_exit_status, tables.values()), 0 if is_formed else exit_status.FAILED])
+    fields = {name: _cluster_fields(rows) for name, rows in tables.items()}
+    slots = {name: int(each.get("shard_slots", 0)) if each else None for name, each in fields.items()}
+    unjoined = [name for name, each in fields.items() if "shard_unjoined" in each]
+    is_whole = is_formed and not unjoined
+    status = max([*map(_exit_status, tables.values()), 0 if is_whole else exit_status.FAILED])
     if as_json:
-        listed = [{"name": name, "slots": _slots(rows), **_document(rows)} for name, rows in tables.items()]
+        listed = [{"name": name, "slots": slots[name], **_document(rows)} for name, rows in tables.items()]
         print(json.dumps({"ok": not status, "shards": listed}, indent=1))
         return status
     for name, rows in tables.items():
-        slots = _slots(rows)
-        print(name if slots is None else f"{name}, {slots:,} slots")
+        print(name if slots[name] is None else f"{name}, {slots[name]:,} slots")
         print_table(rows, is_shard=True)
     if not is_formed:
         print("✗ the shards are not joined yet: `start` does that once all nodes run")
+    elif unjoined:
+        for name in unjoined:
+            print(f"✗ {name} is not a shard: add it if it is new, restore it if it has lost its disks")
     elif not status:
         print(f"✓ the cluster is up: redis-cli -c{_how(next(iter(shards.values())).nodes[0])}")
     return status
 
 
-def _slots(rows: Sequence[Row]) -> int | None:
-    """Return the number of slots that a shard owns; None if its leader does not answer."""
+def _cluster_fields(rows: Sequence[Row]) -> Mapping[str, str]:
+    """Return INFO cluster of a shard's leader; nothing if it does not answer."""
     for row in rows:
         if _role(row) == LEADER:
             with contextlib.suppress(OSError, ErrorReply), row.node.connect() as client:
-                return int(info(client.call("INFO", "cluster")).get("shard_slots", 0))
-    return None
+                return info(client.call("INFO", "cluster"))
+    return {}
 
 
 def _how(node: Node) -> str:

@@ -8,8 +8,9 @@ from __future__ import annotations
 import argparse
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from typing import Final
 
 from ironkv.cli import arguments, output
@@ -18,6 +19,7 @@ from ironkv.cli.online import shard_checks, shard_plan
 from ironkv.cli.online.shard_checks import Contents
 from ironkv.cli.online.shard_plan import Transfer, text_of
 from ironkv.client import shards
+from ironkv.client.access import Access
 from ironkv.client.connection import Client, ErrorReply, info
 from ironkv.client.leader import Leader, NoLeader
 from ironkv.client.shards import Status
@@ -35,6 +37,10 @@ GO_ON: Final = "The moves go on. `ironkv shards status` shows them, and `ironkv 
 LOST: Final = (
     "{name} has lost its state: the cluster at its addresses is not a shard. Stop its nodes, and "
     "restore it (docs/guides/repair.md#with-shards)"
+)
+MAY_BE_LOST: Final = (
+    "{name} is empty, and has cluster.sharded. If it has lost its disks, restore it instead "
+    "(docs/guides/repair.md#with-shards): as a new first shard it would answer without its keys."
 )
 NO_SETTING: Final = (
     "Set cluster.sharded = true for the next start of {nodes}. Without it, {name} would answer as an empty "
@@ -61,6 +67,22 @@ def is_unjoined(node: Client | Leader) -> bool:
 def is_lost(leader: Leader) -> bool:
     """Return whether the cluster at a shard's addresses is no shard, as after the loss of all its disks."""
     return shards.status_of(leader) is None and shards.current_status(leader) is None
+
+
+def check_not_lost(first: Leader, nodes: Iterable[Access]) -> None:
+    """Raise Refused if `first` is no shard, though one of these nodes is. It must not be founded again."""
+    if is_lost(first):
+        for node in nodes:
+            with suppress(OSError, ErrorReply), node.connect() as client:
+                if shards.status_of(client) is not None:
+                    raise Refused(LOST.format(name=first.name))
+
+
+def say_founding(options: argparse.Namespace, first: Leader) -> None:
+    """Say what it means for a cluster to become the first shard."""
+    say(options, FOUNDING.format(name=first.name))
+    if is_unjoined(first):
+        say(options, MAY_BE_LOST.format(name=first.name))
 
 
 def short(ranges: str) -> str:

@@ -108,8 +108,14 @@ def _access(options: argparse.Namespace) -> Access:
     return local if given.password is None else replace(local, user=given.user, password=given.password)
 
 
-def _first(options: argparse.Namespace) -> Leader:
-    return shards.first_leader(_access(options))
+@contextlib.contextmanager
+def _first(options: argparse.Namespace) -> Iterator[Leader]:
+    """Provide the leader of the first shard. Raises Refused if that shard is known to be lost."""
+    way, directory = _access(options), _directory(options)
+    nodes = [way] if directory is None else [node.access for node in directory.open().nodes]
+    with shards.first_leader(way) as first:
+        shard_changes.check_not_lost(first, nodes)
+        yield first
 
 
 # -- status
@@ -244,7 +250,7 @@ def _add_running(options: argparse.Namespace, first: Leader, new: Leader) -> int
         output.result(options, text, shard=new.name, added=False, dry_run=options.dry_run)
         return 0
     if status is None:
-        say(options, shard_changes.FOUNDING.format(name=first.name))
+        shard_changes.say_founding(options, first)
     say(options, f"{new.name} at {new.access.host}:{new.access.port} becomes a shard without slots.")
     say(options, f"Its users, functions and encoding limits are replaced by those of {first.name}.")
     for cluster in (new, first) if status is None else (new,):
@@ -259,7 +265,7 @@ def _add_running(options: argparse.Namespace, first: Leader, new: Leader) -> int
 def _add_local(options: argparse.Namespace, first: Leader, directory: ClusterDirectory) -> int:
     if (status := shards.current_status(first)) is None:
         shard_changes.check_first(first)
-        say(options, shard_changes.FOUNDING.format(name=first.name))
+        shard_changes.say_founding(options, first)
     name = sharding.next_name(directory, [first.name] if status is None else [s.name for s in status.shards])
     say(options, f"{name} starts in {directory.path}, and becomes a shard without slots.")
     if not options.dry_run:

@@ -118,7 +118,7 @@ def seal_password(args: Args, secret: bytes) -> None:
     "IRONKV|FOLLOW",
     -4,
     Route.WRITE,
-    "write admin noscript no_multi +ends_entry +has_password +audited +audits_arguments",
+    "write admin noscript no_multi +ends_entry +has_password +audited +audits_arguments +needs_slots",
     check=parse_follow,
     secrets_from=4,
 )

@@ -157,13 +157,16 @@ class ClusterCommands(Feature):
 
     @serves("CLUSTER|INFO")
     def info(self, client: Client, args: Args) -> Reply:
-        """Reply with the cluster's state. `cluster_state` is `fail` while some slots have no known leader."""
+        """Reply with the cluster's state. `cluster_state` is `fail` while no slot has a known leader.
+
+        Shards fail alone, as with `cluster-require-full-coverage no`. ioredis sends nothing after `fail`.
+        """
         shards = self._known()
         owners = [shard for shard in shards if shard.master is not None and shard.slots]
         assigned = sum(bits_of(shard.slots).bit_count() for shard in owners)
         served = sum(bits_of(shard.slots).bit_count() for shard in owners if shard.is_up)
         fields = {
-            "cluster_state": "ok" if served == SLOTS else "fail",
+            "cluster_state": "ok" if served else "fail",
             "cluster_slots_assigned": assigned,
             "cluster_slots_ok": served,
             "cluster_slots_pfail": assigned - served,

@@ -59,7 +59,7 @@ class Unjoined(Gate):
 
 
 def _needs_slots(command: Command, args: Args) -> bool:
-    if command.copies_state or keys_of(command, args):
+    if command.needs_slots or keys_of(command, args):
         return True
     # Tools wait for a current state with DBSIZE.
     return not (command.route is LOCAL or "admin" in command.flags or command.name == "DBSIZE")

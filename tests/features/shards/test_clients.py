@@ -91,7 +91,9 @@ def test_other_shards_serve_and_fail_over_without_the_first(
     shards.advance(4_000)
     assert second.ask("SET a 1") == [b"OK"]
     assert third.ask("GET a") == [moved_to(second)]
-    assert b"cluster_state:fail" in third.ask("CLUSTER INFO")[0]
+    (info,) = third.ask("CLUSTER INFO")
+    assert b"cluster_state:ok" in info, "else ioredis would not use the other shards"
+    assert b"cluster_slots_pfail:0" not in info
     user = third.client().send("ACL SETUSER x")
     shards.advance(7_000)
     assert user.take()[0].startswith("-UNKNOWN")

@@ -29,13 +29,14 @@ def test_shard_that_has_lost_all_disks_serves_nothing(shards: Shards, first: Sha
     restart(shards, second, erased=True)
     refused = (
         "GET a", "SET a 2", "BLPOP a 0", "WATCH a", "SSUBSCRIBE a", "SCAN 0", "KEYS *", "PFDEBUG ENCODING a",
-        "EVAL redis.call('set','a',2) 0", "IRONKV BACKUP", "SYNC",
+        "EVAL redis.call('set','a',2) 0", "IRONKV BACKUP", "IRONKV ENTRIES 1", "SYNC", "CLUSTER SLOTS",
+        "CLUSTER SHARDS", "IRONKV FOLLOW 127.0.0.1 1",
     )  # fmt: skip
     for node in second.nodes.values():
         client = node.client()
         assert client.ask("READONLY", *refused) == [b"OK", *[DOWN] * len(refused)]
         assert client.ask("MULTI", "SET a 2", "EXEC")[2].startswith("-EXECABORT")
-        assert client.ask("CLUSTER SLOTS", "DBSIZE", "PING") == [[], 0, b"PONG"]
+        assert client.ask("DBSIZE", "PING") == [0, b"PONG"]
         assert b"cluster_state:fail" in client.ask("CLUSTER INFO")[0]
     (known,) = first.ask("SHARDS MAP")
     assert "another shard is named" in second.client().call(b"SHARDS", b"JOIN", b"shard2", b"t" * 16, known)
