@@ -99,7 +99,7 @@ class _Probe:
 
 
 def pause(options: argparse.Namespace) -> bool:
-    """Compare the longest waits of a write during 16 moves and during snapshots, beside 2,000 writes/s."""
+    """Compare the longest waits of a write during 16 moves and 16 snapshots, beside 2,000 writes/s."""
     keys, moving, staying = _keys(options.keys, range(SLOTS)), _Probe(HALF), _Probe(0)
     tag_of(0)
     times: dict[str, list[float]] = {"quiet": [], "snapshot": [], "other slots": [], "moving slots": []}
@@ -112,13 +112,12 @@ def pause(options: argparse.Namespace) -> bool:
         _repeating(cluster, staying, 0.002),
         cluster.first.wait_for_leader().connect(600) as leader,
     ):
-        for _ in range(4):
+        for first in range(HALF, SLOTS, MOVE_SLOTS):
             staying.worst_ms()
             time.sleep(0.5)
             times["quiet"].append(staying.worst_ms())
             leader.pipeline([("RAFT", "SNAPSHOT")])  # an error says that one is in progress, which serves too
             times["snapshot"].append(staying.worst_ms())
-        for first in range(HALF, SLOTS, MOVE_SLOTS):
             moving.slot = first
             for each in (moving, staying):
                 each.worst_ms()
