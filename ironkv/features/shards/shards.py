@@ -136,6 +136,7 @@ class ShardNode:
         self._group.links.on_shard_message = directory.receive
         self._group.events.role_changed.subscribe(own.wake)
         self._group.cron.every(0.0, self._poll)
+        self._group.cron.every(1.0, self._report)
         if not server.settings.redirects:
             log.error("this node belongs to a shard, and needs server.on_follower_write = redirect")
         elif not server.settings.cluster.sharded:
@@ -154,6 +155,10 @@ class ShardNode:
         if self._group.is_serving:
             for poll in self._polls:
                 poll()
+
+    def _report(self) -> None:
+        if self._group.is_serving:
+            self.watch.report_silence()
 
     def _end_uses(self) -> None:
         """End the watches, waits, caches and subscriptions for slots that this shard has stopped serving."""

@@ -1,13 +1,16 @@
-"""Watch: what only operators need to know of a shard, namely the age of its map, and shards outside it."""
+"""Watch: what only operators need to know of a shard, such as shards that are silent or outside the map."""
 
 from __future__ import annotations
 
+import logging
 from typing import Final
 
 from ironkv.features.shards.directory import Directory
 from ironkv.features.shards.messages import Envelope, Heartbeat
 from ironkv.features.shards.own_log import OwnLog
 from ironkv.keyspace.shard_map import Member
+
+log = logging.getLogger(__name__)
 
 STRAY_MS: Final = 5_000.0
 """Time without a heartbeat after which a shard outside the map is forgotten."""
@@ -22,6 +25,8 @@ class Watch:
         self._version, self._version_ms = 0, self._now_ms()
         self._strays: dict[str, tuple[Member, float]] = {}
         """Leader and steady time of the last heartbeat, by the name of a shard that is not in the map."""
+        self._silent: set[str] = set()
+        """Other shards whose heartbeats have stopped."""
         directory.on(Heartbeat, self._on_heartbeat)
 
     def poll(self) -> None:
@@ -29,6 +34,17 @@ class Watch:
         sharding = self._own.sharding
         if sharding.map.version != self._version:
             self._version, self._version_ms = sharding.map.version, self._now_ms()
+
+    def report_silence(self) -> None:
+        """Log when another shard falls silent, and when it is heard again."""
+        directory = self._directory
+        others = directory.heard.keys() - {self._own.sharding.name}
+        silent = {name for name in others if directory.fresh(name) is None}
+        for name in sorted(silent - self._silent):
+            log.warning("shard %s is silent: it has no leader, or cannot be reached", name)
+        for name in sorted(self._silent & others - silent):
+            log.info("shard %s is heard again", name)
+        self._silent = silent
 
     def _on_heartbeat(self, envelope: Envelope, heartbeat: Heartbeat) -> None:
         if self._own.sharding.is_first and not self._directory.is_from(envelope, envelope.shard):

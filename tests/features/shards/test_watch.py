@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from ironkv.client.connection import info
 from ironkv.features.shards.messages import Heartbeat, Receipt
 from ironkv.http.key_survey import KeySurvey
@@ -57,3 +59,17 @@ def test_survey_shows_neither_arriving_nor_departed_keys(shards: Shards, first: 
     shards.passes = lambda envelope, to: True
     shards.wait_for_moves()
     assert surveyed(at_source, first) == []
+
+
+def test_each_node_logs_once_that_a_shard_is_silent(
+    shards: Shards, first: Shard, second: Shard, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level("INFO", "ironkv.features.shards.watch")
+    shards.passes = lambda envelope, to: to is not first or envelope.shard == first.name
+    shards.advance(6_000)
+    shards.passes = lambda envelope, to: True
+    shards.advance(2_500)
+    assert [each.getMessage() for each in caplog.records if each.name.endswith("watch")] == [
+        *["shard shard2 is silent: it has no leader, or cannot be reached"] * 3,
+        *["shard shard2 is heard again"] * 3,
+    ]
