@@ -24,6 +24,7 @@ import hiredis
 from ironkv.client import shards
 from ironkv.client.leader import Leader
 from ironkv.keyspace.slots import slot_of
+from ironkv.local.cluster import Sections
 from ironkv.testing import Cluster, Node, ShardedCluster
 from tests.chaos import clients as chaos
 from tests.migration.source_server import running_source
@@ -286,7 +287,8 @@ def _replaceable_leader(cluster: Cluster) -> Node | None:
 
 
 def run(options: argparse.Namespace) -> bool:
-    settings = {"raft": {"election_timeout_ms": 1_000}}
+    # The first cluster is filled before it is a shard.
+    settings: Sections = {"raft": {"election_timeout_ms": 1_000}, "cluster": {"sharded": False}}
     with (
         tempfile.TemporaryDirectory(prefix="ironkv-shards-") as directory,
         running_source(Path(directory) / "redis") as redis,
