@@ -38,7 +38,7 @@ class History:
     def extend(self, entry: int, sharding: Sharding) -> None:
         """Move the cut to the next entry."""
         before = self.cut.sharding
-        if sharding.map is not before.map and (lost := owned(before) & ~owned(sharding)):
+        if sharding.map is not before.map and (lost := before.owned_bits & ~sharding.owned_bits):
             self.releases.append((self.cut, lost))
         self.cut = State(entry, sharding)
 
@@ -67,11 +67,6 @@ class Choice(NamedTuple):
     unsure: int
 
 
-def owned(sharding: Sharding) -> int:
-    """Return the slots that are served or frozen."""
-    return 0 if sharding.own is None else bits_of(sharding.own.slots)
-
-
 def choose(histories: Mapping[str, History]) -> Choice:
     """Return the newest copy of each slot. The histories are of one cluster, by the names of the shards."""
     copies = [copy for history in histories.values() for copy in _copies(history)]
@@ -97,7 +92,7 @@ def _copies(history: History) -> Iterator[Copy]:
         yield Copy(state, slots, state.sharding.move)
     sharding = history.cut.sharding
     undecided = bits_of(sharding.move.slots) if sharding.move is not None and sharding.is_undecided else 0
-    yield Copy(history.cut, owned(sharding) & ~undecided)
+    yield Copy(history.cut, sharding.owned_bits & ~undecided)
     if undecided:
         yield Copy(history.cut, undecided, sharding.move)
 

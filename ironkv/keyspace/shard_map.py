@@ -77,6 +77,11 @@ def format_ranges(ranges: Ranges, separator: str = ",") -> str:
     return separator.join(f"{first}-{last}" if first < last else f"{first}" for first, last in ranges)
 
 
+def format_slots(bits: int) -> str:
+    """Return a set of slots in the form that `parse_ranges` reads."""
+    return format_ranges(ranges_of(bits))
+
+
 class Member(Struct, frozen=True, array_like=True):
     """Node of a shard, with its addresses for clients and for other nodes."""
 

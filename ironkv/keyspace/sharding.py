@@ -72,12 +72,12 @@ class Sharding(Struct, frozen=True, array_like=True, dict=True):
     @cached_property
     def owned(self) -> bytes:
         """By slot: 1 if it is served or frozen. Commands that list or count keys see only these."""
-        return table_of(self._owned_bits)
+        return table_of(self.owned_bits)
 
     @cached_property
     def served(self) -> bytes:
         """By slot: 1 if it is served."""
-        return table_of(self._owned_bits & ~self._moving_bits) if self.is_frozen else self.owned
+        return table_of(self.owned_bits & ~self._moving_bits) if self.is_frozen else self.owned
 
     @cached_property
     def undecided(self) -> bytes:
@@ -88,10 +88,11 @@ class Sharding(Struct, frozen=True, array_like=True, dict=True):
     def foreign(self) -> Ranges:
         """Slots whose keys are left over."""
         arriving = self._moving_bits if self.imported is not None and self.imported.parts else 0
-        return ranges_of((1 << SLOTS) - 1 & ~self._owned_bits & ~arriving)
+        return ranges_of((1 << SLOTS) - 1 & ~self.owned_bits & ~arriving)
 
     @property
-    def _owned_bits(self) -> int:
+    def owned_bits(self) -> int:
+        """Slots that are served or frozen, as a set."""
         return 0 if self.own is None else bits_of(self.own.slots)
 
     @property

@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import TypeVar
 
 from ironkv.client.connection import Client, ErrorReply, Reply
+from ironkv.client.leader import Leader
 from ironkv.local.nodes import LEADER, Facts, Node
 
 T = TypeVar("T")
@@ -72,6 +73,10 @@ class NodeSet:
     def followers(self, leader: Node | None = None) -> list[Node]:
         leader = leader or self.wait_for_leader()
         return [node for node in self.nodes if node is not leader]
+
+    def follow_leader(self) -> Leader:
+        """Return a connection to whichever node leads, for commands that are safe to repeat."""
+        return Leader(self.nodes[0].access, [(node.id, node.host, node.port) for node in self.nodes])
 
     def wait_for_leader(self, timeout: float = TIMEOUT, other_than: Node | None = None) -> Node:
         """Wait for a leader that answers a read, and so has committed an entry of its own term.

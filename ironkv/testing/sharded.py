@@ -9,7 +9,6 @@ from typing import Self
 
 from ironkv.client import shards
 from ironkv.client.connection import ErrorReply
-from ironkv.client.leader import Leader
 from ironkv.keyspace.slots import SLOTS
 from ironkv.local.cluster import TIMEOUT, Sections, wait_for
 from ironkv.local.nodes import Node
@@ -48,7 +47,7 @@ class ShardedCluster:
                 node.start()
             for cluster in self._clusters:
                 self._start(cluster)
-            with _leader(self.first) as first:
+            with self.first.follow_leader() as first:
                 shards.found(first)
             for cluster in self._clusters[1:]:
                 self._join(cluster)
@@ -91,7 +90,7 @@ class ShardedCluster:
 
     def status(self) -> shards.Status:
         """Return the status that the leader of the first shard has."""
-        with _leader(self.first) as first:
+        with self.first.follow_leader() as first:
             status = shards.current_status(first)
         assert status is not None
         return status
@@ -109,7 +108,7 @@ class ShardedCluster:
 
     def move(self, slots: str, to: str, *, wait: bool = True) -> None:
         """Move slots, such as `0-99,200`, to the shard with this name. Raises ErrorReply."""
-        with _leader(self.first) as first:
+        with self.first.follow_leader() as first:
             first.call("SHARDS", "MOVE", to, slots)
         if wait:
             self.wait_until_settled()
@@ -143,18 +142,14 @@ class ShardedCluster:
 
     def _start(self, cluster: Cluster) -> Cluster:
         cluster.__enter__()
-        with _leader(cluster) as leader:
+        with cluster.follow_leader() as leader:
             shards.wait_for_level(leader)
         return cluster
 
     def _join(self, cluster: Cluster) -> str:
-        with _leader(self.first) as first, _leader(cluster) as new:
+        with self.first.follow_leader() as first, cluster.follow_leader() as new:
             shards.join(first, new)
         return new.name
-
-
-def _leader(cluster: Cluster) -> Leader:
-    return Leader(cluster.nodes[0].access, [(node.id, node.host, node.port) for node in cluster.nodes])
 
 
 def _knows(node: Node, newest: shards.Status) -> bool:

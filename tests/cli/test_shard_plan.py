@@ -12,7 +12,7 @@ from ironkv.cli.online import shard_plan
 from ironkv.cli.online.shard_checks import Contents
 from ironkv.cli.online.shard_plan import Owners, Transfer
 from ironkv.diagnosis.node_status import NodeStatus
-from ironkv.keyspace.shard_map import bits_of
+from ironkv.keyspace.shard_map import bits_of, format_slots
 from ironkv.keyspace.slots import SLOTS
 
 MB = 1 << 20
@@ -57,7 +57,7 @@ def test_a_removal_moves_only_the_slots_of_that_shard_to_the_smallest(before: Ow
 def test_new_shards_get_one_range_each() -> None:
     before = {"a": bits_of([(0, SLOTS - 1)]), "b": 0, "c": 0}
     after = shard_plan.after(before, shard_plan.even(before))
-    assert [*map(shard_plan.text_of, after.values())] == ["0-5461", "5462-10922", "10923-16383"]
+    assert [*map(format_slots, after.values())] == ["0-5461", "5462-10922", "10923-16383"]
 
 
 @pytest.mark.parametrize(

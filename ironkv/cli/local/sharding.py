@@ -17,6 +17,7 @@ from ironkv.cli.online import shard_changes, shard_plan
 from ironkv.client import shards
 from ironkv.client.access import Access
 from ironkv.client.leader import Leader
+from ironkv.keyspace.shard_map import format_slots
 from ironkv.local.cluster import NeverHappened, NodeSet, wait_for
 
 
@@ -28,20 +29,16 @@ def access(directory: ClusterDirectory) -> Access:
     raise Refused(f"no node runs: `{directory.command('start')}` starts them", exit_status.UNAVAILABLE)
 
 
-def _leader(shard: NodeSet) -> Leader:
-    return Leader(shard.nodes[0].access, [(node.id, node.host, node.port) for node in shard.nodes])
-
-
 def form(directory: ClusterDirectory, cluster: NodeSet) -> None:
     """Make the running clusters of a new directory shards with even slots. It may be repeated."""
     print("· dividing the slots", flush=True)
     ours, *others = directory.shards(cluster).values()
-    with _leader(ours) as first:
+    with ours.follow_leader() as first:
         shards.wait_for_level(first)
         shard_changes.check_not_lost(first, (node.access for node in cluster.nodes))
         status = shards.found(first)
         for shard in others:
-            with _leader(shard) as new:
+            with shard.follow_leader() as new:
                 shards.wait_for_level(new)
                 shards.join(first, new)
 
@@ -52,7 +49,7 @@ def form(directory: ClusterDirectory, cluster: NodeSet) -> None:
         try:
             transfers = shard_plan.even(shard_plan.owners(wait_for(settled, "the shards have joined")))
             for each in transfers:
-                first.call("SHARDS", "MOVE", each.target, shard_plan.text_of(each.slots))
+                first.call("SHARDS", "MOVE", each.target, format_slots(each.slots))
             status = wait_for(settled, "the shards have their slots")
         except NeverHappened as error:
             raise Refused(f"{error}: see `{directory.command('logs')}`") from None
@@ -78,7 +75,7 @@ def started(directory: ClusterDirectory, name: str) -> Leader:
             lifecycle.start(directory, cluster, shard.nodes)
         except RuntimeError as error:  # a node ended at once
             raise Refused(str(error)) from None
-    return _leader(shard)
+    return shard.follow_leader()
 
 
 def retire(directory: ClusterDirectory, name: str) -> bool:

@@ -8,17 +8,21 @@ only with exactly the slots that the cluster expects of it. The first shard neve
 from __future__ import annotations
 
 import argparse
-from collections.abc import Iterable
 
-from ironkv.archive.cuts import owned
 from ironkv.cli.failure import Refused
 from ironkv.cli.online import connection
 from ironkv.client.shards import current_status, first_leader
 from ironkv.commands.cluster.shards import decode_map
 from ironkv.keyspace.keyspace import Keyspace
-from ironkv.keyspace.shard_map import ShardMap, bits_of, format_ranges, ranges_of
+from ironkv.keyspace.shard_map import (
+    ALL_SLOTS,
+    ShardMap,
+    bits_of,
+    format_slots,
+    ranges_of,
+    slots_in,
+)
 from ironkv.keyspace.sharding import Sharding
-from ironkv.keyspace.slots import SLOTS
 
 ALL_TOGETHER = "restore all shards together (docs/guides/backup.md#with-shards)"
 
@@ -53,7 +57,7 @@ def adapt(keyspace: Keyspace, options: argparse.Namespace) -> None:
     check(sharding, options)
     if sharding is None:
         return
-    keep_slots(keyspace, owned(sharding))
+    keep_slots(keyspace, sharding.owned_bits)
     if options.unsharded:
         keyspace.set_sharding(None)
         return
@@ -83,8 +87,8 @@ def rejoined(old: Sharding, current: ShardMap) -> Sharding:
         raise Refused(f"the running cluster does not have this shard {old.name}")
     if moves := [str(move.id) for move in current.moves if old.name in (move.source, move.target)]:
         raise Refused(f"moves from or to {old.name} are under way: cancel them first ({', '.join(moves)})")
-    changes = (owned(new) & ~owned(old), "gained"), (owned(old) & ~owned(new), "lost")
-    if found := [f"{verb} the slots {format_ranges(ranges_of(slots))}" for slots, verb in changes if slots]:
+    changes = (new.owned_bits & ~old.owned_bits, "gained"), (old.owned_bits & ~new.owned_bits, "lost")
+    if found := [f"{verb} the slots {format_slots(slots)}" for slots, verb in changes if slots]:
         raise Refused(f"{old.name} has {' and '.join(found)} since: use a newer state, or {ALL_TOGETHER}")
     return new
 
@@ -93,11 +97,6 @@ def keep_slots(keyspace: Keyspace, slots: int) -> None:
     """Delete the keys of all other slots."""
     db = keyspace.database(0)
     keyspace.applying = True  # as in an entry: expired keys need no tick
-    for first, last in _others(slots):
-        for slot in range(first, last + 1):
-            db.remove_all([*db.values[slot]])
+    for slot in slots_in(ranges_of(bits_of(ALL_SLOTS) & ~slots)):
+        db.remove_all([*db.values[slot]])
     keyspace.applying = False
-
-
-def _others(slots: int) -> Iterable[tuple[int, int]]:
-    return ranges_of(bits_of([(0, SLOTS - 1)]) & ~slots)

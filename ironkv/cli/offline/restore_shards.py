@@ -30,7 +30,7 @@ from ironkv.cli.offline.one_shard import keep_slots
 from ironkv.cli.output import Report, counted, line
 from ironkv.commands.cluster.raft import NAME
 from ironkv.keyspace.keyspace import Keyspace
-from ironkv.keyspace.shard_map import Member, Shard, ShardMap, format_ranges, ranges_of
+from ironkv.keyspace.shard_map import Member, Shard, ShardMap, format_ranges, format_slots, ranges_of
 from ironkv.keyspace.sharding import Sharding
 from ironkv.raft.messages import Entry
 from ironkv.replication.state_machine import StateMachine
@@ -281,7 +281,7 @@ def _newest_map(found: Mapping[str, Found]) -> ShardMap:
 
 
 def _why_unsure(slots: int, found: Mapping[str, Found]) -> str:
-    text = f"no shard is known to have the newest keys of the slots {format_ranges(ranges_of(slots))}"
+    text = f"no shard is known to have the newest keys of the slots {format_slots(slots)}"
     if missing := [shard.name for shard in _newest_map(found).shards if shard.name not in found]:
         return f"{text}: there is nothing of {', '.join(missing)} for this point"
     return f"{text}, which moved between the states of the shards: use another backup, or another time"

@@ -29,7 +29,7 @@ from ironkv.client.access import Access, Unreachable
 from ironkv.client.connection import Client, ErrorReply
 from ironkv.client.shards import Shard, Status, status_of
 from ironkv.keyspace.keyspace import Keyspace
-from ironkv.keyspace.shard_map import format_ranges, ranges_of
+from ironkv.keyspace.shard_map import format_slots
 from ironkv.keyspace.sharding import Sharding
 from ironkv.snapshots.store import Manifest
 from ironkv.storage.directory import replacing
@@ -84,7 +84,7 @@ def flaw_of(files: list[File]) -> str:
         return "the files are of different clusters"
     states = [cuts.State(each.manifest.index, each.sharding) for each in files]
     unsure = cuts.choose({each.sharding.name: cuts.History(each.sharding, each) for each in states}).unsure
-    return f"no file has the newest keys of the slots {format_ranges(ranges_of(unsure))}" if unsure else ""
+    return f"no file has the newest keys of the slots {format_slots(unsure)}" if unsure else ""
 
 
 def _read(path: Path, keys: Keys, report: Report) -> File:

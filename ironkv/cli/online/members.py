@@ -14,6 +14,7 @@ from ironkv.cli.failure import Refused, confirm
 from ironkv.cli.online import connection
 from ironkv.cli.online.connection import access, add_options
 from ironkv.cli.online.node_status import call_leader, read_status
+from ironkv.cli.online.shard_status import shard_of
 from ironkv.client.access import Access, Unreachable
 from ironkv.client.connection import ErrorReply, maps
 from ironkv.diagnosis.node_status import leader_of
@@ -68,7 +69,7 @@ def run(options: argparse.Namespace) -> int:
         output.as_json(shown)
     else:
         output.report(_table(shown))
-        if shard := next((node.info["shard_name"] for node in nodes if "shard_name" in node.info), ""):
+        if shard := shard_of(nodes):
             output.line(f"These are the members of {shard}. `ironkv shards` lists the other shards")
     return 0
 

@@ -11,7 +11,15 @@ from typing import Final, NamedTuple
 from ironkv.cli.failure import Refused
 from ironkv.client.access import Access, Unreachable
 from ironkv.client.connection import Client, ErrorReply, info, maps
-from ironkv.keyspace.shard_map import ALL_SLOTS, Ranges, bits_of, format_ranges, parse_ranges, ranges_of
+from ironkv.keyspace.shard_map import (
+    ALL_SLOTS,
+    Ranges,
+    bits_of,
+    format_ranges,
+    format_slots,
+    parse_ranges,
+    ranges_of,
+)
 from ironkv.rdb import payload
 
 _OPEN_SLOT: Final = re.compile(r"\[(\d+)-[<>]-")
@@ -83,7 +91,7 @@ def primaries(seeds: Iterable[Access]) -> list[Node]:
     covered = 0
     for node in found:
         if twice := covered & bits_of(node.slots):
-            raise SlotMoves(f"two primaries of the source claim the slots {format_ranges(ranges_of(twice))}")
+            raise SlotMoves(f"two primaries of the source claim the slots {format_slots(twice)}")
         covered |= bits_of(node.slots)
     if lacking := ranges_of(bits_of(ALL_SLOTS) & ~covered):
         raise Refused(f"no primary of the source has the slots {format_ranges(lacking)} now: try again")

@@ -17,13 +17,13 @@ from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, confirm
 from ironkv.cli.online import shard_checks, shard_plan
 from ironkv.cli.online.shard_checks import Contents
-from ironkv.cli.online.shard_plan import Transfer, text_of
+from ironkv.cli.online.shard_plan import Transfer
 from ironkv.client import shards
 from ironkv.client.access import Access
 from ironkv.client.connection import Client, ErrorReply, info
 from ironkv.client.leader import Leader, NoLeader
 from ironkv.client.shards import Status
-from ironkv.keyspace.shard_map import bits_of
+from ironkv.keyspace.shard_map import bits_of, format_slots
 
 POLL_S: Final = 0.1
 SHOWN_MAX: Final = 40
@@ -61,7 +61,7 @@ def current(first: Leader) -> Status:
 
 def is_unjoined(node: Client | Leader) -> bool:
     """Return whether a cluster has `cluster.sharded`, but is no shard and has no keys."""
-    return info(node.call("INFO")).get("shard_unjoined") == "1"
+    return info(node.call("INFO", "cluster")).get("shard_unjoined") == "1"
 
 
 def is_lost(leader: Leader) -> bool:
@@ -159,11 +159,11 @@ class Change:
         self._read_contents()
         table = output.table("", "from", "to", ">slots", "ranges", ">keys", ">memory")
         table.title = None
-        for source, target, slots_ in transfers:
+        for source, target, moving in transfers:
             contents = self._contents[source]
             output.row(
-                table, source, target, f"{slots_.bit_count():,}", short(text_of(slots_)),
-                f"{contents.keys_in(slots_):,}", output.size(contents.bytes_in(slots_)),
+                table, source, target, f"{moving.bit_count():,}", short(format_slots(moving)),
+                f"{contents.keys_in(moving):,}", output.size(contents.bytes_in(moving)),
             )  # fmt: skip
         with arguments.commentary(self._options):
             output.report(table)
@@ -206,7 +206,7 @@ class Change:
             "moves_under_way": len(self.status.moves),
             "transfers": [
                 {
-                    "source": source, "target": target, "slots": text_of(slots),
+                    "source": source, "target": target, "slots": format_slots(slots),
                     "slot_count": slots.bit_count(), "keys": self._contents[source].keys_in(slots),
                     "bytes": self._contents[source].bytes_in(slots),
                 }
@@ -237,7 +237,7 @@ class Change:
     def _submit(self) -> None:
         if not self.transfers:
             return
-        words = [word for each in self.transfers for word in (each.target, text_of(each.slots))]
+        words = [word for each in self.transfers for word in (each.target, format_slots(each.slots))]
         try:
             self._first.call("SHARDS", "MOVE", *words)
         except ErrorReply:  # after a lost reply, the second attempt meets the moves of the first

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple, TypeAlias
 
 from ironkv.client.shards import Status
-from ironkv.keyspace.shard_map import bits_of, format_ranges, ranges_of, slots_in
+from ironkv.keyspace.shard_map import bits_of, ranges_of, slots_in
 from ironkv.keyspace.slots import SLOTS
 
 Owners: TypeAlias = Mapping[str, int]
@@ -19,10 +19,6 @@ class Transfer(NamedTuple):
     source: str
     target: str
     slots: int
-
-
-def text_of(slots: int) -> str:
-    return format_ranges(ranges_of(slots))
 
 
 def owners(status: Status) -> Owners:

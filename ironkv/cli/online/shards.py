@@ -27,7 +27,7 @@ from ironkv.client.leader import Leader, NoLeader
 from ironkv.client.shards import Shard, Status
 from ironkv.diagnosis.node_status import NodeStatus
 from ironkv.errors import CommandError
-from ironkv.keyspace.shard_map import bits_of, format_ranges, parse_ranges
+from ironkv.keyspace.shard_map import bits_of, format_ranges, format_slots, parse_ranges
 
 EPILOG: Final = """\
 examples:
@@ -291,7 +291,7 @@ def move(options: argparse.Namespace) -> int:
     def plan(owners: shard_plan.Owners) -> list[shard_plan.Transfer]:
         return shard_plan.moved(owners, options.slots, _known(options.to, owners))
 
-    return _transfer(options, plan, f"{options.to} owns {short(shard_plan.text_of(options.slots))}")
+    return _transfer(options, plan, f"{options.to} owns {short(format_slots(options.slots))}")
 
 
 def _transfer(

@@ -14,7 +14,7 @@ During a migration, only the source writes (`read_only`). See docs/decisions/002
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from enum import IntEnum
 from typing import Any, Final, NamedTuple
@@ -25,7 +25,7 @@ from ironkv.commands.admin import (
     source_commands,
 )
 from ironkv.commands.arguments import integer
-from ironkv.commands.named_keys import keys_of
+from ironkv.commands.named_keys import named_keys
 from ironkv.commands.scripting import effects
 from ironkv.commands.slot_checks import refuse_during_move
 from ironkv.commands.table import TABLE, Args, Handler, Route, command
@@ -281,7 +281,7 @@ def _run(
         if type(each) is int:
             db = keyspace.database(each)
             continue
-        if keyspace.sharding is not None and _stops_at_foreign(db, current, _keys_in(each)):
+        if keyspace.sharding is not None and _stops_at_foreign(db, current, named_keys([each])):
             return
         try:
             source_commands.apply(db, each, now_ms)
@@ -297,14 +297,7 @@ def _run(
     keyspace.migration = replace(current, offset=end, database=database)
 
 
-def _keys_in(item: list[Any]) -> Sequence[bytes]:
-    row = TABLE.get(item[0])
-    if row is None:
-        return ()
-    return keys_of(row.subcommands.get(item[1].upper(), row) if row.subcommands else row, item)
-
-
-def _stops_at_foreign(db: Database, current: Migration, keys: Sequence[bytes]) -> bool:
+def _stops_at_foreign(db: Database, current: Migration, keys: Iterable[bytes]) -> bool:
     """Stop the migration of a shard at a key that it does not own. No command would ever see that key."""
     for key in keys:
         if db.index or not db.owned[slot_of(key)]:

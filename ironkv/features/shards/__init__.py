@@ -2,8 +2,9 @@
 
 `ironkv.shards` has the rules that keep the data safe. Nothing here is needed for that: messages may be lost,
 repeated or late, and any node may forget all of this. Each part only compares the state with what it has
-heard, and takes the next step. A cluster without shards builds none of them.
+heard, and takes the next step. A cluster without shards runs none of them.
 
 Read `shards` first, then `messages`, `directory` and `gate`. `export`, `importer` and `coordinator` make a
-move, and `shared` spreads users and functions. `watch` and `status` inform operators.
+move, and `shared` spreads users and functions. `replica_reads` keeps followers current, and `watch` and
+`status` inform operators. `unjoined` is for a cluster that is meant to be a shard, and is none.
 """

@@ -49,8 +49,8 @@ class SlotGate(Gate):
         """Follow the state, and a freeze that is not applied yet."""
         held = sharding.move if sharding.is_undecided or (freezing and freezing == sharding.move) else None
         self._sharding, self.open = sharding, sharding.served
-        if held is not None and sharding.own is not None:
-            self.open = table_of(bits_of(sharding.own.slots) & ~bits_of(held.slots))
+        if held is not None:
+            self.open = table_of(sharding.owned_bits & ~bits_of(held.slots))
         if held != self._held:
             self._held, self._refuses = held, False
             self._held_ms = self._clients.group.scheduler.steady_ms()

@@ -1,7 +1,7 @@
 """Replica reads: keeps the followers of a shard about as current as the replicas of Redis Cluster.
 
 Cluster clients may spread their reads over the replicas, after READONLY. A follower normally learns of a
-commit with the next entry, so after a single write it would be behind for up to half a heartbeat.
+commit with the next entry, so after a single write it would be behind until a timer tells it.
 """
 
 from __future__ import annotations

@@ -170,7 +170,9 @@ class Operator:
             ("ACL", "SETUSER", f"user{number}", "on", "nopass", "+get"),
             ("ACL", "DELUSER", f"user{number}"),
             ("FUNCTION", "LOAD", "REPLACE", LIBRARY % number),
+            ("FUNCTION", "LOAD", LIBRARY % number),
             ("CONFIG", "SET", "zset-max-listpack-entries", str(number)),
         ]
         for words in self._chance.choices(changes, k=2):
-            yield from self.order(shard, *words)
+            reply = yield from self.order(shard, *words)
+            self._cluster.counts["loads refused"] += "already exists" in str(reply)
