@@ -134,7 +134,7 @@ class Upstream(Client, Receiver):
         attach += [b"RESUMED"] * bool(self.id) + [b"WATCHING"] * bool(state.watch and not state.watches())
         needed = [attach, *state.login(), *state.settings(), *self.subscriptions.restore()]
         needed += [[b"MULTI"]] if state.transaction else []
-        self.ask([*needed, *state.queued()], lambda answers: self._on_restored(answers[: len(needed)]))
+        self.ask(needed, self._on_restored)
 
     def _on_restored(self, answers: list[bytes]) -> None:
         state, is_new = self.state, not self.id
@@ -155,6 +155,13 @@ class Upstream(Client, Receiver):
             self.give_up("the default user has a password now")
         elif not is_new:
             self._invalidate_caches()  # again: the kept replies may have been cached since
+        if state.queued() and not self.closing:
+            # Only now that MULTI has succeeded. Behind a refused MULTI, the commands would run at once.
+            self.ask(state.queued(), self._on_queued)
+        else:
+            self.phase = READY
+
+    def _on_queued(self, answers: list[bytes]) -> None:
         self.phase = READY
 
     def _on_refused(self, error: bytes) -> None:

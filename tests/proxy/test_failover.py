@@ -243,3 +243,14 @@ def test_a_cluster_below_level_3_is_served(
     cluster.leader().group.keyspace.outdated_members = ("node3",)
     cluster.advance(100)
     assert app.take() == [1]
+
+
+def test_queued_commands_do_not_run_if_the_next_leader_refuses_multi(
+    cluster: Cluster, proxy: VirtualProxy, app: Application
+) -> None:
+    app.ask("ACL SETUSER app on >secret ~* +@all", "AUTH app secret", "MULTI", *["INCR n"] * 100)
+    assert cluster.leader().client().ask("ACL SETUSER app -multi") == [b"OK"]
+    proxy.fail_over()
+    app.send("DISCARD")
+    cluster.advance(500)
+    assert cluster.leader().client().ask("GET n") == [None]
