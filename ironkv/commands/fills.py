@@ -1,6 +1,7 @@
 """Filled keys: where a write may put elements for which a blocked client waits.
 
-The row of such a write names one of these functions as `fills=`. They get a checked request.
+The row of such a write names one of these functions as `fills=`. They must handle any request of the
+right arity, because a write of `unchecked_size` is logged without a check.
 """
 
 from __future__ import annotations
@@ -9,8 +10,11 @@ from collections.abc import Collection
 from typing import Final
 
 from ironkv.commands.table import Args, Filled, Key, find
+from ironkv.errors import CommandError
 
 ANY_NUMBER: Final = 1 << 30
+DIGITS_MAX: Final = 10
+"""Digits of the longest database index. `int` raises ValueError for some thousand digits."""
 
 
 def first_key(args: Args, db_index: int, awaited: Collection[Key]) -> Filled:
@@ -28,7 +32,11 @@ def pushed(args: Args, db_index: int, awaited: Collection[Key]) -> Filled:
 
 def stored(args: Args, db_index: int, awaited: Collection[Key]) -> Filled:
     """Return the keys after the first, which belong to a STORE option."""
-    return {(db_index, key): 1 for key in find(args).key_args(args)[1:]}
+    try:
+        keys = find(args).key_args(args)
+    except CommandError:
+        return {}
+    return {(db_index, key): 1 for key in keys[1:]}
 
 
 def copied(args: Args, db_index: int, awaited: Collection[Key]) -> Filled:
@@ -52,4 +60,6 @@ def swapped(args: Args, db_index: int, awaited: Collection[Key]) -> Filled:
 
 def _number(word: bytes, default: int) -> int:
     """Return the number of a database, or the default for an argument that the command will reject."""
-    return int(word) if word.isdigit() else default
+    if word.isdigit() and len(word) <= DIGITS_MAX:
+        return int(word)
+    return default

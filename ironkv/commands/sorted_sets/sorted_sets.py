@@ -83,7 +83,7 @@ def parse_zadd(args: Args) -> AddOptions:
 
 def _filled_by_zadd(args: Args, db_index: int, awaited: Collection[Key]) -> Filled:
     first = 2
-    while args[first].upper() in ADD_OPTIONS:
+    while first < len(args) and args[first].upper() in ADD_OPTIONS:
         first += 1
     return {(db_index, args[1]): len(set(args[first + 1 :: 2]))}
 

@@ -506,3 +506,18 @@ def test_attempt_for_a_draft_is_cancelled_when_its_client_leaves(
     reader.vanish()
     assert writer.ask("INCR n", "XPENDING s g") == [1, [0, None, None, None]]
     assert leader.proposals.idle
+
+
+@pytest.mark.parametrize(
+    "write",
+    ["ZADD z NX CH", f"MOVE k {'1' * 5000}", f"SWAPDB 0 {'1' * 5000}", f"COPY k l DB {'1' * 5000}"],
+    ids=lambda write: write[:12],
+)
+def test_a_malformed_write_gets_its_error_while_a_client_is_blocked(leader: VirtualNode, write: str) -> None:
+    blocked = leader.client()
+    client = leader.client()
+    assert blocked.ask("BLPOP jobs 0") == []
+    assert client.ask("EVAL return(1) 0", "EVAL_RO return(1) 0", write)[-1].startswith("-ERR")
+    assert client.ask("MULTI", write, "EXEC")[-1][0].args[0].startswith("ERR")
+    assert client.ask("RPUSH jobs a") == [1]
+    assert blocked.take() == [[b"jobs", b"a"]]
