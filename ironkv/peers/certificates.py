@@ -3,23 +3,27 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Mapping
+from collections.abc import Iterable
 from typing import Any
 
 from ironkv.peers import wire
 from ironkv.system import tls
 
 
-def check_certificate(certificate: Any, name: str, hosts: Mapping[str, str]) -> None:
+def check_certificate(certificate: Any, name: str, hosts: Iterable[tuple[str, str]]) -> None:
     """Raise WireError unless the certificate is for the node's id or for its host.
+
+    `hosts` has (id, host) of the known nodes. Nodes of different shards may have the same id.
 
     A node whose host is not known yet may also show a wildcard for the hosts of known nodes. That gives it no
     new right, because it could pass for one of these.
     """
-    wildcards = [f"*.{host.partition('.')[2]}" for host in hosts.values()]
-    if not certificate or not tls.is_for(certificate, name, *([hosts[name]] if name in hosts else wildcards)):
+    nodes = list(hosts)
+    own = sorted({host for node, host in nodes if node == name})
+    wildcards = [f"*.{host.partition('.')[2]}" for _, host in nodes]
+    if not certificate or not tls.is_for(certificate, name, *(own or wildcards)):
         known = ", ".join(sorted(tls.names(certificate or {}))) or "no name"
-        host = hosts.get(name, "its host, which this node does not know yet")
+        host = " or ".join(own) or "its host, which this node does not know yet"
         raise wire.WireError(f"its certificate is for {known}, not for {name} or {host}")
 
 

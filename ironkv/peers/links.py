@@ -123,6 +123,8 @@ class Links:
         self.leads = leads
         self.on_shard_message: Callable[[bytes], None] | None = None
         """Handles a message of another shard, and may raise WireError. None while the cluster is no shard."""
+        self.shard_hosts: Callable[[], Iterable[tuple[str, str]]] = tuple
+        """Returns (id, host) of the known nodes of all shards."""
         self._port = Port(
             lambda: _Accepted(self), PortLimits(PEER_PORT_LEAVES, lambda: strangers_allowed(UNIDENTIFIED_MAX))
         )
@@ -177,7 +179,7 @@ class Links:
         """
         if self.dialling_tls is not None:
             sock = self.dialling_tls.wrap_socket(sock)
-            check_certificate(sock.getpeercert(), peer, self.hosts)
+            check_certificate(sock.getpeercert(), peer, self.hosts.items())
         mine = self.own_hello()
         sock.sendall(wire.hello(*mine[1:]))
         if self.secret:
@@ -564,6 +566,9 @@ class Link(asyncio.Protocol):
             raise wire.WireError("shards need a cluster.secret, because any client may have a certificate")
         elif self.transport.get_extra_info("socket").fileno() >= descriptor_ceiling(CLIENT_PORT_LEAVES):
             raise wire.WireError("it is a node of a shard, and only reserved file descriptors are left")
+        self._check_name(hello.node)
+        if self.transport.get_extra_info("sslcontext") is not None:
+            check_certificate(self.transport.get_extra_info("peercert"), hello.node, self._hosts(hello))
         if not links.allow_insecure:
             check_nonce(links.secret, self.mine, hello)
         self.theirs = hello
@@ -584,9 +589,10 @@ class Link(asyncio.Protocol):
             raise wire.WireError("it has this node's own id")
         if hello.node not in links.peers and links.full:
             raise wire.WireError(f"{hello.node!r} is not a member of this cluster")
-        self._check_name(hello.node)
-        if self.transport.get_extra_info("sslcontext") is not None:
-            check_certificate(self.transport.get_extra_info("peercert"), hello.node, links.hosts)
+
+    def _hosts(self, hello: wire.Hello) -> Iterable[tuple[str, str]]:
+        """Return (id, host) of the nodes that the other side may be."""
+        return self.links.shard_hosts() if self._is_of_shard(hello) else self.links.hosts.items()
 
     @property
     def proves(self) -> bool:

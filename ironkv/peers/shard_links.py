@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Iterable
 from typing import Final, cast
 
 from ironkv.peers import wire
@@ -28,7 +29,7 @@ class ShardLinks:
 
     def __init__(self, links: Links) -> None:
         self._links = links
-        self._to: dict[Address, _ToShard] = {}
+        self._to: dict[tuple[str, Address], _ToShard] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._dialling = 0
         """Number of connections that are being made. Their sockets may not exist yet."""
@@ -47,14 +48,14 @@ class ShardLinks:
                 self._wanted + OWN_FILES,
             )
 
-    def send(self, address: Address, data: bytes) -> None:
-        """Send a message. It is dropped if the node cannot be reached, or does not read."""
-        link = self._to.get(address)
+    def send(self, node: str, address: Address, data: bytes) -> None:
+        """Send a message to a node. It is dropped if the node cannot be reached, or does not read."""
+        link = self._to.get((node, address))
         if link is None:
             if unreserved() <= self._dialling:
                 return
             self._dialling += 1
-            link = self._to[address] = _ToShard(self._links)
+            link = self._to[node, address] = _ToShard(self._links, node, address[0])
             task = asyncio.create_task(self._dial(address, link))
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
@@ -72,7 +73,7 @@ class ShardLinks:
                     await asyncio.wait([link.closed], timeout=IDLE_S)
             finally:
                 link.transport.close()
-        del self._to[address]
+        del self._to[link.wanted, address]
 
     async def _connect(self, address: Address, link: _ToShard) -> None:
         loop = asyncio.get_running_loop()
@@ -95,8 +96,10 @@ class _ToShard(Link):
 
     dialled = True
 
-    def __init__(self, links: Links) -> None:
+    def __init__(self, links: Links, wanted: str, host: str) -> None:
         super().__init__(links)
+        self.wanted = wanted
+        self._host = host
         self.mine = self.mine._replace(cluster=wire.ANY_SHARD)
         self.closed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.was_used = False
@@ -116,6 +119,13 @@ class _ToShard(Link):
 
     def _is_of_shard(self, hello: wire.Hello) -> bool:
         return True
+
+    def _check_name(self, name: str) -> None:
+        if name != self.wanted:
+            raise wire.WireError(f"{name!r} answered at the address of {self.wanted!r}")
+
+    def _hosts(self, hello: wire.Hello) -> Iterable[tuple[str, str]]:
+        return [(self.wanted, self._host)]
 
     def _go_on(self) -> None:
         self._prove()

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from pathlib import Path
 
 import pytest
 
 from ironkv.peers import links, shard_links
 from ironkv.peers.shard_links import ShardLinks
+from ironkv.system import tls
 from ironkv.testing import free_ports
 from tests.peers.test_links import End, until
+from tests.server.test_tls import Authority
 
 
 async def exchange() -> list[bytes]:
@@ -20,7 +23,7 @@ async def exchange() -> list[bytes]:
     one.links.on_shard_message = other.links.on_shard_message = arrived.append
     await other.start()
     to_shards = ShardLinks(one.links)
-    to_shards.send(("127.0.0.1", other.port), b"hello")
+    to_shards.send("n", ("127.0.0.1", other.port), b"hello")
     await until(lambda: arrived or not to_shards._to, "the message arrives, or its connection ends")
     await to_shards.close()
     await other.links.close()
@@ -46,7 +49,7 @@ def test_connections_that_are_being_made_count(monkeypatch: pytest.MonkeyPatch) 
         ports = free_ports(6)
         to_shards = ShardLinks(End("n", {"n": ports.pop()}).links)
         for port in ports:
-            to_shards.send(("127.0.0.1", port), b"hello")
+            to_shards.send("n", ("127.0.0.1", port), b"hello")
         count = len(to_shards._to)
         await to_shards.close()
         return count
@@ -71,3 +74,28 @@ def test_limit_on_open_files_grows_with_the_other_shards(
             to_shards.expect(nodes, 1_000)
     assert asked == [1_012, 1_594]
     assert caplog.text.count("ulimit -n") == 1
+
+
+@pytest.mark.parametrize(
+    ("dialler", "acceptor", "arrives"),
+    [("n", "127.0.0.1", True), ("stranger", "n", False), ("n", "stranger", False)],
+)
+def test_certificate_must_name_the_node_on_both_sides(
+    tmp_path: Path, dialler: str, acceptor: str, arrives: bool
+) -> None:
+    async def run() -> list[bytes]:
+        authority = Authority(tmp_path / "authority")
+        one, other = (End("n", {"n": port}, cluster=f"s{port}") for port in free_ports(2))
+        arrived: list[bytes] = []
+        one.links.on_shard_message = other.links.on_shard_message = arrived.append
+        one.links.secret = other.links.secret = b"s" * 16
+        one.links.dialling_tls = tls.client_context(authority.files(dialler))
+        await other.links.listen("127.0.0.1", other.port, tls.server_context(authority.files(acceptor)))
+        to_shards = ShardLinks(one.links)
+        to_shards.send("n", ("127.0.0.1", other.port), b"hello")
+        await until(lambda: arrived or not to_shards._to, "the message arrives, or its connection ends")
+        await to_shards.close()
+        await other.links.close()
+        return arrived
+
+    assert asyncio.run(run()) == [b"hello"] * arrives

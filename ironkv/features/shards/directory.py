@@ -126,6 +126,10 @@ class Directory:
             each for shard in sharding.map.shards if shard is not sharding.own for each in self.members(shard)
         ]
 
+    def hosts(self) -> list[tuple[str, str]]:
+        """Return (id, host) of the nodes of all shards."""
+        return [(each.id, each.cluster_host) for each in (*self._own.members(), *self.other_nodes())]
+
     # -- sending
 
     def send(self, nodes: Iterable[Member], body: Body) -> None:
@@ -137,7 +141,7 @@ class Directory:
                 self._group.scheduler.run_later(0, lambda: self._dispatch(envelope))
             else:
                 data = data or pack_fast(envelope)
-                self.links.send((node.cluster_host, node.cluster_port), data)
+                self.links.send(node.id, (node.cluster_host, node.cluster_port), data)
 
     def to_leader(self, shard: Shard, body: Body) -> None:
         """Send a message to the last known leader of a shard."""

@@ -134,6 +134,7 @@ class ShardNode:
         directory.on(Published, self._on_published)
         server.clients.close_gate(self.gate)
         self._group.links.on_shard_message = directory.receive
+        self._group.links.shard_hosts = directory.hosts
         self._group.events.role_changed.subscribe(own.wake)
         self._group.cron.every(0.0, self._poll)
         self._group.cron.every(1.0, self._report)

@@ -74,7 +74,7 @@ class Shards:
     def expect(self, nodes: int, clients: int) -> None:
         """Do nothing, because these links need no file descriptors."""
 
-    def send(self, address: Address, data: bytes) -> None:
+    def send(self, node: str, address: Address, data: bytes) -> None:
         self._messages.append((address, data))
 
     def start(self, size: int = 3, **more: Any) -> Shard:

@@ -231,7 +231,7 @@ class Cluster:
             delay += chance.uniform(0, 60)
         self.world.after(delay, lambda: to.do(receive))
 
-    def send(self, address: Address, data: bytes) -> None:
+    def send(self, node: str, address: Address, data: bytes) -> None:
         """Do what `ShardLinks.send` does, for the node whose turn it is."""
         sender, to, body = self._turn(), self.by_port[address[1] - CLUSTER_PORTS], decode_envelope(data).body
         self.on_message(to, body, len(data))
