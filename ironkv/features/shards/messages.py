@@ -85,6 +85,8 @@ class Request(Struct, tag=16, array_like=True):
 
     number: int
     args: list[bytes]
+    users: bytes = b""
+    """Digest of the users with which the sender has checked the command. Nodes of 0.3 send none."""
 
 
 class Response(Struct, tag=17, array_like=True):
@@ -92,6 +94,8 @@ class Response(Struct, tag=17, array_like=True):
 
     number: int
     reply: bytes | None
+    is_stale: bool = False
+    """Whether the request was refused because its sender has other users than the first shard."""
 
 
 Body: TypeAlias = Heartbeat | Ask | MapNews | Share | Offer | Receipt | Published | Request | Response

@@ -9,6 +9,7 @@ from hashlib import blake2b
 from ironkv.errors import ReplyError
 from ironkv.keyspace.shard_map import Member
 from ironkv.keyspace.sharding import Sharding
+from ironkv.message_pack import pack
 from ironkv.replication.batch import ReplyReceiver
 from ironkv.replication.group import Group
 from ironkv.replication.items import Effects
@@ -63,6 +64,11 @@ class OwnLog(ReplyReceiver):
         if self._shared is None or self._shared[0] != state:
             self._shared = state, blake2b(state.encode(), digest_size=16).digest()
         return self._shared[1]
+
+    def users_digest(self) -> bytes:
+        """Return the digest of the users."""
+        users = SharedState.of(self.group.keyspace).users
+        return blake2b(pack([user.plain() for user in users]), digest_size=16).digest()
 
     def submit(self, name: Hashable, step: Step) -> None:
         """Log a step as an entry of its own, unless one of this name is in flight or none can be logged."""
