@@ -28,7 +28,7 @@ SHARDS: Final = 3
 """Level from which a cluster can be a shard (`keyspace.sharding`)."""
 STRICT_WEIGHTS: Final = 3
 """Level from which SORT rejects an empty number, and one with blanks, as Redis 8.8 does."""
-LEVEL = 3
+LEVEL = 4
 """The highest level that this version supports. CONTRIBUTING.md says when to raise it."""
 
 
