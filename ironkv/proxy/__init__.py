@@ -7,11 +7,12 @@ can say which of them took effect, and with which replies. Nothing is ever execu
     process         the ports, TLS and signals
     http            probes and metrics
     proxy           what all clients share: options, the clock's tick, the bound on memory
+    shard           what the proxy knows about the cluster: its leader, and the session there
     leader          finds the leader
     session         numbers the runs
-    client          a client's socket: buffers and back-pressure
-    upstream        a client's link to the leader, and its replacement
-    connection      sends a client's runs, and continues them at the next leader
+    client          a client: has a socket, a state, a queue of requests and a backend
+    client_socket   a client's buffers and back-pressure
+    backend         a client's link to the leader and its open run, which it continues at the next leader
     state           what a connection has set up, and the requests that restore it
     subscriptions   a client's subscriptions
     feeds           holds them at two nodes, and replaces a node that fails

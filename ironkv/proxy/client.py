@@ -1,311 +1,554 @@
-"""Client: the socket to an application, with its buffers. `connection.Connection` adds the way to the leader.
+"""Client: one application's connection to the proxy, with its socket, its state and its queue of requests.
 
-Requests stay unparsed until their turn. The proxy stops reading a client that is far ahead, and stops reading
-the leader for a client that does not read. A client that sends a whole pipeline before it reads any reply
-would then wait for ever. So the proxy reads on while a client makes no progress, as far as the memory allows.
+The client divides its queue into runs, gives them to its backend one at a time, and passes the replies on.
+
+A request stays in the queue until its reply is passed on. When a link is lost, the queue thus holds exactly
+the open requests. Those of a recorded run that have taken effect get the replies that the log has kept, and
+all others are sent again. Only a write whose outcome no node knows gets UNKNOWN.
 """
 
 from __future__ import annotations
 
-import asyncio
-import hashlib
-import logging
-from abc import abstractmethod
+import re
+import secrets
 from collections import deque
-from ipaddress import ip_address
-from typing import Final, cast
+from itertools import islice
+from typing import Final
 
-from ironkv.commands.table import Args
-from ironkv.proxy.proxy import Proxy
-from ironkv.resp.parser import Parser
-
-log = logging.getLogger(__name__)
+from ironkv.commands.table import Args, Command
+from ironkv.proxy import replies
+from ironkv.proxy.backend import Backend
+from ironkv.proxy.client_socket import ClientSocket
+from ironkv.proxy.link import encode
+from ironkv.proxy.proxy import Proxy, ServedClient
+from ironkv.proxy.replies import ERROR, OK, UNKNOWN, decode
+from ironkv.proxy.requests import (
+    INVALID,
+    PLAIN,
+    READS,
+    WRITES,
+    Way,
+    command_of,
+    extent,
+    last_entries_request,
+    with_last_ids,
+    with_less_time,
+)
+from ironkv.proxy.state import ConnectionState
+from ironkv.proxy.subscriptions import Subscriptions
+from ironkv.resp.parser import SINGLE
 
 TOO_MANY_CLIENTS: Final = b"-ERR max number of clients reached\r\n"
-CHUNK_MAX: Final = 128 << 10
-"""Bytes up to which received chunks are joined. The requests of one chunk usually form one run."""
-INPUT_MAX: Final = 256 << 10
-"""Unparsed bytes at which the proxy stops reading a client."""
-OUTPUT_MAX: Final = 256 << 10
-"""Unsent bytes at which the proxy stops reading the leader's replies for a client."""
-STEP_BYTES: Final = 8 << 20
-"""Further bytes that it reads from a client that has made no progress for `STALL_S`."""
-STALL_S: Final = 0.1
-LINGER_S: Final = 10.0
-"""Seconds in which a closed connection must take its last replies."""
+SETTLED_S: Final = 1.0
+"""Seconds after which a link counts as good, even if its blocked client has had no reply on it."""
+SEARCHED: Final = 1024
+"""Bytes at the beginning of a chunk in which a SUBSCRIBE is noticed on arrival."""
+_NOT_KEPT: Final = b"\r\n-UNKNOWN "
+"""Beginning of the reply to a command such as AUTH within the kept reply to an EXEC."""
+_NO_TARGET: Final = b"-ERR The client ID you want redirect to"
+_has_subscribe = re.compile(rb"\*\d+\r\n\$\d+\r\n[ps]?subscribe\r\n", re.IGNORECASE).search
+_is_monitor_line = re.compile(rb"\+\d+\.\d+ \[").match
 
 
-class PartialReply:
-    """A large reply of which the client has a part.
-
-    If the leader is lost, the next one sends the reply from its beginning. The client gets the rest if that
-    beginning is the same.
-    """
-
-    __slots__ = ("_digest", "_hash", "_position", "_sent")
-
-    def __init__(self) -> None:
-        self._sent = self._position = 0
-        """Bytes that the client has, and that the present link has delivered."""
-        self._hash = hashlib.sha256()
-        self._digest = b""
-
-    @property
-    def is_behind(self) -> bool:
-        return self._position < self._sent
-
-    def restart(self) -> None:
-        if not self.is_behind:
-            self._digest = self._hash.digest()
-        self._position, self._hash = 0, hashlib.sha256()
-
-    def add(self, data: bytes) -> bytes | None:
-        """Return the bytes that are new to the client, or None if the reply has changed."""
-        known = self._sent - self._position
-        self._position += len(data)
-        if known:
-            self._hash.update(data[:known])
-            if len(data) >= known and self._hash.digest() != self._digest:
-                return None
-            data = data[known:]
-        self._hash.update(data)
-        self._sent += len(data)
-        return data
-
-
-class Client(asyncio.Protocol):
-    """Connection of an application."""
+class ProxyClient:
+    """One client of the proxy. Implements `ServedClient`, `SocketOwner` and `BackendOwner`."""
 
     __slots__ = (
-        "_input", "_input_bytes", "_input_max", "_is_reading", "_out", "_progress", "_progress_at", "_pushes",
-        "_transport", "address", "closing", "ending", "is_local", "is_slow", "is_target", "parser", "partial",
-        "proxy",
+        "_backend", "_blocked_at", "_held_at", "_id", "_instead", "_is_free", "_is_target", "_proxy",
+        "_requests", "_size", "_stuck_at", "_subscriptions", "_token", "_wire", "socket", "state",
     )  # fmt: skip
 
-    _transport: asyncio.Transport
-
-    def __init__(self, proxy: Proxy) -> None:
-        self.proxy = proxy
-        self.parser = Parser()
-        self.address, self.is_local = "", True
-        self.ending = False
-        """Whether no more requests will arrive. The connection closes after the last reply."""
-        self.closing = False
-        self.is_slow = False
-        """Whether the client has `OUTPUT_MAX` bytes to read."""
-        self.is_target = False
-        """Whether it receives the invalidations of another client (CLIENT TRACKING ON REDIRECT)."""
-        self.partial: PartialReply | None = None
-        self._input: deque[bytes] = deque()
-        self._input_bytes, self._input_max = 0, INPUT_MAX
-        self._is_reading = True
-        self._progress, self._progress_at = (0, 0), 0.0
-        """Unparsed and unsent bytes at their last change while the client was not read, and its time."""
-        self._out: list[bytes] = []
-        self._pushes: list[bytes] = []
-        """Messages that wait for the end of the partial reply."""
-
-    # -- what the subclasses add
+    def __init__(self, proxy: Proxy, socket_type: type[ClientSocket] = ClientSocket) -> None:
+        self._proxy = proxy
+        self.socket = socket_type(proxy, self)
+        """The protocol for the application's transport."""
+        self.state = ConnectionState()
+        self._subscriptions = Subscriptions(self.socket, self.state)
+        self._backend = Backend(proxy, proxy.shard, self)
+        self._token = secrets.token_hex(16).encode()
+        """Secret by which the nodes recognize this client."""
+        self._id = 0
+        """CLIENT ID, which is the same at every node; 0 until a node has accepted the client."""
+        self._is_target = False
+        """Whether this client receives the invalidations of another one (CLIENT TRACKING ON REDIRECT)."""
+        self._requests: deque[Args] = deque()
+        """Parsed requests without a reply."""
+        self._wire = b""
+        """Their bytes as the client sent them, until the first of them is sent."""
+        self._size = 0
+        """Approximate bytes of the largest of them."""
+        self._is_free = False
+        """Whether a plain request could be sent at once. `advance` sets this."""
+        self._instead: bytes | None = None
+        """Reply to the request in flight, for which `INVALID` was sent."""
+        self._blocked_at: float | None = None
+        """Time of the network's clock at which the first request, which blocks, was first sent."""
+        self._held_at: float | None = None
+        """Time since which the next run has waited for the subscriptions of other clients."""
+        self._stuck_at: float | None = None
+        """Time since which the first request has waited for a leader that serves it."""
 
     @property
-    @abstractmethod
+    def address(self) -> str:
+        return self.socket.address
+
+    @property
     def is_blocked(self) -> bool:
-        """Whether it waits for the reply to a blocking command."""
+        """Whether the client waits for the reply to a blocking command."""
+        return self._blocked_at is not None
 
-    @abstractmethod
-    def advance(self) -> None:
-        """Do whatever can be done next."""
+    @property
+    def memory(self) -> int:
+        """Approximate bytes of the client's requests, replies and messages."""
+        held = self.socket.memory + self._subscriptions.memory
+        if self.state.transaction is not None:
+            held += self.state.transaction.memory
+        if self._requests:
+            held += self._size
+        if self._backend.link is not None:
+            held += self._backend.link.memory
+        return held
 
-    @abstractmethod
-    def connect(self) -> None:
-        """Make a link to the leader, if there is none and the leader is known."""
+    # -- the beginning and the end
 
-    @abstractmethod
-    def on_term(self, term: int) -> None:
-        """Handle a new leader. The term is 0 if there has been none for too long."""
-
-    @abstractmethod
-    def on_close(self) -> None:
-        """Release what the client holds. This is called once."""
-
-    @abstractmethod
-    def invalidate(self) -> None:
-        """Tell the client to drop all that it has cached."""
-
-    # -- asyncio.Protocol
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast(asyncio.Transport, transport)
-        self._transport.set_write_buffer_limits(high=OUTPUT_MAX)
-        peer, proxy = transport.get_extra_info("peername"), self.proxy
-        if isinstance(peer, tuple):
-            ip = ip_address(peer[0].partition("%")[0])
-            self.address = f"{peer[0]}:{peer[1]}"
-            self.is_local = (getattr(ip, "ipv4_mapped", None) or ip).is_loopback
-        else:  # a peer that has already left has no name
-            self.address, self.is_local = "the Unix socket", peer is not None
+    def on_open(self) -> None:
+        proxy = self._proxy
         proxy.statistics.connections += 1
         if len(proxy.clients) >= proxy.options.maxclients:
-            proxy.statistics.rejected_connections += 1
-            self.close(TOO_MANY_CLIENTS)
+            self._reject(TOO_MANY_CLIENTS)
         else:
             proxy.clients[self] = None
             self.advance()
 
-    def data_received(self, data: bytes) -> None:
-        if self.closing or self.ending:
-            return
-        chunks = self._input
-        if chunks and len(chunks[-1]) + len(data) <= CHUNK_MAX:
-            chunks[-1] += data
-        else:
-            chunks.append(data)
-        self._input_bytes += len(data)
-        self.advance()
-        if self._input_bytes >= self._input_max and self._is_reading and not self.closing:
-            self._is_reading, self._progress_at = False, self.proxy.now
-            self._transport.pause_reading()
-            self.proxy.waiting[self] = None
-        self.proxy.grew(len(data))
+    def _reject(self, error: bytes) -> None:
+        self._proxy.statistics.rejected_connections += 1
+        self.close(error)
 
-    def eof_received(self) -> bool:
-        self.finish()
-        return self._transport.get_extra_info("sslcontext") is None  # TLS cannot be half-closed
+    def finish(self) -> None:
+        self.socket.finish()
 
-    def connection_lost(self, exc: Exception | None) -> None:
-        self._end()
+    def close(self, last: bytes = b"") -> None:
+        self.socket.close(last)
 
-    def pause_writing(self) -> None:
-        self.is_slow = True
+    def give_up(self, reason: str) -> None:
+        self.socket.give_up(reason)
 
-    def resume_writing(self) -> None:
-        self.is_slow, self._progress_at = False, self.proxy.now
-        # Not at once: a transport may call this from within `write`.
-        self.proxy.network.call_later(0, self.advance)
+    def evict(self) -> None:
+        self.socket.evict()
+
+    def on_close(self) -> None:
+        self._backend.close()
+        self._subscriptions.clear()
+        self._proxy.forget(self, self._id)
+        self._requests.clear()
+        self._is_free = False
 
     # -- requests
 
-    @property
-    def has_input(self) -> bool:
-        return bool(self._input)
+    def take_input(self, data: bytes) -> bool:
+        """Send a single read at once, which is what most clients send. Return False for any other input."""
+        proxy = self._proxy
+        if self._is_free and len(data) < SINGLE:
+            args = self.socket.parser.single(data)
+            if args is not None and args[0] in READS:
+                self._requests.append(args)
+                self._is_free = False
+                proxy.statistics.requests += 1
+                self._backend.send(data, 1, is_plain=True)
+                return True
+        # Not after parsing: a SUBSCRIBE stays unparsed while an earlier request is under way.
+        if _has_subscribe(data, 0, SEARCHED) and self.state.is_logged_in and not self.socket.closing:
+            proxy.subscribing.setdefault(self, proxy.now)
+        return False
 
-    def parse(self) -> tuple[list[Args], bytes]:
-        """Return the next requests, and their bytes if these are exactly one chunk."""
-        parser = self.parser
-        if parser.error is not None:
-            return [], b""
-        requests, wire = parser.more(), b""
-        while self._input and not requests and parser.error is None:
-            chunk, was_idle = self._input.popleft(), parser.idle
-            self._input_bytes -= len(chunk)
-            requests = parser.feed(chunk)
-            wire = chunk if was_idle and parser.idle and parser.error is None else b""
-        if self._input_bytes < INPUT_MAX:
-            self._input_max = INPUT_MAX
-            self._read_on()
-        self.proxy.statistics.requests += len(requests)
-        return requests, wire
-
-    def _read_on(self) -> None:
-        if not self._is_reading:
-            self._is_reading = True
-            self._transport.resume_reading()
+    def wait_for_tick(self) -> None:
+        self._proxy.waiting[self] = None
 
     def on_tick(self) -> None:
-        if not (self._is_reading or self.closing):
-            self._watch_progress()
+        self.socket.watch_progress()
         self.advance()
 
-    def _watch_progress(self) -> None:
-        """Read more from a client that may be stuck in its send call. End it if no memory is left."""
-        proxy, options = self.proxy, self.proxy.options
-        proxy.waiting[self] = None
-        before, self._progress = self._progress, (self._input_bytes, self._transport.get_write_buffer_size())
-        if before != self._progress or not (self.is_slow or self.is_blocked):
-            self._progress_at = proxy.now
-        elif proxy.now - self._progress_at < STALL_S:
-            pass
-        elif self.parser.trusted and proxy.memory + STEP_BYTES <= options.maxmemory_clients * 3 // 4:
-            self._input_max = self._input_bytes + STEP_BYTES
-            self._read_on()
-        elif proxy.now - self._progress_at > LINGER_S:
-            self.evict()
+    def advance(self) -> None:
+        """Do whatever can be done next. Every event of the socket, the backend or the clock ends here."""
+        socket = self.socket
+        backend = self._backend
+        self._is_free = False
+        while not socket.closing:
+            link = backend.link
+            if socket.is_slow:
+                self._stuck_at = None
+                if link is not None and backend.is_ready:
+                    link.pause()
+                return
+            if link is not None:
+                link.resume()
+            if backend.in_flight:
+                if socket.ending and self.is_blocked:
+                    self._leave_blocked()
+                return
+            if self._subscriptions.is_changing:
+                return
+            parser = socket.parser
+            if not self._requests and (socket.has_input or not parser.idle) and self._id:
+                self._take_requests()
+            if not self._requests and (parser.error or (socket.ending and not socket.has_input)):
+                self.close(parser.error.wire if parser.error else b"")
+            elif link is not None and link.is_ended:
+                backend.drop_link()
+            elif not backend.is_ready:
+                if not self._is_out_of_time():
+                    self._wait_for_link()
+                    return
+                self._fail_all()
+            elif not self._requests:
+                if self._proxy.subscribing:
+                    self._proxy.end_subscribing(self)
+                self._is_free = self._passes_unseen()
+                return
+            elif not self._send_run():
+                return
+            socket.flush()
+
+    def _take_requests(self) -> None:
+        held = self.socket.parser.held
+        requests, self._wire = self.socket.parse()
+        self._requests += requests
+        self._size = held + len(self._wire)
+
+    def _passes_unseen(self) -> bool:
+        """Return whether the state lets plain replies pass without a look at each."""
+        state = self.state
+        if state.transaction or state.is_monitor or self._subscriptions.is_active:
+            return False
+        return state.reply_mode == b"ON" and self.socket.partial is None
+
+    def _send_run(self) -> bool:
+        """Send the next run. Return True if `advance` has more to do at once."""
+        size, recorded, ways = extent(self._requests)
+        wire = self._wire if size == len(self._requests) else b""
+        self._wire = b""
+        if recorded and self._proxy.subscribing and self._is_held():
+            return False
+        self._held_at = None
+        if recorded and self._may_write() and not self._backend.has_session():
+            self.wait_for_tick()
+            return False
+        if ways is not PLAIN and Way.ALONE in ways:
+            return self._send_alone(self._requests[0], recorded)
+        is_plain = ways is PLAIN and self._passes_unseen()
+        self._send(wire or encode(islice(self._requests, size)), size, recorded, is_plain=is_plain)
+        return False
+
+    def _is_held(self) -> bool:
+        """Return whether a run with writes waits for the subscriptions of other clients."""
+        proxy = self._proxy
+        if self._held_at is None:
+            self._held_at = proxy.now
+        if self in proxy.subscribing or not proxy.is_behind_subscription(self._held_at):
+            return False
+        self.wait_for_tick()
+        return True
+
+    def _may_write(self) -> bool:
+        """Return False if the node refuses all that this client sends, and so also a run's header."""
+        return self.state.is_logged_in and not (self.state.proto == 2 and self._subscriptions.is_active)
+
+    def _send(self, wire: bytes, size: int, recorded: int, *, is_plain: bool) -> None:
+        if not recorded:
+            self._backend.send(wire, size, is_plain=is_plain)
+        elif self._may_write():
+            self._backend.send_recorded(wire, size, recorded, is_plain=is_plain)
+        else:
+            self._backend.send_once(wire, size, recorded, is_plain=is_plain)
+
+    def _send_alone(self, args: Args, recorded: int) -> bool:
+        """Send a request that is a run of its own, perhaps in a changed form. Return as `_send_run` does."""
+        command = command_of(args)
+        assert command is not None
+        is_queued = self.state.transaction is not None
+        if command.name == "QUIT":
+            self.close(OK if self.state.wants_reply() else b"")
+            return True
+        if command.direct_only:
+            args = INVALID
+            self._instead = replies.direct_only(command)
+        elif is_queued:
+            if command.changes_subscriptions or command.name == "CLIENT|REPLY":  # EXEC's reply would be odd
+                args = INVALID
+                self._instead = replies.NOT_INSIDE
+        elif command.changes_subscriptions:
+            self._subscriptions.begin(args)
+        elif command.name == "CLIENT|REPLY" and args[2].upper() in (b"OFF", b"SKIP"):
+            args = [*args[:2], b"ON"]
+        elif "blocking" in command.flags:
+            if (request := last_entries_request(command, args)) is not None and not self.is_blocked:
+                self._backend.ask([request], self._on_last_entries)
+                return False
+            now = self._proxy.network.now()
+            if self._blocked_at is None:
+                self._blocked_at = now
+            elif waited_ms := int(1000 * (now - self._blocked_at)):
+                args = with_less_time(command, args, waited_ms)
+        if command.not_repeated and not is_queued:
+            self._backend.send_once(encode([args]), 1, 1, is_plain=False)
+        else:
+            self._send(encode([args]), 1, recorded, is_plain=False)
+        return self.socket.ending and self.is_blocked  # then `advance` tells the node
+
+    def _on_last_entries(self, answers: list[bytes]) -> None:
+        if answers[0][0] != ERROR:  # else the request itself gets that error
+            self._requests[0] = with_last_ids(self._requests[0], answers[0])
+        self._blocked_at = self._proxy.network.now()
+
+    def _leave_blocked(self) -> None:
+        """Let the node decide about a blocked client that has left. It must not get an element."""
+        link = self._backend.link
+        if link is None or not link.end_requests():
+            self.close()
 
     # -- replies
 
-    def write(self, wire: bytes) -> None:
-        """Add a whole reply to the output."""
-        if self.partial is None:
-            self._out.append(wire)
-        else:
-            self.write_part(wire, is_last=True)
+    def is_push(self, wire: bytes) -> bool:
+        if self._subscriptions.is_message(wire):
+            return True
+        if wire[0] == ord(">"):
+            return not self._subscriptions.is_confirmation(wire)
+        return self.state.is_monitor and _is_monitor_line(wire) is not None
 
-    def write_part(self, data: bytes, *, is_last: bool) -> None:
-        """Add a part of a reply. Close the connection if it does not continue what the client has."""
-        partial = self.partial = self.partial or PartialReply()
-        new = partial.add(data)
-        if new is None or (is_last and partial.is_behind):
-            self.give_up("a reply that it had partly received has changed")
-            return
-        self._out.append(new)
-        if is_last:
-            self._out += self._pushes
-            self.partial, self._pushes = None, []
+    def take_message(self, wire: bytes) -> bool:
+        if self._subscriptions.is_message(wire):
+            if self._subscriptions.on_message(wire) and not self.socket.closing:
+                self.state.wants_reply()
+                self._remove(1)
+            return True
+        if not self.is_push(wire):
+            return False
+        if not wire.startswith(b">4\r\n$6\r\nMOVING\r\n"):  # it would send the client to a node
+            self.socket.push(wire)
+        return True
 
-    def push(self, wire: bytes) -> None:
-        """Add a message that is no reply. It never interrupts one."""
-        (self._out if self.partial is None else self._pushes).append(wire)
-
-    def flush(self) -> None:
-        if self._out:
-            data = b"".join(self._out)
-            self._out.clear()
-            if not self.closing:
-                self._transport.write(data)
-
-    # -- the end
-
-    @property
-    def memory(self) -> int:
-        """Approximate bytes of its requests and replies."""
-        unsent = self._transport.get_write_buffer_size() + sum(map(len, self._pushes))
-        return self._input_bytes + self.parser.held + self.parser.overhead + unsent
-
-    def finish(self) -> None:
-        """Accept no more requests, and close the connection after the replies to those so far."""
-        self.ending = True
+    def on_plain_replies(self, data: bytes, count: int) -> None:
+        self._remove(count)
+        self.socket.write_at_once(data)
         self.advance()
 
-    def close(self, last: bytes = b"") -> None:
-        """Send the output and `last`, then close the connection."""
-        if self.closing:
+    def on_reply(self, wire: bytes) -> None:
+        if self._instead is not None:
+            wire = self._instead
+            self._instead = None
+        self._answer(wire)
+
+    def _answer(self, wire: bytes) -> None:
+        """Give the first request its reply."""
+        args = self._requests[0]
+        if self.state.transaction is not None or not (args[0] in READS or args[0] in WRITES):
+            command = command_of(args)
+            if command is not None and command.shows_role:
+                wire = replies.as_standalone(command, wire)
+            self._observe(command, args, wire)
+            if command is not None and command.name == "WATCH" and wire[0] != ERROR:
+                wire = OK  # without the position
+        self._remove(1)
+        if self.state.wants_reply():
+            self.socket.write(wire)
+
+    def _observe(self, command: Command | None, args: Args, wire: bytes) -> None:
+        self.state.observe(command, args, wire)
+        self.socket.set_trusted(self.state.is_logged_in)
+        if (target := self._target()) is not None and target is not self:
+            target.become_target()
+        if command is not None and command.changes_subscriptions:
+            self._subscriptions.abandon()
+        elif command is not None and command.name == "RESET" and wire[0] != ERROR:
+            self._subscriptions.clear()
+
+    def _remove(self, count: int) -> None:
+        """Remove the first requests, which have their replies."""
+        requests = self._requests
+        if count == len(requests):
+            requests.clear()
+        else:
+            for _ in range(count):
+                requests.popleft()
+        self._blocked_at = None
+        self._stuck_at = None
+        self._backend.answered(count)
+
+    def takes_parts(self) -> bool:
+        state = self.state
+        if state.reply_mode != b"ON" or self._subscriptions.come_as_arrays:
+            return False
+        if state.transaction is not None and state.transaction.changes_connection:
+            return False
+        command = command_of(self._requests[0])
+        return command is not None and not command.shows_role
+
+    def on_part(self, data: bytes, *, is_last: bool) -> None:
+        if is_last:
+            args = self._requests[0]
+            self._observe(command_of(args), args, b"*")
+            self._remove(1)
+        self.socket.write_part(data, is_last=is_last)
+
+    def on_chunk_end(self, size: int) -> None:
+        self.socket.flush()
+        self.advance()
+        self._proxy.grew(size)
+
+    def flush(self) -> None:
+        self.socket.flush()
+
+    # -- the loss of a link
+
+    def on_term(self, term: int) -> None:
+        self._backend.on_term(term)
+
+    def on_link_end(self, in_flight_s: float) -> None:
+        self.wait_for_tick()
+        if in_flight_s > SETTLED_S:
+            self._stuck_at = None
+        self._instead = None
+        self._is_free = False
+        if self.socket.partial is not None:
+            self.socket.partial.restart()
+        self._invalidate_caches()
+        self._subscriptions.abandon()
+        if self.socket.ending and self.is_blocked:
+            self.close()
+
+    def on_kept(self, kept: list[bytes | None]) -> None:
+        for wire in kept:
+            if self.socket.closing:
+                break
+            if wire is None:
+                self._proxy.statistics.unknown_replies += 1
+                self._fail(UNKNOWN)
+                continue
+            transaction = self.state.transaction
+            self._answer(wire)
+            if transaction is not None and transaction.changes_connection and _NOT_KEPT in wire:
+                self.give_up("the outcome of its transaction's commands for the connection is unknown")
+
+    def _wait_for_link(self) -> None:
+        if self._requests or self._listens() or not self._id:
+            self.wait_for_tick()
+            self._backend.connect()
+        elif self._backend.link is None:
+            self._proxy.idle[self] = None
+
+    def _listens(self) -> bool:
+        """Return whether the client needs a link even while it sends nothing."""
+        return (
+            self._is_target
+            or self.state.is_monitor
+            or self.state.tracking is not None
+            or self._subscriptions.is_for_invalidations
+        )
+
+    def reconnect(self) -> None:
+        if not self.socket.closing:
+            self._backend.connect()
+            self.advance()
+
+    def _is_out_of_time(self) -> bool:
+        """Return whether the first request has waited too long for a leader, or the proxy has."""
+        if not self._requests and self._id:
+            return False
+        proxy = self._proxy
+        if self._stuck_at is None:
+            self._stuck_at = proxy.now
+        return max(proxy.now - self._stuck_at, proxy.shard.silent_s) >= proxy.options.failover_timeout_s
+
+    def _fail_all(self) -> None:
+        """Answer the parsed requests with errors."""
+        self._backend.drop_link()
+        self._wire = b""
+        if not self._id:
+            self._reject(replies.NO_LEADER)
+        self._backend.abandon_run()
+        while self._requests:
+            self._proxy.statistics.refused_requests += 1
+            self._fail(replies.NO_LEADER)
+
+    def _fail(self, error: bytes) -> None:
+        """Answer the first request without a node. The next link is prepared from the resulting state."""
+        wire = self.state.reply_for(command_of(self._requests[0]), error)
+        if wire is None:
+            self.socket.give_up(f"a request that changes it has got {replies.text_of(error)}", error)
+        else:
+            self._answer(wire)
+
+    # -- restoring the connection on a new link
+
+    def restore(self) -> None:
+        state = self.state
+        attach = [b"IRONKV", b"ATTACH", self._token]
+        if self._id:
+            attach.append(b"RESUMED")
+        if state.watch and not state.watches():
+            attach.append(b"WATCHING")
+        requests = [attach, *state.login(), *state.settings(), *self._subscriptions.restore()]
+        if state.transaction:
+            requests.append([b"MULTI"])
+        self._backend.ask(requests, self._on_restored)
+
+    def _on_restored(self, answers: list[bytes]) -> None:
+        state = self.state
+        is_new = not self._id
+        error = next((each for each in answers if each[0] == ERROR), None)
+        if error is not None:
+            self._on_refused(error)
             return
-        if self.partial is None:
-            self._out.append(last)
-        self.flush()
-        self._end()
-        self._transport.close()
-        if self._transport.get_write_buffer_size() or self._transport.get_extra_info("sslcontext"):
-            self.proxy.network.call_later(LINGER_S, self._transport.abort)
+        self._proxy.by_id.pop(self._id, None)
+        self._id, is_open = decode(answers[0])
+        self._proxy.by_id[self._id] = self
+        state.is_open = bool(is_open)
+        if is_open and not state.is_logged_in:
+            state.is_logged_in = True
+            self.socket.set_trusted(True)
+            if self._proxy.options.protected_mode and not self.socket.is_local:
+                self._reject(replies.DENIED)
+        elif state.is_logged_in and not (is_open or state.login()):
+            self.give_up("the default user has a password now")
+        elif not is_new:
+            self._invalidate_caches()  # again: the kept replies may have been cached since
+        if state.queued() and not self.socket.closing:
+            # Only now that MULTI has succeeded. Behind a refused MULTI, the commands would run at once.
+            self._backend.ask(state.queued(), lambda answers: None)
 
-    def give_up(self, reason: str, last: bytes = b"") -> None:
-        """Close a connection that cannot continue at another leader."""
-        if not self.closing:
-            log.info("closing %s: %s", self.address, reason)
-            self.proxy.statistics.unrestored_connections += 1
-            self.close(last)
+    def _on_refused(self, error: bytes) -> None:
+        if not self._id:  # such as the node's `maxclients` or protected mode
+            self._reject(error)
+        elif error.startswith(_NO_TARGET) and self._target() is not None:
+            self._backend.drop_link()  # until that client has its own link
+        else:
+            self.give_up(f"the leader does not restore it: {replies.text_of(error)}")
 
-    def evict(self) -> None:
-        log.warning("closing %s, which holds %d bytes: see --maxmemory-clients", self.address, self.memory)
-        self.proxy.statistics.evicted_clients += 1
-        self._end()
-        self._transport.abort()
+    # -- client-side caching
 
-    def _end(self) -> None:
-        if not self.closing:
-            self.closing = True
-            self.proxy.clients.pop(self, None)
-            self.proxy.idle.pop(self, None)
-            self._input.clear()
-            self.parser.clear()
-            self.on_close()
+    def _target(self) -> ServedClient | None:
+        """Return the client that receives this one's invalidations, if it is a client of this proxy."""
+        tracking = self.state.tracking
+        if tracking is None:
+            return None
+        if tracking.redirect:
+            return self._proxy.by_id.get(tracking.redirect)
+        return self
+
+    def become_target(self) -> None:
+        self._is_target = True
+
+    def _invalidate_caches(self) -> None:
+        """Empty the caches for which invalidations may be lost with this client's link."""
+        target = self._target()
+        if target is self or self._is_target or self._subscriptions.is_for_invalidations:
+            self.invalidate()
+        if target is None and self.state.tracking is not None:
+            self.give_up("the receiver of its invalidations is not a client of this proxy")
+        elif target is not None and target is not self:
+            target.invalidate()
+
+    def invalidate(self) -> None:
+        if self.state.proto == 3 or self._subscriptions.is_for_invalidations:
+            self.socket.push(replies.invalidate_all(self.state.proto))
+            self.socket.flush()

@@ -19,7 +19,7 @@ from typing import Final
 
 from ironkv.commands.table import Args
 from ironkv.keyspace.feature_level import SUBSCRIBER_COUNTS
-from ironkv.proxy.client import Client
+from ironkv.proxy.client_socket import ClientSocket
 from ironkv.proxy.feed import Feed
 from ironkv.proxy.merge import Merge, Message, Name
 from ironkv.proxy.state import ConnectionState
@@ -40,8 +40,10 @@ UNSENT_MAX: Final = 32 << 20
 class Feeds:
     """Feeds of one client. Implements `feed.Owner`."""
 
-    def __init__(self, client: Client, state: ConnectionState) -> None:
-        self._client, self._state, self._proxy = client, state, client.proxy
+    def __init__(self, socket: ClientSocket, state: ConnectionState) -> None:
+        self._socket = socket
+        self._state = state
+        self._proxy = socket.proxy
         self._count = [b"IRONKV", b"FEED-COUNT", secrets.token_hex(12).encode()]
         self._feeds: dict[str, Feed] = {}
         """By the id of their node."""
@@ -114,12 +116,12 @@ class Feeds:
                 self._change_all(_requests(b"unsubscribe", ended))
             return
         for wire in self._confirmations:
-            self._client.push(wire)
+            self._socket.push(wire)
         held, self._confirmations, self._held, self._held_bytes = self._held, [], [], 0
         for message in held:
             self._pass_on(message)
-        self._client.flush()
-        self._proxy.network.call_later(0, self._client.advance)
+        self._socket.flush()
+        self._proxy.network.call_later(0, self._socket.owner.advance)
 
     # -- feed.Owner
 
@@ -135,7 +137,7 @@ class Feeds:
             self._held.append(message)
             self._held_bytes += len(message.items)
         elif self._merge.admit(message):
-            self._client.push(message.wire(self._state.proto))
+            self._socket.push(message.wire(self._state.proto))
 
     def on_progress(self, feed: Feed) -> None:
         if feed.is_trusted:
@@ -147,10 +149,10 @@ class Feeds:
             self._continue_change()
 
     def on_chunk_end(self, size: int) -> None:
-        client = self._client
-        client.flush()
-        if (client.is_slow or client.partial) and client.memory > UNSENT_MAX:
-            client.give_up("it does not read its messages")
+        socket = self._socket
+        socket.flush()
+        if (socket.is_slow or socket.partial) and socket.owner.memory > UNSENT_MAX:
+            socket.give_up("it does not read its messages")
         self._proxy.grew(size)
 
     def on_failed(self, feed: Feed, reason: str) -> None:
@@ -190,18 +192,18 @@ class Feeds:
         if not merge.since:
             return
         if not others:
-            self._client.give_up(f"it may miss messages without node {feed.node} ({reason})")
+            self._socket.give_up(f"it may miss messages without node {feed.node} ({reason})")
         elif feed.is_trusted and feed.has_events and not any(other.has_events for other in others):
             wants_events = merge.has_seen(EVENTS) or any(name.startswith(b"__key") for _, name in merge.since)
             if wants_events:
-                self._client.give_up(f"only node {feed.node} has notify-keyspace-events set ({reason})")
+                self._socket.give_up(f"only node {feed.node} has notify-keyspace-events set ({reason})")
 
     def _check(self) -> None:
         """Replace feeds as needed, and plan the next check."""
         now, is_subscribed = self._proxy.now, bool(self._merge.since or self._added)
-        nodes = self._proxy.leader.nodes()
+        nodes = self._proxy.shard.leader.nodes()
         self._drop_useless(nodes)
-        if self._client.closing:
+        if self._socket.closing:
             return
         if is_subscribed:
             self._open_missing()
@@ -224,23 +226,23 @@ class Feeds:
             if any(feed.start and not feed.is_trusted for feed in self._feeds.values()):
                 self._ask_trusted()
             self._check()
-            self._client.flush()
+            self._socket.flush()
 
     def _drop_useless(self, nodes: Collection[str]) -> None:
         now, timeout_s = self._proxy.now, self._proxy.options.failover_timeout_s
         if self._added and not self._feeds and now - self._changed_at > timeout_s:
-            self._client.give_up("no node accepts its subscriptions")
+            self._socket.give_up("no node accepts its subscriptions")
         late = [feed for feed in self._feeds.values() if feed.silent_s > SILENT_S or feed.node not in nodes]
         can_spare = not self._merge.since or any(feed not in late for feed in self._trusted())
         for feed in [*self._feeds.values()]:
-            if self._proxy.leader.is_removed(feed.node):
+            if self._proxy.shard.leader.is_removed(feed.node):
                 self._drop(feed, "it was removed")
             elif feed in late:
                 if can_spare or not feed.is_trusted or feed.silent_s > timeout_s:
                     self._drop(feed, "no answer")
             elif not feed.is_trusted and now - feed.opened_at > timeout_s:
-                self._client.give_up(f"it has missed messages that node {feed.node} has delivered")
-        trusted, leader = self._trusted(), self._proxy.leader.current
+                self._socket.give_up(f"it has missed messages that node {feed.node} has delivered")
+        trusted, leader = self._trusted(), self._proxy.shard.leader.current
         if len(trusted) > 2 and leader is not None:
             others = [feed for feed in trusted if feed.node != leader.id]
             self._drop(
@@ -256,7 +258,7 @@ class Feeds:
 
     def _open_missing(self) -> None:
         """Open feeds until there are two, and one at the leader, which has logged messages first."""
-        watch, now = self._proxy.leader, self._proxy.now
+        watch, now = self._proxy.shard.leader, self._proxy.now
         nodes, leader = watch.nodes(), watch.current.id if watch.current else ""
         due = {node: self._retries.get(node, (0.0, 0.0))[0] for node in nodes if node not in self._feeds}
         for node in sorted(due, key=lambda node: (node != leader, due[node], node)):

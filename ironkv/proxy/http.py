@@ -34,14 +34,14 @@ class _Metrics(Collector):
         self._proxy = proxy
 
     def collect(self) -> Iterator[Metric]:
-        proxy, leader = self._proxy, self._proxy.leader.current
+        proxy, leader = self._proxy, self._proxy.shard.leader.current
         for name, text in COUNTERS.items():
             yield CounterMetricFamily(f"ironkv_proxy_{name}", text, value=getattr(proxy.statistics, name))
         for name, text, value in (
             ("connected_clients", "Open connections of clients.", len(proxy.clients)),
             ("client_memory_bytes", "Bytes in the buffers of all clients.", proxy.memory),
             ("has_leader", "1 if the proxy knows the leader.", leader is not None),
-            ("reachable_nodes", "Nodes that answer the proxy.", len(proxy.leader.nodes())),
+            ("reachable_nodes", "Nodes that answer the proxy.", len(proxy.shard.leader.nodes())),
         ):
             yield GaugeMetricFamily(f"ironkv_proxy_{name}", text, value=float(value))
 

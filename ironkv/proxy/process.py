@@ -14,8 +14,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final, cast
 
-from ironkv.proxy.client import TOO_MANY_CLIENTS
-from ironkv.proxy.connection import Connection
+from ironkv.proxy.client import TOO_MANY_CLIENTS, ProxyClient
+from ironkv.proxy.client_socket import ClientSocket
 from ironkv.proxy.link import Address
 from ironkv.proxy.proxy import TICK_S, Options, Proxy
 from ironkv.system import tls
@@ -117,8 +117,8 @@ class _Checked(asyncio.Protocol):
         self._link.connection_lost(exc)
 
 
-class _Accepted(Connection):
-    """A client on a real socket."""
+class _Accepted(ClientSocket):
+    """A client's socket of the operating system."""
 
     __slots__ = ()
 
@@ -145,7 +145,7 @@ async def serve(options: Options, ports: Ports) -> None:
     limits = tls.PortLimits(
         CLIENT_PORT_LEAVES, lambda: options.maxclients - len(proxy.clients), lambda: TOO_MANY_CLIENTS
     )
-    plain, encrypted = (tls.Port(partial(_Accepted, proxy), limits) for _ in range(2))
+    plain, encrypted = (tls.Port(lambda: ProxyClient(proxy, _Accepted).socket, limits) for _ in range(2))
 
     def install() -> None:
         of_clients, network.context = ports.contexts()
@@ -182,7 +182,7 @@ async def serve(options: Options, ports: Ports) -> None:
             sd_notify("READY=1")
             await stopping.wait()
         sd_notify("STOPPING=1")
-        if proxy.leader.has_shards:
+        if proxy.shard.leader.has_shards:
             raise HasShards
         log.info("stopping")
         proxy.drain()

@@ -1,4 +1,4 @@
-"""Proxy: what all clients share. These are the leader, the session, the clock and the bound on memory."""
+"""Proxy: what all clients share. These are the options, the shard, the clock and the bound on memory."""
 
 from __future__ import annotations
 
@@ -6,15 +6,11 @@ import logging
 from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import islice
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 from ironkv.errors import NO_PROXY
-from ironkv.proxy.leader import LeaderWatch
 from ironkv.proxy.link import Address, Network
-from ironkv.proxy.session import Session
-
-if TYPE_CHECKING:
-    from ironkv.proxy.client import Client
+from ironkv.proxy.shard import ProxyShard
 
 log = logging.getLogger(__name__)
 
@@ -27,8 +23,6 @@ IDLE_DELAY_S: Final = 0.5
 """Seconds for which they leave a new leader to those clients."""
 SUBSCRIBING_MAX_S: Final = 3.0
 """Maximum seconds under one leader for which a SUBSCRIBE delays the writes of other clients."""
-READY_S: Final = 5.0
-"""Seconds without a leader for which the proxy is still ready. An election is no reason to avoid it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,6 +51,41 @@ class Statistics:
     unrestored_connections: int = 0
 
 
+class ServedClient(Protocol):
+    """What the proxy and other clients need of a client (`client.ProxyClient`)."""
+
+    @property
+    def address(self) -> str: ...
+
+    @property
+    def memory(self) -> int:
+        """Approximate bytes of the client's requests, replies and messages."""
+
+    def on_tick(self) -> None:
+        """Continue, if what the client waits for has happened (`Proxy.waiting`)."""
+
+    def on_term(self, term: int) -> None:
+        """Handle a new leader. The term is 0 if there has been none for too long."""
+
+    def reconnect(self) -> None:
+        """Make a link to the leader, although the client waits for nothing (`Proxy.idle`)."""
+
+    def become_target(self) -> None:
+        """Note that another client has redirected its invalidations to this one."""
+
+    def invalidate(self) -> None:
+        """Tell the client to drop all that it has cached."""
+
+    def finish(self) -> None:
+        """Accept no more requests, and close the connection after the replies to those so far."""
+
+    def close(self, last: bytes = b"") -> None:
+        """Send the output and `last`, then close the connection."""
+
+    def evict(self) -> None:
+        """Close the connection at once, to free its memory."""
+
+
 class Proxy:
     """A proxy without its ports. It works from `start` to `stop`."""
 
@@ -64,24 +93,21 @@ class Proxy:
         self.options = options
         self.network = network
         self.statistics = Statistics()
-        self.session = Session()
-        self.leader = LeaderWatch(network, options.nodes, self._on_leader)
-        self.clients: dict[Client, None] = {}
-        self.by_id: dict[int, Client] = {}
+        self.shard = ProxyShard(network, options.nodes, options.failover_timeout_s, self._on_term, self.wake)
+        self.clients: dict[ServedClient, None] = {}
+        self.by_id: dict[int, ServedClient] = {}
         """Clients by their CLIENT ID."""
-        self.waiting: dict[Client, None] = {}
+        self.waiting: dict[ServedClient, None] = {}
         """Clients that get one `on_tick` at the next tick, or earlier if the leader answers."""
         self.now = 0.0
         """Seconds for which the proxy has been running, as of the last tick."""
-        self.idle: dict[Client, None] = {}
+        self.idle: dict[ServedClient, None] = {}
         """Clients without a link that wait for nothing. They reconnect a few at a time."""
-        self.subscribing: dict[Client, float] = {}
+        self.subscribing: dict[ServedClient, float] = {}
         """Clients whose SUBSCRIBE is not in effect yet, each with the time of its arrival."""
-        self._idle_from = 0.0
         self._ticked_at = network.now()
-        self._term = 0
-        """Term of the last leader; 0 if there was none within the failover timeout."""
-        self._has_warned = self._is_draining = self._is_stopped = False
+        self._is_draining = False
+        self._is_stopped = False
         self.grown = 0
         """Bytes that buffers may have taken since the last check. Each tick looks at this, too."""
         self.on_shards: Callable[[], None] = lambda: None
@@ -98,13 +124,21 @@ class Proxy:
 
     def stop(self) -> None:
         self._is_stopped = True
-        self.leader.close()
+        self.shard.leader.close()
         for client in [*self.clients]:
             client.close()
 
     @property
     def is_ready(self) -> bool:
-        return bool(self._term) and not self._is_draining and self.now - self.leader.heard_at < READY_S
+        return self.shard.is_ready and not self._is_draining
+
+    def forget(self, client: ServedClient, id_: int) -> None:
+        """Remove a client that has been closed."""
+        self.clients.pop(client, None)
+        self.idle.pop(client, None)
+        if self.by_id.get(id_) is client:
+            del self.by_id[id_]
+        self.end_subscribing(client)
 
     # -- time and the leader
 
@@ -114,38 +148,22 @@ class Proxy:
         self.network.call_later(TICK_S, self._tick)
         before, self._ticked_at = self._ticked_at, self.network.now()
         self.now += min(self._ticked_at - before, STEP_MAX_S)
-        self.leader.tick(self.now, self.session.id)
-        if self.leader.current is None and self.leader.has_shards:
+        self.shard.tick(self.now)
+        watch = self.shard.leader
+        if watch.current is None and watch.has_shards:
             for client in [*self.clients]:
                 client.close(NO_PROXY.wire)
             self.on_shards()
-        silent_s = self.now - self.leader.heard_at
-        if silent_s >= min(READY_S, self.options.failover_timeout_s) and not self._has_warned:
-            self._has_warned = True
-            log.warning("no leader for %.1f s (%s)", silent_s, self.leader.problems())
-        if self._term and silent_s >= self.options.failover_timeout_s:
-            self._change_term(0)
         self.grew(0)
         self.wake()
-        if self.idle and self.leader.current is not None and self.now >= self._idle_from:
+        if self.idle and watch.current is not None and self.now >= self.shard.term_began_at + IDLE_DELAY_S:
             for client in [*islice(self.idle, IDLE_PER_TICK)]:
                 self.idle.pop(client, None)
-                client.connect()
-                client.advance()
+                client.reconnect()
 
-    def _on_leader(self) -> None:
-        leader = self.leader.current
-        assert leader is not None
-        if leader.term != self._term or self._has_warned:
-            log.info("the leader is %s at %s, term %d", leader.id, leader.address, leader.term)
-        self._has_warned = False
-        if leader.term != self._term:
+    def _on_term(self, term: int) -> None:
+        if term:
             self.statistics.leader_changes += 1
-            self._change_term(leader.term)
-        self.wake()
-
-    def _change_term(self, term: int) -> None:
-        self._term, self._idle_from = term, self.now + IDLE_DELAY_S
         for client in [*self.clients]:
             client.on_term(term)
 
@@ -169,13 +187,13 @@ class Proxy:
         confirmation. With Redis that is safe in practice. Here a subscription takes several round trips, so
         the result could be published before it begins.
         """
-        led_since = self._idle_from - IDLE_DELAY_S
+        led_since = self.shard.term_began_at
         return any(
             at <= since and self.now - max(at, led_since) < SUBSCRIBING_MAX_S
             for at in self.subscribing.values()
         )
 
-    def end_subscribing(self, client: Client) -> None:
+    def end_subscribing(self, client: ServedClient) -> None:
         if self.subscribing.pop(client, None) is not None:
             self.network.call_later(0, self.wake)
 

@@ -42,21 +42,48 @@ class Session:
 
     def __init__(self) -> None:
         self.id = b""
-        self.opener: object = None
-        """Client that waits for the reply to SESSION-OPEN."""
-        self.retry_at = 0.0
-        """Time until which clients wait for the `opener`, or do without a session if it was refused."""
+        self._opener: object = None
+        """Backend that waits for the reply to SESSION-OPEN."""
+        self._retry_at = 0.0
+        """Time until which clients wait for the opener, or do without a session if it was refused."""
         self._free: list[int] = []
         """Heap of the free slots below `_slots`."""
-        self._slots = self._runs = 0
+        self._slots = 0
+        self._runs = 0
+
+    @property
+    def is_opening(self) -> bool:
+        return self._opener is not None
+
+    def begin_opening(self, opener: object, now: float) -> bool:
+        """Return whether `opener` should send SESSION-OPEN now. It must then report the outcome."""
+        if now < self._retry_at:
+            return False
+        self._opener = opener
+        self._retry_at = now + RETRY_S
+        return True
+
+    def abandon_opening(self, opener: object) -> None:
+        """Let another client try at once, if `opener` was the one that tried."""
+        if self._opener is opener:
+            self._opener = None
+            self._retry_at = 0.0
+
+    def refused(self, now: float) -> None:
+        self._opener = None
+        self._retry_at = now + RETRY_S
 
     def opened(self, id_: bytes) -> None:
+        self._opener = None
         if not self.id:
-            self.id, self._free, self._slots = id_, [], 0
+            self.id = id_
+            self._free = []
+            self._slots = 0
 
     def expired(self, id_: bytes) -> None:
         if self.id == id_:
-            self.id, self.retry_at = b"", 0.0
+            self.id = b""
+            self._retry_at = 0.0
 
     def begin(self, count: int) -> Run:
         """Return a new run. Without a session, it is not recorded."""

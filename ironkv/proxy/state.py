@@ -160,6 +160,10 @@ class ConnectionState:
     def _log_in(self, user: bytes, password: bytes) -> None:
         self._credentials, self.is_logged_in = [user, password], True
 
+    def log_out(self) -> None:
+        """Note that the node demands a login, although this client was logged in without a password."""
+        self.is_logged_in = False
+
     def _hello(self, args: Args) -> None:
         self.proto = int(args[1]) if len(args) > 1 else self.proto
         words = iter(args[2:])

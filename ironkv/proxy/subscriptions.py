@@ -11,7 +11,7 @@ import re
 from typing import Final
 
 from ironkv.commands.table import Args
-from ironkv.proxy.client import Client
+from ironkv.proxy.client_socket import ClientSocket
 from ironkv.proxy.feeds import Feeds
 from ironkv.proxy.merge import Name
 from ironkv.proxy.replies import INVALIDATE_CHANNEL, decode
@@ -23,10 +23,11 @@ _MESSAGE: Final = re.compile(rb"[*>][34]\r\n\$\d+\r\n(?:[ps]?message|([ps]?)(un)
 class Subscriptions:
     """Subscriptions of one client."""
 
-    __slots__ = ("_client", "_confirmations", "_due", "_feeds", "_names", "_state")
+    __slots__ = ("_confirmations", "_due", "_feeds", "_names", "_socket", "_state")
 
-    def __init__(self, client: Client, state: ConnectionState) -> None:
-        self._client, self._state = client, state
+    def __init__(self, socket: ClientSocket, state: ConnectionState) -> None:
+        self._socket = socket
+        self._state = state
         self._names: set[Name] = set()
         """Subscriptions that the leader has confirmed."""
         self._due = 0
@@ -41,7 +42,7 @@ class Subscriptions:
 
     @property
     def is_changing(self) -> bool:
-        """Whether confirmations wait for the feeds. `Client.advance` is called once they are sent."""
+        """Whether confirmations wait for the feeds. The client advances once they are sent."""
         return self._feeds is not None and self._feeds.is_changing
 
     @property
@@ -83,7 +84,7 @@ class Subscriptions:
         assert match is not None
         kind, is_end = match.groups()
         if kind is None:
-            self._client.push(wire)
+            self._socket.push(wire)
             return False
         self._confirmations.append(wire)
         self._due -= 1
@@ -92,7 +93,7 @@ class Subscriptions:
         confirmations, self._confirmations = self._confirmations, []
         names = [(kind, decode(each)[1]) for each in confirmations]
         (self._names.difference_update if is_end else self._names.update)(names)
-        self._feeds = self._feeds or Feeds(self._client, self._state)
+        self._feeds = self._feeds or Feeds(self._socket, self._state)
         self._feeds.change(names, confirmations, is_end=bool(is_end))
         return True
 

@@ -724,16 +724,16 @@ PLANTS: Final = (
     ),
     Plant(
         "the proxy sends a write again although its reply was kept",
-        "proxy/connection.py",
-        "else kept[run.answered :]:",
-        "else []:",
+        "proxy/backend.py",
+        "on_kept(decode(kept)[run.answered :])",
+        "on_kept([])",
         ("tests/proxy/test_failover.py", WHOLE),
     ),
     Plant(
         "the proxy publishes a message again although its reply was kept",
-        "proxy/connection.py",
-        "else kept[run.answered :]:",
-        'else kept[run.answered :] * (self._requests[0][0] != b"PUBLISH"):',
+        "proxy/client.py",
+        "for wire in kept:",
+        'for wire in kept * (self._requests[0][0] != b"PUBLISH"):',
         ("tests/proxy/test_subscriptions.py", WHOLE),
     ),
     # -- writes and their replies

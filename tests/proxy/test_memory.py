@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from ironkv.client.connection import encode
-from ironkv.proxy import client
+from ironkv.proxy import client_socket
 from tests.node.virtual import Cluster
 from tests.proxy.virtual import Application, VirtualProxy
 
@@ -24,8 +24,8 @@ def test_replies_wait_at_the_node(proxy: VirtualProxy, app: Application) -> None
 def test_a_pipeline_that_is_sent_before_any_reply_is_read(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, fits: bool
 ) -> None:
-    monkeypatch.setattr(client, "STEP_BYTES", 1 << 20)
-    monkeypatch.setattr(client, "LINGER_S", 1.0)
+    monkeypatch.setattr(client_socket, "STEP_BYTES", 1 << 20)
+    monkeypatch.setattr(client_socket, "LINGER_S", 1.0)
     proxy = VirtualProxy(cluster, maxmemory_clients=(20 if fits else 4) << 20)
     app, other = proxy.client(), proxy.client()
     app.end.pause_reading()

@@ -9,7 +9,7 @@ from typing import Any
 import hiredis
 
 from ironkv.client.connection import encode
-from ironkv.proxy.connection import Connection as ProxyConnection
+from ironkv.proxy.client import ProxyClient
 from ironkv.proxy.link import Address
 from ironkv.proxy.proxy import Options, Proxy
 from ironkv.server.connection import Connection
@@ -107,7 +107,7 @@ class Application(asyncio.Protocol):
 
     def __init__(self, proxy: VirtualProxy, host: str) -> None:
         self._cluster = proxy.cluster
-        self.connection = ProxyConnection(proxy.proxy)
+        self.connection = ProxyClient(proxy.proxy).socket
         self.end = End(self, proxy.post)
         theirs: Any = End(self.connection, proxy.post, host)
         joined(self.end, theirs)

@@ -105,9 +105,9 @@ CONSTANTS: Final[Table] = {
     "proxy.feeds.SILENT_S": (0.03, 0.2),
     "proxy.feeds.ASK_EVERY_S": (0.2, 1.0),
     "proxy.link.HOLD_MAX": (1, 20),
-    "proxy.client.CHUNK_MAX": (0, 100),
-    "proxy.client.INPUT_MAX": (1, 100),
-    "proxy.client.OUTPUT_MAX": (1, 100),
+    "proxy.client_socket.CHUNK_MAX": (0, 100),
+    "proxy.client_socket.INPUT_MAX": (1, 100),
+    "proxy.client_socket.OUTPUT_MAX": (1, 100),
     # the keyspace
     "keyspace.keyspace.SWEEP_WORTH": (0, 2),
     "keyspace.expiry.CROWD": (1, 3),

@@ -17,7 +17,7 @@ import hiredis
 
 from ironkv.commands.table import TABLE
 from ironkv.keyspace.sessions import KEPT_MS
-from ironkv.proxy.connection import Connection as ProxyConnection
+from ironkv.proxy.client import ProxyClient
 from ironkv.proxy.link import Address
 from ironkv.proxy.proxy import Options, Proxy
 from ironkv.proxy.replies import is_not_served
@@ -211,7 +211,7 @@ class Application(asyncio.Protocol):
     def _connect(self) -> None:
         proxies = self._proxies
         self._end, self._reader = End(self, proxies.post), hiredis.Reader(replyError=Error, notEnoughData=...)
-        theirs: Any = End(ProxyConnection(proxies.proxy), proxies.post)
+        theirs: Any = End(ProxyClient(proxies.proxy).socket, proxies.post)
         theirs.piece = proxies.piece
         joined(self._end, theirs)
         theirs.protocol.connection_made(theirs)

@@ -16,7 +16,7 @@ import hiredis
 
 from ironkv.features.pubsub.subscriptions import Kind
 from ironkv.keyspace.feature_level import SUBSCRIBER_COUNTS
-from ironkv.proxy.connection import Connection
+from ironkv.proxy.client import ProxyClient
 from ironkv.resp.positions import Position
 from tests.node.virtual import Error
 from tests.proxy.sockets import End, joined
@@ -98,7 +98,7 @@ class _Client(asyncio.Protocol):
         proxies.world.after(self.chance.expovariate(1 / self._pause_ms), self.go_on)
         if self._end is None:
             self._end, self._reader = End(self, proxies.post), hiredis.Reader(replyError=Error)
-            theirs: Any = End(Connection(proxies.proxy), proxies.post)
+            theirs: Any = End(ProxyClient(proxies.proxy).socket, proxies.post)
             joined(self._end, theirs)
             theirs.protocol.connection_made(theirs)
         if self._end.is_open and not self.is_waiting:

@@ -1,0 +1,346 @@
+"""Backend: one client's link to the leader of a shard, and the run that is open on that link.
+
+A backend replaces its link whenever the leader changes. A new link goes through three stages:
+
+    resuming    If a run was open on the old link, the leader says which of its requests have taken effect.
+    restoring   The leader makes the new connection what the old one was: the same user, database and so on.
+    ready       The client's requests may be sent, one run at a time.
+
+A node that dies and a node that closes a client on purpose (CLIENT KILL, `timeout`) look the same. It was on
+purpose if that node then answers, on the leader watch's old connection, that it still leads.
+"""
+
+from __future__ import annotations
+
+from typing import Final, Protocol
+
+from ironkv.commands.table import Args
+from ironkv.proxy import replies
+from ironkv.proxy.leader import Leader
+from ironkv.proxy.link import Link, Receiver, Then, encode
+from ironkv.proxy.proxy import Proxy
+from ironkv.proxy.replies import ERROR, OK, decode
+from ironkv.proxy.session import Run
+from ironkv.proxy.shard import ProxyShard
+from ironkv.proxy.splitter import Splitter
+from ironkv.proxy.state import ConnectionState
+
+GRACE_S: Final = 1.0
+"""Seconds in which a former leader may still answer requests that no other node could."""
+_TRANSIENT: Final = (b"-LIMITED ", b"-BUSY ")
+
+
+class BackendOwner(Protocol):
+    """The client of a backend. It holds the requests, and learns here what becomes of them."""
+
+    state: ConnectionState
+
+    def restore(self) -> None:
+        """Restore the connection's state on a new link, through `Backend.ask`."""
+
+    def is_push(self, wire: bytes) -> bool:
+        """Return whether this is a message, and so no reply to a request of the proxy itself."""
+
+    def take_message(self, wire: bytes) -> bool:
+        """Handle a message or the confirmation of a subscription. Return False if `wire` is neither."""
+
+    def on_reply(self, wire: bytes) -> None:
+        """Handle the reply to the first request in flight."""
+
+    def on_plain_replies(self, data: bytes, count: int) -> None:
+        """Handle the replies to the first `count` requests of a plain run, without looking at them."""
+
+    def takes_parts(self) -> bool:
+        """Return whether the reply to the first request in flight may come in parts."""
+
+    def on_part(self, data: bytes, *, is_last: bool) -> None:
+        """Handle a part of a large reply."""
+
+    def on_chunk_end(self, size: int) -> None:
+        """Continue after all replies of a chunk of `size` bytes."""
+
+    def on_link_end(self, in_flight_s: float) -> None:
+        """Note that no more replies will come. Requests were in flight for `in_flight_s`, or 0 if none."""
+
+    def on_kept(self, kept: list[bytes | None]) -> None:
+        """Answer the first requests, which must not be sent again. None stands for an unknown outcome."""
+
+    def flush(self) -> None:
+        """Send the replies so far."""
+
+    def close(self, last: bytes = b"") -> None:
+        """Close the connection, as the node has done."""
+
+    def give_up(self, reason: str) -> None:
+        """Close a connection that cannot continue at this leader."""
+
+
+class Backend(Receiver):
+    """One client's way to the leader of a shard."""
+
+    __slots__ = (
+        "_after", "_awaits_header", "_closed_by", "_is_plain", "_owner", "_proxy", "_run", "_sent_at",
+        "_shard", "_term", "in_flight", "is_ready", "link",
+    )  # fmt: skip
+
+    def __init__(self, proxy: Proxy, shard: ProxyShard, owner: BackendOwner) -> None:
+        self._proxy = proxy
+        self._shard = shard
+        self._owner = owner
+        self.link: Link | None = None
+        self.is_ready = False
+        """Whether there is a link on which none of the proxy's own requests is in flight."""
+        self.in_flight = 0
+        """Number of the client's requests that were sent on this link and have no reply yet."""
+        self._term = 0
+        """Term of the leader to which the link leads."""
+        self._run: Run | None = None
+        """Requests that may write. The run outlives its link, because the next leader is asked about it."""
+        self._awaits_header = False
+        """Whether the next reply is that to the run's SESSION-RUN."""
+        self._is_plain = False
+        """Whether the replies to the requests in flight may pass unseen."""
+        self._sent_at = 0.0
+        self._after = 0
+        """Question of the leader watch that the leader must have answered before the next link is made."""
+        self._closed_by: Leader | None = None
+        """Leader that may have closed the last link on purpose."""
+
+    # -- a new link
+
+    def connect(self) -> None:
+        """Make a link, unless there is one or the leader has not confirmed its role since the last one."""
+        watch = self._shard.leader
+        leader = watch.current
+        if self.link is not None or leader is None or watch.confirmed < self._after:
+            return
+        if leader is self._closed_by:
+            self._owner.close()
+            return
+        self.link = Link(self._proxy.network, leader.address, self)
+        self._term = leader.term
+        if self._run is None:
+            self._owner.restore()
+        else:
+            self.ask([*self._owner.state.login(), self._run.resume()], self._on_resumed)
+
+    def ask(self, requests: list[Args], then: Then) -> None:
+        """Send the proxy's own requests. Unless the node cannot serve them now, `then` gets the replies."""
+
+        def check(answers: list[bytes]) -> None:
+            if any(map(_is_transient, answers)):
+                self.drop_link()
+            else:
+                self.is_ready = True
+                then(answers)
+
+        assert self.link is not None
+        self.is_ready = False
+        self.link.ask(requests, check)
+
+    def _on_resumed(self, answers: list[bytes]) -> None:
+        run = self._run
+        assert run is not None
+        *login, kept = answers
+        if login and login[0][0] == ERROR:
+            self._owner.give_up(f"the leader refuses its login: {replies.text_of(login[0])}")
+            return
+        if kept.startswith(b"-NOSESSION"):
+            self._shard.session.expired(run.session)
+        self._proxy.statistics.resumed_runs += 1
+        if kept[0] == ERROR:
+            self.abandon_run()
+        else:
+            self._owner.on_kept(decode(kept)[run.answered :])
+            self._end_run()
+        if self.link is not None:
+            self._owner.restore()
+
+    # -- runs
+
+    def has_session(self) -> bool:
+        """Return whether a run with writes may be sent. If not, try to open the session, and ask again later.
+
+        When the leader has refused a session, runs are sent without one for a while.
+        """
+        session = self._shard.session
+        if session.id:
+            return True
+        if session.begin_opening(self, self._proxy.now):
+            self.ask([[b"IRONKV", b"SESSION-OPEN"]], self._on_session)
+        return not session.is_opening
+
+    def _on_session(self, answers: list[bytes]) -> None:
+        proxy = self._proxy
+        session = self._shard.session
+        if answers[0].startswith(b"-NOAUTH"):
+            self._owner.state.log_out()
+            session.abandon_opening(self)
+        elif answers[0][0] == ERROR:
+            session.refused(proxy.now)
+        else:
+            session.opened(decode(answers[0]))
+        proxy.network.call_later(0, proxy.wake)
+
+    def send(self, wire: bytes, size: int, *, is_plain: bool) -> None:
+        """Send `size` requests that may simply be sent again."""
+        assert self.link is not None
+        self.in_flight = size
+        self._is_plain = is_plain
+        self._sent_at = self._proxy.now
+        self.link.write(wire)
+
+    def send_recorded(self, wire: bytes, size: int, recorded: int, *, is_plain: bool) -> None:
+        """Send `size` requests, and have the log keep the replies to the first `recorded` ones."""
+        run = self._run = self._shard.session.begin(recorded)
+        if run.session:
+            wire = encode([run.header(self._term)]) + wire
+            self._awaits_header = True
+        self.send(wire, size, is_plain=is_plain)
+
+    def send_once(self, wire: bytes, size: int, unrepeatable: int, *, is_plain: bool) -> None:
+        """Send `size` requests. If the link is lost, the first `unrepeatable` have an unknown outcome."""
+        self._run = Run(unrepeatable)
+        self.send(wire, size, is_plain=is_plain)
+
+    def answered(self, count: int) -> None:
+        """Note that the client has the replies to its first `count` requests, from whichever source."""
+        if self.in_flight:
+            self.in_flight -= count
+        run = self._run
+        if run is not None:
+            run.answered += count
+            if run.answered >= run.count:
+                self._end_run()
+
+    def abandon_run(self) -> None:
+        """Report an unknown outcome for each request of the open run that has no reply yet."""
+        if self._run is not None:
+            self._owner.on_kept([None] * (self._run.count - self._run.answered))
+            self._end_run()
+
+    def _end_run(self) -> None:
+        if self._run is not None:
+            self._shard.session.end(self._run)
+            self._run = None
+
+    # -- replies (link.Receiver)
+
+    def is_push(self, wire: bytes) -> bool:
+        return self._owner.is_push(wire)
+
+    def on_whole(self, data: bytes, splitter: Splitter) -> bool:
+        if not (self._is_plain and self.in_flight):
+            return False
+        if self._awaits_header:
+            if not data.startswith(OK) or data == OK:
+                return False
+            data = data[len(OK) :]
+        count = splitter.count(data)
+        if not count:
+            return False
+        self._awaits_header = False
+        self._owner.on_plain_replies(data, count)
+        return True
+
+    def on_reply(self, wire: bytes) -> None:
+        if self._owner.take_message(wire):
+            return
+        if self._awaits_header:
+            self._on_header(wire)
+        elif not self.in_flight:  # the node says why it closes the connection
+            self._owner.close(wire)
+        elif wire[0] == ERROR and self._may_repeat(wire):
+            self.drop_link()
+        else:
+            self._owner.on_reply(wire)
+
+    def _on_header(self, wire: bytes) -> None:
+        run = self._run
+        assert run is not None
+        self._awaits_header = False
+        if wire.startswith(b"-NOAUTH"):  # the requests fail by themselves
+            self._owner.state.log_out()
+            self._end_run()
+        elif wire != OK:  # nothing of the run was executed
+            if wire.startswith(b"-NOSESSION"):
+                self._shard.session.expired(run.session)
+            self._end_run()
+            self.drop_link()
+
+    def _may_repeat(self, error: bytes) -> bool:
+        """Return whether an error only says that the first request needs another leader."""
+        run = self._run
+        if run is not None and run.session:
+            return replies.is_not_served(error) or replies.is_unknown(error)
+        if not replies.is_not_served(error):
+            return False
+        if run is not None and run.count - run.answered > 1:  # a later write may have taken effect
+            return False
+        self._end_run()
+        return True
+
+    def takes_parts(self) -> bool:
+        return bool(self.in_flight) and self._owner.takes_parts()
+
+    def on_part(self, data: bytes, *, is_last: bool) -> None:
+        self._owner.on_part(data, is_last=is_last)
+
+    def on_chunk_end(self, size: int) -> None:
+        self._owner.on_chunk_end(size)
+
+    # -- the end of a link
+
+    def on_term(self, term: int) -> None:
+        """Leave a former leader. The term is 0 if there has been no leader for too long."""
+        link = self.link
+        if link is None or term == self._term:
+            return
+        if term and self._run is not None and not self._run.session:
+            self._proxy.network.call_later(GRACE_S, lambda: self._leave(link))
+        else:
+            self._leave(link)
+
+    def _leave(self, link: Link) -> None:
+        if self.link is link:
+            self.drop_link()
+            self._owner.flush()
+
+    def on_lost(self, error: Exception | None) -> None:
+        leader = self._shard.leader.current
+        self.drop_link()
+        was_closed = error is None or isinstance(error, ConnectionResetError | BrokenPipeError)
+        if was_closed and leader is not None and leader.term == self._term:
+            self._closed_by = leader
+        self._owner.flush()
+
+    def drop_link(self) -> None:
+        """End the link. The open run stays, so that the next link can resume it."""
+        if self.link is None:
+            return
+        in_flight_s = self._proxy.now - self._sent_at if self.in_flight else 0.0
+        self._abort_link()
+        self._closed_by = None
+        self._after = self._shard.leader.doubt()
+        self._owner.on_link_end(in_flight_s)
+        if self._run is not None and not self._run.session:
+            self.abandon_run()
+
+    def close(self) -> None:
+        """End the link and the run, because the client is gone."""
+        self._abort_link()
+        self._end_run()
+
+    def _abort_link(self) -> None:
+        if self.link is not None:
+            self.link.abort()
+        self.link = None
+        self.is_ready = False
+        self.in_flight = 0
+        self._awaits_header = False
+        self._shard.session.abandon_opening(self)
+
+
+def _is_transient(wire: bytes) -> bool:
+    """Return whether the proxy should repeat its own request. An unused session ends by itself."""
+    return replies.is_not_served(wire) or replies.is_unknown(wire) or wire.startswith(_TRANSIENT)
