@@ -197,7 +197,7 @@ class Publisher(_Client):
         """Whether nodes also publish. The network loses many of their frames, which closes the listener."""
 
     def next_request(self) -> list[bytes]:
-        session = self.proxies.proxy.session.id
+        session = self.proxies.proxy.shard.session.id
         self._series += not session or session != self._session  # only a session's messages are logged
         self._session, self._number = session, self._number + 1
         self._receivers = [*self._listener.subscriptions.values()] if session else []
@@ -219,7 +219,7 @@ class Publisher(_Client):
 
     def take(self, reply: Any) -> None:
         self.is_waiting = False
-        if isinstance(reply, Error) or self.proxies.proxy.session.id != self._session:
+        if isinstance(reply, Error) or self.proxies.proxy.shard.session.id != self._session:
             self._session = b""
         else:
             for subscription in self._receivers:
