@@ -18,6 +18,7 @@ PACKAGE = ROOT / "ironkv"
 
 MAY_IMPORT: dict[str, set[str]] = {
     "errors": set(),
+    "repetition": {"errors"},
     "version": {"__version__"},
     "histogram": set(),
     "message_pack": set(),
@@ -48,7 +49,8 @@ MAY_IMPORT: dict[str, set[str]] = {
     },
     "features": {
         "commands", "config", "errors", "histogram", "keyspace", "message_pack", "migration", "peers", "raft",
-        "rdb", "replication", "resp", "server", "shards", "snapshots", "storage", "system", "version",
+        "rdb", "repetition", "replication", "resp", "server", "shards", "snapshots", "storage", "system",
+        "version",
     },
     "migration": {"commands", "errors", "keyspace", "rdb", "resp"},
     "exit_status": set(),

@@ -93,6 +93,7 @@ class Waits(Feature):
             reply if isinstance(reply, CommandError) else wait.reply(driver)
         )
         self.waits.append(wait)
+        self.server.clients.blocked(client)
         self.group.events.raft_messages.subscribe(self._check)
         if timeout_ms:
             self.group.scheduler.call_later(timeout_ms / 1000, lambda: future.resolve(wait.reply(driver)))

@@ -26,6 +26,8 @@ ARCHIVE_MARKS: Final = 3
 """Level from which a node takes the marks of archives from its peers (`replication.archive_marks`)."""
 SHARDS: Final = 3
 """Level from which a cluster can be a shard (`keyspace.sharding`)."""
+BLOCKED_NOTICES: Final = 4
+"""Level of nodes that tell a forwarding node when its client's command blocks (`ironkv.repetition`)."""
 STRICT_WEIGHTS: Final = 3
 """Level from which SORT rejects an empty number, and one with blanks, as Redis 8.8 does."""
 LEVEL = 4

@@ -30,7 +30,7 @@ from ironkv.features.cluster.roles import Roles
 from ironkv.features.cluster.sentinel import Sentinel
 from ironkv.features.cluster.standby import Standby
 from ironkv.features.forwarding.follower import Forwarding
-from ironkv.features.forwarding.handover import OwedByFormerLeader
+from ironkv.features.forwarding.handover import OwedByFormerLeader, TriedByFormerLeader
 from ironkv.features.forwarding.leader import RemoteConnections
 from ironkv.features.hot_keys import HotKeys
 from ironkv.features.limits.client_memory import ClientMemory
@@ -66,6 +66,7 @@ from ironkv.server.loading import Loading
 from ironkv.server.server import Server
 
 GATES: Final = (
+    TriedByFormerLeader,  # counts this node's attempt
     OwedByFormerLeader,  # waits
     Guard,  # NOAUTH, NOPERM
     WantsDebugger,  # no scripts after SCRIPT DEBUG

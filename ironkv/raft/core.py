@@ -89,6 +89,8 @@ class RaftCore:
         self.role: Role = FOLLOWER
         self.leader: str | None = None
         """Leader of this term, as far as this node knows."""
+        self.taken_over_in: int | None = None
+        """Last term that this node has begun because a leader transferred the leadership to it."""
         self._lead: Leader | None = None
         # A node that took long to load its state has waited enough, except for the call of a present leader.
         self._deadline = max(since + self._draw_timeout(), now + CALL_HEARTBEATS * config.heartbeat_ms)
@@ -678,6 +680,7 @@ class RaftCore:
         # A transfer is void once the same leader has sent later rounds, like a vote that refers to it.
         if not self._bound(now) or self._released(message.term, message.round, now):
             self._become_candidate(now, message)
+            self.taken_over_in = self._hard.term
 
     # -- leading ------------------------------------------------------------------------------------------
 

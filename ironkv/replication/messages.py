@@ -28,6 +28,8 @@ and RESUMEs of that connection. A `ticket` is [session, slot, run] (`keyspace.se
         SUBSCRIBERS  number, all, [change, …]   The sender's subscriptions: all, or the latest changes.
         COUNTED      number           Reply: the subscriptions count on this node.
         RECOUNT      number           Reply after a missing message, or 0 at any time: send all subscriptions.
+    between any two nodes (`transferred_terms`)
+        TRANSFERRED  term             The leader of this term has handed over to the sender.
     between any two nodes (`archive_marks`)
         ARCHIVED* name, uploaded, needed   An uploader has reported. The name alone removes the mark.
     from the leader; `index` is its applied index, and only present for a run with a record
@@ -37,6 +39,7 @@ and RESUMEs of that connection. A `ticket` is [session, slot, run] (`keyspace.se
                  next leader may be asked.
         REFUSED  remote, serial, ended  The RUN has not begun; `ended` says whether its session has ended.
                  Without `ended`, it answers a RESUME, or comes from an older version.
+        BLOCKED  remote, serial         The command has run, and waits now. Versions before 0.4 omit this.
         CLOSED   remote                 The leader has closed the connection.
         LEAVING  0                      The node is about to stop: ask another one.
         OPENED*  0, session             Empty if the leader cannot log one, and nil if the node does not lead.
@@ -73,12 +76,14 @@ INTERRUPTED: Final = 19
 SUBSCRIBERS: Final = 20
 COUNTED: Final = 21
 RECOUNT: Final = 22
+BLOCKED: Final = 28
 OFFER: Final = 32
 CHOSEN: Final = 33
+TRANSFERRED: Final = 34
 AUDIT: Final = 48
 ARCHIVED: Final = 64
 TO_LEADER: Final = (RUN, ACK, UNWATCH, EOF, UNBLOCK, CLOSE, LEFT, OPEN, RESUME)
-FROM_LEADER: Final = (PART, DONE, REFUSED, CLOSED, LEAVING, OPENED, RESUMED, INTERRUPTED)
+FROM_LEADER: Final = (PART, DONE, REFUSED, BLOCKED, CLOSED, LEAVING, OPENED, RESUMED, INTERRUPTED)
 
 NEW: Final = 1
 """Flag of the first run of a remote connection. Without it, a run of an unknown one is refused."""

@@ -53,6 +53,8 @@ class Clients:
         self.buffers_grown: Event[[]] = Event()
         self.connected: Event[[Client]] = Event()
         """A client has connected. A callback may reject it."""
+        self.blocked: Event[[Client]] = Event()
+        """A client's blocking command has found nothing, and begins to wait."""
         self.was_reset: Event[[Client]] = Event()
         """A client has sent RESET."""
         self.refused: Event[[Client, Command | None, Args, ReplyError]] = Event()

@@ -14,6 +14,7 @@ from ironkv.replication.barriers import Barriers
 from ironkv.replication.events import Event
 from ironkv.replication.group import Group
 from ironkv.replication.ticks import Ticks
+from ironkv.replication.transferred_terms import TransferredTerms
 from ironkv.server.admission import Admission
 from ironkv.server.backpressure import Backpressure
 from ironkv.server.clients import Clients
@@ -49,6 +50,7 @@ class Server:
         """Return what features have kept of old requests. An emptied node moves it (`memory.emptied`)."""
         self.ticks = Ticks(group)
         self.barriers = Barriers(group)
+        self.transferred_terms = TransferredTerms(group)
         self.admission = Admission(group)
         self.backpressure = Backpressure(group)
         self.reads = Reads(clients, self.admission, self.ticks)

@@ -243,6 +243,7 @@ class Blocking(Feature):
         if waiter.queued:
             return
         waiter.queued = waiter.future.waits = True
+        self.server.clients.blocked(waiter.client)
         for key in waiter.keys:
             self.queues.setdefault((waiter.database, key), {})[waiter] = None
         self.group.listeners.add(self._on_event, self.queues)

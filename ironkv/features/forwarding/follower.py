@@ -25,8 +25,8 @@ from ironkv.errors import CommandError
 from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.forwarding.forwarded_client import ForwardedClient, Run
 from ironkv.features.forwarding.forwarder import Forwarder
-from ironkv.features.forwarding.handover import Handover
-from ironkv.features.forwarding.runs import CONFIG_SET, take_run
+from ironkv.features.forwarding.handover import Handover, tried_here
+from ironkv.features.forwarding.runs import CONFIG_SET, may_forward, take_run
 from ironkv.features.tracking.tracked_client import TrackedClient, keys_read
 from ironkv.features.transactions.parts import LocalCommand, Refusal
 from ironkv.features.transactions.queue import TransactionQueue
@@ -69,13 +69,18 @@ class Forwarding(Feature):
         """Forward a request, together with the following ones that may join its run. This is a `Step`."""
         if client.pending:  # replies are owed from the time when this node led
             return False
+        if not may_forward(client):
+            command.usage.rejected += 1
+            client.reply(self.server.writes.not_leader(client, command, args))
+            return True
         try:
             command, args = self._without_password(command, args)
         except CommandError as error:
             client.answer(error)
             return True
+        tried_in = tried_here(client)  # first: the gate forgets it when it sees the following request
         commands = take_run(client, command, args)
-        self._begin(client, Run(commands, client.db_index, client.resume), commands)
+        self._begin(client, Run(commands, client.db_index, client.resume, tried_in=tried_in), commands)
         return True
 
     def _take_transaction(self, client: Client, queue: TransactionQueue) -> bool:
@@ -87,7 +92,7 @@ class Forwarding(Feature):
             self._transactions.discard(client)
             client.reply(NULL_ARRAY)
             return True
-        if leading:
+        if leading or not may_forward(client):
             return False
         if not (watching or WRITE in queue.routes or any(each.needs_leader for each, _ in queue.commands)):
             return False

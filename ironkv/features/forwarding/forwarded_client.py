@@ -6,11 +6,12 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from ironkv.commands.table import Args, Command
+from ironkv.commands.table import READ, Args, Command
 from ironkv.commands.transactions import Unlogged
 from ironkv.features.forwarding.runs import writes
 from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.keyspace.sessions import Ticket
+from ironkv.repetition import NO_TERMS, Terms
 from ironkv.replication import messages
 from ironkv.replication.messages import Message
 from ironkv.resp.replies import Reply
@@ -42,6 +43,10 @@ class Run:
     """Its name in the session, while it may have happened and its replies are not known."""
     term: int = 0
     """Term in which it was sent or resumed; 0 while it waits for a leader."""
+    is_running: bool = False
+    """Whether the leader of `term` was asked to run it, and has not said that it is blocked."""
+    tried_in: Terms = NO_TERMS
+    """Terms in which a leader was running it, and did not answer it."""
     moved_at: float | None = None
     """Time since which this node does not know its leader as such, in steady-clock milliseconds."""
     is_done: bool = False
@@ -75,6 +80,12 @@ class Run:
     @property
     def is_in_flight(self) -> bool:
         return self.term > 0 and not self.is_done
+
+    def is_read(self, position: int) -> bool:
+        """Return whether a request only reads. The commands of a transaction are judged together."""
+        if self.queue is not None:
+            return not self.recorded
+        return self.commands[position][0].route is READ
 
 
 class ForwardedClient(State):

@@ -4,7 +4,8 @@
     answered                 The client gets the reply once this node has applied the writes behind it. So
                              everything that the node answers itself agrees with it (`replication.barriers`).
     sent and not answered    The next leader says which requests have happened, with their replies
-                             (`features.sessions`). The others are sent again.
+                             (`features.sessions`). The others are sent again, unless two leaders were lost
+                             while running them (`ironkv.repetition`).
 
 Without a session, as before feature level 3, a write that was sent and not answered has an unknown outcome.
 Only reads are sent again then. A watch belongs to the remote connection on the leader. If that is lost, EXEC
@@ -15,19 +16,23 @@ from __future__ import annotations
 
 import contextlib
 import random
+from collections import deque
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
 from ironkv.commands.arguments import database_index
 from ironkv.commands.blocking import with_less_time
-from ironkv.errors import UNKNOWN, CommandError, NotAvailable, OutcomeUnknown
+from ironkv.errors import UNKNOWN, CommandError, OutcomeUnknown
 from ironkv.features.forwarding.forwarded_client import ForwardedClient, Run
 from ironkv.features.forwarding.own_session import OwnSession
 from ironkv.features.forwarding.runs import without_refusals, writes
 from ironkv.features.tracking.tracked_client import TrackedClient
 from ironkv.features.transactions.queue import TransactionQueue
+from ironkv.keyspace.feature_level import BLOCKED_NOTICES
 from ironkv.keyspace.sessions import Kept
+from ironkv.repetition import NOT_READ, NOT_REPEATED, is_exhausted, log_refusal
 from ironkv.replication import messages
 from ironkv.replication.messages import Message
 from ironkv.resp.replies import NULL_ARRAY, Reply, encode
@@ -47,6 +52,7 @@ class Forwarder:
     def __init__(self, server: Server) -> None:
         self._group = group = server.group
         self._barriers = server.barriers
+        self._transferred_terms = server.transferred_terms
         self._me = server.settings.node.id
         self._send = group.channel.send
         self._session = OwnSession(group)
@@ -94,7 +100,12 @@ class Forwarder:
         if run.ticket is None and run.unblocked is not None:
             self._answer(forwarded, run, *run.unblocked)
             return
-        leader, recorded = self._leader(), run.recorded
+        leader = self._leader()
+        if leader is not None and run.tried_in and run.ticket is None:
+            self._withhold_requests(forwarded, run)
+            if forwarded.run is not run:
+                return
+        recorded = run.recorded
         if leader is None or (recorded and run.ticket is None and not self._session.is_ready(leader)):
             self.waiting[forwarded] = run
             return
@@ -109,6 +120,7 @@ class Forwarder:
             self.connections[forwarded.number], forwarded.peer = forwarded, leader
         forwarded.serial += 1
         run.term, run.moved_at, run.is_done = group.driver.core.term, None, False
+        run.is_running = run.ticket is None
         if run.ticket is not None:
             self._send(leader, [messages.RESUME, forwarded.number, forwarded.serial, run.ticket, run.user])
             return
@@ -117,6 +129,8 @@ class Forwarder:
         forwarded.user, requests = run.user, [args for _, args in run.commands]
         if run.blocks:
             requests = [with_less_time(*run.commands[0], group.scheduler.steady_ms() - run.began_ms)]
+            if leader != self._me and group.links.feature_levels.get(leader, 0) < BLOCKED_NOTICES:
+                run.is_running = False  # this leader would never say that the command only waits
         self.requests += len(requests)
         head = [messages.RUN, forwarded.number, forwarded.serial, flags, run.database, client.proto]
         run.ticket = self._session.take() if recorded else None
@@ -124,6 +138,52 @@ class Forwarder:
         self._send(leader, [*head, about, requests, *record])
         if client.ending:
             forwarded.on_end_of_input(client)
+
+    def _withhold_requests(self, forwarded: ForwardedClient, run: Run) -> None:
+        """Refuse those requests of a run that must not be sent again. This may end the run.
+
+        None of its requests has happened: the log has said so, or a leader has refused them, or they only
+        read.
+        """
+        client = forwarded.client
+        if is_exhausted(run.tried_in, self._group.driver.core.term, self._transferred_terms):
+            names = [command.lower_name for command, _ in (run.queue or run).commands]
+            user = run.user.decode(errors="replace")
+            log_refusal(names or ["exec"], f"id={client.id} addr={client.address} user={user}")
+            # A pipeline may hold the transaction behind a WATCH already. It must not run unguarded.
+            forwarded.watch_lost |= "watch" in names
+            self._answer(forwarded, run, *[NOT_REPEATED] * run.count)
+        elif client.ending:
+            self._withhold_reads(forwarded, run)
+
+    def _withhold_reads(self, forwarded: ForwardedClient, run: Run) -> None:
+        """Refuse the reads at the beginning of a run, and end it in front of the next read.
+
+        Its client has ended its input. TCP does not show whether that client still reads or has left, so its
+        reads may be in vain. The writes between them must still happen, in order.
+        """
+        positions = range(run.count)
+        first_write = next((at for at in positions if not run.is_read(at)), run.count)
+        if first_write == run.count:
+            self._answer(forwarded, run, *[NOT_READ] * run.count)
+            return
+        next_read = next((at for at in positions[first_write:] if run.is_read(at)), None)
+        if next_read is not None:
+            rest = replace(run, commands=run.commands[next_read:], held=deque(), parts=[])
+            run.finished = partial(self._continue_with, forwarded, rest)
+            del run.commands[next_read:]
+        del run.commands[:first_write]
+        for _ in range(first_write):
+            forwarded.client.answer(NOT_READ)
+        forwarded.client.schedule_flush()
+        self._group.wake()
+
+    def _continue_with(self, forwarded: ForwardedClient, rest: Run) -> None:
+        """Make the rest of a divided run the client's current one."""
+        forwarded.run = rest
+        forwarded.client.schedule_flush()
+        self._group.wake()
+        self._ask(forwarded, rest)
 
     def _leader(self) -> str | None:
         """Return the leader if it can be asked now."""
@@ -134,6 +194,9 @@ class Forwarder:
 
     def _wait(self, forwarded: ForwardedClient, run: Run) -> None:
         """Make a run wait for the next leader. A command that may have blocked gets a new deadline."""
+        if run.is_running:
+            run.tried_in |= {run.term}
+            run.is_running = False
         if run.blocks:
             run.deadline = self._group.scheduler.steady_ms() + self._group.patience_ms
         run.term, run.is_done = 0, False
@@ -192,6 +255,8 @@ class Forwarder:
             run.is_done = True
             self._settle(run)
             self._once_applied(run, partial(self._done, forwarded, run, refused, data), *index)
+        elif kind == messages.BLOCKED:
+            run.is_running = False
         elif kind == messages.RESUMED:
             kept, index = rest
             run.is_done = True
@@ -203,7 +268,9 @@ class Forwarder:
                 if rest[0]:
                     self._session.ended(run.ticket)
                 self._settle(run)
-            run.term, self.waiting[forwarded] = 0, run
+            run.term = 0
+            run.is_running = False
+            self.waiting[forwarded] = run
 
     def _once_applied(self, run: Run, work: Callable[[], None], index: int | None = None) -> None:
         """Handle replies in order, once this node has applied the writes that they answer.
@@ -390,8 +457,7 @@ class Forwarder:
         if run.queue is not None:
             self._answer(forwarded, run, unknown)
         else:
-            nothing = NotAvailable("CLUSTERDOWN the leader was lost before this was read")
-            self._answer(forwarded, run, *(unknown if wrote else nothing for wrote in logged))
+            self._answer(forwarded, run, *(unknown if wrote else NOT_READ for wrote in logged))
 
 
 def _may_have_effects(run: Run) -> bool:

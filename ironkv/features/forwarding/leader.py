@@ -22,6 +22,7 @@ from ironkv.features.transactions.transactions import Transactions
 from ironkv.keyspace.sessions import Ticket
 from ironkv.replication.messages import (
     ACK,
+    BLOCKED,
     CLOSE,
     CLOSED,
     DONE,
@@ -44,7 +45,7 @@ from ironkv.replication.messages import (
     Message,
 )
 from ironkv.resp.replies import NULL_ARRAY, OK, Reply
-from ironkv.server.client import OUT_SLICE
+from ironkv.server.client import OUT_SLICE, Client
 from ironkv.server.connection import Connection
 from ironkv.server.feature import Feature
 from ironkv.server.server import Server
@@ -207,6 +208,7 @@ class RemoteConnections(Feature):
         self._forwarding = forwarding
         self.group.channel.on(TO_LEADER, self._on_message)
         self.group.events.peer_lost.subscribe(self._on_peer_lost)
+        server.clients.blocked.subscribe(self._on_blocked)
         self._remotes: dict[tuple[str, int], RemoteConnection] = {}
         self._notified: set[str] = set()
         """Nodes that have not confirmed LEAVING yet."""
@@ -243,6 +245,10 @@ class RemoteConnections(Feature):
             remote.unblock_as(*rest)
         elif kind == CLOSE:
             self.forget(remote)
+
+    def _on_blocked(self, client: Client) -> None:
+        if isinstance(client, RemoteConnection) and client.run:
+            self.group.channel.send(client.peer, [BLOCKED, client.number, client.run])
 
     def _opened(self, peer: str, reply: Reply) -> None:
         found = reply if type(reply) is bytes else b"" if isinstance(reply, NoRoom | CommandError) else None

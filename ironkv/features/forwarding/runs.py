@@ -4,9 +4,18 @@ from __future__ import annotations
 
 from ironkv.commands.table import LOCAL, WRITE, Args, Command, find
 from ironkv.errors import CommandError
+from ironkv.features.attachment import Attached
 from ironkv.server.client import Client
 
 CONFIG_SET = "CONFIG|SET"
+
+
+def may_forward(client: Client) -> bool:
+    """Return False for a client of the proxy or of another node, which repeats its requests itself.
+
+    If this node repeated them, too, the counts of both would add up (`ironkv.repetition`).
+    """
+    return not client.origin_node and client.state(Attached) is None
 
 
 def take_run(client: Client, command: Command, args: Args) -> list[tuple[Command, Args]]:

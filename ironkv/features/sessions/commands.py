@@ -33,7 +33,9 @@ class SessionCommands(Feature):
 
     @serves("IRONKV|LEADER")
     def leader(self, client: Client, args: Args) -> Reply:
-        """Return [term, leader or "", this node, feature level, [[member, host, port], ...], cluster id].
+        """Return [term, leader or "", this node, feature level, members, cluster id, transferred terms].
+
+        A member is [id, host, port]. A transferred term is a recent one whose leader has handed over.
 
         IRONKV LEADER [session]: the session of an idle proxy does not end while that proxy asks.
         """
@@ -49,7 +51,9 @@ class SessionCommands(Feature):
             [node.encode(), host.encode(), port] for node, (host, port) in group.address_book.clients.items()
         ]
         me, cluster = self.settings.node.id, b"%x" % group.machine.membership[1].cluster_id
-        return [term, (leader or "").encode(), me.encode(), self.keyspace.feature_level, members, cluster]
+        level = self.keyspace.feature_level
+        transferred = [*self.server.transferred_terms]
+        return [term, (leader or "").encode(), me.encode(), level, members, cluster, transferred]
 
     @serves("IRONKV|SESSION-OPEN")
     def open(self, client: Client, args: Args) -> Reply:

@@ -35,7 +35,7 @@ class Sender:
 
 def test_every_node_names_the_leader_without_a_login(cluster: Cluster) -> None:
     cluster.leader().client().ask("CONFIG SET requirepass pw")
-    [[term, leader, me, level, members, _]] = cluster.nodes["node2"].client().ask("IRONKV LEADER")
+    [[term, leader, me, level, members, *_]] = cluster.nodes["node2"].client().ask("IRONKV LEADER")
     assert (term, leader, me, len(members)) == (cluster.leader().core.term, b"node1", b"node2", 3)
     assert level >= 3
 
