@@ -10,21 +10,35 @@ from ironkv.peers import wire
 from ironkv.system import tls
 
 
-def check_certificate(certificate: Any, name: str, hosts: Iterable[tuple[str, str]]) -> None:
+def check_certificate(
+    certificate: Any, name: str, hosts: Iterable[tuple[str, str]], *, proves_secret: bool = False
+) -> None:
     """Raise WireError unless the certificate is for the node's id or for its host.
 
     `hosts` has (id, host) of the known nodes. Nodes of different shards may have the same id.
 
-    A node whose host is not known yet may also show a wildcard for the hosts of known nodes. That gives it no
-    new right, because it could pass for one of these.
+    An unknown node may show a wildcard for the hosts of known nodes. That gives it no new right, because it
+    could pass for one of these. A certificate for its id needs more, because any client with a certificate
+    could choose its name as an id: the node must prove the secret, or the certificate names a known host.
     """
+    certificate = certificate or {}
     nodes = list(hosts)
-    own = sorted({host for node, host in nodes if node == name})
-    wildcards = [f"*.{host.partition('.')[2]}" for _, host in nodes]
-    if not certificate or not tls.is_for(certificate, name, *(own or wildcards)):
-        known = ", ".join(sorted(tls.names(certificate or {}))) or "no name"
-        host = " or ".join(own) or "its host, which this node does not know yet"
-        raise wire.WireError(f"its certificate is for {known}, not for {name} or {host}")
+    shown = ", ".join(sorted(tls.names(certificate))) or "no name"
+    if own_hosts := sorted({host for node, host in nodes if node == name}):
+        if not tls.is_for(certificate, name, *own_hosts):
+            raise wire.WireError(
+                f"its certificate is for {shown}, not for {name} or {' or '.join(own_hosts)}"
+            )
+    elif tls.is_for(certificate, name):
+        if not (proves_secret or tls.is_for(certificate, *(host for _, host in nodes))):
+            raise wire.WireError(
+                f"its certificate is for {shown}, but this node does not know {name} yet. That needs a "
+                "cluster.secret on all nodes, without cluster.allow_insecure"
+            )
+    elif not tls.is_for(certificate, *(f"*.{host.partition('.')[2]}" for _, host in nodes)):
+        raise wire.WireError(
+            f"its certificate is for {shown}, not for {name} or its host, which this node does not know yet"
+        )
 
 
 def receive_hello(sock: socket.socket) -> wire.Hello:

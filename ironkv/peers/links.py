@@ -19,13 +19,13 @@ import socket
 import ssl
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any, Final, NamedTuple, cast
+from typing import Any, Final, NamedTuple, Protocol, cast
 
 from ironkv.peers import wire
 from ironkv.peers.certificates import check_certificate, receive_hello
 from ironkv.peers.events import LinkEvents
 from ironkv.peers.probes import Probe
-from ironkv.peers.secret import Sides, check_nonce, check_proof, nonce, proof
+from ironkv.peers.secret import BINDING_LEVEL, Sides, channel_binding, check_nonce, check_proof, nonce, proof
 from ironkv.raft.messages import Message
 from ironkv.system import clock
 from ironkv.system.open_files import (
@@ -78,6 +78,22 @@ class LinkView(NamedTuple):
     """Bytes waiting to be sent."""
 
 
+class OtherShards(Protocol):
+    """What the links need of a node whose cluster is a shard (`features.shards.directory`)."""
+
+    def receive(self, data: bytes, check_sender: Callable[[str, str], None] | None = None) -> None:
+        """Handle a message, after calling `check_sender` with the id and the host that it names.
+
+        Raises WireError.
+        """
+
+    def hosts(self) -> Iterable[tuple[str, str]]:
+        """Return (id, host) of the known nodes of all shards."""
+
+    def lowest_level(self) -> int:
+        """Return a feature level that all nodes of all shards are known to support."""
+
+
 class Links:
     """All connections of this node with its peers. `events` handles what they report."""
 
@@ -95,8 +111,13 @@ class Links:
         previous_secret: bytes = b"",
         allow_insecure: bool = False,
         feature_level: int = 0,
+        level_in_use: Callable[[], int] = lambda: 0,
     ) -> None:
-        """`leads` returns the term that this node leads, or 0, for probes and their answers."""
+        """Prepare the links.
+
+        `leads` returns the term that this node leads, or 0, for probes and their answers. `feature_level` is
+        the highest that this node supports, and `level_in_use` returns the one that all members support.
+        """
         self.events = events
         self.cluster = cluster
         self.node_id = node_id
@@ -121,10 +142,9 @@ class Links:
         self.dialling_tls: ssl.SSLContext | None = None
         """TLS context for dialled connections. Accepted ones use that of the port."""
         self.leads = leads
-        self.on_shard_message: Callable[[bytes], None] | None = None
-        """Handles a message of another shard, and may raise WireError. None while the cluster is no shard."""
-        self.shard_hosts: Callable[[], Iterable[tuple[str, str]]] = tuple
-        """Returns (id, host) of the known nodes of all shards."""
+        self.level_in_use = level_in_use
+        self.shards: OtherShards | None = None
+        """None while the cluster is no shard."""
         self._port = Port(
             lambda: _Accepted(self), PortLimits(PEER_PORT_LEAVES, lambda: strangers_allowed(UNIDENTIFIED_MAX))
         )
@@ -177,8 +197,9 @@ class Links:
         The crash reporter needs this, while `_Dialled` does the same in the event loop. Raises OSError or
         WireError.
         """
+        session = None
         if self.dialling_tls is not None:
-            sock = self.dialling_tls.wrap_socket(sock)
+            sock = session = self.dialling_tls.wrap_socket(sock)
             check_certificate(sock.getpeercert(), peer, self.hosts.items())
         mine = self.own_hello()
         sock.sendall(wire.hello(*mine[1:]))
@@ -187,7 +208,9 @@ class Links:
             if self.allow_insecure and not theirs.nonce:
                 return sock
             check_nonce(self.secret, mine, theirs)
-            sock.sendall(wire.proof(proof(self.secrets, dialled=True, dialler=mine, acceptor=theirs)))
+            binding = channel_binding(session, mine, theirs)
+            digest = proof(self.secrets, dialled=True, dialler=mine, acceptor=theirs, binding=binding)
+            sock.sendall(wire.proof(digest))
         return sock
 
     def dial(self) -> None:
@@ -470,7 +493,11 @@ def _notice_silence(sock: socket.socket) -> None:
 
 
 class Link(asyncio.Protocol):
-    """Connection that must begin with a hello, within a time limit."""
+    """Connection that must begin with a hello, within a time limit.
+
+    Members and nodes of other shards have the same handshake. They differ only in `_check_member` or
+    `_check_shard`, which say who is welcome, and in the nodes that `_check_tls` knows.
+    """
 
     transport: asyncio.Transport
     dialled: bool
@@ -490,6 +517,10 @@ class Link(asyncio.Protocol):
         self.mine = links.own_hello()
         self.theirs: wire.Hello | None = None
         """Hello of the other side, proven or not."""
+        self._binding = b""
+        """Identity of the TLS session, which the proofs cover (`secret.channel_binding`)."""
+        self._checked_host: str | None = None
+        """Host that the other side has named in its last message as a node of a shard."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
@@ -519,9 +550,9 @@ class Link(asyncio.Protocol):
                 elif isinstance(frame, wire.Proof):
                     self._proven(frame.digest)
                 elif isinstance(frame, wire.ShardMessage):
-                    if not self.is_with_shard or self.links.on_shard_message is None:
+                    if not self.is_with_shard or self.links.shards is None:
                         raise wire.WireError("an unexpected message of a shard")
-                    self.links.on_shard_message(frame.data)
+                    self.links.shards.receive(frame.data, self._check_sender)
                 elif not self.peer:
                     raise wire.WireError("a message before hello")
                 elif isinstance(frame, wire.BusyHeartbeat):
@@ -558,17 +589,14 @@ class Link(asyncio.Protocol):
                 f"it speaks peer protocol {hello.version}, this node {wire.VERSION}: these versions cannot "
                 "run in one cluster. Stop all nodes for this upgrade, see docs/guides/upgrade.md"
             )
-        if not self._is_of_shard(hello):
+        if self._is_of_shard(hello):
+            self._check_shard()
+        else:
             self._check_member(hello)
-        elif links.on_shard_message is None:
-            raise wire.WireError("it is a node of a shard, and this node is still loading or is in no shard")
-        elif self.transport.get_extra_info("sslcontext") is not None and not links.secret:
-            raise wire.WireError("shards need a cluster.secret, because any client may have a certificate")
-        elif self.transport.get_extra_info("socket").fileno() >= descriptor_ceiling(CLIENT_PORT_LEAVES):
-            raise wire.WireError("it is a node of a shard, and only reserved file descriptors are left")
         self._check_name(hello.node)
-        if self.transport.get_extra_info("sslcontext") is not None:
-            check_certificate(self.transport.get_extra_info("peercert"), hello.node, self._hosts(hello))
+        if (session := self.transport.get_extra_info("ssl_object")) is not None:
+            self._binding = channel_binding(session, self.mine, hello)
+            self._check_tls(hello)
         if not links.allow_insecure:
             check_nonce(links.secret, self.mine, hello)
         self.theirs = hello
@@ -590,9 +618,44 @@ class Link(asyncio.Protocol):
         if hello.node not in links.peers and links.full:
             raise wire.WireError(f"{hello.node!r} is not a member of this cluster")
 
-    def _hosts(self, hello: wire.Hello) -> Iterable[tuple[str, str]]:
-        """Return (id, host) of the nodes that the other side may be."""
-        return self.links.shard_hosts() if self._is_of_shard(hello) else self.links.hosts.items()
+    def _check_shard(self) -> None:
+        """Raise WireError unless this node can take a connection with a node of another shard."""
+        if self.links.shards is None:
+            raise wire.WireError("it is a node of a shard, and this node is still loading or is in no shard")
+        if self.transport.get_extra_info("ssl_object") is not None and not self.links.secret:
+            raise wire.WireError("shards need a cluster.secret, because any client may have a certificate")
+        if self.transport.get_extra_info("socket").fileno() >= descriptor_ceiling(CLIENT_PORT_LEAVES):
+            raise wire.WireError("it is a node of a shard, and only reserved file descriptors are left")
+
+    def _check_tls(self, hello: wire.Hello) -> None:
+        """Raise WireError if the certificate is not that of the node, or if its proof could be relayed."""
+        links = self.links
+        proves_secret = bool(links.secret) and not links.allow_insecure
+        shards = links.shards if self._is_of_shard(hello) else None
+        level = links.level_in_use() if shards is None else shards.lowest_level()
+        if proves_secret and not self._binding and level >= BINDING_LEVEL:
+            raise wire.WireError(
+                f"it supports feature level {hello.feature_level}, the cluster uses {level}: upgrade it"
+            )
+        if shards is not None and not self.dialled and proves_secret and self._binding:
+            # The id does not tell which shard calls, and nobody knows the hosts of a shard that is just
+            # joining. Its messages name its host, and `_check_sender` compares that with the certificate.
+            return
+        certificate = self.transport.get_extra_info("peercert")
+        check_certificate(certificate, hello.node, self._hosts(shards), proves_secret=proves_secret)
+
+    def _hosts(self, shards: OtherShards | None) -> Iterable[tuple[str, str]]:
+        """Return (id, host) of the nodes that the other side may be, as a member or as one of `shards`."""
+        return self.links.hosts.items() if shards is None else shards.hosts()
+
+    def _check_sender(self, node: str, host: str) -> None:
+        """Raise WireError unless the other side is the node of a shard that a message names as its sender."""
+        assert self.theirs is not None
+        if node != self.theirs.node:
+            raise wire.WireError(f"{self.theirs.node!r} has sent a message in the name of {node!r}")
+        if host != self._checked_host and self.transport.get_extra_info("ssl_object") is not None:
+            check_certificate(self.transport.get_extra_info("peercert"), node, [(node, host)])
+        self._checked_host = host
 
     @property
     def proves(self) -> bool:
@@ -619,7 +682,7 @@ class Link(asyncio.Protocol):
     def _sides(self, dialled: bool) -> Sides:
         assert self.theirs is not None
         one, other = (self.mine, self.theirs) if self.dialled else (self.theirs, self.mine)
-        return {"dialled": dialled, "dialler": one, "acceptor": other}
+        return {"dialled": dialled, "dialler": one, "acceptor": other, "binding": self._binding}
 
     def _admit(self, hello: wire.Hello) -> None:
         """Accept the peer, whose identity is now checked."""

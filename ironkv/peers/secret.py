@@ -10,12 +10,18 @@ During a rotation a node has two secrets. It sends a proof for each, and one tha
 Both proofs cover both numbers, so a proof cannot be replayed. They also cover the roles, so a proof cannot be
 sent back to its author. All later frames are neither encrypted nor signed. Use TLS on a network that others
 can write to.
+
+With TLS, the proofs also cover the TLS session (channel binding). Otherwise somebody with an accepted
+certificate could pass the four messages between two nodes, each in a TLS session of its own, and then use a
+connection without knowing the secret. Nodes below `BINDING_LEVEL` cannot do this. Nobody can make two newer
+nodes leave it out, because the levels are part of the hellos, and so of the proofs.
 """
 
 from __future__ import annotations
 
 import hmac
 import secrets
+import ssl
 from collections.abc import Sequence
 from typing import Final, TypedDict
 
@@ -28,14 +34,17 @@ SECRET_MIN: Final = 16
 PROOF_SIZE: Final = 32
 TWO_PROOFS_LEVEL: Final = 3
 """Feature level from which a node understands two proofs in one frame."""
+BINDING_LEVEL: Final = 4
+"""Feature level from which a node binds its proofs to the TLS session."""
 
 
 class Sides(TypedDict):
-    """Both hellos, and which side a proof is for."""
+    """Both hellos, the TLS session, and which side a proof is for."""
 
     dialled: bool
     dialler: Hello
     acceptor: Hello
+    binding: bytes
 
 
 def nonce(secret: bytes) -> bytes:
@@ -46,19 +55,38 @@ def nonce(secret: bytes) -> bytes:
     return secrets.token_bytes(NONCE_SIZE) if secret else b""
 
 
-def proof(known: Sequence[bytes], *, dialled: bool, dialler: Hello, acceptor: Hello) -> bytes:
+def channel_binding(session: ssl.SSLObject | ssl.SSLSocket | None, mine: Hello, theirs: Hello) -> bytes:
+    """Return bytes that only the two ends of this TLS session have in common.
+
+    They are empty without TLS, and if one of the nodes is too old. Raises WireError.
+
+    The bytes are the Finished message of the handshake (`tls-unique`), a MAC of the whole handshake with both
+    certificates. RFC 9266 prefers an exporter for TLS 1.3, which Python's `ssl` does not offer. The known
+    attack on `tls-unique` needs both nodes to resume a session, and a node that dials never does.
+    """
+    if session is None or min(mine.feature_level, theirs.feature_level) < BINDING_LEVEL:
+        return b""
+    binding = session.get_channel_binding("tls-unique")
+    if not binding:
+        raise WireError("the TLS session has no channel binding")
+    return binding
+
+
+def proof(
+    known: Sequence[bytes], *, dialled: bool, dialler: Hello, acceptor: Hello, binding: bytes = b""
+) -> bytes:
     """Return the proof of the side that dialled, or of the other one. `known` has the current secret first.
 
     A peer of an older version has not been restarted for the rotation, so it gets the previous secret.
     """
     if (acceptor if dialled else dialler).feature_level < TWO_PROOFS_LEVEL:
         known = known[-1:]
-    return b"".join(_digest(secret, dialled, dialler, acceptor) for secret in known)
+    return b"".join(_digest(secret, dialled, dialler, acceptor, binding) for secret in known)
 
 
-def _digest(secret: bytes, dialled: bool, dialler: Hello, acceptor: Hello) -> bytes:
+def _digest(secret: bytes, dialled: bool, dialler: Hello, acceptor: Hello, binding: bytes) -> bytes:
     message = pack((b"ironkv peer", dialled, tuple(dialler), tuple(acceptor)))
-    return hmac.digest(secret, message, "sha256")
+    return hmac.digest(secret, message + binding, "sha256")
 
 
 def check_nonce(secret: bytes, mine: Hello, theirs: Hello) -> None:
@@ -72,11 +100,19 @@ def check_nonce(secret: bytes, mine: Hello, theirs: Hello) -> None:
 
 
 def check_proof(
-    known: Sequence[bytes], given: bytes, *, dialled: bool, dialler: Hello, acceptor: Hello
+    known: Sequence[bytes],
+    given: bytes,
+    *,
+    dialled: bool,
+    dialler: Hello,
+    acceptor: Hello,
+    binding: bytes = b"",
 ) -> bytes:
     """Return the first secret of `known` that the other side has proved. Raises WireError without one."""
     for secret in known:
-        expected = _digest(secret, dialled, dialler, acceptor)
+        expected = _digest(secret, dialled, dialler, acceptor, binding)
         if any(hmac.compare_digest(each, expected) for each in (given[:PROOF_SIZE], given[PROOF_SIZE:])):
             return secret
+    if binding:
+        raise WireError("its cluster.secret differs from that of this node, or a third party ends its TLS")
     raise WireError("its cluster.secret differs from that of this node")

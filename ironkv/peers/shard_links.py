@@ -15,7 +15,7 @@ from collections.abc import Iterable
 from typing import Final, cast
 
 from ironkv.peers import wire
-from ironkv.peers.links import HELLO_S, QUEUED_MAX, RETRY_FIRST_S, Address, Link, Links
+from ironkv.peers.links import HELLO_S, QUEUED_MAX, RETRY_FIRST_S, Address, Link, Links, OtherShards
 from ironkv.system.open_files import OWN_FILES, raise_open_files_limit, unreserved
 
 log = logging.getLogger(__name__)
@@ -124,7 +124,7 @@ class _ToShard(Link):
         if name != self.wanted:
             raise wire.WireError(f"{name!r} answered at the address of {self.wanted!r}")
 
-    def _hosts(self, hello: wire.Hello) -> Iterable[tuple[str, str]]:
+    def _hosts(self, shards: OtherShards | None) -> Iterable[tuple[str, str]]:
         return [(self.wanted, self._host)]
 
     def _go_on(self) -> None:

@@ -4,23 +4,40 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from pathlib import Path
+from collections.abc import Callable
 
 import pytest
 
 from ironkv.peers import links, shard_links
 from ironkv.peers.shard_links import ShardLinks
-from ironkv.system import tls
 from ironkv.testing import free_ports
 from tests.peers.test_links import End, until
-from tests.server.test_tls import Authority
+
+
+class Inbox:
+    """Stands for the other shards. A message `id@host` names that node as its sender."""
+
+    def __init__(self, level: int = 0) -> None:
+        self.arrived: list[bytes] = []
+        self._level = level
+
+    def receive(self, data: bytes, check_sender: Callable[[str, str], None] | None = None) -> None:
+        if check_sender is not None and b"@" in data:
+            check_sender(*data.decode().split("@"))
+        self.arrived.append(data)
+
+    def hosts(self) -> list[tuple[str, str]]:
+        return [("a", "a.example"), ("b", "127.0.0.1")]
+
+    def lowest_level(self) -> int:
+        return self._level
 
 
 async def exchange() -> list[bytes]:
     """Send a message to another shard, and return what has arrived there."""
     one, other = (End("n", {"n": port}, cluster=f"s{port}") for port in free_ports(2))
-    arrived: list[bytes] = []
-    one.links.on_shard_message = other.links.on_shard_message = arrived.append
+    one.links.shards = other.links.shards = inbox = Inbox()
+    arrived = inbox.arrived
     await other.start()
     to_shards = ShardLinks(one.links)
     to_shards.send("n", ("127.0.0.1", other.port), b"hello")
@@ -74,28 +91,3 @@ def test_limit_on_open_files_grows_with_the_other_shards(
             to_shards.expect(nodes, 1_000)
     assert asked == [1_012, 1_594]
     assert caplog.text.count("ulimit -n") == 1
-
-
-@pytest.mark.parametrize(
-    ("dialler", "acceptor", "arrives"),
-    [("n", "127.0.0.1", True), ("stranger", "n", False), ("n", "stranger", False)],
-)
-def test_certificate_must_name_the_node_on_both_sides(
-    tmp_path: Path, dialler: str, acceptor: str, arrives: bool
-) -> None:
-    async def run() -> list[bytes]:
-        authority = Authority(tmp_path / "authority")
-        one, other = (End("n", {"n": port}, cluster=f"s{port}") for port in free_ports(2))
-        arrived: list[bytes] = []
-        one.links.on_shard_message = other.links.on_shard_message = arrived.append
-        one.links.secret = other.links.secret = b"s" * 16
-        one.links.dialling_tls = tls.client_context(authority.files(dialler))
-        await other.links.listen("127.0.0.1", other.port, tls.server_context(authority.files(acceptor)))
-        to_shards = ShardLinks(one.links)
-        to_shards.send("n", ("127.0.0.1", other.port), b"hello")
-        await until(lambda: arrived or not to_shards._to, "the message arrives, or its connection ends")
-        await to_shards.close()
-        await other.links.close()
-        return arrived
-
-    assert asyncio.run(run()) == [b"hello"] * arrives

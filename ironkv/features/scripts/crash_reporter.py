@@ -35,6 +35,7 @@ from pathlib import Path
 from typing import Final
 
 from ironkv.features.scripts.script_activity import Run, ScriptActivity
+from ironkv.keyspace import feature_level
 from ironkv.peers import wire
 from ironkv.peers.events import LinkEvents
 from ironkv.peers.links import Links
@@ -194,6 +195,7 @@ class _Reporter:
             incarnation=cluster.incarnation,
             secret=secret,
             previous_secret=previous,
+            feature_level=feature_level.LEVEL,
         )
         try:
             if cluster.tls:

@@ -70,7 +70,7 @@ class Coordinator:
 
     def _on_map(self, envelope: Envelope, news: MapNews) -> None:
         is_newer = self._newest is None or news.map.version > self._newest.map.version
-        if envelope.token == news.map.id == envelope.cluster and is_newer and not self._own.sharding.is_first:
+        if news.map.id == envelope.cluster and is_newer and not self._own.sharding.is_first:
             self._newest = Learn(news.map)
             self._own.wake()
 

@@ -10,7 +10,16 @@ from collections.abc import Callable, Iterable
 from math import ceil
 from typing import Any, Final, NamedTuple, TypeVar
 
-from ironkv.features.shards.messages import Ask, Body, Envelope, Heartbeat, Progress, decode_envelope
+from ironkv.features.shards.messages import (
+    SENDERS,
+    Ask,
+    Body,
+    Envelope,
+    Heartbeat,
+    Progress,
+    Sender,
+    decode_envelope,
+)
 from ironkv.features.shards.own_log import OwnLog
 from ironkv.keyspace.shard_map import Member, Shard
 from ironkv.message_pack import Mismatch, pack_fast
@@ -66,20 +75,35 @@ class Directory:
         """Call `handler` for each message of this kind."""
         self._handlers.setdefault(kind, []).append(handler)
 
-    def receive(self, data: bytes) -> None:
-        """Handle a message. Raises WireError if it is malformed, or from another cluster."""
+    def receive(self, data: bytes, check_sender: Callable[[str, str], None] | None = None) -> None:
+        """Handle a message. `check_sender` gets the id and the host of the node that it names as its sender.
+
+        Raises WireError if the message is malformed, from another cluster, or not from that node.
+        """
         try:
             envelope = decode_envelope(data)
         except (ValueError, Mismatch) as error:
             raise WireError(f"a malformed message of a shard: {error}") from error
+        if check_sender is not None:
+            check_sender(envelope.node.id, envelope.node.cluster_host)
         if envelope.cluster != self._own.sharding.map.id:
             raise WireError(f"it is of shard {envelope.shard!r} of another cluster")
         self._group.scheduler.guard(self._dispatch, envelope)
 
     def _dispatch(self, envelope: Envelope) -> None:
-        if self._group.is_serving:
+        if self._group.is_serving and self._may_send(envelope):
             for handler in self._handlers.get(type(envelope.body), ()):
                 handler(envelope, envelope.body)
+
+    def _may_send(self, envelope: Envelope) -> bool:
+        """Return whether this kind of message is accepted from the shard that has sent it."""
+        match SENDERS.get(type(envelope.body), Sender.IN_MAP):
+            case Sender.ANY_SHARD:
+                return True
+            case Sender.IN_MAP:
+                return self.is_from(envelope, envelope.shard)
+            case Sender.FIRST_SHARD:
+                return self.is_from(envelope, self._own.sharding.map.shards[0].name)
 
     def is_from(self, envelope: Envelope, name: str) -> bool:
         """Return whether a message comes from the shard that has this name in the map."""
@@ -130,6 +154,15 @@ class Directory:
         """Return (id, host) of the nodes of all shards."""
         return [(each.id, each.cluster_host) for each in (*self._own.members(), *self.other_nodes())]
 
+    def lowest_level(self) -> int:
+        """Return the lowest feature level among the shards of the map; 0 until all have been heard."""
+        sharding, level = self._own.sharding, self._group.keyspace.feature_level
+        for shard in sharding.map.shards:
+            if shard is not sharding.own:
+                heard = self.heard.get(shard.name)
+                level = min(level, 0 if heard is None else heard.heartbeat.level)
+        return level
+
     # -- sending
 
     def send(self, nodes: Iterable[Member], body: Body) -> None:
@@ -167,6 +200,8 @@ class Directory:
             move.id if move is not None and is_imported else 0,
             self.export_progress(),
             group.settings.http.port if group.settings.http.enabled else 0,
+            level=group.keyspace.feature_level,
+            shared_index=sharding.shared_index,
         )
 
     def poll(self) -> None:
@@ -194,7 +229,7 @@ class Directory:
         first = sharding.map.shards[0]
         announced = heartbeat.term, heartbeat.members, heartbeat.offline
         leader = self.leader(first)
-        reported = leader, heartbeat.version, heartbeat.shared, heartbeat.imported
+        reported = leader, heartbeat.version, heartbeat.shared, heartbeat.shared_index, heartbeat.imported
         nodes: list[Member] = []
         if announced != self._announced:
             nodes = self.other_nodes()

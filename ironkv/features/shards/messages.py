@@ -5,6 +5,7 @@ Any of them may be lost or late. All but `Request` and `Published`, which are se
 
 from __future__ import annotations
 
+from enum import Enum, auto
 from typing import Final, TypeAlias
 
 from msgspec import Struct
@@ -45,6 +46,10 @@ class Heartbeat(Struct, frozen=True, tag=10, array_like=True):
     export: Progress | None
     http_port: int = 0
     """Port of the leader's console; 0 if it has none."""
+    level: int = 0
+    """Feature level that the shard uses; 0 from a node of 0.3."""
+    shared_index: int = 0
+    """Index in the log of the first shard at which the shard last compared or copied the shared state."""
 
 
 class Ask(Struct, tag=11, array_like=True):
@@ -99,6 +104,26 @@ class Response(Struct, tag=17, array_like=True):
 
 
 Body: TypeAlias = Heartbeat | Ask | MapNews | Share | Offer | Receipt | Published | Request | Response
+
+
+class Sender(Enum):
+    """Nodes from which a kind of message is accepted."""
+
+    ANY_SHARD = auto()
+    """Also a shard that is not in the map yet, or was removed from it."""
+    IN_MAP = auto()
+    FIRST_SHARD = auto()
+
+
+SENDERS: Final[dict[type, Sender]] = {
+    Heartbeat: Sender.ANY_SHARD,  # so that a shard learns that it was added or removed
+    Ask: Sender.ANY_SHARD,
+    Request: Sender.ANY_SHARD,  # a shard outside the map gets an error for its client
+    MapNews: Sender.FIRST_SHARD,
+    Share: Sender.FIRST_SHARD,
+    Response: Sender.FIRST_SHARD,
+}
+"""Who may send each kind of message. For all other kinds, the sender must be in the map."""
 
 
 class Envelope(Struct, array_like=True):

@@ -133,8 +133,7 @@ class ShardNode:
         neighbours.pubsub.published.subscribe(self._publish)
         directory.on(Published, self._on_published)
         server.clients.close_gate(self.gate)
-        self._group.links.on_shard_message = directory.receive
-        self._group.links.shard_hosts = directory.hosts
+        self._group.links.shards = directory
         self._group.events.role_changed.subscribe(own.wake)
         self._group.cron.every(0.0, self._poll)
         self._group.cron.every(1.0, self._report)

@@ -147,8 +147,8 @@ def _is_busy(shard: Shard) -> bool:
 
 
 def _receive(node: VirtualNode, data: bytes) -> None:
-    if node.links.on_shard_message is not None:
+    if node.links.shards is not None:
         try:
-            node.links.on_shard_message(data)
+            node.links.shards.receive(data)
         except WireError:  # a real node closes the connection
             return

@@ -239,9 +239,9 @@ class Cluster:
             self.tell(f"{sender.name} → {to.name} {str(body)[:200]}")
 
         def receive() -> None:
-            if to.process is not None and to.process.links.on_shard_message is not None:
+            if to.process is not None and to.process.links.shards is not None:
                 try:
-                    to.process.links.on_shard_message(data)
+                    to.process.links.shards.receive(data)
                 except WireError as error:
                     raise Violation(f"{to.name} refuses a message: {error}") from error
 
