@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Sequence
 from enum import IntEnum
 from itertools import chain, repeat
 from math import inf
-from typing import Final, TypeAlias
+from typing import ClassVar, Final, TypeAlias
 
 from ironkv.commands.costs.model import Growths, cost_of_request
 from ironkv.commands.table import Args, find
@@ -64,6 +64,10 @@ class ReplyReceiver:
     """Receiver of the replies to items. This class itself only counts them."""
 
     __slots__ = ("batch", "pending", "recorder")
+
+    counts_bytes: ClassVar[bool] = False
+    """Whether the bytes of its items are counted for it, as the request loop does for a whole chunk of
+    requests at once. Otherwise `Proposals` measures each item."""
 
     def __init__(self) -> None:
         self.batch: Batch | None = None
@@ -136,6 +140,7 @@ class Batch:
         self.typed = 0
         """Number of instances of `Item`. Without any, the items are logged as they are."""
         self.bytes = 0
+        """Approximate bytes of its items and receipts; once it is proposed, at least those of its entry."""
         self.work = self.memory = 0
         """Estimated nanoseconds and bytes that applying it takes (`server.admission`)."""
         self.growths: Growths | None = None

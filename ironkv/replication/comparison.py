@@ -24,6 +24,7 @@ from collections import Counter
 from typing import Final
 
 from ironkv import __version__
+from ironkv.commands.costs.model import FREE
 from ironkv.errors import Fault, NotAvailable
 from ironkv.keyspace import feature_level
 from ironkv.replication.batch import ReplyReceiver
@@ -237,7 +238,7 @@ class ReplicaComparison(ReplyReceiver):
             self._retry_ms *= 2
         self._requested_at, self._retry_at = applied, now + self._retry_ms
         group.proposals.close_batch()
-        group.submit_item(self, Effects([]))  # it is logged as `effects.CHECK`
+        group.submit_item(self, Effects([]), FREE)  # it is logged as `effects.CHECK`
 
     def _have_all_reported(self, failed_at: int) -> bool:
         """Return whether all reachable members have hashed the same entry, at or after `failed_at`."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from ironkv.commands.costs.model import FREE
 from ironkv.commands.scripting.effects import FEATURE_LEVEL
 from ironkv.keyspace import feature_level
 from ironkv.replication.batch import ReplyReceiver
@@ -41,4 +42,4 @@ class FeatureLevel(ReplyReceiver):
         keyspace.outdated_members = tuple(member for member, level in levels.items() if level < wanted)
         common = min([wanted, *levels.values()])
         if common > keyspace.feature_level:
-            group.submit_item(self, Effects([[FEATURE_LEVEL, common]]))
+            group.submit_item(self, Effects([[FEATURE_LEVEL, common]]), FREE)

@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
+from ironkv.commands.costs.model import Cost
 from ironkv.commands.table import Args
 from ironkv.errors import LOADING, NotAvailable
 from ironkv.keyspace import feature_level
@@ -49,8 +50,10 @@ UNKNOWN_AFTER_TIMEOUTS: Final = 4
 
 By then the next leader has usually committed or replaced it.
 """
-FRAME_MAX: Final = (1 << 30) + (64 << 20)
-"""Maximum bytes of a message between nodes: the longest request that a node can allow, and its envelope."""
+ITEM_MAX: Final = 1 << 30
+"""Maximum bytes of any item. This is the longest request that a node can allow."""
+FRAME_MAX: Final = ITEM_MAX + (64 << 20)
+"""Maximum bytes of a message between nodes: the largest item, and its envelope."""
 ASK_AGAIN_S: Final = 0.02
 """Seconds between a ReadIndex round that has failed and the next one."""
 STORAGE_INTERVAL_S: Final = 0.2
@@ -256,22 +259,28 @@ class Group:
 
     # -- writing
 
-    def submit(self, owner: ReplyReceiver, requests: list[Args], database: int) -> None:
+    def submit(self, owner: ReplyReceiver, requests: list[Args], cost: Cost, database: int) -> None:
         """Log writes of one command, each with its `Command.wire_name`. `owner` gets one reply for each.
 
-        It is an error if this node does not lead by the time they are proposed.
+        It is an error if this node does not lead by the time they are proposed. The batch is charged with
+        `cost`, but nothing is refused here: `server.admission` must have allowed that cost.
         """
         if not self._wakes and not self.proposals.open_batch.items:
             self.wake()
-        self.proposals.write(owner, requests, database)
+        self.proposals.write(owner, requests, cost, database)
 
     def submit_item(
-        self, owner: ReplyReceiver, item: Item, database: int = 0, decision: Decision | None = None
+        self,
+        owner: ReplyReceiver,
+        item: Item,
+        cost: Cost,
+        database: int = 0,
+        decision: Decision | None = None,
     ) -> None:
         """Log an item as `submit` does. `decision` may still replace it by a reply."""
         if not self._wakes and not self.proposals.open_batch.items:
             self.wake()
-        self.proposals.add(owner, item, database, decision)
+        self.proposals.add(owner, item, cost, database, decision)
 
     def defer(self, owner: ReplyReceiver, item: Deferred, *, behind_all: bool = False) -> None:
         """Compute a reply once the writes of `owner` are applied, or those of all receivers."""

@@ -7,7 +7,8 @@
     Deferred      a reply that is computed at its position in the batch. It is not logged.
     NeedsState    a request that must run on a draft of the state first. `Prepared` replaces it.
 
-Each item except the index of a database gets one reply.
+Each item except the index of a database gets one reply. Each has a size, and joins a batch only together with
+its cost (`replication.proposals`).
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from collections.abc import Callable, Sequence
 from enum import Enum
 from typing import Final, TypeAlias, cast
 
+from ironkv.commands.costs.model import Cost
 from ironkv.commands.scripting.effects import EFFECTS
 from ironkv.commands.table import Args, Command
 from ironkv.commands.transactions import EXEC, Part
@@ -29,6 +31,14 @@ Write: TypeAlias = list[object]
 Effect: TypeAlias = Sequence[object] | int
 """A command of `commands.scripting.effects`, or the index of the database for the following ones."""
 
+BYTE_NS: Final = 10
+"""Work for each logged byte of an item without a better estimate."""
+
+
+def cost_of_size(size: int) -> Cost:
+    """Return the cost of an item about which nothing is known but its bytes in the log."""
+    return Cost(BYTE_NS * size, 2 * size, 3 * size)
+
 
 class Item:
     """Base of the items that are more than a bare write."""
@@ -39,6 +49,11 @@ class Item:
     @abstractmethod
     def request(self) -> Args:
         """Request that the logs of slow commands and large replies show for it."""
+
+    @property
+    @abstractmethod
+    def size(self) -> int:
+        """Approximate bytes that it holds in its batch."""
 
     @property
     def write(self) -> Write | None:
@@ -93,6 +108,10 @@ class Transaction(Item):
         return _EXEC_REQUEST
 
     @property
+    def size(self) -> int:
+        return size_of(cast("Reply", self.commands()))
+
+    @property
     def source(self) -> Transaction:
         return self
 
@@ -118,6 +137,10 @@ class Effects(Item):
     @property
     def request(self) -> Args:
         return [EFFECTS]
+
+    @property
+    def size(self) -> int:
+        return size_of(cast("Reply", self._effects))
 
     @property
     def write(self) -> Write | None:
@@ -147,6 +170,10 @@ class Deferred(Item):
     @property
     def request(self) -> Args:
         return self._request.request if isinstance(self._request, Transaction) else self._request
+
+    @property
+    def size(self) -> int:
+        return 0  # it is not logged
 
     @property
     def source(self) -> Args | Transaction | None:
@@ -191,6 +218,10 @@ class Prepared(Effects):
         return [EFFECTS, self.commands()] if self.encoded else None
 
     @property
+    def size(self) -> int:
+        return len(self.encoded)
+
+    @property
     def is_logged(self) -> bool:
         return bool(self.encoded)
 
@@ -227,6 +258,10 @@ class NeedsState(Item):
     @property
     def request(self) -> Args:
         return self.original.request if isinstance(self.original, Transaction) else self.original
+
+    @property
+    def size(self) -> int:
+        return self.original.size if isinstance(self.original, Transaction) else size_of(self.original)
 
     @property
     def source(self) -> Args | Transaction:

@@ -14,13 +14,18 @@ Some batches need the state: those with `NeedsState` items, and those that begin
 batch waits until the whole log is applied. Then it is sealed and prepared (`replication.preparation`), and no
 other entry with commands comes in between. A batch with nothing to log also waits for the whole log, because
 its reads must see the entries before it.
+
+Nothing joins a batch without being *charged*. The submitter must name the cost of applying the item, and the
+item's bytes are counted here. Bytes close the batch and hold back clients (`server.backpressure`); work and
+memory count against what further writes may take (`server.admission`).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Final, Protocol
+from typing import Final, Protocol, cast
 
+from ironkv.commands.costs.model import Cost
 from ironkv.commands.table import Args
 from ironkv.errors import NotAvailable
 from ironkv.raft.config import Overloaded, Transferring
@@ -44,6 +49,7 @@ from ironkv.replication.preparation import Preparation
 from ironkv.replication.receipts import Recorder, receipts_of
 from ironkv.replication.state_machine import PURGE_MAX, StateMachine
 from ironkv.replication.stats import ReplicationStats
+from ironkv.resp.replies import Reply, size_of
 
 ENTRY_COMMANDS: Final = 4_096
 ENTRY_BYTES: Final = 1 << 20
@@ -82,12 +88,14 @@ class Proposals:
         """Batch of `add_ahead`, until the rest of the batch in preparation is postponed."""
         self._spare = Batch()
         """Empty batch for `_followers`, which mostly stays empty."""
+        self.credit = 0
+        """Bytes of memory that items may add before `server.admission` must measure the memory again."""
         self.has_recorders = False
         """Whether a run of a session has begun in this term. Until then no batch is searched for one."""
 
     # -- adding to batches
 
-    def write(self, owner: ReplyReceiver, requests: list[Args], database: int) -> None:
+    def write(self, owner: ReplyReceiver, requests: list[Args], cost: Cost, database: int) -> None:
         """Add writes of one command. The first argument of each must be its upper-case name."""
         batch, name, owners = self.open_batch, requests[0][0], self.open_batch.owners
         if database != batch.database or len(batch.items) >= ENTRY_COMMANDS or batch.bytes >= ENTRY_BYTES:
@@ -106,8 +114,15 @@ class Proposals:
             batch.counts.append(count)
         owner.batch = batch
         owner.pending += count
+        batch.work += cost.work  # as `charge`, without a call
+        batch.memory += cost.memory
+        self.credit -= cost.memory
+        if not owner.counts_bytes:
+            self.count_bytes(owner, size_of(cast("Reply", requests)))
 
-    def add(self, owner: ReplyReceiver, item: Item, database: int, decision: Decision | None = None) -> None:
+    def add(
+        self, owner: ReplyReceiver, item: Item, cost: Cost, database: int, decision: Decision | None = None
+    ) -> None:
         """Add an item. With a decision, it begins a new batch, which waits until the whole log is applied."""
         if decision is not None:
             self.close_batch()
@@ -116,14 +131,21 @@ class Proposals:
         batch.append(owner, item)
         if decision is not None:  # without one, keep the decision that the batch may already have
             batch.decision = decision
+        batch.work += cost.work  # as `charge`, without a call
+        batch.memory += cost.memory
+        self.credit -= cost.memory
+        if not owner.counts_bytes:
+            self.count_bytes(owner, item.size)
 
-    def add_ahead(self, owner: ReplyReceiver, effects: Effects) -> None:
+    def add_ahead(self, owner: ReplyReceiver, effects: Effects, cost: Cost) -> None:
         """Add effects in a batch of their own, ahead of an item that is about to return `Later.NEXT_ENTRY`.
 
         No decision of the overtaken batches is made yet, because they arrived behind that item.
         """
         batch = self._ahead = Batch()
         batch.append(owner, effects)
+        self.charge(batch, cost)
+        self.count_bytes(owner, effects.size)
         batch.state = SEALED
 
     def defer(self, owner: ReplyReceiver, item: Deferred) -> None:
@@ -144,6 +166,12 @@ class Proposals:
         for position, each in enumerate(batch.items):
             if each is item:
                 batch.replace(position, KnownReply(None))
+
+    def charge(self, batch: Batch, cost: Cost) -> None:
+        """Add a cost to a batch."""
+        batch.work += cost.work
+        batch.memory += cost.memory
+        self.credit -= cost.memory
 
     def count_bytes(self, owner: ReplyReceiver, size: int) -> None:
         """Add `size` request bytes to the newest batch of `owner`."""
@@ -238,6 +266,9 @@ class Proposals:
             else:
                 if recorded:
                     _settle(recorded, is_logged=True)
+                if (uncounted := len(entry.data) - batch.bytes) > 0:  # such as the effects of scripts
+                    batch.bytes += uncounted
+                    self.in_flight.bytes += uncounted
                 self.in_flight.batches.append(batch)
                 batch.state, batch.index, batch.term = PROPOSED, entry.index, entry.term
                 batch.began_ms = self.stats.now_ms

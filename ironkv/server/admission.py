@@ -8,6 +8,9 @@ the exact sizes. There it is refused, or waits for an eviction, or is logged as 
 The request loop, its shortcut and EXEC all ask `Admission`. A script's `redis.call` has a draft already, and
 uses the same rules there: `Command.is_refused_for`, `Command.verify` and `fits`.
 
+What the leader logs by itself, such as a step of a move or a session, goes through `Admission.submit`. By
+default such effects must be small, and need room as a write does.
+
 So every refusal happens before the log, and applying an entry depends on no limit.
 """
 
@@ -33,7 +36,7 @@ from ironkv.errors import (
 )
 from ironkv.replication.batch import ReplyReceiver
 from ironkv.replication.group import Group
-from ironkv.replication.items import BatchItem, Deferred, Effects, commands_of
+from ironkv.replication.items import BatchItem, Deferred, Effects, commands_of, cost_of_size
 
 ENTRY_WORK_NS: Final = 100_000_000
 """Estimated work at which a batch is closed, and at which a client's next costly request waits for it."""
@@ -45,6 +48,8 @@ CREDIT_MAX: Final = 32 << 20
 """Maximum bytes that are admitted between two measurements of the memory."""
 RESERVED_MIN: Final = 8 << 20
 """Minimum bytes that are evicted ahead for a run, beyond its present need. So it seldom begins again."""
+EFFECTS_MAX: Final = 16 << 20
+"""Maximum bytes of effects that the leader logs by itself, unless their submitter has another bound."""
 
 Commands = Sequence[tuple[Command, Args, int]]
 """Commands of one request, each with the index of its database."""
@@ -85,6 +90,17 @@ class Undecided(Enum):
     """It must run on a draft of the state."""
 
 
+class Need(Enum):
+    """What effects of the leader itself need before they are logged."""
+
+    ROOM = "room"
+    """Room for data, as a write that adds some: on the disk, below `maxmemory` and in the machine."""
+    MACHINE = "machine"
+    """Memory of the machine, whatever `maxmemory` says. This is for state that a full node must take, too."""
+    NOTHING = "nothing"
+    """They free something, or end what others wait for. They are never refused, so they must be small."""
+
+
 class Invalid(NamedTuple):
     """Verdict on a write with wrong arguments."""
 
@@ -108,15 +124,14 @@ class Admission:
     memory: Memory
 
     def __init__(self, group: Group) -> None:
+        self._group = group
         self._proposals = group.proposals
         self._keyspace = group.keyspace
         self.no_room: NotAvailable | None = None
         """Error for commands that add data while the disk or the leader's memory is full, otherwise None."""
         self.limits = Limits()
-        self.credit = 0
-        """Bytes that writes may add before the next measurement. Those without an estimate need no more."""
         self._granted = 0
-        """Value of `credit` at the last measurement."""
+        """Value of `Proposals.credit` at the last measurement."""
         self._is_fresh = False
         """Whether there was a measurement since the last call of `forget`."""
         self._room = Room(0, 0, 0, 0)
@@ -124,20 +139,22 @@ class Admission:
 
     def forget(self) -> None:
         """Make the next write measure the memory. A script in a thread keeps the room that it has."""
-        self.credit, self._granted, self._is_fresh = 0, self._granted - self.credit, False
+        self._granted -= self._proposals.credit
+        self._proposals.credit = 0
+        self._is_fresh = False
 
     def _measure(self) -> None:
-        room = self.memory.room(self._granted - self.credit)
+        room = self.memory.room(self._granted - self._proposals.credit)
         self._is_fresh = True
         charged = sum(batch.memory for batch in self._proposals.unresolved())
         self._room = room._replace(data=room.data - charged, machine=room.machine - charged)
         # A write without an estimate needs three further copies of its request, and takes about 10 ns a byte.
         free = min(self._room.data, self._room.machine // 4, self.limits.write_ns // 10)
-        self.credit = self._granted = max(0, min(free, room.unnoticed, CREDIT_MAX))
+        self._proposals.credit = self._granted = max(0, min(free, room.unnoticed, CREDIT_MAX))
 
     def fits(self, cost: Cost, promised: int = 0) -> bool:
         """Return whether the last measurement leaves room for a cost. `promised` bytes of data always fit."""
-        spent = self._granted - self.credit
+        spent = self._granted - self._proposals.credit
         return (
             cost.memory <= max(self._room.data - spent, promised)
             and cost.memory + cost.scratch <= self._room.machine - spent
@@ -146,7 +163,7 @@ class Admission:
     def machine_holds(self, cost: Cost) -> bool:
         """Return whether the machine has the memory for a cost, whatever `limits.maxmemory` says."""
         needed = cost.memory + cost.scratch
-        if needed <= max(self.credit, 0):
+        if needed <= max(self._proposals.credit, 0):
             return True
         self._measure()
         return needed <= self._room.machine
@@ -179,9 +196,11 @@ class Admission:
             if not command.adds_data:
                 return FREE
             memory = sum(map(len, words)) + WORD_BYTES * len(words) + command.key_bytes * count
-            if memory > self.credit and (self.credit < self._granted or not self._is_fresh):
+            if memory > self._proposals.credit and (
+                self._proposals.credit < self._granted or not self._is_fresh
+            ):
                 self._measure()
-            if memory <= self.credit:
+            if memory <= self._proposals.credit:
                 return Cost(0, memory)
         elif self.must_wait(owner):
             return Undecided.WAIT
@@ -252,9 +271,9 @@ class Admission:
             if unlimited_ns > limit_ns and unlimited_ns > DELETING_NS:
                 return None
             scratch = max(scratch, copies)
-        if memory + scratch > self.credit:
+        if memory + scratch > self._proposals.credit:
             total = Cost(work, memory, scratch)
-            if self.credit < self._granted or not (self._is_fresh and self.fits(total)):
+            if self._proposals.credit < self._granted or not (self._is_fresh and self.fits(total)):
                 self._measure()
             if not self.fits(total):
                 return None
@@ -271,24 +290,21 @@ class Admission:
         cost = cost_of_state(command, sizes, args)
         return max(cost.work, REPLY_BYTE_NS * cost.scratch)
 
-    def charge(self, owner: ReplyReceiver, cost: Cost, *, may_close: bool = True) -> None:
-        """Charge the newest batch of `owner`, which a request with this cost has just joined."""
-        batch = owner.batch
-        assert batch is not None
-        batch.work += cost.work
-        batch.memory += cost.memory
-        self.credit -= cost.memory
-        if may_close:
-            self.close_if_full()
+    def charge_read(self, owner: ReplyReceiver, work_ns: int) -> None:
+        """Charge the newest batch of `owner`, which a deferred read has just joined."""
+        assert owner.batch is not None
+        owner.batch.work += work_ns
+        self.close_if_full()
 
     def close_if_full(self) -> None:
         """Close the open batch if it has been charged with enough work."""
         if self._proposals.open_batch.work >= ENTRY_WORK_NS:
             self._proposals.close_batch()
 
-    def charge_trial(self, owner: ReplyReceiver) -> None:
-        """Charge the newest batch of `owner` for a request whose cost only a draft will show."""
-        self.charge(owner, Cost(ENTRY_WORK_NS // TRIALS_MAX), may_close=False)
+    @property
+    def cost_of_trial(self) -> Cost:
+        """Charge for a request whose cost only a draft will show. `after_run` adds its memory."""
+        return Cost(ENTRY_WORK_NS // TRIALS_MAX)
 
     def must_wait(self, owner: ReplyReceiver, work_ns: int = 0) -> bool:
         """Return whether a client's costly request waits for its earlier ones, so that others get turns."""
@@ -319,11 +335,49 @@ class Admission:
                 found.append(growths)
         return found
 
+    # -- effects of the leader itself
+
+    def submit(
+        self,
+        owner: ReplyReceiver,
+        effects: Effects,
+        cost: Cost | None = None,
+        *,
+        need: Need = Need.ROOM,
+        size_max: int | None = None,
+    ) -> NoRoom | None:
+        """Log effects, or return why they are not logged. `owner` gets a reply only in the first case.
+
+        Without a `cost`, it follows from their size. `size_max` replaces `EFFECTS_MAX`.
+        """
+        size = effects.size
+        if cost is None:
+            cost = cost_of_size(size)
+        if need is not Need.NOTHING:
+            size_max = size_max or EFFECTS_MAX
+            if size > size_max:
+                return NoRoom(f"ERR an item of {size} bytes is too large for the log, which takes {size_max}")
+            if (refusal := self._lack_of_room(cost, need)) is not None:
+                return refusal
+        self._group.submit_item(owner, effects, cost)
+        self.close_if_full()
+        return None
+
+    def _lack_of_room(self, cost: Cost, need: Need) -> NoRoom | None:
+        if need is Need.ROOM and (no_room := self.confirmed_no_room()) is not None:
+            return NoRoom(str(no_room))
+        if not self.machine_holds(cost):
+            return MACHINE_IS_FULL
+        # Beyond the credit, `machine_holds` has just measured the memory.
+        if need is Need.ROOM and cost.memory > self._proposals.credit and not self.fits(cost):
+            return OUT_OF_MEMORY
+        return None
+
     # -- when it runs on a draft
 
     def before_run(self) -> None:
         """Renew the measurement for `fits`, if it is old."""
-        if self.credit < self._granted // 2 or not self._is_fresh:
+        if self._proposals.credit < self._granted // 2 or not self._is_fresh:
             self._measure()
 
     def before_rerun(self, shortage: Shortage, spared: set[bytes], *, may_need_more: bool) -> bool | NoRoom:
@@ -346,8 +400,7 @@ class Admission:
     def after_run(self, memory: int) -> None:
         """Charge the batch that is being prepared with the memory of a run."""
         for batch in self._proposals.closed[:1]:  # none if this node has lost leadership meanwhile
-            batch.memory += memory
-        self.credit -= memory
+            self._proposals.charge(batch, Cost(0, memory))
 
 
 def _add(growths: Growths, item: BatchItem) -> None:

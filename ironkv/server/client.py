@@ -67,6 +67,8 @@ class Client(Sender):
         "user", "waits_for",
     )  # fmt: skip
 
+    counts_bytes = True  # `Backpressure.add`
+
     def __init__(self, clients: Clients) -> None:
         super().__init__()
         self.clients = clients

@@ -214,7 +214,7 @@ class Reads:
         """Add a read to that batch. `may_defer` must have allowed it."""
         self._group.defer(client, Deferred(args, answer, client.db_index, reads=True))
         if work_ns:
-            self._admission.charge(client, Cost(work_ns))
+            self._admission.charge_read(client, work_ns)
 
     def defer_with_tick(
         self, owner: ReplyReceiver, args: Args | Transaction, answer: Callable[[], Reply], index: int
@@ -244,9 +244,9 @@ class Reads:
     def _submit_for_draft(self, client: Client, command: Command, args: Args, work_ns: int) -> None:
         """Answer a read of a session before its batch is proposed, because the entry must hold the reply."""
         answer = partial(self._deferred, client, command, args, client.db_index)
-        self._group.submit_item(client, DraftRead(args, answer), client.db_index)
+        self._group.submit_item(client, DraftRead(args, answer), Cost(work_ns), client.db_index)
         if work_ns:
-            self._admission.charge(client, Cost(work_ns))
+            self._admission.close_if_full()
 
     def _deferred(
         self, client: Client, command: Command, args: Args, index: int, keyspace: Keyspace

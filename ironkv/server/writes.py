@@ -10,14 +10,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from time import perf_counter_ns
 
-from ironkv.commands.costs.model import Cost
+from ironkv.commands.costs.model import FREE, Cost
 from ironkv.commands.reply_future import ReplyFuture
 from ironkv.commands.table import Args, Command
 from ironkv.errors import CommandError, NotAvailable, ReplyError
 from ironkv.keyspace.keyspace import ExpiryNotLogged
 from ironkv.replication.barriers import Barriers
 from ironkv.replication.batch import ReplyReceiver
-from ironkv.replication.items import NeedsState, Transaction
+from ironkv.replication.items import NeedsState, Transaction, cost_of_size
 from ironkv.resp import replies
 from ironkv.resp.replies import Reply
 from ironkv.server.admission import Admission, Invalid, Undecided
@@ -87,7 +87,7 @@ class Writes:
         elif type(verdict) is Cost:
             self.submit(client, command, requests, verdict)
         else:
-            self._submit_for_draft(client, command, args)
+            self.submit_for_draft(client, command, args)
         return True
 
     def _refuse(self, client: Client, command: Command, args: Args, reason: ReplyError | Invalid) -> None:
@@ -101,31 +101,26 @@ class Writes:
 
     def submit(self, client: Client, command: Command, requests: list[Args], cost: Cost) -> None:
         """Log admitted requests of one command."""
-        group, admission = self._group, self.admission
+        group = self._group
         client.written_name = name = requests[0][0]
         if name != command.wire_name:
             for args in requests:
                 args[0] = command.wire_name
-        group.submit(client, requests, client.db_index)
-        if cost.work:
-            admission.charge(client, cost, may_close=False)
-        elif cost.memory:  # as `charge`, without a call
-            group.proposals.open_batch.memory += cost.memory
-            admission.credit -= cost.memory
+        group.submit(client, requests, cost, client.db_index)
         if command.fills is not None and group.events.submitted.callbacks:
             group.events.submitted(requests, client.db_index)
         if cost.work:
-            admission.close_if_full()
+            self.admission.close_if_full()
         if command.ends_entry:
             group.proposals.close_batch()
 
-    def _submit_for_draft(self, client: Client, command: Command, args: Args) -> None:
-        """Log a script, or a write whose cost only a draft will show."""
-        if not command.runs_on_leader:
+    def submit_for_draft(self, client: Client, command: Command, args: Args) -> None:
+        """Log a script, a message, or a write whose cost only a draft will show."""
+        cost = FREE  # a script or a message is charged when it runs
+        if not (command.runs_on_leader or command.publishes):
             client.written_name, args[0] = args[0], command.wire_name
-        self._group.submit_item(client, self.on_draft(client, command, args), client.db_index)
-        if not command.runs_on_leader:
-            self.admission.charge_trial(client)
+            cost = self.admission.cost_of_trial
+        self._group.submit_item(client, self.on_draft(client, command, args), cost, client.db_index)
         if command.ends_entry:
             self._group.proposals.close_batch()
 
@@ -134,7 +129,7 @@ class Writes:
         if not self._group.leading:
             raise self._group.redirects.not_leader()
         owner = FutureReceiver(client)
-        self._group.submit(owner, [args], client.db_index)
+        self._group.submit(owner, [args], cost_of_size(replies.size_of(args)), client.db_index)
         return self._barriers.everywhere(owner.future)
 
     def answer_noops(self, client: Client, command: Command, requests: list[Args]) -> int:

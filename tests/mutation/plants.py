@@ -1187,8 +1187,8 @@ PLANTS: Final = (
     Plant(
         "shards, M2: the new map is sent before it is committed",
         "features/shards/coordinator.py",
-        "            own.submit((Finish, move.id), Finish(move.id))\n",
-        "            own.submit((Finish, move.id), Finish(move.id))\n"
+        "            own.submit((Finish, move.id), Finish(move.id), need=Need.NOTHING)\n",
+        "            own.submit((Finish, move.id), Finish(move.id), need=Need.NOTHING)\n"
         "            directory.send([envelope.node], MapNews(known.finished(move.id)))\n",
         (SHARDS,),
     ),

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from ironkv.client.connection import encode
+from ironkv.commands.costs.model import FREE
 from ironkv.commands.scripting.effects import EVICT
 from ironkv.raft.config import Overloaded
 from ironkv.replication.items import Effects
@@ -91,7 +92,7 @@ def test_eviction_does_not_overtake_a_watch_check(cluster: Cluster, leader: Virt
     client = leader.client()
     client.ask("SET k 1", "WATCH k", "MULTI", "SET seen 1", "GET k")
     client.send("EXEC")
-    leader.proposals.add(Asker(0), Effects([0, [EVICT, b"k"]]), 0)
+    leader.proposals.add(Asker(0), Effects([0, [EVICT, b"k"]]), FREE, 0)
     cluster.settle()
     assert client.take() == [[b"OK", b"1"]]
 
@@ -141,7 +142,7 @@ def test_script_sees_a_write_that_is_refused_for_its_whole_entry(
 ) -> None:
     client, asker = leader.client(), Asker(0)
     assert client.ask("IRONKV FOLLOW 127.0.0.1 1") == [b"OK"]
-    leader.proposals.write(asker, [b"IRONKV FOLLOW NO ONE DISCARD".split(), b"RPUSH jobs a".split()], 0)
+    leader.proposals.write(asker, [b"IRONKV FOLLOW NO ONE DISCARD".split(), b"RPUSH jobs a".split()], FREE, 0)
     leader.group.wake()
     assert "no such key" in run(client, "return redis.call('LSET', 'jobs', 0, 'b')")
     assert str(asker.told[1]).startswith("READONLY")

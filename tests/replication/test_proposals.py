@@ -13,6 +13,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
+from ironkv.commands.costs.model import FREE
 from ironkv.errors import NotAvailable, OutcomeUnknown
 from ironkv.raft.config import Overloaded
 from ironkv.raft.messages import Entry, EntryKind
@@ -107,7 +108,7 @@ class Log(RuleBasedStateMachine):
             text = b"<%d>" % self.number
             requests.append([b"APPEND", b"k", text])
             asker.asked.append(("write", (database, text)))
-        self.proposals.write(asker, requests, database)
+        self.proposals.write(asker, requests, FREE, database)
         self.proposals.count_bytes(asker, 100)
 
     @precondition(lambda self: any(asker.pending for asker in self.askers))
@@ -275,7 +276,7 @@ def orphaned() -> tuple[Proposals, StateMachine, list[Entry], Asker]:
     """
     some, machine, log = proposals()
     asker = Asker(0)
-    some.write(asker, [[b"SET", b"a", b"1"]], 0)
+    some.write(asker, [[b"SET", b"a", b"1"]], FREE, 0)
     some.propose(1, LogOf(some.in_flight._machine, log, appender(log)))
     some.in_flight.orphan(100.0)
     return some, machine, log, asker
@@ -306,7 +307,7 @@ def test_overwritten_write_is_answered_as_not_done() -> None:
 def test_writes_in_flight_do_not_time_out_while_the_leader_stays() -> None:
     some, _, log = proposals()
     asker = Asker(0)
-    some.write(asker, [[b"SET", b"a", b"1"]], 0)
+    some.write(asker, [[b"SET", b"a", b"1"]], FREE, 0)
     some.propose(1, LogOf(some.in_flight._machine, log, appender(log)))
     some.in_flight.expire(1e12)
     assert asker.told == []
@@ -316,7 +317,7 @@ def test_large_batch_is_split_into_several_entries() -> None:
     some, machine, log = proposals()
     asker = Asker(0)
     for _ in range(3):
-        some.write(asker, [[b"INCR", b"a"] for _ in range(ENTRY_COMMANDS)], 3)
+        some.write(asker, [[b"INCR", b"a"] for _ in range(ENTRY_COMMANDS)], FREE, 3)
         some.count_bytes(asker, 1000)
     some.propose(1, LogOf(some.in_flight._machine, log, appender(log)))
     assert len(log) == 3
@@ -332,10 +333,10 @@ def test_large_batch_is_split_into_several_entries() -> None:
 def test_replica_reaches_the_same_state_from_the_entry_alone() -> None:
     some, machine, log = proposals()
     one, other = Asker(1), Asker(2)
-    some.write(one, [[b"SET", b"a", b"1"]], 1)
+    some.write(one, [[b"SET", b"a", b"1"]], FREE, 1)
     some.defer(one, Deferred([b"GET", b"a"], lambda: None, reads=True))
-    some.write(other, [[b"SET", b"a", b"2"], [b"INCR", b"a"]], 0)
-    some.write(one, [[b"APPEND", b"a", b"x"]], 1)
+    some.write(other, [[b"SET", b"a", b"2"], [b"INCR", b"a"]], FREE, 0)
+    some.write(one, [[b"APPEND", b"a", b"x"]], FREE, 1)
     some.propose(5, LogOf(some.in_flight._machine, log, appender(log)))
     some.in_flight.apply(log[0], overwritten)
     replica = StateMachine()
@@ -350,7 +351,7 @@ def test_replica_reaches_the_same_state_from_the_entry_alone() -> None:
 def test_delivered_batch_releases_its_items_and_replies() -> None:
     some, _, log = proposals()
     asker = Asker(0)
-    some.write(asker, [[b"SET", b"a", bytes(1000)]], 0)
+    some.write(asker, [[b"SET", b"a", bytes(1000)]], FREE, 0)
     batch = asker.batch
     assert batch is not None
     some.propose(1, LogOf(some.in_flight._machine, log, appender(log)))

@@ -8,6 +8,7 @@ from typing import Any
 import lmdb
 import pytest
 
+from ironkv.commands.costs.model import FREE
 from ironkv.config.settings import SnapshotSection
 from ironkv.errors import Fault
 from ironkv.raft.config import Overloaded
@@ -55,12 +56,14 @@ def test_write_that_a_full_log_refused_is_proposed_once() -> None:
     class Asker:
         batch = None
         pending = 0
+        recorder = None
+        counts_bytes = True
 
         @staticmethod
         def deliver(replies: list[Any]) -> None:
             told.extend(replies)
 
-    proposals.write(Asker(), [[b"INCR", b"n"]], 0)  # type: ignore[arg-type]
+    proposals.write(Asker(), [[b"INCR", b"n"]], FREE, 0)  # type: ignore[arg-type]
     entries: list[Entry] = []
 
     def refuse(data: bytes) -> Entry:

@@ -134,12 +134,12 @@ class Blocking(Feature):
         waiter.future.idle = False
         if isinstance(cost, Cost):
             waiter.item = args
-            group.submit(waiter, [args], waiter.database)
-            if cost is not FREE:
-                admission.charge(waiter, cost, may_close=not follows)
+            group.submit(waiter, [args], cost, waiter.database)
+            if cost.work and not follows:
+                admission.close_if_full()
         else:
             waiter.item = self.server.writes.on_draft(waiter.client, waiter.command, args)
-            group.submit_item(waiter, waiter.item, waiter.database)
+            group.submit_item(waiter, waiter.item, admission.cost_of_trial, waiter.database)
 
     def _read_in_batch(self, waiter: Waiter) -> Reply:
         if self._pacing.holds_back(waiter) and waiter.overdue is None:

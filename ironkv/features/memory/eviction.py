@@ -15,13 +15,15 @@ The caches of the log and the buffers of clients do not count (`features.memory.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Callable, Collection
-from itertools import filterfalse
+from itertools import accumulate, filterfalse
 from math import ceil
 from sys import getsizeof
 from typing import Final
 
 from ironkv.commands.admin.memory import DEADLINE_BYTES, KEY_BYTES, SAMPLES, footprint
+from ironkv.commands.costs.model import FREE
 from ironkv.commands.scripting.effects import EVICT, EVICT_VOLATILE
 from ironkv.errors import ReplyError
 from ironkv.features.memory.counted_memory import CountedMemory
@@ -48,6 +50,8 @@ KEYS_MAX: Final = 1_000
 """Maximum keys of one deletion, which take about 3 ms to choose."""
 AHEAD_KEYS_MAX: Final = 20_000
 """Maximum keys of one deletion for which a write waits."""
+NAMES_BYTES: Final = 4 << 20
+"""Bytes of key names at which a deletion ends. A thousand long names could exceed the size of an entry."""
 DELAY_S: Final = 0.002
 """Seconds between a batch and the deletion after it. So the deletion shares an entry with the next writes."""
 SIZED: Final = 16
@@ -242,7 +246,7 @@ class Eviction(ReplyReceiver):
         busy = named_among(self._group.proposals.unresolved(), set().union(*victims.values()))
         effects, _ = self._deletion(victims, busy)
         if effects:
-            self._group.submit_item(self, Effects(effects))
+            self._group.submit_item(self, Effects(effects), FREE)
 
     def make_room(self, size: int, spared: set[bytes]) -> int:
         """Log the deletion of about `size` bytes ahead of the waiting batches, and return its bytes."""
@@ -251,16 +255,21 @@ class Eviction(ReplyReceiver):
         victims = self._choose(size, AHEAD_KEYS_MAX, spared)
         effects, freed = self._deletion(victims, spared)
         if effects:
-            self._group.proposals.add_ahead(self, Effects(effects))
+            self._group.proposals.add_ahead(self, Effects(effects), FREE)
             self._group.wake()
         return freed
 
     def _deletion(self, victims: Victims, busy: set[bytes]) -> tuple[list[Effect], int]:
-        """Return the effects that delete the victims except the `busy` ones, and count their bytes."""
+        """Return the effects that delete the victims except the `busy` ones, and count their bytes.
+
+        Victims beyond `NAMES_BYTES` are left to the next deletion.
+        """
         effects: list[Effect] = []
         count = logged = 0
         for database, chosen in victims.items():
             keys = [key for key in chosen if key not in busy] if busy else chosen
+            starts = [*accumulate(map(len, keys), initial=logged)]
+            keys = keys[: bisect_left(starts, NAMES_BYTES)]
             if keys:
                 policy = self._chooser.policies[database.index]
                 is_volatile = policy is not None and policy.volatile

@@ -27,9 +27,10 @@ from ironkv.keyspace.migration import Phase
 from ironkv.migration.memory import Writes
 from ironkv.migration.source import Received, Session
 from ironkv.replication.batch import ReplyReceiver
-from ironkv.replication.group import STORAGE_INTERVAL_S
+from ironkv.replication.group import ITEM_MAX, STORAGE_INTERVAL_S
 from ironkv.replication.items import Effects
 from ironkv.resp.replies import Reply
+from ironkv.server.admission import Need
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports
 from ironkv.server.server import Fields, Server
@@ -158,7 +159,7 @@ class RedisImporter(Feature, ReplyReceiver):
             old, new = state.password.encode(), sealed_password.seal(password.encode(), links.secret)
             if new != old:
                 effect = [SOURCE, int(Kind.RESEAL), state.number, old, new]
-                group.submit_item(self._resealing, Effects([effect]))
+                self.server.admission.submit(self._resealing, Effects([effect]), need=Need.NOTHING)
 
     def _end(self, session: Session, why: str) -> None:
         session.close()
@@ -198,7 +199,8 @@ class RedisImporter(Feature, ReplyReceiver):
         if is_final:
             log.error("the migration has stopped: %s", why)
             values = [why.encode("utf-8", "replace")]
-            self._write(session, Received(Kind.STOP, values), session.state.number, values, time.monotonic())
+            stop = Received(Kind.STOP, values)
+            self._write(session, stop, session.state.number, values, time.monotonic(), FREE)
 
     def _receive(self, session: Session, token: bytes, received: Received) -> None:
         if session is self._session:
@@ -234,9 +236,7 @@ class RedisImporter(Feature, ReplyReceiver):
         if memory is None:
             return False
         fence = session.state.number if received.kind is Kind.BEGIN else token
-        self._write(session, received, fence, values, arrived_s)
-        admission.charge(self, Cost(0, memory))
-        return True
+        return self._write(session, received, fence, values, arrived_s, Cost(0, memory))
 
     def _waits_for_script(self) -> bool:
         """Return whether a script runs. The waiting parts are then tried again later."""
@@ -267,7 +267,7 @@ class RedisImporter(Feature, ReplyReceiver):
         def take(cost: Cost) -> bool:
             nonlocal taken
             holds = admission.machine_holds(cost)
-            admission.credit -= cost.memory
+            self.group.proposals.credit -= cost.memory
             taken += cost.memory
             return holds
 
@@ -283,12 +283,17 @@ class RedisImporter(Feature, ReplyReceiver):
         fence: bytes | int,
         values: Sequence[object],
         arrived_s: float,
-    ) -> None:
-        proposals = self.group.proposals
+        cost: Cost,
+    ) -> bool:
+        """Log a part. Return False if it is refused, which stops the migration."""
+        item = Effects([[SOURCE, int(received.kind), fence, *values]])
+        need = Need.NOTHING if received.kind is Kind.STOP else Need.MACHINE
+        if refusal := self.server.admission.submit(self, item, cost, need=need, size_max=ITEM_MAX):
+            self._after(session, str(refusal), True)
+            return False
         self._sent.append((session, received, arrived_s))
-        self.group.submit_item(self, Effects([[SOURCE, int(received.kind), fence, *values]]))
-        proposals.count_bytes(self, received.size)
-        proposals.close_batch()  # large entries would make the nodes wait for each other
+        self.group.proposals.close_batch()  # large entries would make the nodes wait for each other
+        return True
 
     def _with_effects(self, items: Sequence[Args | int]) -> list[Args | int]:
         """Return the items, with its effects in place of each that loads libraries. Raises CommandError."""

@@ -12,6 +12,7 @@ import json
 import logging
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Final
 
 from ironkv.commands.scripting.refused_scripts import refused
 from ironkv.commands.table import Args
@@ -20,12 +21,16 @@ from ironkv.features.scripts.script_activity import ClusterAccess, ScriptActivit
 from ironkv.peers import wire
 from ironkv.replication.batch import ReplyReceiver
 from ironkv.replication.group import STORAGE_INTERVAL_S
+from ironkv.replication.items import cost_of_size
 from ironkv.resp.replies import Reply
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports, serves
 from ironkv.server.server import Fields, Server
 
 log = logging.getLogger(__name__)
+
+REPORTS_MAX: Final = 100
+"""Maximum number of reports that are logged at once."""
 
 
 class CrashReports(Feature):
@@ -76,8 +81,10 @@ class CrashReports(Feature):
                 self._saved = False
         elif group.leading:
             if not self._receiver.pending:
-                reported = keyspace.reported_scripts.items()
-                group.submit(self._receiver, [[b"IRONKV", b"REFUSE-SCRIPT", *each] for each in reported], 0)
+                # A report is never refused, because the script would end the next node, too.
+                for sha, report in [*keyspace.reported_scripts.items()][:REPORTS_MAX]:
+                    request = [b"IRONKV", b"REFUSE-SCRIPT", sha, report]
+                    group.submit(self._receiver, [request], cost_of_size(len(report)), 0)
         elif leader := group.leader():
             for sha, report in keyspace.reported_scripts.items():
                 group.links.send_frame(leader, wire.script_crash(sha, report))

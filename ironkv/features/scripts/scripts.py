@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from ironkv.commands.costs.model import FREE
 from ironkv.commands.reply_future import ReplyFuture
 from ironkv.commands.scripting.eval import asks_to_debug
 from ironkv.commands.scripting.fcall import needs_no_log
@@ -118,7 +119,7 @@ class Scripts(Feature):
         except (ExpiryNotLogged, TakesLong) as reason:
             if self.group.leading:  # if the script meets an expired key, an entry records that
                 run.takes_long = type(reason) is TakesLong
-                self.group.submit_item(client, run, index)
+                self.group.submit_item(client, run, FREE, index)
             else:
                 self._read_in_thread(client, run)
         else:

@@ -25,6 +25,7 @@ from ironkv.replication.batch import Batch, ReplyReceiver
 from ironkv.replication.items import Deferred, Effects
 from ironkv.replication.receipts import Recorder
 from ironkv.resp.replies import OK, Reply
+from ironkv.server.admission import Need
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports
 from ironkv.server.server import Fields, Server
@@ -130,7 +131,7 @@ class Sessions(Feature):
 
         self._opening += 1
         item = Effects([[SESSION_OPEN, session, self.settings.limits.max_kept_reply]])
-        self.group.submit_item(_Callback(opened), item)
+        self.server.admission.submit(_Callback(opened), item, need=Need.NOTHING)
 
     def hear(self, session: bytes) -> None:
         """Note a sign of a session. An unknown one is ignored."""
@@ -161,7 +162,9 @@ class Sessions(Feature):
                 self._fences = {place: run for place, run in self._fences.items() if place[0] not in ended}
 
         self._heard_ms.update(dict.fromkeys(sessions, self.group.scheduler.steady_ms()))
-        self.group.submit_item(_Callback(forget), Effects([[SESSION_END, *sessions]]))
+        self.server.admission.submit(
+            _Callback(forget), Effects([[SESSION_END, *sessions]]), need=Need.NOTHING
+        )
 
     # -- runs
 
@@ -225,7 +228,7 @@ class Sessions(Feature):
         """Log the message of a run, so that it is published once. This is a `Step`."""
         if client.recorder is None or not client.is_recorded:
             return step(client, command, args)
-        self.group.submit_item(client, self.server.writes.on_draft(client, command, args), client.db_index)
+        self.server.writes.submit_for_draft(client, command, args)
         return True
 
     # -- runs that cannot finish here

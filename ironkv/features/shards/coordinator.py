@@ -11,6 +11,8 @@ import logging
 from ironkv.features.shards.directory import Directory
 from ironkv.features.shards.messages import Envelope, Heartbeat, MapNews
 from ironkv.features.shards.own_log import OwnLog
+from ironkv.replication.group import ITEM_MAX
+from ironkv.server.admission import Need
 from ironkv.shards.effects import Finish, Learn, Members, Share
 from ironkv.shards.shared_state import SharedState
 
@@ -46,10 +48,10 @@ class Coordinator:
         if heartbeat.shared != own.shared_digest():
             directory.send([envelope.node], self._share())
         if directory.heard[name].heartbeat is heartbeat and heartbeat.members != known.by_name[name].members:
-            own.submit((Members, name), Members(name, heartbeat.members))
+            own.submit((Members, name), Members(name, heartbeat.members), need=Need.NOTHING)
         move = known.running.get(name)
         if move is not None and (move.id, move.target) == (heartbeat.imported, name):
-            own.submit((Finish, move.id), Finish(move.id))
+            own.submit((Finish, move.id), Finish(move.id), need=Need.NOTHING)
 
     def _share(self) -> Share:
         return Share(self._group.machine.applied, SharedState.of(self._group.keyspace).encode())
@@ -58,7 +60,7 @@ class Coordinator:
         """Record the newest map; or send what has changed to the leaders of the other shards."""
         own, directory, known = self._own, self._directory, self._own.sharding.map
         if self._newest is not None and self._newest.map.version > known.version:
-            own.submit(Learn, self._newest)
+            own.submit(Learn, self._newest, need=Need.NOTHING)
         if not self._coordinates or self._spread == (known.version, own.shared_digest()):
             return
         leaders = [leader for shard in known.shards[1:] if (leader := directory.leader(shard)) is not None]
@@ -80,4 +82,4 @@ class Coordinator:
             # An equal state is recorded, too. Its index keeps out a late message with an earlier state.
             differs = share.image != SharedState.of(self._group.keyspace).encode()
             if (share.index, differs) > (own.sharding.shared_index, False):
-                own.submit((Share, share.index), share)
+                own.submit((Share, share.index), share, need=Need.MACHINE, size_max=ITEM_MAX)

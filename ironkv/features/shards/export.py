@@ -18,6 +18,7 @@ from ironkv.keyspace.shard_map import Member, Move, slots_in
 from ironkv.keyspace.sharding import Attempt
 from ironkv.replication.batch import Batch
 from ironkv.replication.items import commands_of
+from ironkv.server.admission import Need
 from ironkv.shards import parts
 from ironkv.shards.effects import Freeze, Part
 
@@ -141,7 +142,7 @@ class Export:
             if now >= transfer.resend_at_ms:
                 self._send(transfer, transfer.opening, leader)  # its receipt tells the target's time again
         elif not self.freezing:
-            self._own.submit(Freeze, Freeze(transfer.move.id))
+            self._own.submit(Freeze, Freeze(transfer.move.id), need=Need.NOTHING)
             if Freeze in self._own.in_flight:
                 self.freezing = transfer.move
                 self._on_freezing()

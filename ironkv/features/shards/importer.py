@@ -9,7 +9,8 @@ from ironkv.features.shards.messages import Envelope, Offer, Receipt
 from ironkv.features.shards.own_log import OwnLog
 from ironkv.keyspace.shard_map import Member, Move
 from ironkv.keyspace.sharding import Attempt, Import
-from ironkv.server.admission import Admission
+from ironkv.replication.group import ITEM_MAX
+from ironkv.server.admission import Admission, Need
 from ironkv.shards.effects import Sweep, leftover_slots
 
 SWEEP_KEYS: Final = 500
@@ -44,8 +45,10 @@ class Importer:
         )
         if is_old or obstacle:
             self._send_receipt(obstacle)
-        else:
-            own.submit((part.move, part.attempt, part.number), part)
+            return
+        need = Need.NOTHING if part.frozen_at_ms or part.number == 0 else Need.ROOM
+        if no_room := own.submit((part.move, part.attempt, part.number), part, need=need, size_max=ITEM_MAX):
+            self._send_receipt(f"the target has no room: {no_room}")
 
     def _obstacle(self, offer: Offer) -> str:
         """Return why a part is not logged now, or an empty string."""
@@ -84,6 +87,6 @@ class Importer:
         now = sharding.map.version, None if sharding.imported is None else sharding.imported.attempt
         if self._swept != now and Sweep not in own.in_flight:
             if next(leftover_slots(self._group.keyspace.database(0), sharding), None) is not None:
-                own.submit(Sweep, Sweep(SWEEP_KEYS))
+                own.submit(Sweep, Sweep(SWEEP_KEYS), need=Need.NOTHING)
             else:
                 self._swept = now

@@ -6,7 +6,8 @@ from collections import deque
 from collections.abc import Callable, Hashable
 from hashlib import blake2b
 
-from ironkv.errors import ReplyError
+from ironkv.commands.costs.model import Cost
+from ironkv.errors import NoRoom, ReplyError
 from ironkv.keyspace.shard_map import Member
 from ironkv.keyspace.sharding import Sharding
 from ironkv.message_pack import pack
@@ -14,6 +15,7 @@ from ironkv.replication.batch import ReplyReceiver
 from ironkv.replication.group import Group
 from ironkv.replication.items import Effects
 from ironkv.resp.replies import Reply
+from ironkv.server.admission import Admission, Need
 from ironkv.shards.effects import Step, effect_of
 from ironkv.shards.shared_state import SharedState
 
@@ -21,9 +23,10 @@ from ironkv.shards.shared_state import SharedState
 class OwnLog(ReplyReceiver):
     """Log of this shard. `poll` lets all parts of the feature take their next steps."""
 
-    def __init__(self, group: Group, poll: Callable[[], None]) -> None:
+    def __init__(self, group: Group, admission: Admission, poll: Callable[[], None]) -> None:
         super().__init__()
         self.group = group
+        self._admission = admission
         self._poll = poll
         self._is_awake = False
         self.in_flight: deque[Hashable] = deque()
@@ -70,14 +73,28 @@ class OwnLog(ReplyReceiver):
         users = SharedState.of(self.group.keyspace).users
         return blake2b(pack([user.plain() for user in users]), digest_size=16).digest()
 
-    def submit(self, name: Hashable, step: Step) -> None:
-        """Log a step as an entry of its own, unless one of this name is in flight or none can be logged."""
+    def submit(
+        self,
+        name: Hashable,
+        step: Step,
+        cost: Cost | None = None,
+        *,
+        need: Need = Need.ROOM,
+        size_max: int | None = None,
+    ) -> NoRoom | None:
+        """Log a step as an entry of its own, unless one of this name is in flight or this node does not lead.
+
+        Return the reason if `Admission.submit` refuses the step. The other arguments are for that method.
+        """
         group = self.group
-        if self.leads and not group.driver.transferring and name not in self.in_flight:
+        if not self.leads or group.driver.transferring or name in self.in_flight:
+            return None
+        group.proposals.close_batch()
+        refusal = self._admission.submit(self, Effects([effect_of(step)]), cost, need=need, size_max=size_max)
+        if refusal is None:
             self.in_flight.append(name)
             group.proposals.close_batch()
-            group.submit_item(self, Effects([effect_of(step)]))
-            group.proposals.close_batch()
+        return refusal
 
     def deliver(self, replies: list[Reply]) -> None:
         self.pending -= len(replies)

@@ -109,7 +109,7 @@ class ShardNode:
 
     def __init__(self, server: Server, neighbours: Neighbours) -> None:
         self._group, self._neighbours = server.group, neighbours
-        self.own = own = OwnLog(server.group, self._poll)
+        self.own = own = OwnLog(server.group, server.admission, self._poll)
         self.directory = directory = Directory(own)
         self.gate = SlotGate(server.clients, directory, neighbours.transactions)
         self.export = Export(own, directory, self._on_freezing)

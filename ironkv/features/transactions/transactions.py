@@ -15,6 +15,7 @@ from typing import Final
 
 from ironkv.commands.arguments import database_index
 from ironkv.commands.costs.meter import ReadMeter, TooCostly
+from ironkv.commands.costs.model import FREE
 from ironkv.commands.scripting.eval import asks_to_debug
 from ironkv.commands.table import LOCAL, READ, TABLE, WRITE, Args, Command, find
 from ironkv.commands.transactions import ABORTED, EXEC, Part, Unlogged, aborted, apply_part, execute
@@ -217,15 +218,15 @@ class Transactions(Feature):
                 client, self._command_for(client, queue) if is_script else self._exec_command, item
             )
             run.spared, run.is_script = watched, is_script
-            group.submit_item(owner, run, index, decision)
-            if not is_script:
-                self._admission.charge_trial(owner)
+            group.submit_item(
+                owner, run, FREE if is_script else self._admission.cost_of_trial, index, decision
+            )
         else:
-            group.submit_item(owner, item, index, decision)
-            self._admission.charge(owner, cost, may_close=False)
+            group.submit_item(owner, item, cost, index, decision)
             if group.events.submitted.callbacks:
                 group.events.submitted(item.commands(), index)
-        group.proposals.count_bytes(owner, queue.bytes)
+        if owner.counts_bytes:  # the request loop has not counted the requests that were only queued
+            group.proposals.count_bytes(owner, queue.bytes)
         if cost is not None:
             self._admission.close_if_full()
 

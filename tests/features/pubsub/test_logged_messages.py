@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from ironkv.client.connection import encode
+from ironkv.commands.costs.model import FREE
 from ironkv.commands.scripting.effects import MESSAGE, as_redis_commands
 from ironkv.commands.scripting.redis_call import Context
 from ironkv.commands.table import find
@@ -62,7 +63,7 @@ def test_bare_request_on_a_draft(cluster: Cluster) -> None:
     clients, leader = subscribers(cluster, "SSUBSCRIBE c"), cluster.leader()
     publisher, args = leader.client(), [b"SPUBLISH", b"c", b"m"]
     run = leader.features.scripts.on_draft(publisher.connection, find(args), args)
-    leader.group.submit_item(publisher.connection, run)
+    leader.group.submit_item(publisher.connection, run, FREE)
     cluster.settle()
     assert [client.take() for client in clients] == [[[b"smessage", b"c", b"m"]]] * 3
     assert publisher.take() == [3]

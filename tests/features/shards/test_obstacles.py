@@ -6,6 +6,7 @@ import random
 
 import pytest
 
+from ironkv.commands.costs.model import FREE
 from ironkv.commands.scripting.effects import EVICT
 from ironkv.errors import OUT_OF_MEMORY
 from ironkv.features.shards import export
@@ -35,7 +36,7 @@ def parts_of(shard: Shard) -> ShardNode:
 
 def evict(shard: Shard, key: bytes) -> None:
     leader = shard.leader()
-    leader.group.submit_item(leader.features.memory.eviction, Effects([[EVICT, key]]))
+    leader.group.submit_item(leader.features.memory.eviction, Effects([[EVICT, key]]), FREE)
     shard.settle()
 
 
