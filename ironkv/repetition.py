@@ -38,6 +38,8 @@ NOT_REPEATED: Final = NotAvailable(
 )
 NOT_READ: Final = NotAvailable("CLUSTERDOWN the leader was lost before this was read")
 """Reply to a read that is not sent again, for example because its client may have left."""
+BLOCKED_NOTICE: Final = b">1\r\n$7\r\nblocked\r\n"
+"""Message from a node to a proxy: the blocking command on this connection has begun to wait."""
 
 
 def is_exhausted(tried_in: Terms, term: int, transferred: Iterable[int]) -> bool:

@@ -22,6 +22,7 @@ from ironkv.features.transactions.transactions import Transactions
 from ironkv.features.transactions.watched_keys import Watch, Watching
 from ironkv.raft.log import size_of
 from ironkv.raft.messages import Entry
+from ironkv.repetition import BLOCKED_NOTICE
 from ironkv.replication.item_keys import may_have_touched
 from ironkv.resp.replies import OK, Reply, Status
 from ironkv.server.client import Client
@@ -38,13 +39,15 @@ SEARCHED_BYTES: Final = 1 << 20
 class Attached(State):
     """State of a client of the proxy."""
 
-    __slots__ = ("digest", "written_index")
+    __slots__ = ("digest", "hears_blocked", "written_index")
     survives_reset = True
 
-    def __init__(self, digest: bytes, written_index: int) -> None:
+    def __init__(self, digest: bytes, written_index: int, *, hears_blocked: bool) -> None:
         self.digest = digest
         self.written_index = written_index
         """Index of an entry that is not before any of the client's writes on earlier connections."""
+        self.hears_blocked = hears_blocked
+        """Whether the proxy is told when a command begins to wait. Proxies before 0.4 would pass that on."""
 
 
 class Attachment(Feature):
@@ -55,15 +58,17 @@ class Attachment(Feature):
         self._accounts = authorizer.accounts
         self._transactions = transactions
         transactions.reply_to_watch = self._position
+        server.clients.blocked.subscribe(_tell_blocked)
 
     @serves("IRONKV|ATTACH")
     def attach(self, client: Client, args: Args) -> Reply:
-        """IRONKV ATTACH token [RESUMED] [WATCHING]: reply the id, and 1 if the default user has no password.
+        """IRONKV ATTACH token [option ...]: reply the id, and 1 if the default user has no password.
 
         RESUMED says that the client has had other connections, and WATCHING that it has lost a watch there.
+        NOTICES asks for a message whenever a command blocks.
         """
         options, by_id = {word.upper() for word in args[3:]}, self.server.clients.by_id
-        if not options <= {b"RESUMED", b"WATCHING"}:
+        if not options <= {b"RESUMED", b"WATCHING", b"NOTICES"}:
             raise SyntaxFault
         if client.state(Attached) or client.state(Subscriptions) or by_id.get(client.id) is not client:
             raise CommandError("ERR this connection cannot be attached")
@@ -75,7 +80,8 @@ class Attachment(Feature):
         if id_ not in by_id:
             del by_id[client.id]
             client.id, by_id[id_] = id_, client
-        client.enter(Attached(digest, self.group.driver.core.last_index if b"RESUMED" in options else 0))
+        written_index = self.group.driver.core.last_index if b"RESUMED" in options else 0
+        client.enter(Attached(digest, written_index, hears_blocked=b"NOTICES" in options))
         client.enter(ServedByFeeds())
         if b"WATCHING" in options:
             self._transactions.fail_watch(client)
@@ -110,3 +116,11 @@ class Attachment(Feature):
             entries += more
             left -= size_of(more)
         return entries if left > 0 else None
+
+
+def _tell_blocked(client: Client) -> None:
+    """Tell the proxy that its client only waits, so that the loss of this leader does not count for it."""
+    attached = client.state(Attached)
+    if attached is not None and attached.hears_blocked:
+        client.push(BLOCKED_NOTICE)
+        client.push_own()  # behind the reply, the proxy would take the notice for that of the next request

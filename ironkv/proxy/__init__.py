@@ -13,6 +13,7 @@ can say which of them took effect, and with which replies. Nothing is ever execu
     client          a client: has a socket, a state, a queue of requests and a backend
     client_socket   a client's buffers and back-pressure
     backend         a client's link to the leader and its open run, which it continues at the next leader
+    attempts        counts the leaders that were lost while they ran a request
     state           what a connection has set up, and the requests that restore it
     subscriptions   a client's subscriptions
     feeds           holds them at two nodes, and replaces a node that fails

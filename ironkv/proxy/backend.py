@@ -24,6 +24,7 @@ from ironkv.proxy.session import Run
 from ironkv.proxy.shard import ProxyShard
 from ironkv.proxy.splitter import Splitter
 from ironkv.proxy.state import ConnectionState
+from ironkv.repetition import BLOCKED_NOTICE
 
 GRACE_S: Final = 1.0
 """Seconds in which a former leader may still answer requests that no other node could."""
@@ -59,6 +60,9 @@ class BackendOwner(Protocol):
     def on_chunk_end(self, size: int) -> None:
         """Continue after all replies of a chunk of `size` bytes."""
 
+    def on_unanswered(self, count: int, term: int) -> None:
+        """Note that the link has ended while the leader of `term` was running the first `count` requests."""
+
     def on_link_end(self, in_flight_s: float) -> None:
         """Note that no more replies will come. Requests were in flight for `in_flight_s`, or 0 if none."""
 
@@ -79,8 +83,8 @@ class Backend(Receiver):
     """One client's way to the leader of a shard."""
 
     __slots__ = (
-        "_after", "_awaits_header", "_closed_by", "_is_plain", "_owner", "_proxy", "_run", "_sent_at",
-        "_shard", "_term", "in_flight", "is_ready", "link",
+        "_after", "_awaits_header", "_closed_by", "_is_plain", "_is_running", "_owner", "_proxy", "_run",
+        "_sent_at", "_shard", "_term", "in_flight", "is_ready", "link",
     )  # fmt: skip
 
     def __init__(self, proxy: Proxy, shard: ProxyShard, owner: BackendOwner) -> None:
@@ -100,11 +104,18 @@ class Backend(Receiver):
         """Whether the next reply is that to the run's SESSION-RUN."""
         self._is_plain = False
         """Whether the replies to the requests in flight may pass unseen."""
+        self._is_running = False
+        """Whether the leader may be running these requests. It has neither refused nor blocked them."""
         self._sent_at = 0.0
         self._after = 0
         """Question of the leader watch that the leader must have answered before the next link is made."""
         self._closed_by: Leader | None = None
         """Leader that may have closed the last link on purpose."""
+
+    @property
+    def term(self) -> int:
+        """Term of the leader to which the link leads."""
+        return self._term
 
     # -- a new link
 
@@ -187,6 +198,7 @@ class Backend(Receiver):
         assert self.link is not None
         self.in_flight = size
         self._is_plain = is_plain
+        self._is_running = True
         self._sent_at = self._proxy.now
         self.link.write(wire)
 
@@ -244,6 +256,9 @@ class Backend(Receiver):
         return True
 
     def on_reply(self, wire: bytes) -> None:
+        if wire == BLOCKED_NOTICE:
+            self._is_running = False
+            return
         if self._owner.take_message(wire):
             return
         if self._awaits_header:
@@ -263,6 +278,7 @@ class Backend(Receiver):
             self._owner.state.log_out()
             self._end_run()
         elif wire != OK:  # nothing of the run was executed
+            self._is_running = False
             if wire.startswith(b"-NOSESSION"):
                 self._shard.session.expired(run.session)
             self._end_run()
@@ -319,6 +335,8 @@ class Backend(Receiver):
         if self.link is None:
             return
         in_flight_s = self._proxy.now - self._sent_at if self.in_flight else 0.0
+        if self.in_flight and self._is_running:
+            self._owner.on_unanswered(self.in_flight, self._term)
         self._abort_link()
         self._closed_by = None
         self._after = self._shard.leader.doubt()

@@ -4,7 +4,7 @@ The client divides its queue into runs, gives them to its backend one at a time,
 
 A request stays in the queue until its reply is passed on. When a link is lost, the queue thus holds exactly
 the open requests. Those of a recorded run that have taken effect get the replies that the log has kept, and
-all others are sent again. Only a write whose outcome no node knows gets UNKNOWN.
+the others are sent again, as far as `attempts` allows. Only a write whose outcome no node knows gets UNKNOWN.
 """
 
 from __future__ import annotations
@@ -12,11 +12,13 @@ from __future__ import annotations
 import re
 import secrets
 from collections import deque
+from collections.abc import Iterable
 from itertools import islice
 from typing import Final
 
 from ironkv.commands.table import Args, Command
 from ironkv.proxy import replies
+from ironkv.proxy.attempts import Attempts, is_read
 from ironkv.proxy.backend import Backend
 from ironkv.proxy.client_socket import ClientSocket
 from ironkv.proxy.link import encode
@@ -36,6 +38,7 @@ from ironkv.proxy.requests import (
 )
 from ironkv.proxy.state import ConnectionState
 from ironkv.proxy.subscriptions import Subscriptions
+from ironkv.repetition import NOT_READ, NOT_REPEATED, log_refusal
 from ironkv.resp.parser import SINGLE
 
 TOO_MANY_CLIENTS: Final = b"-ERR max number of clients reached\r\n"
@@ -54,8 +57,8 @@ class ProxyClient:
     """One client of the proxy. Implements `ServedClient`, `SocketOwner` and `BackendOwner`."""
 
     __slots__ = (
-        "_backend", "_blocked_at", "_held_at", "_id", "_instead", "_is_free", "_is_target", "_proxy",
-        "_requests", "_size", "_stuck_at", "_subscriptions", "_token", "_wire", "socket", "state",
+        "_attempts", "_backend", "_blocked_at", "_held_at", "_id", "_instead", "_is_free", "_is_target",
+        "_proxy", "_requests", "_size", "_stuck_at", "_subscriptions", "_token", "_wire", "socket", "state",
     )  # fmt: skip
 
     def __init__(self, proxy: Proxy, socket_type: type[ClientSocket] = ClientSocket) -> None:
@@ -73,6 +76,8 @@ class ProxyClient:
         """Whether this client receives the invalidations of another one (CLIENT TRACKING ON REDIRECT)."""
         self._requests: deque[Args] = deque()
         """Parsed requests without a reply."""
+        self._attempts: Attempts | None = None
+        """Attempts of the first of them on earlier links; None if they have had none."""
         self._wire = b""
         """Their bytes as the client sent them, until the first of them is sent."""
         self._size = 0
@@ -224,7 +229,13 @@ class ProxyClient:
 
     def _send_run(self) -> bool:
         """Send the next run. Return True if `advance` has more to do at once."""
-        size, recorded, ways = extent(self._requests)
+        candidates: Iterable[Args] = self._requests
+        if (attempts := self._attempts) is not None:
+            if self._withhold_requests(attempts):
+                return True
+            if self.socket.is_half_closed:
+                candidates = islice(candidates, attempts.before_next_read(candidates))
+        size, recorded, ways = extent(candidates)
         wire = self._wire if size == len(self._requests) else b""
         self._wire = b""
         if recorded and self._proxy.subscribing and self._is_held():
@@ -238,6 +249,27 @@ class ProxyClient:
         is_plain = ways is PLAIN and self._passes_unseen()
         self._send(wire or encode(islice(self._requests, size)), size, recorded, is_plain=is_plain)
         return False
+
+    def _withhold_requests(self, attempts: Attempts) -> bool:
+        """Refuse the first requests if they must not be sent again, and return whether there were any.
+
+        None of them has happened: the log has said so, or a leader has refused them, or they only read.
+        """
+        transaction = self.state.transaction
+        count = attempts.exhausted(self._backend.term, self._proxy.shard.leader.transferred_terms())
+        if count:
+            queued = transaction.requests if transaction is not None else []
+            commands = map(command_of, [*islice(self._requests, count), *queued])
+            names = [command.lower_name if command else "an unknown command" for command in commands]
+            log_refusal(names, f"id={self._id} addr={self.address}")
+            self._refuse(count, NOT_REPEATED.wire)
+        elif self.socket.is_half_closed and is_read(self._requests[0], transaction):
+            self._refuse(1, NOT_READ.wire)
+        else:
+            return False
+        if count or transaction is not None:  # a transaction or a watch may now differ from the leader's
+            self._backend.drop_link()
+        return True
 
     def _is_held(self) -> bool:
         """Return whether a run with writes waits for the subscriptions of other clients."""
@@ -370,6 +402,10 @@ class ProxyClient:
         else:
             for _ in range(count):
                 requests.popleft()
+        if self._attempts is not None:
+            self._attempts.remove(count)
+            if not self._attempts:
+                self._attempts = None
         self._blocked_at = None
         self._stuck_at = None
         self._backend.answered(count)
@@ -402,6 +438,11 @@ class ProxyClient:
 
     def on_term(self, term: int) -> None:
         self._backend.on_term(term)
+
+    def on_unanswered(self, count: int, term: int) -> None:
+        if self._attempts is None:
+            self._attempts = Attempts()
+        self._attempts.add(count, term)
 
     def on_link_end(self, in_flight_s: float) -> None:
         self.wait_for_tick()
@@ -466,23 +507,31 @@ class ProxyClient:
         if not self._id:
             self._reject(replies.NO_LEADER)
         self._backend.abandon_run()
-        while self._requests:
+        self._refuse(len(self._requests), replies.NO_LEADER)
+
+    def _refuse(self, count: int, error: bytes) -> None:
+        """Answer the first requests with an error which says that they have not happened."""
+        for _ in range(count):
+            if self.socket.closing:
+                break
             self._proxy.statistics.refused_requests += 1
-            self._fail(replies.NO_LEADER)
+            self._fail(error)
 
     def _fail(self, error: bytes) -> None:
         """Answer the first request without a node. The next link is prepared from the resulting state."""
         wire = self.state.reply_for(command_of(self._requests[0]), error)
-        if wire is None:
-            self.socket.give_up(f"a request that changes it has got {replies.text_of(error)}", error)
-        else:
+        if wire is not None:
             self._answer(wire)
+            return
+        # Without a reply, the client could not know that the requests behind a refused one have not happened.
+        last = error if error == UNKNOWN else error * len(self._requests)
+        self.socket.give_up(f"a request that changes it has got {replies.text_of(error)}", last)
 
     # -- restoring the connection on a new link
 
     def restore(self) -> None:
         state = self.state
-        attach = [b"IRONKV", b"ATTACH", self._token]
+        attach = [b"IRONKV", b"ATTACH", self._token, b"NOTICES"]
         if self._id:
             attach.append(b"RESUMED")
         if state.watch and not state.watches():

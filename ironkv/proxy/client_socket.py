@@ -103,8 +103,8 @@ class ClientSocket(asyncio.Protocol):
 
     __slots__ = (
         "_input", "_input_bytes", "_input_max", "_is_reading", "_out", "_progress", "_progress_at", "_pushes",
-        "_transport", "address", "closing", "ending", "is_local", "is_slow", "owner", "parser", "partial",
-        "proxy",
+        "_transport", "address", "closing", "ending", "is_half_closed", "is_local", "is_slow", "owner",
+        "parser", "partial", "proxy",
     )  # fmt: skip
 
     _transport: asyncio.Transport
@@ -118,6 +118,8 @@ class ClientSocket(asyncio.Protocol):
         self.is_local = True
         self.ending = False
         """Whether no more requests will arrive. The connection closes after the last reply."""
+        self.is_half_closed = False
+        """Whether the client itself has ended its input. It may still read, or it may have left."""
         self.closing = False
         self.is_slow = False
         """Whether the client has `OUTPUT_MAX` bytes to read."""
@@ -166,6 +168,7 @@ class ClientSocket(asyncio.Protocol):
         self.proxy.grew(len(data))
 
     def eof_received(self) -> bool:
+        self.is_half_closed = True
         self.finish()
         return self._transport.get_extra_info("sslcontext") is None  # TLS cannot be half-closed
 

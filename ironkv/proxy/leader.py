@@ -44,13 +44,18 @@ class _Answer(NamedTuple):
     members: list[Address]
     cluster: int
     """Id of its cluster; 0 while the node is loading or new."""
+    transferred: list[int]
+    """Recent terms whose leaders have handed over."""
 
 
 def _parse(wire: bytes) -> _Answer | None:
     try:
-        term, leader, node, level, members, cluster, *_ = decode(wire)
+        term, leader, node, level, members, cluster, *more = decode(wire)
         addresses = [Address(host.decode(), int(port), name.decode()) for name, host, port, *_ in members]
-        return _Answer(int(term), leader.decode(), node.decode(), int(level), addresses, int(cluster, 16))
+        transferred = [int(each) for each in more[0]] if more else []
+        return _Answer(
+            int(term), leader.decode(), node.decode(), int(level), addresses, int(cluster, 16), transferred
+        )
     except (TypeError, ValueError, AttributeError):
         return None
 
@@ -150,6 +155,11 @@ class LeaderWatch:
         probes = sorted(self._probes.values(), key=lambda probe: bool(probe.address.node))
         nodes = {probe.answer.node: probe.address for probe in probes if probe.answer is not None}
         return {node: address for node, address in nodes.items() if not self.is_removed(node)}
+
+    def transferred_terms(self) -> set[int]:
+        """Return the recent terms whose leaders have handed over, as far as any node has heard."""
+        answers = [probe.answer for probe in self._probes.values() if probe.answer is not None]
+        return {term for answer in answers for term in answer.transferred}
 
     def is_removed(self, node: str) -> bool:
         """Return whether a node is no member any more. It may still answer, but it gets no further entry."""
