@@ -16,4 +16,5 @@ Reading order
     draft, overlay        a private view on which a script runs
     accesses, victims     which keys are evicted first; this is not replicated
     users, libraries, migration, sessions, feature_level   the state outside the databases
+    size_limits           how large users, libraries and scripts may be in total
 """

@@ -30,6 +30,10 @@ BLOCKED_NOTICES: Final = 4
 """Level of nodes that tell a forwarding node when its client's command blocks (`ironkv.repetition`)."""
 STRICT_WEIGHTS: Final = 3
 """Level from which SORT rejects an empty number, and one with blanks, as Redis 8.8 does."""
+SIZE_LIMITS: Final = 4
+"""Level from which applying an entry keeps users and evaluated scripts within `keyspace.size_limits`."""
+SHARED_IN_PIECES: Final = 4
+"""Level from which a shard logs only those users and libraries that it lacks (`shards.shared_state`)."""
 LEVEL = 4
 """The highest level that this version supports. CONTRIBUTING.md says when to raise it."""
 

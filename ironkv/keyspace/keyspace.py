@@ -49,7 +49,7 @@ from ironkv.errors import WrongType
 from ironkv.keyspace.accesses import AccessFrequencies, AccessTimes
 from ironkv.keyspace.encoding_limits import DEFAULT
 from ironkv.keyspace.expiry import BUCKET_BITS, BUCKET_MS, ExpiryIndex
-from ironkv.keyspace.feature_level import LOWEST
+from ironkv.keyspace.feature_level import LOWEST, SIZE_LIMITS
 from ironkv.keyspace.field_expiry import NEVER, Deadlines, ExpiringHash, LiveFields
 from ironkv.keyspace.libraries import Libraries
 from ironkv.keyspace.migration import NO_EXPIRY_MS, Migration
@@ -57,6 +57,7 @@ from ironkv.keyspace.packing import PACKED_AT_ONCE, UNPACKED_MAX, PackedValue, p
 from ironkv.keyspace.random_access import random_index
 from ironkv.keyspace.sessions import Sessions
 from ironkv.keyspace.sharding import Sharding
+from ironkv.keyspace.size_limits import ENTRY_BYTES, EVALUATED_SCRIPTS_BYTES, LOADED_SCRIPTS_BYTES
 from ironkv.keyspace.slots import BRACE, SLOTS, slot_of
 from ironkv.keyspace.users import User
 from ironkv.keyspace.values import Value, type_name
@@ -784,18 +785,32 @@ class Keyspace:
     def add_script(self, sha: bytes, text: bytes, *, loaded: bool) -> None:
         """Keep a script's text for EVALSHA.
 
-        Scripts from SCRIPT LOAD stay until SCRIPT FLUSH. If there are too many that only EVAL has added, the
-        oldest of them is removed.
+        Scripts from SCRIPT LOAD stay until SCRIPT FLUSH. If those that only EVAL has added are too many or
+        too large, the oldest of them are removed.
         """
         scripts, evaluated = self.own_scripts()
+        is_limited = self.feature_level >= SIZE_LIMITS
+        if loaded and is_limited and self.loaded_bytes() + len(text) + ENTRY_BYTES > LOADED_SCRIPTS_BYTES:
+            loaded = False  # SCRIPT LOAD refuses such a script, but the source of a migration has accepted it
         if loaded:
             evaluated.pop(sha, None)
         elif sha not in scripts:
             evaluated[sha] = None
-            if len(evaluated) > EVALUATED_MAX:
-                oldest = next(iter(evaluated))
-                del evaluated[oldest], scripts[oldest]
         scripts.setdefault(sha, text)
+        excess = self.evaluated_bytes() - EVALUATED_SCRIPTS_BYTES if is_limited else 0
+        while len(evaluated) > EVALUATED_MAX or (excess > 0 and len(evaluated) > 1):
+            oldest = next(iter(evaluated))
+            del evaluated[oldest]
+            excess -= len(scripts.pop(oldest))
+
+    def evaluated_bytes(self) -> int:
+        """Return the length of all scripts that only EVAL has added."""
+        return sum(map(len, map(self.scripts.__getitem__, self.evaluated)))
+
+    def loaded_bytes(self) -> int:
+        """Return the size of the scripts from SCRIPT LOAD, which counts against `LOADED_SCRIPTS_BYTES`."""
+        count = len(self.scripts) - len(self.evaluated)
+        return sum(map(len, self.scripts.values())) - self.evaluated_bytes() + ENTRY_BYTES * count
 
     def clear_scripts(self) -> None:
         """Remove the texts of all scripts."""

@@ -9,6 +9,7 @@ from collections.abc import Collection, Iterable, Iterator
 from typing import Any, NamedTuple
 
 from ironkv.errors import CommandError
+from ironkv.keyspace.size_limits import ENTRY_BYTES
 
 
 class Function(NamedTuple):
@@ -42,6 +43,14 @@ class Library(NamedTuple):
     functions: tuple[Function, ...]
     """Functions in the order in which the library registers them."""
 
+    @property
+    def size(self) -> int:
+        """Bytes that count against `size_limits.LIBRARIES_BYTES`. Code can compute names and descriptions."""
+        functions = sum(
+            len(each.name) + len(each.description or b"") + ENTRY_BYTES for each in self.functions
+        )
+        return len(self.name) + len(self.text) + functions
+
     def plain(self) -> list[Any]:
         """Return the library as values that msgpack can encode."""
         return [self.name, self.text, [each.plain() for each in self.functions]]
@@ -70,7 +79,7 @@ class Libraries:
     def __iter__(self) -> Iterator[Library]:
         return iter(self._by_name.values())
 
-    def __contains__(self, name: bytes) -> bool:
+    def __contains__(self, name: object) -> bool:
         return name in self._by_name
 
     @property

@@ -9,7 +9,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Any, Final
+
+from ironkv.keyspace.size_limits import ENTRY_BYTES
+from ironkv.message_pack import pack
 
 DEFAULT_NAME: Final = b"default"
 READ: Final = 1
@@ -49,7 +53,7 @@ def _key_word(uses: int, pattern: bytes) -> bytes:
     return head + pattern
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class User:
     """A user. Every change creates a new object."""
 
@@ -68,6 +72,16 @@ class User:
     def unrestricted(self) -> bool:
         """Whether the user may do everything."""
         return self.root.unrestricted
+
+    @cached_property
+    def image(self) -> bytes:
+        """`plain` in MessagePack. It is kept, so that a change of one user does not encode all the others."""
+        return pack(self.plain())
+
+    @cached_property
+    def size(self) -> int:
+        """Bytes that count against `size_limits.USERS_BYTES`."""
+        return len(self.image) + ENTRY_BYTES
 
     def flags(self) -> list[bytes]:
         """Return the flags that ACL GETUSER shows."""

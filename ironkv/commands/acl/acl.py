@@ -13,7 +13,9 @@ from ironkv.commands.arguments import integer
 from ironkv.commands.containers import container, wrong_subcommand
 from ironkv.commands.table import CATEGORIES, Args, Route, command, every
 from ironkv.errors import CommandError
+from ironkv.keyspace.feature_level import SIZE_LIMITS
 from ironkv.keyspace.keyspace import Database
+from ironkv.keyspace.size_limits import USERS_BYTES, check_total
 from ironkv.keyspace.users import DEFAULT_NAME, DEFAULT_USER, User
 from ironkv.resp.quoting import decode_text
 from ironkv.resp.replies import OK, Reply
@@ -85,9 +87,25 @@ def acl_setuser(db: Database, args: Args, now_ms: int) -> Reply:
     """ACL SETUSER username [rule [rule ...]]."""
     keyspace, name = db.keyspace, args[2]
     known = keyspace.users.get(name, DEFAULT_USER if name == DEFAULT_NAME else User(name))
-    keyspace.users[name] = changed(known, args[3:])
+    user = changed(known, args[3:])
+    if keyspace.feature_level >= SIZE_LIMITS:
+        _check_size(keyspace.users, user)
+    keyspace.users[name] = user
     keyspace.notify_users()
     return OK
+
+
+def _check_size(users: dict[bytes, User], user: User) -> None:
+    """Raise CommandError if the users would be too large with this new or changed one.
+
+    The check is part of apply, because only then are the changes in front of this one known.
+    """
+    known = users.get(user.name)
+    if known is not None and user.size <= known.size:
+        return
+    before = sum(each.size for each in users.values())
+    after = before + user.size - (0 if known is None else known.size)
+    check_total("the users", before, after, USERS_BYTES, "delete users, or shorten their rules")
 
 
 def check_deluser(args: Args) -> None:

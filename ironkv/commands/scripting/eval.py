@@ -11,8 +11,8 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable, Collection, Sequence
-from functools import lru_cache
-from typing import Final, NamedTuple, TypeVar, TypeVarTuple
+from functools import lru_cache, wraps
+from typing import Any, Final, NamedTuple, TypeVar, TypeVarTuple, cast
 
 from ironkv.commands.arguments import SMALL_INTEGERS, integer
 from ironkv.commands.client.connection import REDIS_VERSION
@@ -23,6 +23,7 @@ from ironkv.commands.scripting.refused_scripts import check_refused
 from ironkv.commands.table import Args, Route, command
 from ironkv.errors import CommandError
 from ironkv.keyspace.keyspace import Database
+from ironkv.keyspace.size_limits import ENTRY_BYTES, LOADED_SCRIPTS_BYTES, check_total
 from ironkv.resp.inline import split_words
 from ironkv.resp.quoting import decode_text
 from ironkv.resp.replies import OK, Reply
@@ -34,6 +35,8 @@ SHA_SIZE: Final = 40
 FLAGS: Final = frozenset({"no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"})
 KNOWN_SCRIPTS: Final = 512
 """Number of scripts whose SHA-1 and flags are cached. Hashing takes longer than a short script runs."""
+KNOWN_BYTES: Final = 16 << 20
+"""Maximum bytes of the texts in such a cache."""
 
 lua: Final = Interpreter(REDIS_VERSION)
 """Lua interpreter of this process. It holds compiled scripts and the variables of libraries."""
@@ -53,7 +56,29 @@ class Script(NamedTuple):
 # -- the text of a script
 
 
-@lru_cache(KNOWN_SCRIPTS)
+def cached_by_text(parse: Callable[[*Given], T]) -> Callable[[*Given], T]:
+    """Keep the results of a function whose last argument is the text of a script or a library.
+
+    The cache holds texts that the state has refused or dropped, too. So it begins anew after `KNOWN_BYTES`:
+    `KNOWN_SCRIPTS` of the longest texts would take gigabytes. Only a miss runs Python code.
+    """
+    added = 0
+
+    @lru_cache(KNOWN_SCRIPTS)
+    @wraps(parse)
+    def cached(*args: Any) -> T:
+        nonlocal added
+        result = parse(*args)
+        added += len(args[-1])
+        if added > KNOWN_BYTES:
+            cached.cache_clear()
+            added = len(args[-1])
+        return result
+
+    return cast("Callable[[*Given], T]", cached)
+
+
+@cached_by_text
 def script_of(text: bytes) -> Script:
     """Parse the text of a script. Raises CommandError."""
     if len(text) > SCRIPT_BYTES:
@@ -70,7 +95,7 @@ def script_of(text: bytes) -> Script:
     return Script(sha, b"\n" + rest, _flags_of([decode_text(word) for word in words]))
 
 
-@lru_cache(KNOWN_SCRIPTS)
+@cached_by_text
 def _script_with_id(_id: int, text: bytes) -> Script:
     """Parse a text of the script cache. With its `id` in the key, a hit need not compare two long texts."""
     return script_of(text)
@@ -274,6 +299,11 @@ def script_load(db: Database, args: Args, now_ms: int, context: Context) -> Repl
     """SCRIPT LOAD script."""
     script = compile_script(context, db, args[2])
     if script.sha not in db.keyspace.scripts or script.sha in db.keyspace.evaluated:
+        before = db.keyspace.loaded_bytes()
+        after = before + len(args[2]) + ENTRY_BYTES
+        check_total(
+            "the loaded scripts", before, after, LOADED_SCRIPTS_BYTES, "run SCRIPT FLUSH, or use EVAL"
+        )
         _keep(context, db, script, args[2], loaded=True)
     return script.sha
 

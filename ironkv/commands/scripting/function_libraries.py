@@ -8,21 +8,21 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Sequence
-from functools import lru_cache
+from collections.abc import Collection, Sequence
 from time import monotonic
 from typing import Final, NamedTuple
 
 from ironkv.commands.containers import container, wrong_subcommand
 from ironkv.commands.patterns import matcher
 from ironkv.commands.scripting import effects, eval
-from ironkv.commands.scripting.eval import KNOWN_SCRIPTS, run_watched
+from ironkv.commands.scripting.eval import cached_by_text, run_watched
 from ironkv.commands.scripting.redis_call import Context, NoCommands
 from ironkv.commands.table import Args, Route, command
 from ironkv.errors import CommandError
 from ironkv.keyspace.keyspace import Database
 from ironkv.keyspace.libraries import Function, Libraries, Library
 from ironkv.keyspace.migration import READ_ONLY
+from ironkv.keyspace.size_limits import LIBRARIES_BYTES, check_total
 from ironkv.rdb import payload
 from ironkv.rdb.corrupt import Corrupt
 from ironkv.resp.inline import split_words
@@ -46,7 +46,7 @@ class Code(NamedTuple):
     """Text without the first line. The line break stays, so that lines keep their numbers."""
 
 
-@lru_cache(KNOWN_SCRIPTS)
+@cached_by_text
 def code_of(text: bytes) -> Code:
     """Parse the text of a library, which begins with `#!lua name=…`. Raises CommandError."""
     if len(text) > SCRIPT_BYTES:
@@ -119,10 +119,20 @@ def _is_repeated(db: Database, text: bytes) -> bool:
     return db.keyspace.sharding is not None and any(each.text == text for each in db.keyspace.libraries)
 
 
+def _check_size(present: Libraries, coming: Collection[Library], *, flush: bool) -> None:
+    """Raise CommandError if the libraries would be too large after `_add`."""
+    names = {library.name for library in coming}
+    kept = [] if flush else [library for library in present if library.name not in names]
+    before = sum(library.size for library in present)
+    after = sum(library.size for library in (*kept, *coming))
+    check_total("the function libraries", before, after, LIBRARIES_BYTES, "delete a library first")
+
+
 def _add(context: Context, db: Database, libraries: Sequence[Library], *, flush: bool) -> None:
     """Add libraries as `effects.add_libraries` does, and record the effect. Raises CommandError."""
     if db.keyspace.migration is not None:
         raise CommandError(READ_ONLY)
+    _check_size(db.keyspace.libraries, libraries, flush=flush)
     plain = [library.plain() for library in libraries]
     effects.add_libraries(db, libraries, flush=flush)
     context.changed(db.index, [effects.LIBRARIES, flush, plain])
@@ -304,9 +314,14 @@ def function_restore(db: Database, args: Args, now_ms: int, context: Context) ->
     """Restore all libraries or none: FUNCTION RESTORE serialized-value [FLUSH | APPEND | REPLACE]."""
     policy = parse_restore(args)
     together = Libraries()
+    room = max(LIBRARIES_BYTES, sum(library.size for library in db.keyspace.libraries))
     try:
         for text in payload.load_libraries(args[2]):
-            together.add([_loaded(context, db, text, together)], replace=False)
+            library = _loaded(context, db, text, together)
+            together.add([library], replace=False)
+            room -= library.size
+            if room < 0:  # a short payload can hold many compressed libraries: refuse before all have run
+                _check_size(db.keyspace.libraries, together, flush=True)
     except Corrupt as error:
         raise CommandError(f"ERR {error}") from None
     libraries = list(together)
