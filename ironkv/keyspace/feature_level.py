@@ -34,6 +34,8 @@ SIZE_LIMITS: Final = 4
 """Level from which applying an entry keeps users and evaluated scripts within `keyspace.size_limits`."""
 SHARED_IN_PIECES: Final = 4
 """Level from which a shard logs only those users and libraries that it lacks (`shards.shared_state`)."""
+AUDITED_DENIALS: Final = 4
+"""Level from which the leader reports its denials of forwarded requests for the audit log."""
 LEVEL = 4
 """The highest level that this version supports. CONTRIBUTING.md says when to raise it."""
 

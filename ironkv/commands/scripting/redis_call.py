@@ -163,10 +163,10 @@ class Context(Struct):
     errors: list[CommandError] = field(default_factory=list)
     """Errors of failed commands for INFO errorstats, at most `ERRORS_MAX`."""
     audited: dict[tuple[str, str], tuple[Command, Args, int, CommandError | None]] | None = None
-    """First call of each audited command with each result: (command, request, database, error)."""
+    """First call of each audited or denied command with each result: (command, request, database, error)."""
 
     def audit(self, command: Command, args: Args, database: int, error: CommandError | None) -> None:
-        """Record a call of an audited command."""
+        """Record a call of an audited command, or one that an ACL rule has denied."""
         self.audited = self.audited or {}
         key = command.name, str(error).partition(" ")[0]
         self.audited.setdefault(key, (command, args, database, error))
@@ -362,7 +362,7 @@ class ScriptCalls:
             self._check(command, args)
         except CommandError as error:
             command.usage.rejected += 1
-            if command.audited:
+            if command.audited or str(error).startswith("NOPERM"):
                 run.audit(command, args, self.db.index, error)
             raise
         if run.shown is not None:

@@ -95,6 +95,8 @@ class Authorizer(Feature):
         self._is_loading = self.group.loading
         self.login_failed: Event[[Client, bytes]] = Event()
         """A client has given a wrong password for the user of this name."""
+        self.denied: Event[[Client, Command]] = Event()
+        """An ACL rule has denied a request: when it arrived, at EXEC, or while it was blocked."""
         server.clients.connected.subscribe(self._reset_user)
         server.clients.was_reset.subscribe(self._reset_user)
         server.clients.refused.subscribe(self._on_refusal)
@@ -210,6 +212,8 @@ class Authorizer(Feature):
     def _on_refusal(self, client: Client, command: Command | None, args: Args, error: ReplyError) -> None:
         if type(error) is Denied:
             self._log_denial(client, error.denial)
+            if command is not None:
+                self.denied(client, command)
 
     def _log_denial(self, client: Client, denial: Denial) -> None:
         in_multi = client.in_exec or any("x" in state.flags for state in client.states)

@@ -3,6 +3,9 @@
 Such a command waits until its client is owed nothing. The client's next reply is then its result, whether it
 comes from this node, from the log or from the leader. The same holds for EXEC. Only the leader sees what a
 script calls, so it reports these calls to the client's node.
+
+A denial is recorded at once, whatever else the client has in flight. The leader may deny a forwarded request
+that the client's node has allowed, because the leader learns first of changed users. It reports that, too.
 """
 
 from __future__ import annotations
@@ -15,10 +18,11 @@ from typing import Final, TypeAlias
 
 from ironkv.commands.table import Args, Command, every
 from ironkv.errors import ReplyError
-from ironkv.features.acl.authorization import Authorizer, Denied
+from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.audit.audit_file import STANDARD_OUTPUT, AuditFile
 from ironkv.features.scripts.runner import Runner
 from ironkv.features.transactions.queue import TransactionQueue
+from ironkv.keyspace.feature_level import AUDITED_DENIALS
 from ironkv.replication import messages
 from ironkv.resp.spans import items_of
 from ironkv.server.client import Client, Encoded
@@ -29,6 +33,7 @@ from ironkv.server.states import Step
 Record: TypeAlias = dict[str, object]
 
 OK: Final = "OK"
+DENIED: Final = "NOPERM"
 WORDS_MAX: Final = 64
 WORD_BYTES: Final = 128
 OMITTED_EVERY_S: Final = 10.0
@@ -36,7 +41,7 @@ _CODE: Final = re.compile(r"[A-Z]{2,24}\b")
 
 
 class Audit(Feature):
-    """Audit log of this node. Without `audit.file`, it only reports the calls of scripts to other nodes."""
+    """Audit log of this node. Without `audit.file`, it only reports to the nodes of forwarded clients."""
 
     def __init__(self, server: Server, authorizer: Authorizer, runner: Runner) -> None:
         """Wrap the steps of audited commands, so all other features must exist already. Raises Fault."""
@@ -49,7 +54,10 @@ class Audit(Feature):
             if each.audited and "dangerous" not in each.acl_categories
         }
         """Audited commands that the users of applications often may run, such as SCRIPT KILL."""
+        self._running: Args | None = None
+        """Audited request whose step is running. Its reply is recorded, so its refusal must not be."""
         runner.audited.subscribe(self._on_script_call)
+        authorizer.denied.subscribe(self._on_denial)
         name = self.settings.audit.file
         if not name:
             return
@@ -110,16 +118,25 @@ class Audit(Feature):
                 self.record(user, client.address, name, words, results[position], via)
 
         client.on_reply = answered
-        has_run = step(client, command, args)
+        self._running = args
+        try:
+            has_run = step(client, command, args)
+        finally:
+            self._running = None
         if not has_run:
             client.on_reply = None
         return has_run
 
     def _on_refusal(self, client: Client, command: Command | None, args: Args, error: ReplyError) -> None:
-        is_concerned = command is not None and (command.audited or type(error) is Denied)
-        if command is not None and is_concerned and client.on_reply is None and not client.origin_node:
+        """Record an audited command that was refused for any reason."""
+        if command is not None and command.audited and args is not self._running and not client.origin_node:
             user = client.user if client.authenticated else b""
             self.record_refusal(user, client.address, command.name.replace("|", " "), result_of(error))
+
+    def _on_denial(self, client: Client, command: Command) -> None:
+        """Record a command that an ACL rule has denied, unless it is audited and so has a record anyway."""
+        if not command.audited:
+            self._report(client, command, [], DENIED, "")
 
     def _on_failed_login(self, client: Client, name: bytes) -> None:
         user = b"" if self._accounts.user(name) is None else name  # an unknown name may be a password
@@ -130,24 +147,36 @@ class Audit(Feature):
     def _on_script_call(
         self, client: Client, command: Command, args: Args, database: int, reply: object
     ) -> None:
-        call = [client.user, client.address, command.name, _shown(command, args, database), result_of(reply)]
+        self._report(client, command, _shown(command, args, database), result_of(reply), "script")
+
+    # -- records for the client's node
+
+    def _report(self, client: Client, command: Command, words: Args, result: str, via: str) -> None:
+        """Make the node to which a client is connected record a call."""
+        name = command.name.replace("|", " ")
         if client.origin_node in ("", self.settings.node.id):
-            self._record_call(*call)  # type: ignore[arg-type]
-        else:
-            self.group.channel.send(client.origin_node, [messages.AUDIT, 0, *call])
+            self._record_call(client.user, client.address, name, words, result, via)
+            return
+        message = [messages.AUDIT, 0, client.user, client.address, name, words, result]
+        if via != "script":
+            if self.keyspace.feature_level < AUDITED_DENIALS:
+                return  # a node of 0.3.0 would take the further field for a malformed message
+            message.append(via)
+        self.group.channel.send(client.origin_node, message)
 
     def _on_message(self, peer: str, message: messages.Message) -> None:
-        _, _, user, address, name, words, result = message
+        _, _, user, address, name, words, result, *rest = message
+        via = rest[0] if rest else "script"
         if self.group.is_member(peer):
-            self._record_call(
-                b"" + user, "" + address, "" + name, [b"" + each for each in words], "" + result
-            )
+            # Each addition raises TypeError if the field has another type.
+            words = [b"" + each for each in words]
+            self._record_call(b"" + user, "" + address, "" + name, words, "" + result, "" + via)
 
-    def _record_call(self, user: bytes, address: str, name: str, words: Args, result: str) -> None:
-        if result == "NOPERM":
-            self.record_refusal(user, address, name, result, "script")
+    def _record_call(self, user: bytes, address: str, name: str, words: Args, result: str, via: str) -> None:
+        if result == DENIED:
+            self.record_refusal(user, address, name, result, via)
         else:
-            self.record(user, address, name, words, result, "script")
+            self.record(user, address, name, words, result, via)
 
 
 def _shown(command: Command, args: Args, database: int) -> Args:

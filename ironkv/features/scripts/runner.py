@@ -150,7 +150,7 @@ class Runner:
         self.context: Context | None = None
         """Context of the current run, on the event loop or in a thread."""
         self.audited: Event[[Client, Command, Args, int, object]] = Event()
-        """A script has called an audited command in a database. The last argument is its error, or None."""
+        """A script has called an audited or denied command in a database. Last comes its error, or None."""
         self._calls = CallStats()
         """Calls by scripts on the event loop that the statistics lack. They are added once for a batch."""
         server.group.cron.every(1.0, self._calls.publish)  # those of batches that have failed

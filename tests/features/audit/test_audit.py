@@ -178,3 +178,23 @@ def test_console_and_shutdown_of_a_real_node(tmp_path: Path) -> None:
     assert found == [
         ("console:", "HTTP", "WRONGPASS"), ("console:", "RAFT REMOVE", "ERR"), ("127.0.0.", "SHUTDOWN", "OK")
     ]  # fmt: skip
+
+
+def test_denials_behind_an_audited_command_in_flight_are_recorded(node: VirtualNode) -> None:
+    ask(node.client(), "ACL SETUSER bob on nopass +flushdb")
+    ask(node.client(), "AUTH bob x", "FLUSHDB", "GET key", "FLUSHALL", "FLUSHDB", "SET key 1")
+    assert sorted(told(node)[1:]) == [
+        "bob FLUSHALL NOPERM", "bob FLUSHDB 0 OK", "bob FLUSHDB 0 OK", "bob GET NOPERM", "bob SET NOPERM"
+    ]  # fmt: skip
+
+
+def test_denials_after_the_arrival_of_a_request_are_recorded(node: VirtualNode) -> None:
+    administrator, queued, blocked, scripted = (node.client() for _ in range(4))
+    ask(administrator, "ACL SETUSER bob on nopass ~* +@all")
+    ask(queued, "AUTH bob x", "MULTI", "SET a 1", "INCR b")
+    ask(blocked, "AUTH bob x", "BLPOP list 0")
+    ask(administrator, "ACL SETUSER bob -incr -blpop -get", "RPUSH list element")
+    ask(queued, "EXEC")
+    ask(scripted, "AUTH bob x", ["EVAL", "redis.pcall('get', 'a')", "0"])
+    denials = [record for record in told(node) if record.startswith("bob")]
+    assert denials == ["bob BLPOP NOPERM", "bob INCR NOPERM", "bob GET NOPERM script"]
