@@ -86,4 +86,11 @@ MACHINE_IS_FULL: Final = NoRoom("OOM command not allowed: the leader's machine h
 def internal_error(command: str, error: BaseException) -> CommandError:
     """Log an unexpected exception in a command, and return the reply for the client."""
     logging.getLogger("ironkv.commands").error("command %s failed", command, exc_info=error)
+    return reply_for(error)
+
+
+def reply_for(error: BaseException) -> CommandError:
+    """Return the reply to a request that has raised an unexpected exception, and has changed nothing."""
+    if isinstance(error, MemoryError):
+        return CommandError("OOM the node has too little free memory for this request")
     return CommandError("ERR internal error, see the node's log")

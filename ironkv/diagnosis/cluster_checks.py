@@ -37,6 +37,7 @@ def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
     yield from _leader(up, loading=len(there) > len(up))
     yield from _links(up)
     yield from _state(there)
+    yield from _obstacles(up)
     yield from _standbys(up)
     yield from archive_checks.judge(up)
     yield from _versions(there)
@@ -151,6 +152,17 @@ def _state(there: Sequence[NodeStatus]) -> Iterator[Finding]:
             yield warning("state", f"{node.id}: {what}")
         elif what and not what.startswith("does not reach"):
             yield trouble("state", f"{node.id}: {what}")
+
+
+def _obstacles(up: Sequence[NodeStatus]) -> Iterator[Finding]:
+    for node in up:
+        if failed := node.info.get("ironkv_obstacles"):
+            advice = "Please report the traceback in its log"
+            if "MemoryError" in failed:
+                advice = "Give the node more memory, or lower maxmemory"
+            yield warning(
+                "state", f"{node.id} runs, but some work failed in the last minute: {failed}. {advice}"
+            )
 
 
 def _standbys(up: Sequence[NodeStatus]) -> Iterator[Finding]:

@@ -227,6 +227,11 @@ def _clients(stats: Stats) -> Iterator[Metric]:
     yield _count(
         "connections_rejected_total", "Connections refused because of maxclients.", clients["rejected"]
     )
+    yield _count(
+        "obstacles_total",
+        "Requests and background work that failed for lack of memory or by an internal error.",
+        stats["obstacles"],
+    )
     yield from _limits(stats["limited"])
     yield from _forwarded(stats["relayed"])
 

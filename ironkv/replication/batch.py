@@ -17,7 +17,7 @@ from typing import ClassVar, Final, TypeAlias
 
 from ironkv.commands.costs.model import Growths, cost_of_request
 from ironkv.commands.table import Args, find
-from ironkv.errors import ReplyError
+from ironkv.errors import Fault, ReplyError
 from ironkv.replication.items import (
     BatchItem,
     Deferred,
@@ -91,6 +91,13 @@ class ReplyReceiver:
         """Take the next owed replies, in order."""
         self.pending -= len(replies)
 
+    def abandon(self) -> None:
+        """Handle an exception in `deliver`, after which some of its replies may be missing."""
+        if self.origin is not self:
+            self.origin.abandon()
+
+
+TORN: Final = "the memory ran out amid a change of a batch, whose replies could now reach the wrong clients"
 
 TAKEN: Final = ReplyReceiver()
 """Receiver of the replies to items that an observer has taken out of a refused batch."""
@@ -171,8 +178,11 @@ class Batch:
         if self.owners and self.owners[-1] is owner:
             self.counts[-1] += count
         else:
-            self.owners.append(owner)
-            self.counts.append(count)
+            try:
+                self.owners.append(owner)
+                self.counts.append(count)
+            except MemoryError as error:
+                raise Fault(TORN) from error
         owner.batch = self
         owner.pending += count
 

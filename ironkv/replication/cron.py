@@ -41,7 +41,10 @@ class Cron:
         self._jobs_due_s: list[float] = []
 
     def every(self, interval_s: float, job: Callable[[], None]) -> None:
-        """Run `job` at intervals of at least `interval_s`. 0 means each turn: every 100 ms or more often."""
+        """Run `job` at intervals of at least `interval_s`. 0 means each turn: every 100 ms or more often.
+
+        A job is contained work (`Scheduler.contain`): after an exception, it runs again when it is next due.
+        """
         self._jobs.append((interval_s, job))
         self._jobs_due_s.append(0.0)
 
@@ -77,4 +80,7 @@ class Cron:
         for number, (interval_s, job) in enumerate(self._jobs):
             if now_s >= due_s[number]:
                 due_s[number] = now_s + interval_s
-                job()
+                try:
+                    job()
+                except Exception as error:
+                    self._scheduler.report(job, error)

@@ -191,7 +191,7 @@ class Driver:
         """
         now = self._env.steady_ms()
         self.core.change(wanted(self.core.configuration), now)
-        self._process_ready(now)
+        self._env.guard(self._process_ready, now)
 
     def transfer(self, target: str | None = None) -> None:
         """Transfer leadership to `target`, or to the best follower if it is None.
@@ -204,8 +204,9 @@ class Driver:
         if self.machine.is_within_entry:  # no script, read or further entry may see this state
             self._env.wake()
             return
-        self._propose(now)
-        self._process_ready(now)
+        # A command or a periodic job is the caller. It would survive an entry that is only half applied.
+        self._env.guard(self._propose, now)
+        self._env.guard(self._process_ready, now)
 
     @property
     def transferring(self) -> bool:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Protocol
 
 from ironkv.errors import Fault
@@ -44,6 +44,9 @@ class DriverEnv(Protocol):
 
     def may_apply(self) -> bool:
         """Return whether the state may change. It must not while another thread reads it."""
+
+    def guard(self, work: Callable[[float], None], now: float) -> None:
+        """Run work whose failure must stop the node, whoever has called the driver."""
 
     def flush(self) -> None:
         """Send the replies that are ready."""

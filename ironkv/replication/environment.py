@@ -51,6 +51,9 @@ class Environment:
     def wall_ms(self) -> float:
         return self.scheduler.wall_ms()
 
+    def guard(self, work: Callable[[float], None], now: float) -> None:
+        self.scheduler.guard(work, now)
+
     def not_leader(self) -> NotAvailable:
         return self._group.redirects.not_leader()
 

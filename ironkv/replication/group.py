@@ -113,7 +113,7 @@ class Group:
         self.membership_record = MembershipRecord(settings)
         self.redirects = Redirects(settings, self.address_book, self.leader)
         self.reads = ReadIndexQueue()
-        self.proposals = Proposals(self.machine, self.events, self.redirects.no_quorum)
+        self.proposals = Proposals(self.machine, self.events, self.redirects.no_quorum, scheduler.report)
         self.stats = self.proposals.stats
         self.peer_events = PeerEvents(self)
         self.links = Links(
@@ -135,7 +135,7 @@ class Group:
         self._no_leader_warning = NoLeaderWarning(
             lambda peer: self.links.online(peer), self.timeout_ms / 1000
         )
-        self.cron.every(STORAGE_INTERVAL_S, lambda: self.persistence.run_periodic(clock.boot_ms()))
+        self.cron.every(STORAGE_INTERVAL_S, self._maintain_storage)
         self.cron.every(1.0, self._warn_without_leader)
 
     def start(self) -> None:
@@ -318,8 +318,8 @@ class Group:
     def wake(self) -> None:
         """Schedule the work at the end of this loop turn: there is something to propose, read or send."""
         if not self._wakes:
-            self._wakes = True
             self.scheduler.call_soon(self._on_wake)
+            self._wakes = True  # only now: after an exception above, nothing would ever clear it
 
     def _on_wake(self) -> None:
         self._wakes = False
@@ -329,9 +329,15 @@ class Group:
             self.scheduler.guard(self.driver.on_client_requests)
 
     def flush(self) -> None:
-        """Send the replies, and the messages to other nodes, that are ready."""
+        """Send the replies, and the messages to other nodes, that are ready.
+
+        The driver calls this under its guard, but the callbacks serve clients, so they are contained.
+        """
         for callback in self.events.flush.callbacks:
-            callback()
+            try:
+                callback()
+            except Exception as error:
+                self.scheduler.report(callback, error)
         if self.channel.outgoing or self.channel.frames:
             self.channel.flush()
 
@@ -345,6 +351,9 @@ class Group:
         wait_ms = self.driver.timer(paused_ms)
         self.membership.poll()
         return min(wait_ms, self.settings.raft.election_timeout_ms / 3)
+
+    def _maintain_storage(self) -> None:
+        self.scheduler.guard(self.persistence.run_periodic, clock.boot_ms())
 
     def _warn_without_leader(self) -> None:
         if not self.address_book.is_removed:

@@ -41,8 +41,14 @@ class InFlight:
         events: GroupEvents,
         stats: ReplicationStats,
         no_quorum: Callable[[], NotAvailable],
+        report: Callable[[object, Exception], None],
     ) -> None:
-        """Create an empty queue. `no_quorum` returns the error for a read behind writes that have failed."""
+        """Create an empty queue.
+
+        `no_quorum` returns the error for a read behind writes that have failed. `report` is
+        `Scheduler.report`.
+        """
+        self._report = report
         self._machine = machine
         self._events = events
         self._stats = stats
@@ -169,7 +175,11 @@ class InFlight:
             at = 0
             for owner, count in zip(batch.owners, batch.counts, strict=True):
                 self._delivering = batch, at
-                owner.deliver(replies[at : at + count])
+                try:
+                    owner.deliver(replies[at : at + count])
+                except Exception as error:  # the entry is applied completely, so only this receiver suffers
+                    self._report(owner.deliver, error)
+                    owner.abandon()
                 at += count
             # Receivers keep their last batch because they need its index. Its commands must not stay in
             # memory.

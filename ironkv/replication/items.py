@@ -22,6 +22,7 @@ from ironkv.commands.costs.model import Cost
 from ironkv.commands.scripting.effects import EFFECTS
 from ironkv.commands.table import Args, Command
 from ironkv.commands.transactions import EXEC, Part
+from ironkv.errors import internal_error
 from ironkv.keyspace.draft import Draft
 from ironkv.replication import entry_codec
 from ironkv.resp.replies import Reply, size_of
@@ -180,7 +181,10 @@ class Deferred(Item):
         return self._request if self.reads else None
 
     def reply(self, result: Reply) -> Reply:
-        return self._answer()
+        try:
+            return self._answer()
+        except Exception as error:  # it runs amid an entry, but changes nothing that the replicas share
+            return internal_error(self.request[0].decode("latin-1").lower(), error)
 
 
 class KnownReply(Deferred):

@@ -15,6 +15,7 @@ from typing import Final, TypeAlias
 
 from ironkv.commands.registry import WRITE_HANDLERS
 from ironkv.commands.table import Args
+from ironkv.errors import Fault
 from ironkv.keyspace.draft import Draft
 from ironkv.keyspace.keyspace import Keyspace
 from ironkv.replication.application import Application
@@ -92,7 +93,11 @@ class Preparation:
                 logged = item.logged() if isinstance(item, Item) else item
                 if isinstance(logged, list):
                     is_unchanged = False
-                    writes.apply([self._database, logged])
+                    try:
+                        writes.apply([self._database, logged])
+                    except Fault as fault:
+                        # Only the draft is in doubt. In the log, this write would stop every replica.
+                        raise fault.__cause__ or fault from None
             if writes.failed_effects or draft.has_chosen:
                 break  # it is logged as a request, so the replicas may get another result
         return None

@@ -27,7 +27,7 @@ from typing import Final, Protocol, cast
 
 from ironkv.commands.costs.model import Cost
 from ironkv.commands.table import Args
-from ironkv.errors import NotAvailable
+from ironkv.errors import Fault, NoRoom, NotAvailable, reply_for
 from ironkv.raft.config import Overloaded, Transferring
 from ironkv.raft.messages import Entry
 from ironkv.replication import entry_codec
@@ -38,6 +38,7 @@ from ironkv.replication.batch import (
     PREPARED,
     PROPOSED,
     SEALED,
+    TORN,
     Batch,
     Decision,
     ReplyReceiver,
@@ -74,12 +75,18 @@ class Proposals:
     """Batches of this node, from their first item until they are proposed."""
 
     def __init__(
-        self, machine: StateMachine, events: GroupEvents, no_quorum: Callable[[], NotAvailable]
+        self,
+        machine: StateMachine,
+        events: GroupEvents,
+        no_quorum: Callable[[], NotAvailable],
+        report: Callable[[object, Exception], None],
     ) -> None:
+        """Create the proposals of a node. `report` is `Scheduler.report`."""
+        self._report = report
         self._keyspace = machine.keyspace
         self._events = events
         self.stats = ReplicationStats()
-        self.in_flight = InFlight(machine, events, self.stats, no_quorum)
+        self.in_flight = InFlight(machine, events, self.stats, no_quorum, report)
         self.open_batch = Batch()
         """The only batch that takes writes."""
         self.closed: list[Batch] = []
@@ -105,13 +112,16 @@ class Proposals:
             batch.name = name
         elif name != batch.name:
             batch.name = None
-        batch.items += requests
         count = len(requests)
+        batch.items += requests
         if owners and owners[-1] is owner:  # from here on as `expect_replies`, without a call
             batch.counts[-1] += count
         else:
-            owners.append(owner)
-            batch.counts.append(count)
+            try:
+                owners.append(owner)
+                batch.counts.append(count)
+            except MemoryError as error:
+                raise Fault(TORN) from error
         owner.batch = batch
         owner.pending += count
         batch.work += cost.work  # as `charge`, without a call
@@ -241,22 +251,34 @@ class Proposals:
         """Propose all waiting batches. If the log rejects one, its receivers get the error."""
         while self.waiting:
             batch = self.closed[0] if self.closed else self.open_batch
-            if batch.typed and not self._prepare(batch, stamp_ms, log):
-                return
+            refusal = None
+            try:
+                if batch.typed and not self._prepare(batch, stamp_ms, log):
+                    return
+            except Exception as error:
+                refusal = self._refusal_after(self._prepare, error)
             if self.closed:
                 del self.closed[0]
             else:
                 batch.state, self.open_batch = SEALED, Batch()
+            if refusal is not None:
+                _settle(batch.recorded(), is_logged=False)
+                self.in_flight.refuse([batch], refusal)
+                continue
             if batch.state is CONFIRMED and not batch.ticks:
                 self.in_flight.answer(batch)
                 continue
             batch.stamp_ms = batch.stamp_ms or stamp_ms
             recorded = batch.recorded() if self.has_recorders else None
             try:
-                items = batch.logged() if batch.typed else batch.items
-                if recorded:
-                    batch.receipts = receipts_of(recorded)
-                entry = log.append(entry_codec.encode(batch.stamp_ms, items, batch.receipts))
+                try:
+                    items = batch.logged() if batch.typed else batch.items
+                    if recorded:
+                        batch.receipts = receipts_of(recorded)
+                    data = entry_codec.encode(batch.stamp_ms, items, batch.receipts)
+                except Exception as error:
+                    raise self._refusal_after(entry_codec.encode, error) from None
+                entry = log.append(data)
             except (Overloaded, Transferring):
                 self.closed.insert(0, batch)  # this is not an error for clients: propose it later
                 return
@@ -274,6 +296,15 @@ class Proposals:
                 batch.began_ms = self.stats.now_ms
                 self.stats.proposals += 1
                 self.stats.batches.add(len(batch.items))
+
+    def _refusal_after(self, work: object, error: Exception) -> NoRoom:
+        """Report an exception on a batch's way to the log, and return the error for its receivers.
+
+        Only a draft can have changed so far. The error is one after which no other node gets the requests,
+        because they would fail there, too.
+        """
+        self._report(work, error)
+        return NoRoom(str(reply_for(error)))
 
     def _prepare(self, batch: Batch, stamp_ms: int, log: Log) -> bool:
         """Advance the oldest waiting batch as far as possible. Return False if it has to wait."""

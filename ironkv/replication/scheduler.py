@@ -1,6 +1,13 @@
 """Scheduler: the clocks, timers and threads of a node.
 
-An exception in guarded work leaves the replicated state in doubt, so it ends the process.
+Work runs in one of two ways (docs/decisions/0043-two-guards.md):
+
+    guarded     It applies entries, drives the Raft core or writes to the disk. An exception leaves the
+                replicated state in doubt, so it ends the process.
+    contained   Everything else. It changes the replicated state only by submitting items, so an exception
+                becomes an obstacle (`replication.obstacles`), and the node continues.
+
+Only the package `replication` runs guarded work. A `Fault` ends the process in both ways.
 """
 
 from __future__ import annotations
@@ -11,9 +18,11 @@ import os
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
+from functools import partial
 from typing import Any, NoReturn, TypeVar
 
 from ironkv.errors import Fault
+from ironkv.replication.obstacles import Obstacles
 from ironkv.storage.io_thread import IoThread
 from ironkv.system import clock
 
@@ -31,6 +40,7 @@ class Scheduler:
         self._script_thread: IoThread
         """Thread for long scripts. It always exists, because a new one cannot always be started."""
         self._closed = False
+        self.obstacles = Obstacles()
 
     def start(self) -> None:
         """Use the running event loop."""
@@ -39,7 +49,7 @@ class Scheduler:
         self._script_thread = IoThread("scripts")
 
     def close(self) -> None:
-        """Drop guarded work from now on: it must not meet a closed journal."""
+        """Drop guarded and contained work from now on: it must not meet a closed journal."""
         self._closed = True
 
     def steady_ms(self) -> float:
@@ -49,10 +59,16 @@ class Scheduler:
         return clock.wall_ms()
 
     def call_soon(self, work: Callable[[], None]) -> None:
+        """Run short work in the next iteration of the event loop. The event loop logs its exceptions."""
         self._loop.call_soon(work)
 
     def call_later(self, delay_s: float, work: Callable[[], None]) -> asyncio.TimerHandle:
-        return self._loop.call_later(delay_s, work)
+        """Run contained work on the event loop after `delay_s`."""
+        return self._loop.call_later(delay_s, self.contain, work)
+
+    def call_from_thread(self, work: Callable[..., None], *arguments: Any) -> None:
+        """Run contained work on the event loop soon. Safe to call from any thread."""
+        self._loop.call_soon_threadsafe(self.contain, work, *arguments)
 
     def run_later(self, delay_ms: float, work: Callable[[], None]) -> None:
         """Run guarded work on the event loop after `delay_ms`."""
@@ -104,6 +120,24 @@ class Scheduler:
         except Exception as error:
             log.exception("internal error")
             self.fail(Fault(f"an internal error left this node's state in doubt: {error!r}"))
+
+    def contain(self, work: Callable[..., None], *arguments: Any) -> None:
+        """Run work that changes the replicated state only by items. An exception is an obstacle."""
+        if self._closed:
+            return
+        try:
+            work(*arguments)
+        except Exception as error:
+            self.report(work, error)
+
+    def report(self, work: object, error: Exception) -> None:
+        """Record that the function `work` has raised an exception. A Fault still ends the process."""
+        if isinstance(error, Fault):
+            self.fail(error)
+        while isinstance(work, partial):
+            work = work.func
+        name = getattr(work, "__qualname__", type(work).__name__)
+        self.obstacles.add(name.partition(".<locals>")[0], error)
 
     def fail(self, fault: Fault) -> NoReturn:
         """End the process at once with exit status 70.

@@ -17,7 +17,7 @@ from typing import Final, NamedTuple, Protocol, TypeVar, cast
 from ironkv.commands.reply_future import ReplyFuture
 from ironkv.commands.table import Args, Command, Refused
 from ironkv.commands.transactions import EXEC, aborted
-from ironkv.errors import UNKNOWN, OutcomeUnknown, ReplyError
+from ironkv.errors import UNKNOWN, OutcomeUnknown, ReplyError, reply_for
 from ironkv.keyspace.users import DEFAULT_NAME
 from ironkv.replication.batch import Batch
 from ironkv.replication.items import KnownReply
@@ -59,12 +59,12 @@ class Client(Sender):
 
     # Without slots, Python looks up each method of an object with more than 30 attributes anew at every call.
     __slots__ = (
-        "_lags_since_s", "_own_pushes", "_pauses", "_queue", "_states", "authenticated", "clients", "closing",
-        "created", "db_index", "dirty", "ending", "fd", "follows_redirects", "gates", "id", "in_exec",
-        "is_amid_reply", "is_confirmed", "is_current", "is_running", "largest_write", "last_active",
-        "last_command", "later", "lib_name", "lib_version", "listens", "local_address", "lost", "no_evict",
-        "on_reply", "out", "output_bytes", "parser", "proto", "queue_bytes", "readonly", "replies", "state",
-        "user", "waits_for",
+        "_lags_since_s", "_own_pushes", "_pauses", "_queue", "_states", "answered", "authenticated",
+        "clients", "closing", "created", "db_index", "dirty", "ending", "fd", "follows_redirects", "gates",
+        "id", "in_exec", "is_amid_reply", "is_confirmed", "is_current", "is_running", "largest_write",
+        "last_active", "last_command", "later", "lib_name", "lib_version", "listens", "local_address", "lost",
+        "no_evict", "on_reply", "out", "output_bytes", "parser", "proto", "queue_bytes", "readonly",
+        "replies", "state", "user", "waits_for",
     )  # fmt: skip
 
     counts_bytes = True  # `Backpressure.add`
@@ -108,6 +108,8 @@ class Client(Sender):
         """Whether a round has confirmed the state for this turn; whether they may read it for any reason."""
         # Its replies.
         self.out: list[bytes] = []
+        self.answered = 0
+        """Number of calls of `answer` and `answer_encoded`. It tells whether a failed step has replied."""
         self.on_reply: Callable[[object], None] | None = None
         """Called once with the next reply, even if it is not sent. It gets OutcomeUnknown if none comes."""
         self.output_bytes = 0
@@ -300,6 +302,7 @@ class Client(Sender):
 
     def answer(self, reply: Reply) -> int:
         """Add the next reply to the output, as CLIENT REPLY allows. Return its bytes, or 0 if it is short."""
+        self.answered += 1
         if self.on_reply is not None:
             self._show(reply)
         if self.replies != "on" and not self._sends(reply):
@@ -319,8 +322,12 @@ class Client(Sender):
             return 0
         elif kind in replies.COLLECTIONS:
             pieces: list[bytes] = []
-            replies.ENCODERS[kind](pieces, reply, self.proto)
-            self.out += pieces
+            try:
+                replies.ENCODERS[kind](pieces, reply, self.proto)
+                self.out += pieces
+            except Exception as error:
+                pieces.clear()
+                return self._cannot_encode(error)
             size = sum(map(len, pieces))
         else:
             if isinstance(reply, ReplyError):
@@ -328,10 +335,29 @@ class Client(Sender):
                 if type(reply) is OutcomeUnknown and self.clients.closes_if_unknown:
                     self._close_instead()
                     return 0
-            replies.append(self.out, reply, self.proto)
+            pieces = []
+            try:
+                replies.append(pieces, reply, self.proto)
+                self.out += pieces
+            except Exception as error:
+                return self._cannot_encode(error)
             return 0
         self.output_bytes += size
         return size
+
+    def _cannot_encode(self, error: Exception) -> int:
+        """Send an error in place of a reply that cannot be encoded, usually for lack of memory."""
+        self.clients.group.scheduler.report(self.answer, error)
+        if self.is_running and not self.pending:  # the request loop has just computed it, without an entry
+            self.out.append(reply_for(error).wire)
+        else:  # an error would deny a write that has happened
+            self._close_instead()
+        return 0
+
+    def abandon(self) -> None:
+        """Close the connection, because a failure has left it unclear which replies the client is owed."""
+        if not self.lost:
+            self.kill()
 
     def record(self, recorder: Recorder) -> None:
         """Show the next replies to a recorder. As a mode of `replies`, this costs other clients no check."""
@@ -372,6 +398,7 @@ class Client(Sender):
 
         It is only a part of that answer while `is_amid_reply` is set.
         """
+        self.answered += 1
         if self.on_reply is not None and wire:
             self._show(Encoded(wire))
         if self.replies in ("on", "recorded"):

@@ -108,8 +108,15 @@ class Clients:
     def flush(self) -> None:
         """Send each client's replies in one write, and continue with the requests that waited for them."""
         for callback in self.flushing.callbacks:
-            callback()
+            try:
+                callback()
+            except Exception as error:
+                self.group.scheduler.report(callback, error)
         while self.dirty:
             dirty, self.dirty = self.dirty, []
             for client in dirty:
-                client.flush()
+                try:
+                    client.flush()
+                except Exception as error:  # the other clients of this list must still be visited
+                    self.group.scheduler.report(client.flush, error)
+                    client.abandon()

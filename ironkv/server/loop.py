@@ -4,6 +4,9 @@
     run       takes one request after the other: its command, the client's gates, then the command's step
 
 A step is `Reads.run`, `Writes.run` or `run_local`, unless a feature has registered its own for a command.
+
+An exception in a gate or a step concerns only that request (`RequestLoop._recover`). The loop is often called
+by the driver, whose guard would end the process, and then the next leader would get the same request.
 """
 
 from __future__ import annotations
@@ -14,7 +17,7 @@ from typing import TypeAlias
 
 from ironkv.commands.reply_future import ReplyFuture
 from ironkv.commands.table import LOCAL, READ, WRITE, Args, Command, command_named, every, find
-from ironkv.errors import CommandError, ReplyError, internal_error
+from ironkv.errors import CommandError, ReplyError, internal_error, reply_for
 from ironkv.resp.replies import Reply
 from ironkv.server.backpressure import CHUNK_MAX, Backpressure
 from ironkv.server.client import Client
@@ -35,6 +38,7 @@ class RequestLoop:
 
     def __init__(self, clients: Clients, reads: Reads, writes: Writes, backpressure: Backpressure) -> None:
         self._cron = clients.group.cron
+        self._scheduler = clients.group.scheduler
         self._statistics, self._command_stats = clients.statistics, clients.command_stats
         self._backpressure = backpressure
         by_route: dict[object, Step] = {LOCAL: self.run_local, READ: reads.run, WRITE: writes.run}
@@ -55,7 +59,10 @@ class RequestLoop:
             self._command_stats.note_large_requests(client, requests)
         if self.filters:
             for each in [*self.filters]:
-                requests = each(client, requests, size)
+                try:
+                    requests = each(client, requests, size)
+                except Exception as error:
+                    self._scheduler.report(each, error)
         if len(requests) >= RUN_MIN and self.shortcut.run_writes(client, requests, size):
             return
         if client.enqueue(requests, size):
@@ -83,28 +90,54 @@ class RequestLoop:
                     client.refuse(None, args, error.with_traceback(None))
                     continue
             client.last_command = command
-            # 2. The gates, in the order of `node.features.GATES`. Most clients have none.
-            step = steps[command.name]
-            for gate in client.gates:
-                verdict = gate.admit(client, command, args)
-                if verdict is command:
-                    continue
-                if isinstance(verdict, Command):
-                    command = verdict
-                    continue
-                if verdict is None:
-                    client.suspend(gate)
-                    step = _wait
-                else:
-                    step = _refusal(verdict) if isinstance(verdict, ReplyError) else verdict
-                break
-            # 3. The step: a read, a write or a command of this node.
-            if not step(client, command, args):
-                client.put_back(args)
-                break
+            owed = client.pending
+            answered = client.answered
+            try:
+                # 2. The gates, in the order of `node.features.GATES`. Most clients have none.
+                step = steps[command.name]
+                for gate in client.gates:
+                    verdict = gate.admit(client, command, args)
+                    if verdict is command:
+                        continue
+                    if isinstance(verdict, Command):
+                        command = verdict
+                        continue
+                    if verdict is None:
+                        client.suspend(gate)
+                        step = _wait
+                    else:
+                        step = _refusal(verdict) if isinstance(verdict, ReplyError) else verdict
+                    break
+                # 3. The step: a read, a write or a command of this node.
+                if not step(client, command, args):
+                    client.put_back(args)
+                    break
+            except Exception as error:
+                has_reply = client.pending != owed or client.answered != answered
+                self._recover(client, command, args, error, has_reply=has_reply)
         client.is_running = False
         if client.pending > pending:
             self._backpressure.add(client, size)
+
+    def _recover(
+        self, client: Client, command: Command, args: Args, error: Exception, *, has_reply: bool
+    ) -> None:
+        """Handle an exception in a gate or a step, so that each request still gets exactly one reply.
+
+        `has_reply` tells whether the step has answered or submitted the request before it failed. An error
+        would then be a second reply, and the client would take it for that of its next request.
+        """
+        self._scheduler.report(self.run, error)
+        client.renew_gates()  # the step may have been amid a change of the client's states
+        if client.waits_for is not None:
+            # Another receiver or another node may have the request, so no reply is certain to be true.
+            client.abandon()
+        elif not has_reply:
+            try:
+                client.refuse(command, args, reply_for(error))
+            except Exception as second:
+                self._scheduler.report(client.refuse, second)
+                client.abandon()
 
     # -- commands of this node
 

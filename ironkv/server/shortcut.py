@@ -1,7 +1,8 @@
 """Shortcut: runs GETs, or a pipeline of one write, in bulk. It is the only way past `server.loop`.
 
 It decides nothing itself. It asks the same gates and the same admission, and takes a chunk only if they allow
-every request without a condition. Otherwise it does nothing, and the loop runs the requests one by one.
+every request without a condition. Otherwise it does nothing, and the loop runs the requests one by one. The
+same follows an exception in a gate, an estimate or a hook: the loop meets it again, and answers that request.
 """
 
 from __future__ import annotations
@@ -60,7 +61,10 @@ class Shortcut:
             return False
         if not (client.is_idle and self._group.leading and _passes_gates(client, command, requests)):
             return False
-        cost = writes.admission.admit(client, command, requests, client.db_index)
+        try:
+            cost = writes.admission.admit(client, command, requests, client.db_index)
+        except Exception:
+            return False
         if type(cost) is not Cost:
             return False
         client.last_command = command
@@ -84,7 +88,10 @@ class Shortcut:
         if database is None or not group.may_read(client.readonly):
             return None
         began = perf_counter_ns()
-        wire = get_all(database, keys, client.proto)
+        try:
+            wire = get_all(database, keys, client.proto)
+        except MemoryError:
+            return None
         if wire is not None:
             stats.took_together(client, command, name, keys, perf_counter_ns() - began)
             statistics = self._statistics
@@ -95,8 +102,11 @@ class Shortcut:
 
 
 def _passes_gates(client: Client, command: Command, requests: list[Args]) -> bool:
-    for gate in client.gates:
-        for args in requests:
-            if gate.remembers or gate.admit(client, command, args) is not command:
-                return False
+    try:
+        for gate in client.gates:
+            for args in requests:
+                if gate.remembers or gate.admit(client, command, args) is not command:
+                    return False
+    except Exception:
+        return False
     return True

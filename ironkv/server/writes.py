@@ -149,6 +149,9 @@ class Writes:
             count = count_noops(database, requests)
         except (CommandError, ExpiryNotLogged):  # the log decides
             return 0
+        except Exception as error:  # this check only saves an entry, so the write does not need it
+            self._group.scheduler.report(count_noops, error)
+            return 0
         finally:
             keyspace.hits, keyspace.misses = hits, misses  # they count reads only
         if count:

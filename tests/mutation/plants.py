@@ -29,6 +29,7 @@ ORDERS: Final = ("tests/replication/test_membership.py",)
 WIRE: Final = ("tests/peers/test_wire.py",)
 COSTS: Final = ("tests/commands/test_costs.py", "tests/server/test_admission.py")
 SHORTCUT: Final = ("tests/server/test_shortcut.py",)
+EXCEPTIONS: Final = ("tests/server/test_exceptions.py", WHOLE)
 BATCH_ORDER: Final = ("tests/replication/test_batch_order.py", WHOLE)
 
 
@@ -45,6 +46,28 @@ class Plant(NamedTuple):
 
 
 PLANTS: Final = (
+    # -- exceptions outside of apply
+    Plant(
+        "U1: an exception in a step is not the reply to its request",
+        "server/loop.py",
+        "                self._recover(client, command, args, error, has_reply=has_reply)\n",
+        "                raise\n",
+        EXCEPTIONS,
+    ),
+    Plant(
+        "a request that was submitted also gets the error of its step",
+        "server/loop.py",
+        "        elif not has_reply:\n",
+        "        else:\n",
+        EXCEPTIONS,
+    ),
+    Plant(
+        "an exception in a periodic job ends the node",
+        "replication/cron.py",
+        "                    self._scheduler.report(job, error)\n",
+        "                    raise\n",
+        EXCEPTIONS,
+    ),
     # -- scripts, as the serial oracle sees them
     Plant(
         "a script behind a slow one runs on a draft without its writes",

@@ -42,6 +42,7 @@ from ironkv.storage.io_thread import Done
 from ironkv.system import clock
 from ironkv.system.clock import ClusterClock
 from tests import versions
+from tests.node.exceptions import Planted, Unexpected
 
 STARTED_MS = 1_000_000.0
 """Time of the steady clock at the start of a test, in ms."""
@@ -99,6 +100,8 @@ class OpenNode(Node):
         self.persistence, self.journal = group.persistence, group.persistence.journal
         self.state_machine, self.proposals, self.stats = group.machine, group.proposals, group.stats
         self.peer_events, self.address_book = group.peer_events, group.address_book
+        self._add_obstacle = self.scheduler.obstacles.add
+        self.scheduler.obstacles.add = self._check_obstacle  # type: ignore[method-assign]
         for part, names in (
             (
                 self.links,
@@ -110,6 +113,12 @@ class OpenNode(Node):
             for name in names:
                 if hasattr(self, name):
                     setattr(part, name, getattr(self, name))
+
+    def _check_obstacle(self, work: str, error: Exception) -> None:
+        """Fail the test for an exception that it has not planted. A real node would survive, and hide it."""
+        if not isinstance(error, Planted):
+            raise Unexpected(f"{work} has raised {error!r}") from error
+        self._add_obstacle(work, error)
 
     @property
     def driver(self) -> Driver:

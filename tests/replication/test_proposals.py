@@ -25,6 +25,7 @@ from ironkv.replication.items import Deferred, KnownReply
 from ironkv.replication.proposals import ENTRY_COMMANDS, Proposals
 from ironkv.replication.state_machine import StateMachine
 from ironkv.resp.replies import Reply
+from tests.node.exceptions import never_fails
 
 REFUSED = NotAvailable("TRYAGAIN")
 OVERWRITTEN = NotAvailable("NOTLEADER")
@@ -80,7 +81,7 @@ class Log(RuleBasedStateMachine):
         # Small batches, so that several are proposed at once.
         proposals_module.ENTRY_COMMANDS = 4  # type: ignore[misc]
         self.machine = StateMachine()
-        self.proposals = Proposals(self.machine, GroupEvents(), lambda: NOT_READ)
+        self.proposals = Proposals(self.machine, GroupEvents(), lambda: NOT_READ, never_fails)
         self.askers = [Asker(n) for n in range(3)]
         self.log: list[Entry] = []
         self.term = 1
@@ -257,7 +258,7 @@ TestLog.settings = settings(max_examples=150, stateful_step_count=40)
 def proposals() -> tuple[Proposals, StateMachine, list[Entry]]:
     machine = StateMachine()
     log: list[Entry] = []
-    proposals = Proposals(machine, GroupEvents(), lambda: NOT_READ)
+    proposals = Proposals(machine, GroupEvents(), lambda: NOT_READ, never_fails)
     return proposals, machine, log
 
 

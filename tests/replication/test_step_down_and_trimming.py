@@ -20,6 +20,7 @@ from ironkv.replication.proposals import Proposals
 from ironkv.replication.state_machine import StateMachine
 from ironkv.snapshots.policy import SnapshotPolicy
 from ironkv.snapshots.store import Manifest
+from tests.node.exceptions import never_fails
 from tests.node.virtual import Maker
 from tests.replication.test_proposals import NOT_READ, LogOf
 
@@ -50,7 +51,7 @@ def test_writes_refused_at_step_down_are_counted(make_cluster: Maker) -> None:
 
 def test_write_that_a_full_log_refused_is_proposed_once() -> None:
     machine = StateMachine()
-    proposals = Proposals(machine, GroupEvents(), lambda: NOT_READ)
+    proposals = Proposals(machine, GroupEvents(), lambda: NOT_READ, never_fails)
     told: list[Any] = []
 
     class Asker:

@@ -27,7 +27,7 @@ from ironkv.commands.reply_future import WouldBlock
 from ironkv.commands.slot_checks import SLOT_IS_MOVING
 from ironkv.commands.streams.stream_reads import parse_read
 from ironkv.commands.table import READ, WRITE, Args, Command, Filled, Key, command_named
-from ironkv.errors import CommandError, NoRoom, NotAvailable, ReplyError, WrongType
+from ironkv.errors import CommandError, NoRoom, NotAvailable, ReplyError, WrongType, reply_for
 from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.blocking.pacing import SHORT_PATIENCE_MS, Pacing
 from ironkv.features.blocking.waiter import Waiter
@@ -127,7 +127,14 @@ class Blocking(Feature):
             )
             return
         args = list(waiter.args)
-        cost = admission.estimate([(waiter.command, args, waiter.database)]) if waiter.command.cost else FREE
+        cost: Cost | TooCostly | None = FREE
+        if waiter.command.cost:
+            try:
+                cost = admission.estimate([(waiter.command, args, waiter.database)])
+            except Exception as error:
+                if not follows:
+                    self._fail(waiter, error)
+                return
         is_full = group.proposals.open_batch.work >= FOLLOWING_NS
         if follows and (not isinstance(cost, Cost) or (cost.work and is_full)):
             return
@@ -226,6 +233,11 @@ class Blocking(Feature):
             client.resume()
         else:
             waiter.future.resolve(reply)
+
+    def _fail(self, waiter: Waiter, error: Exception) -> None:
+        """End the waiting after an exception, unless an attempt is in progress and finds an element."""
+        self.group.scheduler.report(self._attempt, error)
+        waiter.interrupt(reply_for(error))
 
     def _denied(self, waiter: Waiter) -> bool:
         """Return whether the user has lost the permission while waiting. If so, the client gets the error."""
@@ -372,21 +384,26 @@ class Blocking(Feature):
             for waiter in list(self.queues.get((index, key), ()))[:ATTEMPTS_MAX]:
                 if waiter.pending:
                     continue
-                if waiter.type_name == b"stream" and self._pacing.holds_back(waiter):
-                    self.ready[index, key] = None
-                    self._postponed.add((index, key))
-                elif waiter.reading is not None:
-                    self._read(waiter)
-                elif waiter.type_name == b"stream":
-                    if self._has_news(waiter, key) and not self._denied(waiter):
-                        sizes = Sizes(self.keyspace.database(index), UNKNOWN)
-                        self._pacing.add(waiter, cost_of_state(waiter.command, sizes, waiter.args).scratch)
-                        self._attempt(waiter)
-                elif available := self._available(waiter, key):
-                    left = available if left is None else left
-                    if left > 0 and not self._denied(waiter):
-                        left -= self._first_filled(waiter) == key
-                        self._attempt(waiter)
+                try:
+                    if waiter.type_name == b"stream" and self._pacing.holds_back(waiter):
+                        self.ready[index, key] = None
+                        self._postponed.add((index, key))
+                    elif waiter.reading is not None:
+                        self._read(waiter)
+                    elif waiter.type_name == b"stream":
+                        if self._has_news(waiter, key) and not self._denied(waiter):
+                            sizes = Sizes(self.keyspace.database(index), UNKNOWN)
+                            self._pacing.add(
+                                waiter, cost_of_state(waiter.command, sizes, waiter.args).scratch
+                            )
+                            self._attempt(waiter)
+                    elif available := self._available(waiter, key):
+                        left = available if left is None else left
+                        if left > 0 and not self._denied(waiter):
+                            left -= self._first_filled(waiter) == key
+                            self._attempt(waiter)
+                except Exception as error:
+                    self._fail(waiter, error)
 
     def _available(self, waiter: Waiter, key: bytes) -> int:
         """Return the number of elements at a key, 0 if its type is wrong."""
@@ -419,10 +436,19 @@ class Blocking(Feature):
             self.resolve(waiter, found)
 
     def _retry_blocked(self, commands: Sequence[Args | int], index: int) -> None:
-        """Retry blocked commands directly behind the commands that fill their keys."""
-        filled = _filled_by(commands, index, self.queues)
-        if not filled:
-            return
+        """Retry blocked commands directly behind the commands that fill their keys.
+
+        These commands are submitted already, so a failure here must not become their reply. `_serve` retries
+        the blocked commands once their keys have changed.
+        """
+        try:
+            if filled := _filled_by(commands, index, self.queues):
+                self._follow(commands, filled)
+        except Exception as error:
+            self.group.scheduler.report(self._retry_blocked, error)
+
+    def _follow(self, commands: Sequence[Args | int], filled: Filled) -> None:
+        """Add the attempts of the waiters for keys that `commands` may fill."""
         pending = deque(filled.items())
         while pending:
             (db_key, maximum) = pending.popleft()

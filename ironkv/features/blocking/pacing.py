@@ -52,7 +52,7 @@ class Pacing:
         if size <= SMALL:
             return
         if not self._unread:
-            self._group.scheduler.run_later(CHECK_MS, self._check)
+            self._group.scheduler.call_later(CHECK_MS / 1000, self._check)
         self._bytes += size - self._unread.get(waiter, 0)
         self._unread[waiter] = size
         self._keys.update(waiter.keys)
@@ -72,6 +72,6 @@ class Pacing:
         self._bytes = sum(self._unread.values())
         self._keys = {key for waiter in self._unread for key in waiter.keys}
         if self._unread:
-            self._group.scheduler.run_later(CHECK_MS, self._check)
+            self._group.scheduler.call_later(CHECK_MS / 1000, self._check)
         if was_full:
             self._group.wake()

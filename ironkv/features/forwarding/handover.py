@@ -119,7 +119,7 @@ class Handover:
                 client.resume()
             client.batch = rest  # a reply that becomes known meanwhile joins it (`Client.reply`)
             client.enter(OwedByFormerLeader())
-            self._group.scheduler.run_later(0, partial(self._continue, client, rest, term, 0))
+            self._group.scheduler.call_later(0, partial(self._continue, client, rest, term, 0))
 
     def _client_of(self, owner: ReplyReceiver, count: int) -> Client | None:
         """Return the client whose items can be taken if `owner` is owed `count` of them, else None."""
@@ -168,7 +168,7 @@ class Handover:
 
     def _finished(self, client: Client, rest: Batch, term: int, at: int, count: int) -> None:
         client.pending -= count
-        self._group.scheduler.run_later(0, partial(self._continue, client, rest, term, at))
+        self._group.scheduler.call_later(0, partial(self._continue, client, rest, term, at))
         client.schedule_flush()
 
 

@@ -44,7 +44,10 @@ def _joining(client: Client, args: Args) -> Command | None:
     if command.audited:  # its step must see it
         return None
     for gate in client.gates:
-        verdict = gate.admit(client, command, args)
+        try:
+            verdict = gate.admit(client, command, args)
+        except Exception:  # the loop asks the gate again after this run, and answers the request
+            return None
         if not isinstance(verdict, Command):
             return None
         command = verdict

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ironkv.commands.admin.process_memory import SELDOM, process_memory
 from ironkv.commands.table import every
+from ironkv.errors import Fault
 from ironkv.features.memory.buffers import drop_log_caches
 from ironkv.keyspace.recent import forget_recent
 
@@ -88,7 +89,10 @@ class Emptied:
             if drop_log_caches(group):
                 return
         self._changes_when_returned, self._next_s = changes, now_s + PAUSE_S
-        self._gather()
+        try:
+            self._gather()
+        except Exception as error:
+            raise Fault(f"the databases were left incomplete while memory was returned: {error!r}") from error
         process_memory.return_pages()
 
     def _gather(self) -> None:

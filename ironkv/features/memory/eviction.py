@@ -215,8 +215,8 @@ class Eviction(ReplyReceiver):
             self._used += self._growth * size
             most = (self._measured or 0) + GROWTH_MAX * self._logged if self._is_counted else self._used
             if most > self._limits.maxmemory and not (self._scheduled or self.pending):
-                self._scheduled = True
                 self._group.scheduler.call_later(DELAY_S, self._evict_now)
+                self._scheduled = True
 
     def _evict_now(self) -> None:
         self._scheduled = False

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from functools import partial
 from typing import Final, NamedTuple
 
 from ironkv.commands.admin.process_memory import process_memory
@@ -55,7 +56,8 @@ class Memory(Feature):
         self.for_writes = RoomForWrites(self.settings, self.counted)
         self.eviction = Eviction(group, self.counted, self.check)
         group.events.disk_changed.subscribe(self.renew_refusal)
-        group.events.role_changed.subscribe(self.check)
+        # The driver reports the event under its guard, and each new leader measures its memory.
+        group.events.role_changed.subscribe(partial(group.scheduler.contain, self.check))
         server.live_settings.apply_and_watch(self._configure, *SETTINGS)
         cron.every(0.0, LazyFree(self.keyspace, group.scheduler).check)
         cron.every(0.0, self.keyspace.pack_oldest)

@@ -18,7 +18,7 @@ from ironkv.commands.admin.follow import SOURCE, Kind, has_own_libraries, seal_p
 from ironkv.commands.costs.model import FREE, Cost
 from ironkv.commands.scripting import redis_call
 from ironkv.commands.table import Args, Command, find
-from ironkv.errors import CommandError, ReplyError
+from ironkv.errors import CommandError, ReplyError, reply_for
 from ironkv.features.pubsub.pubsub import PubSub
 from ironkv.features.scripts.scripts import Scripts
 from ironkv.keyspace import feature_level
@@ -184,11 +184,11 @@ class RedisImporter(Feature, ReplyReceiver):
 
     def _post(self, session: Session, received: Received) -> None:
         token = session.token
-        self.group.scheduler.run_from_thread(lambda: self._receive(session, token, received))
+        self.group.scheduler.call_from_thread(self._receive, session, token, received)
 
     def _has_ended(self, session: Session, why: str, is_final: bool) -> None:
         with contextlib.suppress(RuntimeError):  # the node has stopped
-            self.group.scheduler.run_from_thread(lambda: self._after(session, why, is_final))
+            self.group.scheduler.call_from_thread(self._after, session, why, is_final)
 
     # -- on the event loop
 
@@ -210,8 +210,14 @@ class RedisImporter(Feature, ReplyReceiver):
 
     def _log_waiting(self) -> None:
         """Log the waiting parts in their order, up to one that must wait longer."""
-        while self._waiting and self._session is not None:
-            if not self._log(self._session, *self._waiting[0]):
+        while self._waiting and (session := self._session) is not None:
+            try:
+                if not self._log(session, *self._waiting[0]):
+                    return
+            except Exception as error:
+                # No later part may be logged without this one. The next session begins at the logged offset.
+                self.group.scheduler.report(self._log_waiting, error)
+                self._end(session, NO_MEMORY if isinstance(error, MemoryError) else str(reply_for(error)))
                 return
             self._waiting.popleft()
 

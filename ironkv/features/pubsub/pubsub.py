@@ -217,14 +217,16 @@ class PubSub(Feature):
     @serves("PUBLISH")
     def publish_command(self, client: Client, args: Args) -> Reply:
         """PUBLISH channel message: reply with the number of receivers."""
+        receivers = self.census.receivers(False, args[1])
         self.publish(False, args[1], args[2], client)
-        return self.census.receivers(False, args[1])
+        return receivers
 
     @serves("SPUBLISH")
     def spublish_command(self, client: Client, args: Args) -> Reply:
         """SPUBLISH shardchannel message: send it to all nodes of this shard."""
+        receivers = self.census.receivers(True, args[1])
         self.publish(True, args[1], args[2], client)
-        return self.census.receivers(True, args[1])
+        return receivers
 
     def publish(self, sharded: bool, channel: bytes, message: bytes, publisher: Client | None = None) -> None:
         """Send a message to all subscribers on all nodes."""

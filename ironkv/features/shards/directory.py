@@ -88,7 +88,7 @@ class Directory:
             check_sender(envelope.node.id, envelope.node.cluster_host)
         if envelope.cluster != self._own.sharding.map.id:
             raise WireError(f"it is of shard {envelope.shard!r} of another cluster")
-        self._group.scheduler.guard(self._dispatch, envelope)
+        self._group.scheduler.contain(self._dispatch, envelope)
 
     def _dispatch(self, envelope: Envelope) -> None:
         if self._group.is_serving and self._may_send(envelope):
@@ -171,7 +171,7 @@ class Directory:
         envelope, data = Envelope(sharding.map.id, sharding.name, sharding.token, me, body), b""
         for node in nodes:
             if node == me:
-                self._group.scheduler.run_later(0, lambda: self._dispatch(envelope))
+                self._group.scheduler.call_later(0, lambda: self._dispatch(envelope))
             else:
                 data = data or pack_fast(envelope)
                 self.links.send(node.id, (node.cluster_host, node.cluster_port), data)

@@ -111,4 +111,4 @@ class OwnLog(ReplyReceiver):
 
     def _awake(self) -> None:
         self._is_awake = False
-        self.group.scheduler.guard(self._poll)
+        self.group.scheduler.contain(self._poll)

@@ -96,7 +96,9 @@ class SharedCommands:
         until_ms = self._scheduler.steady_ms() + SPREAD_MS
         self._asked[number] = _Asked(future, args, client.user, user, until_ms)
         self._ask(number)
-        self._scheduler.run_later(ANSWER_MS, partial(self._resolve, number, OutcomeUnknown(NO_ANSWER)))
+        self._scheduler.call_later(
+            ANSWER_MS / 1000, partial(self._resolve, number, OutcomeUnknown(NO_ANSWER))
+        )
         return future
 
     def _ask(self, number: int) -> None:
@@ -116,7 +118,7 @@ class SharedCommands:
             self._resolve(response.number, NO_LEADER)
         elif response.is_stale and self._scheduler.steady_ms() < asked.retry_until_ms:
             # Nothing has happened, and a healthy node is only a moment behind.
-            self._scheduler.run_later(RETRY_MS, partial(self._ask, response.number))
+            self._scheduler.call_later(RETRY_MS / 1000, partial(self._ask, response.number))
         else:
             self._resolve(response.number, _decoded(response.reply))
 

@@ -10,8 +10,8 @@ from ironkv.commands.scripting.redis_call import Context
 from ironkv.commands.slot_checks import refusal_of_request
 from ironkv.commands.table import Args, Command
 from ironkv.commands.transactions import Unlogged
-from ironkv.errors import CommandError
-from ironkv.keyspace.keyspace import Database
+from ironkv.errors import CommandError, internal_error
+from ironkv.keyspace.keyspace import Database, ExpiryNotLogged
 from ironkv.resp.replies import NULL_ARRAY, Reply
 from ironkv.server.client import Client
 from ironkv.server.server import Server
@@ -80,9 +80,9 @@ class Read(Unlogged):
 
     def answer(self, db: Database, now_ms: int, context: Context | None = None) -> Reply:
         command, reads, sharding = self.command, self._server.reads, db.keyspace.sharding
-        if sharding is not None and (refusal := refusal_of_request(sharding, command, self.args)):
-            return refusal
         try:
+            if sharding is not None and (refusal := refusal_of_request(sharding, command, self.args)):
+                return refusal
             if command.cost is None and not command.runs_lua:  # its reply is short, or a part of the data
                 return reads.execute(self._client, command, db, self.args, now_ms)
             self._meter.add(self, command, db, self.args)
@@ -94,5 +94,11 @@ class Read(Unlogged):
             return error.with_traceback(None)
         except WouldBlock:
             return NULL_ARRAY
+        except ExpiryNotLogged:
+            raise
+        except Exception as error:
+            # Only this node runs the read. If the transaction ended here, the writes behind the read would
+            # take effect on the other replicas alone.
+            return internal_error(command.lower_name, error)
         self._meter.hold(self, reply)
         return reply

@@ -205,23 +205,27 @@ class Transactions(Feature):
         decision: Decision | None = None
         watched: set[bytes] = set()
         if (watching := client.state(Watching)) is not None:
-            watch, item.queued = watching.hand_over(client), None
-            watched, decision = {name for _, name in watch.keys}, partial(self._decide, watch, item)
-            if not may_touch(group.proposals.unresolved(), watched):
+            watched = {name for _, name in watching.watch.keys}
+            # This asks the rows of other clients' commands. If one raises, the client still has the watch.
+            is_contended = may_touch(group.proposals.unresolved(), watched)
+            item.queued = None
+            decision = partial(self._decide, watching.hand_over(client), item)
+            if not is_contended:
                 if (refusal := decision()) is not None:
                     client.reply(refusal)
                     return
                 decision = None
-        owner = self._receiver(client, queue)
         if cost is None:
             run = self._scripts.on_draft(
                 client, self._command_for(client, queue) if is_script else self._exec_command, item
             )
             run.spared, run.is_script = watched, is_script
+            owner = self._receiver(client, queue)
             group.submit_item(
                 owner, run, FREE if is_script else self._admission.cost_of_trial, index, decision
             )
         else:
+            owner = self._receiver(client, queue)
             group.submit_item(owner, item, cost, index, decision)
             if group.events.submitted.callbacks:
                 group.events.submitted(item.commands(), index)

@@ -181,6 +181,7 @@ class Client(Caller):
             commands = [[b"WATCH", key], *commands]
         if self.cluster.scripted and chance.random() < 0.5:
             commands = [_in_script(command) for command in commands]
+        self.cluster.exceptions.mark_some(commands)
         return Request(commands, op)
 
     # -- replies
@@ -215,8 +216,12 @@ class Client(Caller):
             self.cluster.checks.served(self.computer, op.began)
         elif str(reply).startswith(NOT_DONE) or any(text in str(reply) for text in self._refusals):
             history.did_not_happen(op)
-        else:
-            must(str(reply).startswith("UNKNOWN"), f"{self.name} is told {reply}")
+        elif not str(reply).startswith("UNKNOWN"):
+            must(
+                self.cluster.exceptions.explains(request.commands[-1], str(reply)),
+                f"{self.name} is told {reply}",
+            )
+            history.did_not_happen(op)
 
     def gave_up(self, computer: Computer, asked_at: float) -> None:
         settled = asked_at > self.cluster.calm_from + SETTLED_MS and computer.leads

@@ -23,6 +23,7 @@ from unittest import mock
 from ironkv.config.settings import Settings, validate
 from ironkv.raft.configuration import Configuration
 from tests import versions
+from tests.node.exceptions import Unexpected
 from tests.sim.checks import Violation, must
 from tests.sim.whole import (
     administration,
@@ -40,6 +41,7 @@ from tests.sim.whole.callers import FIRST_PORT, Caller, Request
 from tests.sim.whole.checks import Checks, state_of_database
 from tests.sim.whole.clients import CACHE, CACHED_KEYS, Client
 from tests.sim.whole.computer import Broken, Computer, Process
+from tests.sim.whole.exceptions import Exceptions
 from tests.sim.whole.knobs import Knobs
 from tests.sim.whole.lmdb import Disk, Lmdb
 from tests.sim.whole.membership import Operator, added
@@ -179,6 +181,7 @@ class Cluster:
         """`raft.priority` during the storm. The checks after it need a leader that stays."""
         if has_priorities:
             self.knobs.constants.setdefault("replication.priority.STABLE_MS", 1.0)
+        self.exceptions = Exceptions(self)
         self.streams = Streams(self)
         self.checks = Checks(self)
         self.computers = {name: Computer(self, name) for name in self.names}
@@ -428,7 +431,7 @@ class Cluster:
     # -- the run
 
     def run(self) -> None:
-        with self._applied():
+        with self._applied(), self.exceptions.applied():
             for founder in self.founders:
                 self.world.after(self.chance.uniform(0, 100), self.computers[founder].start)
             for caller in (*self.clients, *self.operators):
@@ -714,7 +717,7 @@ def run(seed: int, *, trace: bool = False, redis: Path | None = None) -> Cluster
         gc.disable()
         try:
             cluster.run()
-        except Broken as broken:
+        except (Broken, Unexpected) as broken:
             raise Violation(str(broken)) from broken
         finally:
             if collects:

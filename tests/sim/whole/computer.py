@@ -402,6 +402,7 @@ class Process(OpenNode):
         self.computer.cluster.checks.watch(self.computer, self)
 
     def join(self) -> None:
+        self.computer.cluster.exceptions.disturb_jobs(self)
         self.cron.start()
         self.group.serve()
 

@@ -1,0 +1,101 @@
+"""Exceptions at any place of a node's code, as a bug or a lack of memory would raise them."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from types import FrameType
+from typing import Any, Final
+from unittest import mock
+
+import ironkv
+from ironkv.commands.table import Args, Command
+from ironkv.server import loop
+
+PACKAGE: Final = str(Path(ironkv.__file__).parent)
+HANDING_OVER: Final = frozenset({
+    "Group.submit", "Group.submit_item", "Group.defer", "Client.answer", "Client.answer_encoded",
+    "Client.reply", "Client.refuse", "Client.suspend", "Client.wait_for", "Client.turn", "Client.put_back",
+    "RemoteConnection.answer",
+})  # fmt: skip
+"""Functions by which a request is submitted, answered or left to wait. No exception is planted from there."""
+
+
+class Planted(Exception):
+    """Exception that a test has raised on purpose."""
+
+
+class PlantedMemoryError(Planted, MemoryError):
+    """Lack of memory that a test has raised on purpose."""
+
+
+class Unexpected(BaseException):
+    """Exception that a node has reported as an obstacle. A BaseException, so that the node passes it on."""
+
+
+def never_fails(work: object, error: Exception) -> None:
+    """Stand in for `Scheduler.report` where no failure is expected."""
+    raise Unexpected(f"{work} has raised {error!r}") from error
+
+
+class Countdown:
+    """Raises an exception in place of a later call of one of IronKV's functions."""
+
+    def __init__(self, calls: int, error: Planted) -> None:
+        """Let so many calls pass first."""
+        self._left = calls
+        self._error = error
+        self._caller: FrameType | None = None
+        self.raised_in = ""
+        """Name of the function that has raised the exception; empty if none has."""
+
+    def start(self, caller: FrameType) -> None:
+        """Count calls until `caller` returns, or calls one of `HANDING_OVER`."""
+        self._caller = caller
+        sys.setprofile(self._notice)
+
+    def _notice(self, frame: FrameType, event: str, _: Any) -> None:
+        code = frame.f_code
+        if event == "return" and frame is self._caller:
+            sys.setprofile(None)
+        elif event == "call" and code.co_filename.startswith(PACKAGE):
+            if code.co_qualname in HANDING_OVER:
+                sys.setprofile(None)
+            elif self._left > 0:
+                self._left -= 1
+            elif code.co_name != "<genexpr>":  # closing a generator is a call, too, and ignores exceptions
+                self.raised_in = code.co_qualname
+                raise self._error  # this also ends the profiling
+
+
+def marked(name: bytes) -> bytes:
+    """Return a spelling of a command's name that only requests for `raising_in_marked_requests` have."""
+    return name[:1].lower() + name[1:].upper()
+
+
+@contextlib.contextmanager
+def raising_in_marked_requests(countdown: Callable[[], Countdown | None]) -> Iterator[None]:
+    """Start a countdown whenever a request loop takes a marked request, on any node."""
+    find = loop.find
+
+    def find_and_start(args: Args) -> Command:
+        command = find(args)  # the loop calls this for each name that is neither upper nor lower case
+        if args[0] == marked(args[0]) and (chosen := countdown()) is not None:
+            chosen.start(sys._getframe(1))
+        return command
+
+    with mock.patch.object(loop, "find", find_and_start):
+        yield
+
+
+def raising(job: Callable[[], None], countdown: Callable[[], Countdown | None]) -> Callable[[], None]:
+    """Return a periodic job that starts a countdown each time that it runs."""
+
+    def run() -> None:
+        if (chosen := countdown()) is not None:
+            chosen.start(sys._getframe())
+        job()
+
+    return run

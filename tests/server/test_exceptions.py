@@ -1,0 +1,223 @@
+"""An exception before a request is submitted is its reply, and one in background work is an obstacle."""
+
+from __future__ import annotations
+
+import logging
+import re
+from collections.abc import Callable, Iterator
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import ironkv
+from ironkv.commands.table import TABLE
+from ironkv.errors import Fault
+from ironkv.replication import entry_codec
+from ironkv.replication.obstacles import CURRENT_S
+from ironkv.resp import replies
+from tests.node.exceptions import (
+    Countdown,
+    Planted,
+    PlantedMemoryError,
+    marked,
+    raising,
+    raising_in_marked_requests,
+)
+from tests.node.virtual import Client, Cluster, Maker
+
+INTERNAL = "-ERR internal error, see the node's log"
+NO_MEMORY = "-OOM the node has too little free memory for this request"
+
+REQUESTS = (
+    "SET k v PX 100000",
+    "SADD set a",
+    "ZADD z NX CH 1 a",
+    "SUNIONSTORE k set set",
+    "LRANGE list 0 -1",
+    "BLMOVE list k LEFT LEFT 1",
+    "EVAL redis.call('set','k',1) 0",
+    "PUBLISH channel message",
+    "MULTI; INCR k; LRANGE list 0 -1; EXEC",
+    "WATCH list; MULTI; INCR k; EXEC",
+)
+"""Requests that write the key `k` or `z`, if any. The last of each is marked."""
+
+
+@pytest.fixture(autouse=True)
+def without_tracebacks() -> Iterator[None]:
+    """Log nothing, because formatting thousands of tracebacks would take most of the time."""
+    logging.disable(logging.ERROR)
+    yield
+    logging.disable(logging.NOTSET)
+
+
+@pytest.fixture
+def cluster(make_cluster: Maker) -> Cluster:
+    made = make_cluster(on_follower_write="forward").boot()
+    leader = made.elect("node1")
+    leader.client().ask("ACL SETUSER app on nopass ~* &* +@all -flushall", "SADD set a")
+    leader.client().ask("BLPOP other 0")
+    return made
+
+
+def failing(error: Exception) -> Callable[..., Any]:
+    def fail(*_: object, **__: object) -> None:
+        raise error
+
+    return fail
+
+
+def ask(client: Client, *requests: str) -> list[Any]:
+    client.send(*requests).node.cluster.advance(1)
+    return client.take()
+
+
+@pytest.mark.parametrize("requests", REQUESTS)
+@pytest.mark.parametrize("node", ["node1", "node2"], ids=["leader", "follower"])
+@pytest.mark.parametrize("before", ["PING", "EVAL return(1) 0; EVAL_RO return(1) 0"], ids=["now", "waiting"])
+def test_exception_at_any_call_is_the_reply_to_that_request(
+    cluster: Cluster, requests: str, node: str, before: str
+) -> None:
+    """A request that has waited runs from the driver, whose guard once ended the process."""
+    *leading, last = f"{before}; {requests}".split("; ")
+    name, _, rest = last.partition(" ")
+    sent = [*leading, f"{marked(name.encode()).decode()} {rest}", "ECHO behind"]
+    observer, client = cluster.leader().client(), cluster.nodes[node].client()
+    ask(client, "AUTH app x")
+    for calls in count():
+        ask(observer, "DEL k z list", "RPUSH list a")
+        countdown = Countdown(calls, (Planted, PlantedMemoryError)[calls % 2]())
+        with raising_in_marked_requests(lambda each=countdown: None if each.raised_in else each):  # type: ignore[misc]
+            got = ask(client, *sent)
+        assert len(got) == len(sent), countdown.raised_in
+        assert got[-1] == b"behind", countdown.raised_in
+        if isinstance(got[-2], str):
+            assert got[-2].endswith((INTERNAL[1:], NO_MEMORY[1:])), countdown.raised_in
+            assert ask(observer, "EXISTS k z", "LLEN list") == [0, 1], countdown.raised_in
+        if not countdown.raised_in:
+            break
+    assert calls > 0
+    assert not isinstance(got[-2], str)
+    assert not any(each.faults for each in cluster.nodes.values())
+
+
+def test_exception_behind_the_submission_leaves_the_true_reply(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    leader = cluster.leader()
+    monkeypatch.setattr(leader.server.admission, "close_if_full", failing(Planted()))
+    assert ask(leader.client(), "SUNIONSTORE k set", "ECHO behind") == [1, b"behind"]
+    assert leader.scheduler.obstacles.count == 1
+
+
+def test_hook_that_names_filled_keys_cannot_keep_a_blocked_client_waiting(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    blocked = cluster.leader().client()
+    blocked.ask("BLPOP list 0")
+    monkeypatch.setattr(TABLE[b"RPUSH"], "fills", failing(Planted()))
+    assert ask(cluster.nodes["node2"].client(), "RPUSH list a") == [1]
+    assert blocked.take() == [[b"list", b"a"]]
+
+
+def test_failing_estimate_of_a_blocked_command_is_its_reply(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    leader = cluster.leader()
+    blocked = leader.client()
+    blocked.ask("BLMPOP 0 1 list LEFT COUNT 1000")
+    monkeypatch.setattr(TABLE[b"BLMPOP"], "cost", failing(Planted()))
+    monkeypatch.setattr(TABLE[b"BLMPOP"], "costs_when", None)
+    assert ask(leader.client(), "RPUSH list a") == [1]
+    assert (blocked.take(), ask(blocked, "LLEN list")) == ([INTERNAL], [1])
+
+
+def test_failing_estimate_of_a_read_does_not_end_its_transaction(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("ironkv.commands.costs.meter.ReadMeter.add", failing(Planted()))
+    got = ask(cluster.leader().client(), "MULTI", "SET a 1", "SMEMBERS set", "SET b 2", "EXEC")
+    assert [str(each) for each in got[-1]] == ["b'OK'", INTERNAL[1:], "b'OK'"]
+
+
+def test_entry_that_cannot_be_encoded_is_refused(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    client = cluster.leader().client()
+    with monkeypatch.context() as patch:
+        patch.setattr(entry_codec, "encode", failing(PlantedMemoryError()))
+        assert client.ask("SET k v") == [NO_MEMORY]
+    assert ask(client, "EXISTS k") == [0]
+
+
+def test_script_that_cannot_be_prepared_is_refused(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    leader = cluster.leader()
+    client = leader.client()
+    with monkeypatch.context() as patch:
+        patch.setattr(leader.server.admission, "before_run", failing(PlantedMemoryError()))
+        assert ask(client, "EVAL return(redis.call('incr','k')) 0") == [NO_MEMORY]
+    assert ask(client, "EVAL return(redis.call('incr','k')) 0") == [1]
+
+
+def test_reply_that_cannot_be_encoded(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A read gets an error. After a write an error would be false, so the connection is closed."""
+    reader, writer = cluster.leader().client(), cluster.leader().client()
+    ask(writer, "RPUSH list a b c")
+    monkeypatch.setitem(replies.ENCODERS, list, failing(PlantedMemoryError()))
+    assert ask(reader, "LRANGE list 0 -1", "PING") == [NO_MEMORY, b"PONG"]
+    assert ask(writer, "SET k v", "LPOP list 2", "PING") == [b"OK"]
+    assert writer.transport.closed
+    assert ask(reader, "LLEN list") == [1]
+
+
+def test_periodic_job_survives_an_exception_at_any_call(make_cluster: Maker) -> None:
+    cluster = make_cluster(on_follower_write="forward", maxmemory=1 << 40).boot()
+    leader = cluster.elect("node1")
+    ask(cluster.nodes["node2"].client(), "CONFIG SET timeout 99", "SET k v")
+    ask(leader.client(), "CONFIG SET maxmemory-policy allkeys-lru")
+    calls = count()
+    jobs = leader.cron._jobs
+    for number, (_, job) in enumerate(jobs):
+        if str(job.__module__).startswith("ironkv.features."):
+            jobs[number] = (
+                0.0,
+                raising(job, lambda: Countdown(next(calls) // len(jobs), PlantedMemoryError())),
+            )
+    cluster.advance(2000)
+    assert leader.scheduler.obstacles.count > 20
+    assert not leader.faults
+    assert ask(cluster.nodes["node2"].client(), "APPEND k w") == [2]
+
+
+def test_obstacle_is_shown_until_a_minute_after_its_last_failure(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    leader = cluster.leader()
+    monkeypatch.setattr("ironkv.replication.obstacles.time.monotonic", lambda: now_s)
+    now_s = 1000.0
+    with monkeypatch.context() as patch:
+        patch.setattr(type(leader.features.memory.eviction), "is_active", property(failing(Planted())))
+        cluster.advance(300)
+    assert b"Eviction.check (Planted)" in leader.client().call(b"INFO", b"stats")
+    now_s += CURRENT_S
+    assert b"ironkv_obstacles:\r\n" in leader.client().call(b"INFO", b"stats")
+
+
+def test_failure_of_apply_stops_the_node_also_below_a_command(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    leader = cluster.leader()
+    monkeypatch.setattr(leader.driver, "_process_ready", failing(Fault("half applied")))
+    leader.client().send("FAILOVER")
+    assert [str(fault) for fault in leader.faults] == ["half applied"]
+
+
+def test_only_replication_runs_work_that_ends_the_process() -> None:
+    package = Path(ironkv.__file__).parent
+    guarded = re.compile(r"scheduler\.(guard|run_later|run_from_thread|run)\b")
+    users = {
+        path.relative_to(package).parts[0]
+        for path in package.rglob("*.py")
+        if guarded.search(path.read_text())
+    }
+    assert users == {"replication"}
