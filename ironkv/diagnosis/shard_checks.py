@@ -60,17 +60,31 @@ def judge(cluster: AllShards) -> Iterator[Finding]:
 
 def state(cluster: AllShards) -> Iterator[Finding]:
     """Run the checks that `ironkv status` shows, too."""
-    for check in (_leaders, _map, _strays, _moves):
+    for check in (_stopped, _leaders, _map, _strays, _moves):
         yield from check(cluster)
+
+
+def _stopped(cluster: AllShards) -> Iterator[Finding]:
+    for name, nodes in cluster.nodes.items():
+        if stopped := [node for node in nodes if node.info.get("shard_stopped")]:
+            yield trouble(
+                "history",
+                f"{name} has stopped serving at {', '.join(node.id for node in stopped)}: "
+                f"{stopped[0].info['shard_stopped']}. See docs/guides/repair.md#a-shard-has-stopped",
+            )
 
 
 def _leaders(cluster: AllShards) -> Iterator[Finding]:
     status, leaders = cluster.status, cluster.leaders
+    if status.shard in leaders and leaders[status.shard].info.get("shard_stopped"):
+        return  # it no longer listens to the others
     down = [shard for shard in status.shards if not shard.up]
     advice = "Check that the shards have the same cluster secret, and reach each other's cluster ports"
     for shard in down:
         if shard.name in leaders:
-            if leaders[shard.name].number("shard_map_version") >= 0:  # else `_map` gives the reason
+            leader = leaders[shard.name]
+            # Otherwise `_map` or `_stopped` gives the reason.
+            if leader.number("shard_map_version") >= 0 and not leader.info.get("shard_stopped"):
                 yield trouble(
                     "shards", f"{shard.name} has a leader, but {status.shard} does not hear it. {advice}"
                 )
@@ -80,7 +94,8 @@ def _leaders(cluster: AllShards) -> Iterator[Finding]:
             "shards", f"{shard.name} has no leader, so its {shard.slot_count:,} slots are not served{more}"
         )
     for name, leader in leaders.items():
-        if (unheard := leader.number("shard_count_down") - len(down)) > 0:
+        unheard = leader.number("shard_count_down") - len(down)
+        if unheard > 0 and not leader.info.get("shard_stopped"):
             yield warning("shards", f"{name} does not hear {unheard} of the running shards. {advice}")
     if not down and len(leaders) == len(status.shards):
         yield fine("shards", f"each of the {len(leaders)} shards has a leader")

@@ -39,7 +39,14 @@ def readiness(stats: Mapping[str, Any]) -> Checks:
         "complete": "recovering: the disk was lost or is new, and the node has not caught up with the leader"
         if raft["fresh"]
         else "",
+        **_history(stats),
     }
+
+
+def _history(stats: Mapping[str, Any]) -> Checks:
+    """Check that a node of a shard has not stopped serving."""
+    shards = stats.get("shards")
+    return {"history": shards["stopped"]} if shards else {}
 
 
 def leadership(stats: Mapping[str, Any]) -> Checks:

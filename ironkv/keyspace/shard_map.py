@@ -11,6 +11,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Sequence
 from functools import cached_property, lru_cache
+from hashlib import blake2b
 from typing import Annotated, Final, TypeAlias
 
 from msgspec import Meta, Struct
@@ -18,6 +19,7 @@ from msgspec.structs import replace
 
 from ironkv.errors import CommandError
 from ironkv.keyspace.slots import SLOTS
+from ironkv.message_pack import pack_fast
 
 Slot: TypeAlias = Annotated[int, Meta(ge=0, lt=SLOTS)]
 Ranges: TypeAlias = tuple[tuple[Slot, Slot], ...]
@@ -27,6 +29,7 @@ ALL_SLOTS: Final[Ranges] = ((0, SLOTS - 1),)
 MOVE_SLOTS: Final = 512
 """Maximum slots of one move. A new leader of its source copies them again. Changing it needs a level."""
 SHARDS_MAX: Final = 1_000
+MAP_DIGEST_BYTES: Final = 8
 
 _RANGE: Final = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?")
 _DIGIT_TO_BYTE: Final = bytes.maketrans(b"01", b"\0\1")
@@ -125,6 +128,11 @@ class ShardMap(Struct, frozen=True, array_like=True, dict=True):
     """Highest id that a move has had."""
 
     @cached_property
+    def digest(self) -> bytes:
+        """Digest of the whole map. Shards compare it, so all versions of IronKV must encode a map alike."""
+        return blake2b(pack_fast(self), digest_size=MAP_DIGEST_BYTES).digest()
+
+    @cached_property
     def by_name(self) -> dict[str, Shard]:
         return {shard.name: shard for shard in self.shards}
 
@@ -184,6 +192,16 @@ class ShardMap(Struct, frozen=True, array_like=True, dict=True):
         if any(move.target == name for move in self.moves):
             raise CommandError(f"ERR slots are moving to {name}: cancel these moves first")
         return self._next((each for each in self.shards if each is not shard), self.moves)
+
+    def rejoined(self, name: str, token: bytes) -> ShardMap:
+        """Return the version with which a shard begins a new history. Raises CommandError."""
+        if self.shard(name).token != token:
+            raise CommandError(f"ERR another shard is named {name}")
+        if token == self.id:
+            raise CommandError(f"ERR {name} is the first shard, whose map must never go back")
+        if any(name in (move.source, move.target) for move in self.moves):
+            raise CommandError(f"ERR moves from or to {name} are under way: cancel them first")
+        return self._next(self.shards, self.moves)
 
     def with_members(self, name: str, members: tuple[Member, ...]) -> ShardMap:
         """Return the map with other members for a shard."""

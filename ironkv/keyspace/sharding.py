@@ -14,13 +14,26 @@ Requests for frozen and imported slots wait. Only a newer map ends these two sta
 from __future__ import annotations
 
 from functools import cached_property
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 from msgspec import Struct
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
-from ironkv.keyspace.shard_map import Move, Ranges, Shard, ShardMap, bits_of, ranges_of, table_of
+from ironkv.keyspace.shard_map import (
+    MAP_DIGEST_BYTES,
+    Move,
+    Ranges,
+    Shard,
+    ShardMap,
+    bits_of,
+    ranges_of,
+    table_of,
+)
 from ironkv.keyspace.slots import SLOTS
+from ironkv.message_pack import pack_fast
+
+PAST_MAPS: Final = 8_192
+"""Number of earlier maps whose digests the first shard keeps. Changing it needs a level."""
 
 Attempt: TypeAlias = tuple[int, int]
 """One try to copy the slots of a move: (term of the source's leader, number within that term)."""
@@ -33,6 +46,20 @@ class Import(Struct, frozen=True, array_like=True):
     parts: int = 0
     """Number of applied parts. While it is 0, keys in these slots are left over."""
     is_complete: bool = False
+
+
+class ShardHistory(Struct, frozen=True, array_like=True):
+    """Log of a shard that has begun with a restore or a rejoin. A shard's original log has no such record."""
+
+    token: bytes
+    """Token of the shard."""
+    id: int
+    """Name of the history. It is also the cluster id of its nodes, and so names its folder in an archive."""
+    place: int
+    """Version of the map with which it has begun. Only the first shard gives out versions, so two histories
+    have different places even if they begin with the same backup."""
+    began_ms: int
+    """Time of that version, by the clock of the first shard."""
 
 
 class Sharding(Struct, frozen=True, array_like=True, dict=True):
@@ -48,6 +75,14 @@ class Sharding(Struct, frozen=True, array_like=True, dict=True):
     """Progress of `move` if this shard is its target, and a part has arrived."""
     shared_index: int = 0
     """Index in the log of the first shard from which users, functions and encoding limits were copied."""
+    histories: tuple[ShardHistory, ...] = ()
+    """Newest history of each shard that was restored, including this one."""
+    past_maps: bytes = b""
+    """At the first shard: the digests of the versions before `map`, joined, oldest first."""
+
+    def packed(self) -> bytes:
+        """Return the form for snapshots. Without the last two fields, it is that of feature level 3."""
+        return pack_fast(self if self.histories or self.past_maps else astuple(self)[:-2])
 
     @cached_property
     def own(self) -> Shard | None:
@@ -98,6 +133,56 @@ class Sharding(Struct, frozen=True, array_like=True, dict=True):
     @property
     def _moving_bits(self) -> int:
         return 0 if self.move is None else bits_of(self.move.slots)
+
+    # -- histories
+
+    def history_of(self, token: bytes) -> ShardHistory | None:
+        """Return the newest known history of a shard; None if it still has its original log."""
+        return next((each for each in self.histories if each.token == token), None)
+
+    @cached_property
+    def place(self) -> int:
+        """Place of this shard's own history; 0 for its original log."""
+        history = self.history_of(self.token)
+        return 0 if history is None else history.place
+
+    @property
+    def newest_place(self) -> int:
+        """Highest place in `histories`, which tells how current they are."""
+        return max((each.place for each in self.histories), default=0)
+
+    def with_histories(self, histories: tuple[ShardHistory, ...]) -> Sharding:
+        """Return the state with the later history of each other shard. A log never changes its own."""
+        newest = {each.token: each for each in self.histories}
+        for each in histories:
+            known = newest.get(each.token)
+            if each.token != self.token and (known is None or each.place > known.place):
+                newest[each.token] = each
+        return replace(self, histories=tuple(sorted(newest.values(), key=lambda each: each.place)))
+
+    def has_had(self, version: int, digest: bytes) -> bool | None:
+        """Return whether the first shard's log has had a map up to this state; None if it cannot tell."""
+        age = self.map.version - version
+        if age < 0:
+            return False
+        digests = self.past_maps + self.map.digest
+        start = len(digests) - (age + 1) * MAP_DIGEST_BYTES
+        if start < 0 or not digest:
+            return None
+        return digests[start : start + MAP_DIGEST_BYTES] == digest
+
+    def with_past_map(self, past: ShardMap) -> Sharding:
+        """Return the state of the first shard that remembers the version before its map."""
+        return replace(self, past_maps=(self.past_maps + past.digest)[-PAST_MAPS * MAP_DIGEST_BYTES :])
+
+    def unexplained_slots(self, newer: ShardMap) -> int:
+        """Return the slots that a map takes although they are not frozen, or gives without their keys.
+
+        A move ends only after the freeze and the import were committed, and a shard begins its next move only
+        after it has learned of that end. So there are no such slots, unless a log was set back.
+        """
+        changed = self.owned_bits ^ self.with_map(newer).owned_bits
+        return changed & ~self._moving_bits if self.is_undecided else changed
 
     def with_map(self, newer: ShardMap) -> Sharding:
         """Return the state after a map was recorded. A map that is not newer changes nothing.

@@ -13,11 +13,13 @@ from typing import Any, Final, TypeAlias
 from msgspec import Struct
 from msgspec.structs import replace
 
+from ironkv.commands.cluster.shards import record_map
 from ironkv.commands.scripting import effects
 from ironkv.errors import Fault
+from ironkv.keyspace.feature_level import SHARD_HISTORIES
 from ironkv.keyspace.keyspace import Database
 from ironkv.keyspace.shard_map import Member, ShardMap, slots_in
-from ironkv.keyspace.sharding import Attempt, Import, Sharding
+from ironkv.keyspace.sharding import Attempt, Import, ShardHistory, Sharding
 from ironkv.message_pack import Mismatch, pack_fast, unpacker_of
 from ironkv.resp.replies import OK, Reply
 from ironkv.shards import parts
@@ -27,9 +29,10 @@ SHARD: Final = b"SHARD"
 
 
 class Learn(Struct, tag=0, array_like=True):
-    """Step that records a map of the first shard."""
+    """Step that records a map of the first shard, and the histories that it had with this map."""
 
     map: ShardMap
+    histories: tuple[ShardHistory, ...] = ()
 
 
 class Share(Struct, tag=1, array_like=True):
@@ -99,18 +102,20 @@ def apply_step(db: Database, item: list[Any], now_ms: int) -> Reply:
     move = sharding.move
     match step:
         case Learn():
-            keyspace.set_sharding(sharding.with_map(step.map))
+            if step.histories and keyspace.feature_level >= SHARD_HISTORIES:
+                keyspace.set_sharding(sharding.with_histories(step.histories))
+            record_map(keyspace, step.map)
         case Share() if step.index >= sharding.shared_index:
             SharedState.decode(step.image).install(keyspace)
             keyspace.set_sharding(replace(sharding, shared_index=step.index))
         case Members():
-            keyspace.set_sharding(sharding.with_map(sharding.map.with_members(step.shard, step.members)))
+            record_map(keyspace, sharding.map.with_members(step.shard, step.members))
         case Part() if move is not None and (move.id, move.target) == (step.move, sharding.name):
             _import(db, sharding, step)
         case Freeze() if move is not None and (move.id, move.source) == (step.move, sharding.name):
             keyspace.set_sharding(replace(sharding, is_frozen=True))
         case Finish():
-            keyspace.set_sharding(sharding.with_map(sharding.map.finished(step.move)))
+            record_map(keyspace, sharding.map.finished(step.move))
         case Sweep():
             _sweep(db, sharding, step.maximum)
     return OK

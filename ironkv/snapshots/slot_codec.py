@@ -36,7 +36,7 @@ from ironkv.keyspace.slots import SLOTS
 from ironkv.keyspace.users import User
 from ironkv.keyspace.value_types import STRUCTURES, stored_name
 from ironkv.keyspace.values import Structure, Value
-from ironkv.message_pack import Mismatch, Packed, ReusablePacker, UnpackError, pack_fast, unpack, unpacker_of
+from ironkv.message_pack import Mismatch, Packed, ReusablePacker, UnpackError, unpack, unpacker_of
 
 PART_BYTES: Final = 256 << 10
 PIECE_ITEMS: Final = 4_096
@@ -302,7 +302,7 @@ def encode_globals(keyspace: Keyspace) -> bytes:
     if keyspace.sessions.reply_limits:
         found[b"sessions"] = keyspace.sessions.plain()
     if keyspace.sharding is not None:
-        found[b"sharding"] = pack_fast(keyspace.sharding)
+        found[b"sharding"] = keyspace.sharding.packed()
     return _pack(found)
 
 

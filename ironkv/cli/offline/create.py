@@ -25,6 +25,7 @@ from ironkv.commands.scripting.function_libraries import function_load
 from ironkv.commands.scripting.redis_call import Context
 from ironkv.errors import Fault, IronKVError
 from ironkv.keyspace.keyspace import Keyspace
+from ironkv.keyspace.sharding import Sharding
 from ironkv.raft.configuration import ALONE, Configuration
 from ironkv.replication.state_machine import StateMachine
 from ironkv.snapshots import slot_codec
@@ -57,6 +58,21 @@ def must_be_empty(nodes: dict[str, Path]) -> None:
 def founders(nodes: dict[str, Path], *, joinable: bool = False) -> Configuration:
     """Return the members of the new cluster. A single node gets none, unless others are to join it."""
     return Configuration(frozenset(nodes)) if len(nodes) > 1 or joinable else ALONE
+
+
+def new_history_id() -> int:
+    """Return a random name for the history of a shard."""
+    return 1 + secrets.randbits(62)
+
+
+def of_history(members: Configuration, sharding: Sharding | None) -> Configuration:
+    """Return the members with the name of the shard's history as their cluster id, if it has one.
+
+    A shard keeps its name and often its addresses. Without an id from the start, its new nodes could elect an
+    old one that has survived, whose log continues their backup.
+    """
+    history = None if sharding is None else sharding.history_of(sharding.token)
+    return members if history is None or not members.voters else replace(members, cluster_id=history.id)
 
 
 @contextlib.contextmanager
@@ -162,7 +178,9 @@ def _write_parts(path: Path, members: Configuration, source: Path, manifest: Man
                 new.put_records(records)
                 records, size = [], 0
         new.put_records(records)
-        new.finish(replace(manifest, membership=(0, members)))
+        # A node takes members with the index 0 from its identity file, which has no cluster id.
+        index = manifest.index if members.cluster_id else 0
+        new.finish(replace(manifest, membership=(index, members)))
     finally:
         old.close()
         new.close()

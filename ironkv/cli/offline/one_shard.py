@@ -3,16 +3,25 @@
 An old state may own slots that have moved away, and would accept writes for them. It would also learn that it
 owns the slots that have arrived since, and serve them without their keys. So it may return to its cluster
 only with exactly the slots that the cluster expects of it. The first shard never may: its map would go back.
+
+A shard that returns begins a new history. The first shard records it before the directories are written, and
+from then on the cluster refuses all earlier ones (docs/decisions/0042-histories.md).
 """
 
 from __future__ import annotations
 
 import argparse
+from typing import Any, Final
+
+from msgspec.structs import replace
 
 from ironkv.cli.failure import Refused
+from ironkv.cli.offline.create import new_history_id
 from ironkv.cli.online import connection
-from ironkv.client.shards import current_status, first_leader
+from ironkv.client.connection import ErrorReply, mapped
+from ironkv.client.shards import current_status, first_leader, wait_until_known
 from ironkv.commands.cluster.shards import decode_map
+from ironkv.keyspace.feature_level import SHARD_HISTORIES
 from ironkv.keyspace.keyspace import Keyspace
 from ironkv.keyspace.shard_map import (
     ALL_SLOTS,
@@ -22,9 +31,11 @@ from ironkv.keyspace.shard_map import (
     ranges_of,
     slots_in,
 )
-from ironkv.keyspace.sharding import Sharding
+from ironkv.keyspace.sharding import ShardHistory, Sharding
+from ironkv.message_pack import unpacker_of
 
 ALL_TOGETHER = "restore all shards together (docs/guides/backup.md#with-shards)"
+_decode_histories: Final = unpacker_of(tuple[ShardHistory, ...])
 
 
 def add_options(parser: argparse.ArgumentParser) -> None:
@@ -52,7 +63,7 @@ def check(sharding: Sharding | None, options: argparse.Namespace) -> None:
 
 
 def adapt(keyspace: Keyspace, options: argparse.Namespace) -> None:
-    """Change the state of a shard as the options say. Raises Refused, OSError."""
+    """Change a shard's state as the options say, but not the running cluster. Raises Refused, OSError."""
     sharding = keyspace.sharding
     check(sharding, options)
     if sharding is None:
@@ -70,11 +81,40 @@ def adapt(keyspace: Keyspace, options: argparse.Namespace) -> None:
             raise Refused(
                 "the connection options name a cluster without shards: name a node of another shard"
             )
+        if mapped(first.call("RAFT", "STATUS"))["feature_level"] < SHARD_HISTORIES:
+            raise Refused(
+                f"{first.name} cannot record a new history of {sharding.name} yet: upgrade all of its nodes "
+                "to version 0.4"
+            )
         packed = first.call("SHARDS", "MAP")
     assert isinstance(packed, bytes)
     if (running := status.named(sharding.name)) is not None and running.up:
         raise Refused(f"{sharding.name} still has a leader: stop all of its nodes, and wait a few seconds")
     keyspace.set_sharding(rejoined(sharding, decode_map(packed)))
+
+
+def begin_history(keyspace: Keyspace, options: argparse.Namespace) -> None:
+    """Let the first shard record a new history for a state that `adapt` has accepted. Raises as that does."""
+    if (old := keyspace.sharding) is None:
+        return
+    access = connection.access(options)
+    with first_leader(access) as first:
+        try:
+            reply = first.call("SHARDS", "REJOIN", old.name, old.token, new_history_id())
+        except ErrorReply as error:
+            raise Refused(f"{first.name} refuses the new history: {error}") from None
+        enter_history(keyspace, reply)
+        if (status := current_status(first)) is not None:
+            wait_until_known(status, access)
+
+
+def enter_history(keyspace: Keyspace, reply: Any) -> None:
+    """Give a state the map and the histories from the reply to SHARDS REJOIN. Raises Refused."""
+    assert keyspace.sharding is not None
+    packed_map, packed_histories = reply
+    new = rejoined(keyspace.sharding, decode_map(packed_map))
+    keyspace.feature_level = max(keyspace.feature_level, SHARD_HISTORIES)
+    keyspace.set_sharding(replace(new, histories=_decode_histories(packed_histories)))
 
 
 def rejoined(old: Sharding, current: ShardMap) -> Sharding:

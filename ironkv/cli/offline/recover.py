@@ -8,7 +8,7 @@ from pathlib import Path
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.offline import one_shard
-from ironkv.cli.offline.create import build, must_be_empty
+from ironkv.cli.offline.create import build, must_be_empty, of_history
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.output import as_json, line
 from ironkv.raft.configuration import Configuration
@@ -92,7 +92,8 @@ def run(options: argparse.Namespace) -> int:
             return 0
         if not (options.yes or _agreed(options.cluster)):
             raise Refused("not confirmed, so nothing was created (--yes skips the question)")
-        alone = Configuration(frozenset({name}))
+        one_shard.begin_history(machine.keyspace, options)
+        alone = of_history(Configuration(frozenset({name})), machine.keyspace.sharding)
         with output.progress(options.quiet) as report:
             manifest = build(machine, node.last_term, {name: into}, options.cluster, report, alone)
     if options.json:

@@ -23,7 +23,7 @@ from ironkv.archive.objects import Archive, stamp_of
 from ironkv.cli import arguments, backups, output
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.offline import one_shard, restore_shards
-from ironkv.cli.offline.create import founders, lay_out, must_be_empty, scratch_in, write_snapshot
+from ironkv.cli.offline.create import founders, lay_out, must_be_empty, of_history, scratch_in, write_snapshot
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.output import Report, as_json, counted, line
 from ironkv.keyspace.sharding import Sharding
@@ -163,6 +163,7 @@ def create(
     """
     with scratch_in(nodes) as scratch:
         source = scratch / "snapshots"
+        members = founders(nodes, joinable=joinable)
         manifest = _unpack(backup, source, report)
         if later is not None and later.last > manifest.index:
             manifest = _replay(source, manifest, later, scratch / "later", report)
@@ -172,8 +173,10 @@ def create(
             if sharding is not None:
                 machine, source = _load(source, manifest, report), scratch / "adapted"
                 one_shard.adapt(machine.keyspace, options)
+                one_shard.begin_history(machine.keyspace, options)
+                members = of_history(members, machine.keyspace.sharding)
                 manifest = write_snapshot(source, machine, manifest.term, report)
-        lay_out(nodes, cluster, founders(nodes, joinable=joinable), source, manifest, report)
+        lay_out(nodes, cluster, members, source, manifest, report)
     return manifest
 
 

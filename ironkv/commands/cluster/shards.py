@@ -15,11 +15,11 @@ from ironkv.commands.containers import container
 from ironkv.commands.local import declare
 from ironkv.commands.table import Args, Handler, Route, command
 from ironkv.errors import CommandError, SyntaxFault
-from ironkv.keyspace.feature_level import SHARDS
+from ironkv.keyspace.feature_level import SHARD_HISTORIES, SHARDS
 from ironkv.keyspace.keyspace import Database, Keyspace
 from ironkv.keyspace.shard_map import ALL_SLOTS, Shard, ShardMap, parse_ranges
-from ironkv.keyspace.sharding import Sharding
-from ironkv.message_pack import Mismatch, unpacker_of
+from ironkv.keyspace.sharding import ShardHistory, Sharding
+from ironkv.message_pack import Mismatch, pack_fast, unpacker_of
 from ironkv.resp.replies import OK, Reply
 
 NOT_SHARDED: Final = "ERR this cluster has no shards"
@@ -41,6 +41,8 @@ ADD <name> <token>
     Add a shard that has joined.
 REMOVE <name>
     Remove a shard that has no slots.
+REJOIN <name> <token> <id>
+    Begin a new history of a shard, and refuse its earlier ones. `ironkv restore --rejoin` sends this.
 MOVE <name> <slots> [<name> <slots> ...]
     Move slots, such as 0-99,200, to these shards.
 CANCEL [<id> ...]
@@ -51,9 +53,11 @@ declare("SHARDS|STATUS", 2, "noscript stale +harmless")
 declare("SHARDS|MAP", 2, "admin noscript stale")
 
 
-def _write(name: str, arity: int, traits: str = "+audits_arguments") -> Callable[[Handler], Handler]:
+def _write(
+    name: str, arity: int, traits: str = "+audits_arguments", level: int = SHARDS
+) -> Callable[[Handler], Handler]:
     flags = f"admin noscript no_multi +ends_entry +audited {traits}"
-    return command(f"SHARDS|{name}", arity, Route.WRITE, flags, level=SHARDS)
+    return command(f"SHARDS|{name}", arity, Route.WRITE, flags, level=level)
 
 
 def _name(word: bytes) -> str:
@@ -90,6 +94,22 @@ def _first_shard(keyspace: Keyspace) -> Sharding:
     return sharding
 
 
+def record_map(keyspace: Keyspace, newer: ShardMap) -> None:
+    """Record a map if it is newer, and if this log has handed over each slot that it gains or loses.
+
+    Every change of the map passes through here, at the first shard and at the others.
+    """
+    before = keyspace.sharding
+    assert before is not None
+    after = before.with_map(newer)
+    if after is not before and keyspace.feature_level >= SHARD_HISTORIES:
+        if before.unexplained_slots(newer):
+            return
+        if before.is_first:
+            after = after.with_past_map(before.map)
+    keyspace.set_sharding(after)
+
+
 @_write("INIT", 4, "+founds_shard")
 def shards_init(db: Database, args: Args, now_ms: int) -> Reply:
     """Make this cluster the first shard: SHARDS INIT name token."""
@@ -122,7 +142,7 @@ def shards_join(db: Database, args: Args, now_ms: int) -> Reply:
 def shards_add(db: Database, args: Args, now_ms: int) -> Reply:
     """Add a shard that has joined: SHARDS ADD name token."""
     sharding = _first_shard(db.keyspace)
-    db.keyspace.set_sharding(sharding.with_map(sharding.map.added(_name(args[2]), _token(args[3]))))
+    record_map(db.keyspace, sharding.map.added(_name(args[2]), _token(args[3])))
     return OK
 
 
@@ -130,8 +150,29 @@ def shards_add(db: Database, args: Args, now_ms: int) -> Reply:
 def shards_remove(db: Database, args: Args, now_ms: int) -> Reply:
     """Remove a shard that has no slots: SHARDS REMOVE name."""
     sharding = _first_shard(db.keyspace)
-    db.keyspace.set_sharding(sharding.with_map(sharding.map.removed(_name(args[2]))))
+    record_map(db.keyspace, sharding.map.removed(_name(args[2])))
     return OK
+
+
+@_write("REJOIN", 5, level=SHARD_HISTORIES)
+def shards_rejoin(db: Database, args: Args, now_ms: int) -> Reply:
+    """Begin a new history of a shard: SHARDS REJOIN name token id.
+
+    Return the map and the histories, with which the shard begins. A repetition changes nothing.
+    """
+    keyspace = db.keyspace
+    sharding = _first_shard(keyspace)
+    token = _token(args[3])
+    if (history_id := integer(args[4])) <= 0:
+        raise CommandError("ERR the id of a history must be a positive integer")
+    newer = sharding.map.rejoined(_name(args[2]), token)
+    known = sharding.history_of(token)
+    if known is None or known.id != history_id:
+        history = ShardHistory(token, history_id, newer.version, now_ms)
+        keyspace.set_sharding(sharding.with_histories((history,)))
+        record_map(keyspace, newer)
+        sharding = _first_shard(keyspace)
+    return [pack_fast(sharding.map), pack_fast(sharding.histories)]
 
 
 @_write("MOVE", -4)
@@ -144,7 +185,7 @@ def shards_move(db: Database, args: Args, now_ms: int) -> Reply:
     planned = sharding.map.planned(
         [(_name(name), parse_ranges(text.decode("latin-1"))) for name, text in pairs]
     )
-    db.keyspace.set_sharding(sharding.with_map(planned))
+    record_map(db.keyspace, planned)
     return list(range(sharding.map.last_move + 1, planned.last_move + 1))
 
 
@@ -153,5 +194,5 @@ def shards_cancel(db: Database, args: Args, now_ms: int) -> Reply:
     """Cancel moves that have not finished, and return their number: SHARDS CANCEL [id [id ...]]."""
     sharding = _first_shard(db.keyspace)
     cancelled = sharding.map.cancelled([*map(integer, args[2:])])
-    db.keyspace.set_sharding(sharding.with_map(cancelled))
+    record_map(db.keyspace, cancelled)
     return len(sharding.map.moves) - len(cancelled.moves)

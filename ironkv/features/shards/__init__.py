@@ -6,5 +6,6 @@ heard, and takes the next step. A cluster without shards runs none of them.
 
 Read `shards` first, then `messages`, `directory` and `gate`. `export`, `importer` and `coordinator` make a
 move, and `shared` spreads users and functions. `replica_reads` keeps followers current, and `watch` and
-`status` inform operators. `unjoined` is for a cluster that is meant to be a shard, and is none.
+`status` inform operators. `unjoined` is for a cluster that is meant to be a shard, and is none. `histories`
+stops a shard that was set back or replaced, which its own log cannot notice.
 """

@@ -9,8 +9,11 @@ from __future__ import annotations
 import logging
 
 from ironkv.features.shards.directory import Directory
+from ironkv.features.shards.histories import HistoryCheck
 from ironkv.features.shards.messages import Envelope, Heartbeat, MapNews
 from ironkv.features.shards.own_log import OwnLog
+from ironkv.keyspace.feature_level import SHARD_HISTORIES
+from ironkv.keyspace.shard_map import Member
 from ironkv.replication.group import ITEM_MAX
 from ironkv.server.admission import Need
 from ironkv.shards.effects import Finish, Learn, Members, Share
@@ -22,8 +25,9 @@ log = logging.getLogger(__name__)
 class Coordinator:
     """Work of this node for the map, in the first shard or in another one."""
 
-    def __init__(self, own: OwnLog, directory: Directory) -> None:
+    def __init__(self, own: OwnLog, directory: Directory, check: HistoryCheck) -> None:
         self._own, self._group, self._directory = own, own.group, directory
+        self._check = check
         self._spread = 0, b""
         """Version of the map and digest of the shared state that all leaders were last sent."""
         self._newest: Learn | None = None
@@ -41,8 +45,9 @@ class Coordinator:
             return
         own, directory, name = self._own, self._directory, envelope.shard
         known = own.sharding.map
-        if heartbeat.version < known.version:  # also for a shard that was removed
-            directory.send([envelope.node], MapNews(known))
+        if own.sharding.has_had(heartbeat.version, heartbeat.map_digest) is False:
+            return  # this node was deposed, or is about to stop
+        self._send_map(envelope.node, heartbeat)  # also to a shard that was removed
         if not directory.is_from(envelope, name):
             return
         if heartbeat.shared != own.shared_digest():
@@ -51,7 +56,22 @@ class Coordinator:
             own.submit((Members, name), Members(name, heartbeat.members), need=Need.NOTHING)
         move = known.running.get(name)
         if move is not None and (move.id, move.target) == (heartbeat.imported, name):
-            own.submit((Finish, move.id), Finish(move.id), need=Need.NOTHING)
+            finished = known.finished(move.id)
+            if own.sharding.unexplained_slots(finished):  # this shard is the source, and has lost its freeze
+                self._check.examine(finished)
+            else:
+                own.submit((Finish, move.id), Finish(move.id), need=Need.NOTHING)
+
+    def _send_map(self, leader: Member, heartbeat: Heartbeat) -> None:
+        """Send the map and the histories to the leader of a shard, if its heartbeat shows older ones."""
+        sharding = self._own.sharding
+        has_had = sharding.has_had(heartbeat.version, heartbeat.map_digest)
+        lacks_histories = (
+            heartbeat.level >= SHARD_HISTORIES and heartbeat.newest_place < sharding.newest_place
+        )
+        if has_had is not False and (heartbeat.version < sharding.map.version or lacks_histories):
+            follows = heartbeat.map_digest if has_had else b""
+            self._directory.send([leader], MapNews(sharding.map, sharding.histories, follows))
 
     def _share(self) -> Share:
         return Share(self._group.machine.applied, SharedState.of(self._group.keyspace).encode())
@@ -59,22 +79,45 @@ class Coordinator:
     def poll(self) -> None:
         """Record the newest map; or send what has changed to the leaders of the other shards."""
         own, directory, known = self._own, self._directory, self._own.sharding.map
-        if self._newest is not None and self._newest.map.version > known.version:
-            own.submit(Learn, self._newest, need=Need.NOTHING)
+        if self._newest is not None and own.leads:
+            self._learn(self._newest)
         if not self._coordinates or self._spread == (known.version, own.shared_digest()):
             return
         leaders = [leader for shard in known.shards[1:] if (leader := directory.leader(shard)) is not None]
         if self._spread[0] != known.version:
-            directory.send(leaders, MapNews(known))
+            for shard in known.shards[1:]:
+                if (heard := directory.heard.get(shard.name)) is not None:
+                    self._send_map(heard.leader, heard.heartbeat)
         if self._spread[1] != own.shared_digest():
             directory.send(leaders, self._share())
         self._spread = known.version, own.shared_digest()
 
     def _on_map(self, envelope: Envelope, news: MapNews) -> None:
-        is_newer = self._newest is None or news.map.version > self._newest.map.version
-        if news.map.id == envelope.cluster and is_newer and not self._own.sharding.is_first:
-            self._newest = Learn(news.map)
+        sharding = self._own.sharding
+        if news.map.id != envelope.cluster or sharding.is_first:
+            return
+        # A first shard that was set back counts its versions again. If such a map replaced the one here, no
+        # heartbeat would show any longer what has happened.
+        if news.follows not in (b"", sharding.map.digest):
+            return
+        for history in news.histories:
+            self._check.examine(history)
+        if self._newest is None or news.map.version >= self._newest.map.version:
+            self._newest = Learn(news.map, news.histories)
             self._own.wake()
+
+    def _learn(self, news: Learn) -> None:
+        """Log a map and its histories, unless the state has both, or contradicts the map."""
+        sharding = self._own.sharding
+        has_level = self._group.keyspace.feature_level >= SHARD_HISTORIES
+        has_new_histories = has_level and sharding.with_histories(news.histories) != sharding
+        if sharding.unexplained_slots(news.map):
+            self._newest = None
+            self._check.examine(news.map)
+        elif news.map.version > sharding.map.version or has_new_histories:
+            self._own.submit(Learn, news, need=Need.NOTHING)
+        else:
+            self._newest = None
 
     def _on_shared_state(self, envelope: Envelope, share: Share) -> None:
         own = self._own

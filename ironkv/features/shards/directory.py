@@ -16,6 +16,7 @@ from ironkv.features.shards.messages import (
     Body,
     Envelope,
     Heartbeat,
+    Objection,
     Progress,
     Sender,
     decode_envelope,
@@ -91,9 +92,19 @@ class Directory:
         self._group.scheduler.contain(self._dispatch, envelope)
 
     def _dispatch(self, envelope: Envelope) -> None:
-        if self._group.is_serving and self._may_send(envelope):
-            for handler in self._handlers.get(type(envelope.body), ()):
-                handler(envelope, envelope.body)
+        if not (self._group.is_serving and self._may_send(envelope)):
+            return
+        history = self._own.sharding.history_of(envelope.token)
+        if history is not None and envelope.place < history.place:
+            if type(envelope.body) is not Objection:  # else its sender has stopped already
+                self.send([envelope.node], Objection.of(history))
+            return
+        for handler in self._handlers.get(type(envelope.body), ()):
+            handler(envelope, envelope.body)
+
+    def ignore_all(self) -> None:
+        """Handle no further message, because this node has stopped serving."""
+        self._handlers.clear()
 
     def _may_send(self, envelope: Envelope) -> bool:
         """Return whether this kind of message is accepted from the shard that has sent it."""
@@ -168,7 +179,8 @@ class Directory:
     def send(self, nodes: Iterable[Member], body: Body) -> None:
         """Send a message to these nodes, which may include this one."""
         sharding, me = self._own.sharding, self._own.member()
-        envelope, data = Envelope(sharding.map.id, sharding.name, sharding.token, me, body), b""
+        envelope = Envelope(sharding.map.id, sharding.name, sharding.token, me, body, place=sharding.place)
+        data = b""
         for node in nodes:
             if node == me:
                 self._group.scheduler.call_later(0, lambda: self._dispatch(envelope))
@@ -202,6 +214,9 @@ class Directory:
             group.settings.http.port if group.settings.http.enabled else 0,
             level=group.keyspace.feature_level,
             shared_index=sharding.shared_index,
+            map_digest=sharding.map.digest,
+            in_map=sharding.own is not None,
+            newest_place=sharding.newest_place,
         )
 
     def poll(self) -> None:
@@ -221,8 +236,13 @@ class Directory:
         self._silent_ms = SILENT_ROUNDS * HEARTBEAT_MS * max(1, ceil(nodes / FANOUT))
         self.heard = {name: heard for name, heard in self.heard.items() if name in sharding.map.by_name}
         for shard in sharding.map.shards:
-            if shard is not sharding.own and self.fresh(shard.name) is None:
+            if shard is sharding.own:
+                continue
+            if self.fresh(shard.name) is None:
                 self.send(self.members(shard), Ask())
+            elif self._group.driver.core.leader is None:
+                # This shard may have been replaced, which a node learns only in answer to a message.
+                self.to_leader(shard, Ask())
 
     def _lead(self, now: float) -> None:
         sharding, heartbeat = self._own.sharding, self.heartbeat()

@@ -12,14 +12,14 @@ from typing import Final
 
 from ironkv.commands.named_keys import keys_of
 from ironkv.commands.slot_checks import ONE_DATABASE, SLOT_IS_MOVING
-from ironkv.commands.table import LOCAL, Args, Command
+from ironkv.commands.table import LOCAL, WRITE, Args, Command
 from ironkv.errors import CommandError, NotAvailable, ReplyError
 from ironkv.features.shards.directory import Directory
 from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.features.transactions.transactions import Transactions
 from ironkv.keyspace.shard_map import Move, bits_of, table_of
 from ironkv.keyspace.sharding import Sharding
-from ironkv.keyspace.slots import BRACE, slot_of
+from ironkv.keyspace.slots import BRACE, SLOTS, slot_of
 from ironkv.server.client import Client
 from ironkv.server.clients import Clients
 from ironkv.server.states import Gate, Verdict
@@ -44,9 +44,20 @@ class SlotGate(Gate):
         self._held_ms = 0.0
         """Time of the steady clock at which `_held` has changed."""
         self._refuses = False
+        self._stopped: NotAvailable | None = None
+        """Reply of a node that has stopped serving (`histories`)."""
+
+    def stop(self, reason: str) -> None:
+        """Refuse from now on all requests that use the data or the map."""
+        self._stopped = NotAvailable(f"CLUSTERDOWN this node has stopped serving: {reason}")
+        self.open = bytes(SLOTS)
+        self._held = None
+        self._clients.release(self)
 
     def renew(self, sharding: Sharding, freezing: Move | None) -> None:
         """Follow the state, and a freeze that is not applied yet."""
+        if self._stopped is not None:
+            return
         held = sharding.move if sharding.is_undecided or (freezing and freezing == sharding.move) else None
         self._sharding, self.open = sharding, sharding.served
         if held is not None:
@@ -74,6 +85,8 @@ class SlotGate(Gate):
             key = args[1]
             if self.open[slot_of(key) if BRACE in key else crc_hqx(key, 0) & 0x3FFF] and not client.db_index:
                 return command
+        if self._stopped is not None:
+            return self._verdict_when_stopped(self._stopped, command, args)
         if (
             client.db_index and command.route is not LOCAL
         ):  # only a node that is not in redirect mode allows it
@@ -87,6 +100,13 @@ class SlotGate(Gate):
             return command
         verdict = self._verdict(command, (key for each in queue.commands for key in keys_of(*each)))
         return partial(self._discard, verdict) if isinstance(verdict, ReplyError) else verdict
+
+    def _verdict_when_stopped(self, error: NotAvailable, command: Command, args: Args) -> Verdict:
+        if command.name == "EXEC":
+            return partial(self._discard, error)
+        if needs_slots(command, args) or command.for_all_shards or command.route is WRITE:
+            return error
+        return command
 
     def _verdict(self, command: Command, keys: Iterable[bytes]) -> Command | ReplyError | None:
         slots = {*map(slot_of, keys)}
@@ -105,3 +125,11 @@ class SlotGate(Gate):
         command.usage.rejected += 1
         client.reply(error)
         return True
+
+
+def needs_slots(command: Command, args: Args) -> bool:
+    """Return whether a node that serves no slot must refuse a request."""
+    if command.needs_slots or keys_of(command, args):
+        return True
+    # Tools wait for a current state with DBSIZE.
+    return not (command.route is LOCAL or "admin" in command.flags or command.name == "DBSIZE")

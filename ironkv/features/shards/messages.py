@@ -11,7 +11,7 @@ from typing import Final, TypeAlias
 from msgspec import Struct
 
 from ironkv.keyspace.shard_map import Member, ShardMap
-from ironkv.keyspace.sharding import Import
+from ironkv.keyspace.sharding import Import, ShardHistory
 from ironkv.message_pack import unpacker_of
 from ironkv.shards.effects import Part, Share
 
@@ -50,6 +50,12 @@ class Heartbeat(Struct, frozen=True, tag=10, array_like=True):
     """Feature level that the shard uses; 0 from a node of 0.3."""
     shared_index: int = 0
     """Index in the log of the first shard at which the shard last compared or copied the shared state."""
+    map_digest: bytes = b""
+    """Digest of the map in its state. Nodes of 0.3 send none."""
+    in_map: bool = False
+    """Whether that map lists the shard."""
+    newest_place: int = 0
+    """Highest place among the histories in its state."""
 
 
 class Ask(Struct, tag=11, array_like=True):
@@ -60,6 +66,41 @@ class MapNews(Struct, tag=12, array_like=True):
     """Map of the first shard, for a shard that has an older one."""
 
     map: ShardMap
+    histories: tuple[ShardHistory, ...] = ()
+    follows: bytes = b""
+    """Digest of the receiver's map, which the first shard has found in its log; empty if it cannot tell."""
+
+
+class ShownMap(Struct, frozen=True, array_like=True):
+    """Map that a shard has reported in a heartbeat."""
+
+    shard: str
+    version: int
+    digest: bytes
+
+
+Evidence: TypeAlias = ShardHistory | ShownMap | ShardMap
+"""Fact that may prove that the history of a shard has ended (`histories`)."""
+
+
+class Objection(Struct, tag=40, array_like=True):
+    """Evidence against the history of the receiver. One field is set, because arrays carry no type."""
+
+    history: ShardHistory | None = None
+    shown: ShownMap | None = None
+    map: ShardMap | None = None
+
+    @classmethod
+    def of(cls, evidence: Evidence) -> Objection:
+        if isinstance(evidence, ShardHistory):
+            return cls(history=evidence)
+        if isinstance(evidence, ShownMap):
+            return cls(shown=evidence)
+        return cls(map=evidence)
+
+    @property
+    def evidence(self) -> Evidence | None:
+        return self.history or self.shown or self.map
 
 
 class Offer(Struct, tag=13, array_like=True):
@@ -103,7 +144,9 @@ class Response(Struct, tag=17, array_like=True):
     """Whether the request was refused because its sender has other users than the first shard."""
 
 
-Body: TypeAlias = Heartbeat | Ask | MapNews | Share | Offer | Receipt | Published | Request | Response
+Body: TypeAlias = (
+    Heartbeat | Ask | MapNews | Share | Offer | Receipt | Published | Request | Response | Objection
+)
 
 
 class Sender(Enum):
@@ -135,6 +178,8 @@ class Envelope(Struct, array_like=True):
     token: bytes
     node: Member
     body: Body
+    place: int = 0
+    """Place of the history that the sender belongs to."""
 
 
 decode_envelope: Final = unpacker_of(Envelope)

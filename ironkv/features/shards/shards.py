@@ -14,6 +14,7 @@ from ironkv.features.shards.coordinator import Coordinator
 from ironkv.features.shards.directory import Directory
 from ironkv.features.shards.export import Export
 from ironkv.features.shards.gate import SlotGate
+from ironkv.features.shards.histories import HistoryCheck
 from ironkv.features.shards.importer import Importer
 from ironkv.features.shards.messages import Envelope, Published
 from ironkv.features.shards.own_log import OwnLog
@@ -112,16 +113,16 @@ class ShardNode:
         self.own = own = OwnLog(server.group, server.admission, self._poll)
         self.directory = directory = Directory(own)
         self.gate = SlotGate(server.clients, directory, neighbours.transactions)
+        self.history_check = HistoryCheck(own, directory, self._stop)
         self.export = Export(own, directory, self._on_freezing)
         self.shared = SharedCommands(server, own, directory)
         self.watch = Watch(own, directory)
         self.replica_reads = ReplicaReads(server.group)
         self._polls: list[Callable[[], None]] = [
-            self._end_uses,
             self.gate.poll,
             self.export.poll,
             Importer(own, directory, server.admission).poll,
-            Coordinator(own, directory).poll,
+            Coordinator(own, directory, self.history_check).poll,
             directory.poll,
             self.shared.poll,
             self.watch.poll,
@@ -137,6 +138,8 @@ class ShardNode:
         self._group.events.role_changed.subscribe(own.wake)
         self._group.cron.every(0.0, self._poll)
         self._group.cron.every(1.0, self._report)
+        if self.history_check.reason:
+            self._stop()
         if not server.settings.redirects:
             log.error("this node belongs to a shard, and needs server.on_follower_write = redirect")
         elif not server.settings.cluster.sharded:
@@ -147,17 +150,27 @@ class ShardNode:
         self.gate.renew(self.own.sharding, self.export.freezing)
         self.own.wake()
 
+    def _stop(self) -> None:
+        """Stop serving clients and other shards, and take no further step of a move."""
+        self.gate.stop(self.history_check.reason)
+        self.directory.ignore_all()
+        self._polls.clear()  # this also ends a round of `_poll` that is under way
+        self._neighbours.tracking.invalidate_all()
+        self.own.wake()
+
     def _on_freezing(self) -> None:
         self.follow()
         self._end_uses()
 
     def _poll(self) -> None:
         if self._group.is_serving:
+            self._end_uses()
             for poll in self._polls:
                 poll()
+            self.history_check.poll()
 
     def _report(self) -> None:
-        if self._group.is_serving:
+        if self._group.is_serving and not self.history_check.reason:
             self.watch.report_silence()
 
     def _end_uses(self) -> None:
@@ -181,6 +194,8 @@ class ShardNode:
 
     def _publish(self, channel: bytes, message: bytes) -> None:
         """Send a message to the nodes of all other shards at the end of this loop turn."""
+        if self.history_check.reason:
+            return
         if not self._published:
             self._group.scheduler.call_soon(self._send_published)
         self._published.append((channel, message))

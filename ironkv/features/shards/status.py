@@ -142,6 +142,7 @@ class ShardStatus(Feature):
             **_plain(status),
             "slots": self._node.own.sharding.owned.count(1),
             "slots_moving": self._slots_moving(),
+            "stopped": self._node.history_check.reason,
             "held_seconds": self._node.gate.held_s,
             "move_blocked": progress is not None and bool(progress.obstacle),
             "move_keys": 0 if progress is None else progress.keys,
@@ -161,6 +162,8 @@ class ShardStatus(Feature):
         sharding, progress = self._node.own.sharding, self._node.export.progress()
         moving, watch = self._slots_moving(), self._node.watch
         yield "shard_name", sharding.name
+        yield "shard_history_place", sharding.place
+        yield "shard_stopped", self._node.history_check.reason
         yield "shard_map_version", sharding.map.version
         yield "shard_map_age_seconds", int(watch.map_age_s)
         yield "shard_count", len(sharding.map.shards)

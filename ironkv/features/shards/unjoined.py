@@ -9,9 +9,8 @@ from __future__ import annotations
 import logging
 from typing import Final
 
-from ironkv.commands.named_keys import keys_of
-from ironkv.commands.table import LOCAL, Args, Command
-from ironkv.features.shards.gate import NO_OWNER
+from ironkv.commands.table import Args, Command
+from ironkv.features.shards.gate import NO_OWNER, needs_slots
 from ironkv.server.client import Client
 from ironkv.server.clients import Clients
 from ironkv.server.states import Gate, Verdict
@@ -55,11 +54,4 @@ class Unjoined(Gate):
             )
 
     def admit(self, client: Client, command: Command, args: Args) -> Verdict:
-        return NO_OWNER if _needs_slots(command, args) and self.refuses else command
-
-
-def _needs_slots(command: Command, args: Args) -> bool:
-    if command.needs_slots or keys_of(command, args):
-        return True
-    # Tools wait for a current state with DBSIZE.
-    return not (command.route is LOCAL or "admin" in command.flags or command.name == "DBSIZE")
+        return NO_OWNER if needs_slots(command, args) and self.refuses else command

@@ -77,17 +77,23 @@ class Shards:
     def send(self, node: str, address: Address, data: bytes) -> None:
         self._messages.append((address, data))
 
-    def start(self, size: int = 3, **more: Any) -> Shard:
-        """Start a cluster that is no shard yet."""
+    def start(self, size: int = 3, level: int = 0, **more: Any) -> Shard:
+        """Start a cluster that is no shard yet. With `level`, its nodes run an older version."""
         shard = Shard(self, len(self.all) + 1, size, **more)
         self.all.append(shard)
+        if level:
+            shard.levels = dict.fromkeys(shard.names, level)
         shard.boot().elect()
         self.advance(300)
         return shard
 
     def add(self, size: int = 3, **more: Any) -> Shard:
         """Start a cluster, and make it the first shard or a further one."""
-        shard, first = self.start(size, **more), self.all[0]
+        return self.join(self.start(size, **more))
+
+    def join(self, shard: Shard) -> Shard:
+        """Make a running cluster the first shard or a further one."""
+        first = self.all[0]
         name = shard.name.encode()
         if shard is first:
             assert first.ask(b"SHARDS INIT %b %b" % (name, shard.token)) == [b"OK"]

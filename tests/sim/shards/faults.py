@@ -73,9 +73,9 @@ class Faults:
         """Observe the steps that leaders propose. `checks` reports those that are applied."""
         submit = OwnLog.submit
 
-        def observed(own: OwnLog, name: Hashable, step: Step) -> None:
+        def observed(own: OwnLog, name: Hashable, step: Step, *more: Any, **named: Any) -> Any:
             before, move = len(own.in_flight), own.sharding.move
-            submit(own, name, step)
+            refusal = submit(own, name, step, *more, **named)
             machine: Any = self._world.turn_of
             if len(own.in_flight) > before:
                 match step:
@@ -93,6 +93,7 @@ class Faults:
                         )
                     case Sweep():
                         self.step("sweeping", machine, self._move)
+            return refusal
 
         with mock.patch.object(OwnLog, "submit", observed):
             yield
