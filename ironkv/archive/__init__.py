@@ -16,4 +16,5 @@ Reading order
     uploader, upkeep          the process `ironkv archive`: entries each second, and the chores beside that
     verification              replays an archive, and compares it with the cluster's digests
     shards, cuts              an archive for each shard, and how the shards' states fit together in a restore
+    histories                 which of the folders of a shard a restore takes
 """

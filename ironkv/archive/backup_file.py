@@ -177,6 +177,12 @@ def sharding_of(path: Path, extras: list[Record]) -> Sharding | None:
     return sharding_in(b"".join(part for record in extras for part in open_record(path, *record)[1::2]))
 
 
+def read_sharding(reader: Reader) -> Sharding | None:
+    """Return the place in its cluster that a backup has, without loading its keys. Raises Fault."""
+    records = chain.from_iterable(reader.records())
+    return sharding_of(Path(reader.name), [*filter(_is_extra, records)])
+
+
 def _begin(client: Client) -> Any:
     deadline = time.monotonic() + TIMEOUT_S
     while True:

@@ -15,7 +15,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from ironkv.keyspace.shard_map import ALL_SLOTS, Move, bits_of
+from ironkv.keyspace.shard_map import ALL_SLOTS, Move, ShardMap, bits_of
 from ironkv.keyspace.sharding import Sharding
 
 
@@ -27,8 +27,8 @@ class State(NamedTuple):
 
 
 @dataclass(slots=True)
-class History:
-    """What is known of one shard, without a gap from `earliest` to `cut`."""
+class Excerpt:
+    """What is known of one shard's log, without a gap from `earliest` to `cut`."""
 
     earliest: Sharding
     cut: State
@@ -42,8 +42,8 @@ class History:
             self.releases.append((self.cut, lost))
         self.cut = State(entry, sharding)
 
-    def prepend(self, earlier: History) -> None:
-        """Add a history that ends where this one begins."""
+    def prepend(self, earlier: Excerpt) -> None:
+        """Add an excerpt that ends where this one begins."""
         self.earliest, self.releases = earlier.earliest, earlier.releases + self.releases
 
 
@@ -67,46 +67,58 @@ class Choice(NamedTuple):
     unsure: int
 
 
-def choose(histories: Mapping[str, History]) -> Choice:
-    """Return the newest copy of each slot. The histories are of one cluster, by the names of the shards."""
-    copies = [copy for history in histories.values() for copy in _copies(history)]
+def choose(excerpts: Mapping[str, Excerpt]) -> Choice:
+    """Return the newest copy of each slot. The excerpts are of one cluster, by the names of the shards."""
+    copies = [copy for excerpt in excerpts.values() for copy in _copies(excerpt)]
     imported = [each.move for each in copies if each.move is not None and each.move.target == each.shard]
     chosen: list[Copy] = []
     left, unsure = bits_of(ALL_SLOTS), 0
     # Versions order the copies, because a slot has one owner in each. Only within a move they do not.
-    for copy in sorted(copies, key=lambda each: each.state.sharding.map.version, reverse=True):
+    for copy in sorted(copies, key=lambda each: rank(each.state.sharding.map, excerpts), reverse=True):
         slots = copy.slots & left
         for move in imported:
             if move.source == copy.shard and move in copy.state.sharding.map.moves:
                 slots &= ~bits_of(move.slots)
         left &= ~slots
-        if slots and _is_newest(copy, histories):
+        if slots and _is_newest(copy, excerpts):
             chosen.append(copy._replace(slots=slots))
         else:
             unsure |= slots
     return Choice(chosen, unsure | left)
 
 
-def _copies(history: History) -> Iterator[Copy]:
-    for state, slots in history.releases:
+def rank(known: ShardMap, excerpts: Mapping[str, Excerpt]) -> tuple[bool, int]:
+    """Return a key by which newer maps sort later.
+
+    If the first shard was set back, it has counted some versions twice. No shard has followed it from a map
+    that it had lost, so such a map is the newer one, whatever the versions say.
+    """
+    cuts = (each.cut.sharding for each in excerpts.values())
+    first = next((each for each in cuts if each.is_first), None)
+    is_lost = first is not None and first.has_had(known.version, known.digest) is False
+    return is_lost, known.version
+
+
+def _copies(excerpt: Excerpt) -> Iterator[Copy]:
+    for state, slots in excerpt.releases:
         yield Copy(state, slots, state.sharding.move)
-    sharding = history.cut.sharding
+    sharding = excerpt.cut.sharding
     undecided = bits_of(sharding.move.slots) if sharding.move is not None and sharding.is_undecided else 0
-    yield Copy(history.cut, sharding.owned_bits & ~undecided)
+    yield Copy(excerpt.cut, sharding.owned_bits & ~undecided)
     if undecided:
-        yield Copy(history.cut, undecided, sharding.move)
+        yield Copy(excerpt.cut, undecided, sharding.move)
 
 
-def _is_newest(copy: Copy, histories: Mapping[str, History]) -> bool:
-    """Return False if the other shard of a move may have served the slots before its history begins."""
+def _is_newest(copy: Copy, excerpts: Mapping[str, Excerpt]) -> bool:
+    """Return False if the other shard of a move may have served the slots before its excerpt begins."""
     move, known = copy.move, copy.state.sharding.map
     if move is None:
         return True
     partner = known.by_name[move.target if move.source == copy.shard else move.source]
-    history = histories.get(partner.name)
-    if history is None or history.earliest.token != partner.token:
+    excerpt = excerpts.get(partner.name)
+    if excerpt is None or excerpt.earliest.token != partner.token:
         return False
-    theirs = history.earliest.map
+    theirs = excerpt.earliest.map
     if move.id > theirs.last_move or move in theirs.moves:
         return True
     # The move has ended. If no later one has, the map tells how. Else the slots may have gone and come back.

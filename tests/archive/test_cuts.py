@@ -9,7 +9,7 @@ from random import Random
 
 from msgspec.structs import replace
 
-from ironkv.archive.cuts import History, State, choose
+from ironkv.archive.cuts import Excerpt, State, choose
 from ironkv.keyspace.shard_map import ALL_SLOTS, Shard, ShardMap, bits_of
 from ironkv.keyspace.sharding import Import, Sharding
 from tests.profiles import scaled
@@ -89,19 +89,19 @@ class Run:
                 self.begins[slot].append(self.now)
         self.stages[sharding.name].append(Stage(sharding, periods | (arrived or {})))
 
-    def history(self, name: str, first: int, cut: int) -> History:
+    def excerpt(self, name: str, first: int, cut: int) -> Excerpt:
         stages = self.stages[name]
-        history = History(stages[first].sharding, State(first, stages[first].sharding))
+        excerpt = Excerpt(stages[first].sharding, State(first, stages[first].sharding))
         for entry in range(first + 1, cut + 1):
-            history.extend(entry, stages[entry].sharding)
-        return history
+            excerpt.extend(entry, stages[entry].sharding)
+        return excerpt
 
 
-def check(run: Run, histories: dict[str, History], seen: Counter[str], *, is_whole: bool) -> None:
-    copies, unsure = choose(histories)
+def check(run: Run, excerpts: dict[str, Excerpt], seen: Counter[str], *, is_whole: bool) -> None:
+    copies, unsure = choose(excerpts)
     assert sum(each.slots for each in copies) + unsure == bits_of(ALL_SLOTS), "each slot is chosen once"
     assert not (unsure and is_whole)
-    at_cuts = [run.stages[name][history.cut.entry] for name, history in histories.items()]
+    at_cuts = [run.stages[name][excerpt.cut.entry] for name, excerpt in excerpts.items()]
     seen["unsure"] += bool(unsure)
     for copy, slot in product(copies, MOVING):
         if copy.slots >> slot & 1:
@@ -110,7 +110,7 @@ def check(run: Run, histories: dict[str, History], seen: Counter[str], *, is_who
             assert min(each.ends for each in at_cuts) <= outdated, "it was outdated before the first cut"
             if is_whole:
                 assert period >= max(each.periods.get(slot, 0) for each in at_cuts), "another copy is newer"
-            if copy.state.entry != histories[copy.shard].cut.entry:
+            if copy.state.entry != excerpts[copy.shard].cut.entry:
                 seen["released"] += 1
             elif copy.move is not None:
                 seen["frozen" if copy.move.source == copy.shard else "imported"] += 1
@@ -123,13 +123,13 @@ def test_every_combination_of_cuts_gives_a_true_state_or_is_refused() -> None:
         for kind in ("whole", "file", "part"):
             options = [
                 [
-                    run.history(name, {"whole": 0, "file": cut, "part": chance.randint(0, cut)}[kind], cut)
+                    run.excerpt(name, {"whole": 0, "file": cut, "part": chance.randint(0, cut)}[kind], cut)
                     for cut in range(len(run.stages[name]))
                 ]
                 for name in NAMES
             ]
-            for histories in product(*options):
-                check(run, dict(zip(NAMES, histories, strict=True)), seen, is_whole=kind == "whole")
+            for excerpts in product(*options):
+                check(run, dict(zip(NAMES, excerpts, strict=True)), seen, is_whole=kind == "whole")
     assert all(seen[each] for each in ("unsure", "released", "frozen", "imported")), seen
 
 
@@ -139,12 +139,12 @@ def test_states_of_one_moment_can_always_be_restored() -> None:
         run = Run(seed, 12)
         if run.stages["a"][-1].sharding.map.last_move <= 1 + len(MOVING):
             cuts = {name: len(run.stages[name]) - 1 for name in NAMES}
-            assert not choose({name: run.history(name, cut, cut) for name, cut in cuts.items()}).unsure
+            assert not choose({name: run.excerpt(name, cut, cut) for name, cut in cuts.items()}).unsure
 
 
 def test_undecided_slots_are_unsure_without_the_other_shard() -> None:
     known = ShardMap(b"a", (Shard("a", b"a", ALL_SLOTS), Shard("b", b"b"))).planned([("b", ((5, 5),))])
     frozen, namesake = Sharding("a", b"a", known, is_frozen=True), Sharding("b", b"other", known)
-    histories = {"a": History(frozen, State(1, frozen))}
-    assert choose(histories).unsure == 1 << 5
-    assert choose({**histories, "b": History(namesake, State(1, namesake))}).unsure == 1 << 5
+    excerpts = {"a": Excerpt(frozen, State(1, frozen))}
+    assert choose(excerpts).unsure == 1 << 5
+    assert choose({**excerpts, "b": Excerpt(namesake, State(1, namesake))}).unsure == 1 << 5

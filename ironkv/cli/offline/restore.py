@@ -100,6 +100,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--address", type=restore_shards.address, action="append", default=[],
         metavar="SHARD/ID=HOST:PORT:CLUSTER_PORT", help="for all shards: where a new node will listen",
     )  # fmt: skip
+    parser.add_argument(
+        "--accept-loss", action="store_true",
+        help="for all shards: use an earlier history of a shard if the archive lacks its current one",
+    )  # fmt: skip
     backups.add_identities(parser)
     arguments.add_json(parser)
     arguments.add_quiet(parser)

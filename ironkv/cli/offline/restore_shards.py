@@ -10,6 +10,7 @@ import argparse
 import re
 import secrets
 import sys
+import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, ExitStack, nullcontext
 from dataclasses import dataclass
@@ -18,20 +19,21 @@ from itertools import takewhile
 from pathlib import Path
 from typing import NamedTuple, TypeAlias
 
-from ironkv.archive import backup_file, cuts
+from ironkv.archive import backup_file, cuts, histories
 from ironkv.archive.catalog import UNLIMITED, Catalog, OutOfReach, Snapshot, shown_time
 from ironkv.archive.encryption import Keys
 from ironkv.archive.objects import Archive, stamp_of
 from ironkv.cli import arguments, backups, output
 from ironkv.cli.failure import Refused, WrongUsage
-from ironkv.cli.offline.create import build, founders, remove_parts
+from ironkv.cli.offline.create import build, founders, new_history_id, of_history, remove_parts
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.offline.one_shard import keep_slots
 from ironkv.cli.output import Report, counted, line
 from ironkv.commands.cluster.raft import NAME
+from ironkv.keyspace.feature_level import SHARD_HISTORIES
 from ironkv.keyspace.keyspace import Keyspace
 from ironkv.keyspace.shard_map import Member, Shard, ShardMap, format_ranges, format_slots, ranges_of
-from ironkv.keyspace.sharding import Sharding
+from ironkv.keyspace.sharding import ShardHistory, Sharding
 from ironkv.raft.messages import Entry
 from ironkv.replication.state_machine import StateMachine
 from ironkv.shards import parts
@@ -65,7 +67,7 @@ class Found:
     """Result of the first pass for one shard."""
 
     log: Log
-    history: cuts.History
+    excerpt: cuts.Excerpt
     shared: SharedState
     time_ms: int
     legs_read: int = 1
@@ -107,9 +109,15 @@ def run(options: argparse.Namespace, at_entry: int, at_ms: int) -> int:
         else:
             raise WrongUsage("--into SHARD/ID=DIR needs the folder of `ironkv backup`, or an archive")
         found = _first_pass(logs, report)
+        _check_begun(found, at_ms)
+        replaced = _replaced(found, at_ms)
+        if replaced and isinstance(options.file, str) and not options.accept_loss:
+            raise Refused(f"{replaced[0]}. With --accept-loss, the restore uses that one")
         copies = _choose(found, report)
         names, new_map = _new_map(found, copies, into, addresses, options)
         results = _second_pass(found, copies, names, new_map, into, report)
+    for warning in replaced:
+        print(f"{options.program}: warning: {warning}", file=sys.stderr)
     for old in names:
         if warning := found[old].log.warning:
             print(f"{options.program}: warning: {old}: {warning}", file=sys.stderr)
@@ -117,13 +125,16 @@ def run(options: argparse.Namespace, at_entry: int, at_ms: int) -> int:
     return 0
 
 
-def problem_of(url: str, keys: Keys, report: Report) -> str:
-    """Return why the newest point of an archive's shards cannot be restored, or an empty string."""
-    try:
-        _choose(_first_pass(_of_archives(url, keys, UNLIMITED), report), report)
-    except Refused as error:
-        return str(error)
-    return ""
+def check_newest(url: str, keys: Keys, report: Report) -> dict[str, str]:
+    """Return the folder that a restore of an archive's newest point takes for each shard.
+
+    Raises Refused or OutOfReach if that point cannot be restored.
+    """
+    found = _first_pass(_of_archives(url, keys, UNLIMITED), report)
+    if replaced := _replaced(found, UNLIMITED):
+        raise Refused(replaced[0])
+    _choose(found, report)
+    return {name: each.log.where for name, each in found.items()}
 
 
 def _by_shard(into: Mapping[str, Path]) -> dict[str, dict[str, Path]]:
@@ -178,19 +189,22 @@ def _load(
 
 
 def _of_archives(url: str, keys: Keys, at_ms: int) -> list[Log]:
-    """Return the log of each shard that existed at a time. Of several with one name, the newest counts."""
+    """Return the log of each shard that existed at a time, from the history that it had then."""
     first, listing = backups.listed(url, keys)
-    newest: dict[str, tuple[Archive, Catalog]] = {"": (first, listing)}
+    by_name: dict[str, list[histories.Folder]] = {}
     for name, archive, catalog in backups.further_shards(url, listing, keys):
-        if problems := not catalog.ranges and catalog.problems():
+        if catalog.ranges:
+            by_name.setdefault(name, []).append(histories.Folder(archive, catalog))
+        elif problems := catalog.problems():
             raise Refused(f"{archive.bucket.url}: {problems[0]}")
-        known_ms = newest[name][1].ranges[0].begin.time_ms if name in newest else -1
-        if catalog.ranges and known_ms < catalog.ranges[0].begin.time_ms <= at_ms:
-            newest[name] = archive, catalog
-    end_ms = max(catalog.end.time_ms if catalog.end else 0 for _, catalog in newest.values())
+    chosen = [histories.Folder(first, listing)]
+    for folders in by_name.values():
+        if any(each.catalog.ranges[0].begin.time_ms <= at_ms for each in folders):
+            chosen.append(histories.in_use(folders, at_ms))
+    end_ms = max(catalog.end.time_ms if catalog.end else 0 for _, catalog in chosen)
     if end_ms < at_ms < UNLIMITED and end_ms:
         raise OutOfReach(f"--at is after the archive, which ends at {shown_time(end_ms)}: omit it for that")
-    return [_of_archive(archive, catalog, at_ms) for archive, catalog in newest.values()]
+    return [_of_archive(archive, catalog, at_ms) for archive, catalog in chosen]
 
 
 def _of_archive(archive: Archive, catalog: Catalog, at_ms: int) -> Log:
@@ -223,16 +237,16 @@ def _of_archive(archive: Archive, catalog: Catalog, at_ms: int) -> Log:
 # -- choosing
 
 
-def _replay(leg: Leg, report: Report, last: int = UNLIMITED) -> tuple[StateMachine, int, cuts.History | None]:
-    """Return the state at the end of a leg or at entry `last`, its term, and its history if it is a shard."""
+def _replay(leg: Leg, report: Report, last: int = UNLIMITED) -> tuple[StateMachine, int, cuts.Excerpt | None]:
+    """Return the state at the end of a leg or at entry `last`, its term, and its excerpt if it is a shard."""
     machine, term = leg.load(report)
-    history: cuts.History | None = None
+    excerpt: cuts.Excerpt | None = None
 
     def note() -> None:
-        nonlocal history
+        nonlocal excerpt
         if (sharding := machine.keyspace.sharding) is not None:
-            history = history or cuts.History(sharding, cuts.State(machine.applied, sharding))
-            history.extend(machine.applied, sharding)
+            excerpt = excerpt or cuts.Excerpt(sharding, cuts.State(machine.applied, sharding))
+            excerpt.extend(machine.applied, sharding)
 
     note()
     for entry in takewhile(lambda entry: entry.index <= last, leg.entries()):
@@ -240,44 +254,74 @@ def _replay(leg: Leg, report: Report, last: int = UNLIMITED) -> tuple[StateMachi
         term = entry.term
         note()
         report(f"replaying the log: entry {entry.index:,}", None)
-    return machine, term, history
+    return machine, term, excerpt
 
 
 def _first_pass(logs: list[Log], report: Report) -> dict[str, Found]:
     found: dict[str, Found] = {}
     for log in logs:
-        machine, _, history = _replay(log.legs[-1], report)
-        if history is None:
+        machine, _, excerpt = _replay(log.legs[-1], report)
+        if excerpt is None:
             raise Refused(f"{log.where} is not a shard at this point: restore it with --into ID=DIR")
-        sharding = history.cut.sharding
+        sharding = excerpt.cut.sharding
         for other in found.values():
-            if other.history.cut.sharding.map.id != sharding.map.id:
+            if other.excerpt.cut.sharding.map.id != sharding.map.id:
                 raise Refused(f"{other.log.where} and {log.where} are shards of different clusters")
         if sharding.name in found:
             raise Refused(f"{found[sharding.name].log.where} and {log.where} are both {sharding.name}")
         found[sharding.name] = Found(
-            log, history, SharedState.of(machine.keyspace), machine.keyspace.stamp_ms
+            log, excerpt, SharedState.of(machine.keyspace), machine.keyspace.stamp_ms
         )
         del machine
     return found
 
 
+def _check_begun(found: Mapping[str, Found], at_ms: int) -> None:
+    """Raise Refused if a state is of a history that began after a time. Its last write may precede that."""
+    for name, each in found.items():
+        sharding = each.excerpt.cut.sharding
+        history = sharding.history_of(sharding.token)
+        if history is not None and at_ms < history.began_ms:
+            raise Refused(
+                f"--at is before {name} was restored, at {shown_time(history.began_ms)}, and this archive "
+                "has none of its earlier histories"
+            )
+
+
+def _replaced(found: Mapping[str, Found], at_ms: int) -> list[str]:
+    """Name each state whose shard had a later history at a time, according to another shard."""
+    states = [each.excerpt.cut.sharding for each in found.values()]
+    texts = []
+    for state in states:
+        known = (history for other in states if (history := other.history_of(state.token)) is not None)
+        later = [each for each in known if each.place > state.place and each.began_ms <= at_ms]
+        if later:
+            newest = max(later, key=lambda each: each.place)
+            texts.append(
+                f"{state.name} has had the history {newest.id:016x} since {shown_time(newest.began_ms)}, "
+                f"but there is only an earlier one: {found[state.name].log.where}"
+            )
+    return texts
+
+
 def _choose(found: Mapping[str, Found], report: Report) -> list[cuts.Copy]:
     """Return a copy of every slot, and read earlier legs while that needs them. Raises Refused."""
-    histories = {name: each.history for name, each in found.items()}
-    while (choice := cuts.choose(histories)).unsure:
+    excerpts = {name: each.excerpt for name, each in found.items()}
+    while (choice := cuts.choose(excerpts)).unsure:
         longer = [each for each in found.values() if each.legs_read < len(each.log.legs)]
         if not longer:
             raise Refused(_why_unsure(choice.unsure, found))
         for each in longer:
             each.legs_read += 1
             if earlier := _replay(each.log.legs[-each.legs_read], report)[2]:
-                each.history.prepend(earlier)
+                each.excerpt.prepend(earlier)
     return choice.copies
 
 
 def _newest_map(found: Mapping[str, Found]) -> ShardMap:
-    return max((each.history.cut.sharding.map for each in found.values()), key=lambda each: each.version)
+    excerpts = {name: each.excerpt for name, each in found.items()}
+    maps = (each.cut.sharding.map for each in excerpts.values())
+    return max(maps, key=lambda each: cuts.rank(each, excerpts))
 
 
 def _why_unsure(slots: int, found: Mapping[str, Found]) -> str:
@@ -320,7 +364,8 @@ def _new_map(
             for node, (host, port, cluster_port) in sorted(known.items())
         )
         shards.append(Shard(name, secrets.token_hex(16).encode(), ranges_of(slots[old]), members))
-    return names, ShardMap(shards[0].token, tuple(shards), (), newest.version + 1, newest.last_move)
+    version = 1 + max(each.excerpt.cut.sharding.map.version for each in found.values())
+    return names, ShardMap(shards[0].token, tuple(shards), (), version, newest.last_move)
 
 
 def _new_names(kept: list[str], old: Iterable[str], options: argparse.Namespace) -> dict[str, str]:
@@ -350,19 +395,26 @@ def _second_pass(
 ) -> list[dict[str, object]]:
     """Make the directories of all shards, or of none."""
     shared = found[next(iter(names))].shared
+    began_ms = time.time_ns() // 1_000_000
+    begun = tuple(
+        ShardHistory(each.token, new_history_id(), new_map.version, began_ms) for each in new_map.shards
+    )
     results: list[dict[str, object]] = []
     with ExitStack() as undo:
         for (old, name), shard in zip(names.items(), new_map.shards, strict=True):
             machine, term = _assemble(found[old], [each for each in copies if each.shard == old], report)
             shared.install(machine.keyspace)
-            machine.keyspace.set_sharding(Sharding(name, shard.token, new_map))
-            manifest = build(machine, term, into[old], name, report, founders(into[old], joinable=True))
+            sharding = Sharding(name, shard.token, new_map, histories=begun)
+            machine.keyspace.feature_level = max(machine.keyspace.feature_level, SHARD_HISTORIES)
+            machine.keyspace.set_sharding(sharding)
+            members = of_history(founders(into[old], joinable=True), sharding)
+            manifest = build(machine, term, into[old], name, report, members)
             del machine
             for path in into[old].values():
                 undo.callback(remove_parts, path)
             results.append({
                 "name": name, "old_name": old, "slots": format_ranges(shard.slots), "index": manifest.index,
-                "time": shown_time(found[old].time_ms), "keys": manifest.keys,
+                "time": shown_time(found[old].time_ms), "keys": manifest.keys, "source": found[old].log.where,
                 "directories": {node: str(path) for node, path in into[old].items()},
             })  # fmt: skip
         undo.pop_all()
@@ -371,7 +423,7 @@ def _second_pass(
 
 def _assemble(found: Found, copies: list[cuts.Copy], report: Report) -> tuple[StateMachine, int]:
     """Return the state at a shard's cut, with the keys of these copies and no others."""
-    cut = found.history.cut.entry
+    cut = found.excerpt.cut.entry
     released = [
         record for copy in copies if copy.state.entry != cut for record in _released(found.log, copy, report)
     ]

@@ -18,7 +18,7 @@ from typing import Any
 from ironkv import exit_status
 from ironkv.archive import verification
 from ironkv.archive.bucket import Bucket
-from ironkv.archive.catalog import Catalog, Point, shown_time
+from ironkv.archive.catalog import Catalog, OutOfReach, Point, shown_time
 from ironkv.archive.encryption import Keys
 from ironkv.archive.objects import Archive
 from ironkv.archive.shards import Uploaders, folder_of, further_shards, log_of
@@ -209,14 +209,27 @@ def verify(options: argparse.Namespace) -> int:
 
     facts = _each_shard(options, keys, work)
     if is_sharded and not facts["problems"]:
-        with output.progress(options.quiet) as report:
-            problem = restore_shards.problem_of(options.archive, keys, report)
-        facts["problems"] += [problem] if problem else []
-        if not options.json:
-            line(f"problem: {problem}" if problem else "all shards together: ok")
+        _verify_together(options, keys, facts)
     if options.json:
         output.as_json(facts)
     return exit_status.FAULT if facts["problems"] else 0
+
+
+def _verify_together(options: argparse.Namespace, keys: Keys, facts: dict[str, Any]) -> None:
+    """Check that the newest points of all shards fit together, and add the result to `facts`."""
+    try:
+        with output.progress(options.quiet) as report:
+            facts["newest"] = restore_shards.check_newest(options.archive, keys, report)
+    except (Refused, OutOfReach) as error:
+        facts["problems"].append(str(error))
+        if not options.json:
+            line(f"problem: {error}")
+        return
+    if not options.json:
+        for each in facts.get("shards", ()):
+            if each["ranges"] and each["url"] not in facts["newest"].values():
+                line(f"{each['url']}: an earlier history of {each['shard']}, which only --at restores")
+        line("all shards together: ok")
 
 
 def _verify(options: argparse.Namespace, archive: Archive, catalog: Catalog) -> tuple[dict[str, Any], bool]:

@@ -83,7 +83,7 @@ def flaw_of(files: list[File]) -> str:
     if len({each.sharding.map.id for each in files}) > 1:
         return "the files are of different clusters"
     states = [cuts.State(each.manifest.index, each.sharding) for each in files]
-    unsure = cuts.choose({each.sharding.name: cuts.History(each.sharding, each) for each in states}).unsure
+    unsure = cuts.choose({each.sharding.name: cuts.Excerpt(each.sharding, each) for each in states}).unsure
     return f"no file has the newest keys of the slots {format_slots(unsure)}" if unsure else ""
 
 
