@@ -35,6 +35,10 @@ class Attempts:
         extended = {terms: terms | {term} for terms in {*tried_in[:count]}}  # equal sets share one object
         tried_in[:count] = [extended[terms] for terms in tried_in[:count]]
 
+    def excuse_first(self, term: int) -> None:
+        """Note that the first request is blocked at the leader of `term`, so it has done it no harm."""
+        self._tried_in[0] -= {term}
+
     def remove(self, count: int) -> None:
         """Forget the first requests, which have their replies."""
         del self._tried_in[:count]

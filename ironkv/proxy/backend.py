@@ -16,6 +16,7 @@ from typing import Final, Protocol
 
 from ironkv.commands.table import Args
 from ironkv.proxy import replies
+from ironkv.proxy.attempts import Attempts
 from ironkv.proxy.leader import Leader
 from ironkv.proxy.link import Link, Receiver, Then, encode
 from ironkv.proxy.proxy import Proxy
@@ -60,9 +61,6 @@ class BackendOwner(Protocol):
     def on_chunk_end(self, size: int) -> None:
         """Continue after all replies of a chunk of `size` bytes."""
 
-    def on_unanswered(self, count: int, term: int) -> None:
-        """Note that the link has ended while the leader of `term` was running the first `count` requests."""
-
     def on_link_end(self, in_flight_s: float) -> None:
         """Note that no more replies will come. Requests were in flight for `in_flight_s`, or 0 if none."""
 
@@ -84,7 +82,7 @@ class Backend(Receiver):
 
     __slots__ = (
         "_after", "_awaits_header", "_closed_by", "_is_plain", "_is_running", "_owner", "_proxy", "_run",
-        "_sent_at", "_shard", "_term", "in_flight", "is_ready", "link",
+        "_sent_at", "_shard", "_term", "attempts", "in_flight", "is_ready", "link",
     )  # fmt: skip
 
     def __init__(self, proxy: Proxy, shard: ProxyShard, owner: BackendOwner) -> None:
@@ -96,6 +94,8 @@ class Backend(Receiver):
         """Whether there is a link on which none of the proxy's own requests is in flight."""
         self.in_flight = 0
         """Number of the client's requests that were sent on this link and have no reply yet."""
+        self.attempts: Attempts | None = None
+        """Attempts of the client's open requests on earlier links; None if they have had none."""
         self._term = 0
         """Term of the leader to which the link leads."""
         self._run: Run | None = None
@@ -219,6 +219,10 @@ class Backend(Receiver):
         """Note that the client has the replies to its first `count` requests, from whichever source."""
         if self.in_flight:
             self.in_flight -= count
+        if self.attempts is not None:
+            self.attempts.remove(count)
+            if not self.attempts:
+                self.attempts = None
         run = self._run
         if run is not None:
             run.answered += count
@@ -258,6 +262,8 @@ class Backend(Receiver):
     def on_reply(self, wire: bytes) -> None:
         if wire == BLOCKED_NOTICE:
             self._is_running = False
+            if self.attempts is not None:
+                self.attempts.excuse_first(self._term)
             return
         if self._owner.take_message(wire):
             return
@@ -336,7 +342,8 @@ class Backend(Receiver):
             return
         in_flight_s = self._proxy.now - self._sent_at if self.in_flight else 0.0
         if self.in_flight and self._is_running:
-            self._owner.on_unanswered(self.in_flight, self._term)
+            self.attempts = self.attempts or Attempts()
+            self.attempts.add(self.in_flight, self._term)
         self._abort_link()
         self._closed_by = None
         self._after = self._shard.leader.doubt()

@@ -57,7 +57,7 @@ class ProxyClient:
     """One client of the proxy. Implements `ServedClient`, `SocketOwner` and `BackendOwner`."""
 
     __slots__ = (
-        "_attempts", "_backend", "_blocked_at", "_held_at", "_id", "_instead", "_is_free", "_is_target",
+        "_backend", "_blocked_at", "_held_at", "_id", "_instead", "_is_free", "_is_target",
         "_proxy", "_requests", "_size", "_stuck_at", "_subscriptions", "_token", "_wire", "socket", "state",
     )  # fmt: skip
 
@@ -76,8 +76,6 @@ class ProxyClient:
         """Whether this client receives the invalidations of another one (CLIENT TRACKING ON REDIRECT)."""
         self._requests: deque[Args] = deque()
         """Parsed requests without a reply."""
-        self._attempts: Attempts | None = None
-        """Attempts of the first of them on earlier links; None if they have had none."""
         self._wire = b""
         """Their bytes as the client sent them, until the first of them is sent."""
         self._size = 0
@@ -230,7 +228,7 @@ class ProxyClient:
     def _send_run(self) -> bool:
         """Send the next run. Return True if `advance` has more to do at once."""
         candidates: Iterable[Args] = self._requests
-        if (attempts := self._attempts) is not None:
+        if (attempts := self._backend.attempts) is not None:
             if self._withhold_requests(attempts):
                 return True
             if self.socket.is_half_closed:
@@ -402,10 +400,6 @@ class ProxyClient:
         else:
             for _ in range(count):
                 requests.popleft()
-        if self._attempts is not None:
-            self._attempts.remove(count)
-            if not self._attempts:
-                self._attempts = None
         self._blocked_at = None
         self._stuck_at = None
         self._backend.answered(count)
@@ -438,11 +432,6 @@ class ProxyClient:
 
     def on_term(self, term: int) -> None:
         self._backend.on_term(term)
-
-    def on_unanswered(self, count: int, term: int) -> None:
-        if self._attempts is None:
-            self._attempts = Attempts()
-        self._attempts.add(count, term)
 
     def on_link_end(self, in_flight_s: float) -> None:
         self.wait_for_tick()

@@ -160,7 +160,7 @@ class Forwarder:
         """Refuse the reads at the beginning of a run, and end it in front of the next read.
 
         Its client has ended its input. TCP does not show whether that client still reads or has left, so its
-        reads may be in vain. The writes between them must still happen, in order.
+        reads may have no receiver. The writes between them must still happen, in order.
         """
         positions = range(run.count)
         first_write = next((at for at in positions if not run.is_read(at)), run.count)
@@ -257,6 +257,7 @@ class Forwarder:
             self._once_applied(run, partial(self._done, forwarded, run, refused, data), *index)
         elif kind == messages.BLOCKED:
             run.is_running = False
+            run.tried_in -= {run.term}  # an attempt before a broken link has done this leader no harm either
         elif kind == messages.RESUMED:
             kept, index = rest
             run.is_done = True
