@@ -56,6 +56,7 @@ NIGHT = {
     "the Helm chart on a real kubelet": ("tools/kubernetes-test",),
     "planted bugs": ("tools/mutate",),
     "the whole suite with more and fresh examples": ("tools/test",),
+    "the suite without outside programs": (sys.executable, "-m", "tests.without_programs"),
     "every state of the disk in a power cut": ("tools/test", "tests/storage/test_power_cuts.py"),
 }
 MORE = {

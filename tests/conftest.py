@@ -5,7 +5,7 @@ from __future__ import annotations
 import gc
 import logging
 import os
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterator
 from pathlib import Path
 
 import pytest
@@ -43,7 +43,7 @@ FEWER_EXAMPLES: dict[str, Callable[[int], int]] = {
 """Number of examples of a profile, given the usual number."""
 SEEDS_PART = 4
 """These profiles run the first of so many parts of a test's parameter `seed`, if that is a range."""
-CHEAP = {"oracle"}
+CHEAP = {"oracle", "collect_garbage"}
 """Fixtures that each worker may start for itself."""
 
 
@@ -69,6 +69,13 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 def pytest_collection_finish() -> None:
     """Exclude the thousands of collected tests from garbage collections."""
     gc.freeze()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def collect_garbage() -> Iterator[None]:
+    """Report an unclosed socket or file at the end of the module that has left it, not in some later test."""
+    yield
+    gc.collect()
 
 
 def reduce_examples(function: object, reduced: Callable[[int], int]) -> None:

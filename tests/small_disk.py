@@ -10,12 +10,14 @@ from pathlib import Path
 
 import pytest
 
+from tests.programs import MOUNT
+
 
 @contextmanager
 def small_disk(mount: Path, size_kb: int) -> Iterator[Path]:
     """Mount an empty file system. Skip the test, with a reason, where mounting is not allowed."""
     mount.mkdir()
-    words = ["mount", "-t", "tmpfs", "-o", f"size={size_kb}k", "ironkv-test", str(mount)]
+    words = [MOUNT.require(), "-t", "tmpfs", "-o", f"size={size_kb}k", "ironkv-test", str(mount)]
     if os.geteuid() != 0 or subprocess.run(words, capture_output=True, check=False).returncode != 0:
         pytest.skip("NOT TESTED: a full disk. Mounting a small file system needs root and the right to mount")
     try:

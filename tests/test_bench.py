@@ -14,7 +14,7 @@ from bench import commands, data_sets, durable, summary, workloads
 from bench.machine import ROOT, Machine
 from bench.report import Report
 from ironkv.commands.table import LOCAL, every, find
-from tests import redis_programs
+from tests import programs
 
 DATA = {"keyspace", "string", "bitmap", "hyperloglog", "hash", "list", "set", "sortedset", "geo", "stream"}
 NOT_MEASURED = {"FLUSHALL", "FLUSHDB", "PFDEBUG", "SCRIPT|SHOW", "OBJECT|FREQ", "OBJECT|IDLETIME"}
@@ -59,7 +59,7 @@ def test_figures_replace_only_their_blocks(tmp_path: Path, monkeypatch: pytest.M
 
 @pytest.mark.nightly
 def test_the_bench_measures_workloads_memory_and_commands(tmp_path: Path) -> None:
-    redis_programs.REDIS.require()
+    programs.REDIS.require()
     sections = ["workloads", "durable", "memory", "commands"]
     bench.__main__.main([*sections, "--quick", "--only", "^locks|^set of|^xadd", "--out", str(tmp_path)])
     found = json.loads((tmp_path / "bench.json").read_text())

@@ -20,7 +20,7 @@ import pytest
 
 from ironkv.testing import wait_for
 from tests.cli.ports import port_for_a_cluster
-from tests.redis_programs import ANY_REDIS
+from tests.programs import ANY_REDIS
 
 ROOT = Path(__file__).resolve().parents[1]
 BLOCK = re.compile(

@@ -11,13 +11,14 @@ import pytest
 
 from ironkv import __version__
 from ironkv.version import find_commit
+from tests.programs import GIT
 
 ROOT = Path(__file__).resolve().parents[1]
 
 
 def git(directory: Path, *words: str) -> str:
     environment = {"PATH": os.environ["PATH"], "GIT_CONFIG_NOSYSTEM": "1"}
-    command = ["git", "-c", "user.name=t", "-c", "user.email=t@example.org", *words]
+    command = [GIT.require(), "-c", "user.name=t", "-c", "user.email=t@example.org", *words]
     return subprocess.check_output(command, cwd=directory, env=environment, text=True).strip()
 
 

@@ -3,24 +3,20 @@
 from __future__ import annotations
 
 import secrets
-import shutil
 import subprocess
 from pathlib import Path
 from typing import Self
 
 from ironkv.testing import wait_for
 from ironkv.testing.ports import free_ports
-from tests.redis_programs import BUILD, lacking
-
-INSTALL = "micromamba create -y -p build/garage -c conda-forge garage=2.2"
+from tests.programs import GARAGE
 
 
 class S3Server:
     """Server with the bucket `backups`. `environment` has what a client needs."""
 
     def __init__(self, directory: Path, host: str = "127.0.0.1") -> None:
-        found = shutil.which("garage", path=BUILD / "garage" / "bin") or shutil.which("garage")
-        self._program = found or lacking(f"no S3 server here ({INSTALL})")
+        self._program = GARAGE.require()
         directory.mkdir(parents=True, exist_ok=True)
         self._config, self._log = directory / "garage.toml", directory / "garage.log"
         port, rpc_port = free_ports(2)

@@ -93,10 +93,12 @@ class Run:
             self.faults.run(began + 60 * self._options.minutes)
         finally:
             self._trouble = began, time.monotonic()
-            self.hosts.calm_down()
-            time.sleep(1.0)
-            self.load.stop()
-            clients.join(60)
+            try:
+                self.hosts.calm_down()
+                time.sleep(1.0)
+            finally:  # else the thread of the clients would keep this process alive
+                self.load.stop()
+                clients.join(60)
         if self.load.failures:
             raise self.load.failures[0]
         wait_for(self.hosts.level, "all members level, now that the trouble is over", PROGRESS_S, 0.1)

@@ -14,7 +14,8 @@ from typing import Final
 
 from ironkv.local.nodes import Node, Settings
 from ironkv.testing import wait_for
-from tests.chaos.network import Network
+from tests.chaos.network import Network, needed
+from tests.programs import COMPILER
 
 FIRST: Final = 3
 """Number of nodes in a new cluster."""
@@ -74,10 +75,10 @@ class Host(Node):
 
 
 def build_weather(directory: Path) -> None:
-    """Compile the preloaded library. Raise CalledProcessError if that fails."""
+    """Compile the preloaded library. Raises NotAllowed without a compiler, and CalledProcessError."""
     subprocess.run(
         [
-            "gcc",
+            needed(COMPILER),
             "-shared",
             "-fPIC",
             "-O1",

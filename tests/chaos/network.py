@@ -12,18 +12,31 @@ import subprocess
 from pathlib import Path
 from typing import Final, Self
 
+from tests.programs import IP, IPTABLES, Program
+
 CLONE_NEWNET: Final = 0x40000000
 BRIDGE: Final = "10.77.0.1"
 
 
 class NotAllowed(RuntimeError):
-    """Network namespaces cannot be created on this machine."""
+    """This machine lacks a program or a right that a run needs."""
+
+
+def needed(program: Program) -> str:
+    """Return the path of a program. Raises NotAllowed if it is missing."""
+    path = program.find()
+    if path is None:
+        raise NotAllowed(program.complaint)
+    return path
 
 
 class Network:
     """Network of a run. `hub` holds bridge and clients. Hosts have their own namespaces, from 10.77.0.2."""
 
     def __init__(self, hosts: int) -> None:
+        """Prepare the network of so many hosts. Raises NotAllowed, as entering it does."""
+        self._ip_path = needed(IP)
+        self._iptables_path = needed(IPTABLES)
         self._prefix = f"ironkv{os.getpid()}"
         self.hub = f"{self._prefix}hub"
         self.hosts = [f"{self._prefix}n{number + 1}" for number in range(hosts)]
@@ -50,14 +63,15 @@ class Network:
             self._ip(self.hub, f"link add to{number} type veth peer name eth0 netns {host}")
             self._ip(self.hub, f"link set to{number} master bridge up")
             self._ip(host, f"addr add {address}/24 dev eth0", "link set eth0 up", "link set lo up")
+        self.heal()  # this fails if the kernel has no packet filter, which must not show only amid the run
 
     def _add(self, name: str) -> None:
-        _run("ip", "netns", "add", name)
+        _run(self._ip_path, "netns", "add", name)
         self._made.append(name)
 
     def _ip(self, namespace: str, *orders: str) -> None:
         for order in orders:
-            _run("ip", "-n", namespace, *order.split())
+            _run(self._ip_path, "-n", namespace, *order.split())
 
     def enter(self) -> None:
         """Move this process, and the threads that it starts later, into the hub (setns(2))."""
@@ -67,7 +81,7 @@ class Network:
 
     def inside(self, host: int) -> tuple[str, ...]:
         """Return the prefix that runs a command on this host."""
-        return ("ip", "netns", "exec", self.hosts[host])
+        return (self._ip_path, "netns", "exec", self.hosts[host])
 
     # -- faults: packets from host `sender` to `receiver` are dropped
 
@@ -79,14 +93,14 @@ class Network:
 
     def heal(self) -> None:
         for host in range(len(self.hosts)):
-            _run(*self.inside(host), "iptables", "-F", "OUTPUT")
+            _run(*self.inside(host), self._iptables_path, "-F", "OUTPUT")
 
     def _rule(self, host: int, what: str, *match: str) -> None:
-        _run(*self.inside(host), "iptables", what, "OUTPUT", *match, "-j", "DROP")
+        _run(*self.inside(host), self._iptables_path, what, "OUTPUT", *match, "-j", "DROP")
 
     def close(self) -> None:
         for name in reversed(self._made):
-            subprocess.run(["ip", "netns", "del", name], check=False, capture_output=True)
+            subprocess.run([self._ip_path, "netns", "del", name], check=False, capture_output=True)
         self._made.clear()
 
 

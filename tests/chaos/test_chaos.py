@@ -11,6 +11,7 @@ import pytest
 
 from tests.chaos.clients import Record
 from tests.profiles import scaled
+from tests.programs import COMPILER, IP, IPTABLES
 from tests.sim.checks import Violation
 from tests.sim.whole.history import UNKNOWN, History, Op
 
@@ -18,6 +19,8 @@ ROOT = Path(__file__).resolve().parents[2]
 
 
 def test_short_run_finds_no_violation() -> None:
+    for program in (COMPILER, IP, IPTABLES):
+        program.require()
     words = [
         sys.executable,
         "-m",

@@ -258,9 +258,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options = parser.parse_args(arguments)
     os.environ["IRONKV_SERVER_ON_FOLLOWER_WRITE"] = "forward"  # overrides the mixed modes in the hosts' files
     directory = Path(tempfile.mkdtemp(prefix="ironkv-unnoticed-"))
-    build_weather(directory)
     status = 0
     try:
+        build_weather(directory)
         with Network(FIRST) as network, contextlib.closing(Hosts(FIRST, network, directory)) as hosts:
             network.enter()
             _run(hosts, options)

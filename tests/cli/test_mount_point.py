@@ -12,13 +12,14 @@ from ironkv.cli.__main__ import main
 from ironkv.cli.offline import create
 from ironkv.testing import Server
 from tests.cli.conftest import Builder, fill
+from tests.programs import MOUNT
 from tests.small_disk import small_disk
 
 
 @pytest.fixture
 def volume(tmp_path: Path) -> Iterator[Path]:
     with small_disk(tmp_path / "root", 64) as root, small_disk(root / "data", 256 << 10) as data:
-        subprocess.run(["mount", "-o", "remount,ro", str(root)], check=True)
+        subprocess.run([MOUNT.require(), "-o", "remount,ro", str(root)], check=True)
         (data / "lost+found").mkdir()
         yield data
 

@@ -17,8 +17,7 @@ from redis.sentinel import Sentinel
 from ironkv.testing import Cluster, wait_for
 from tests.clients.crew import run
 from tests.clients.failover import LIBRARIES, NodeWriter, PythonWriter
-from tests.clients.test_libraries import node_complaint
-from tests.redis_programs import ANY_REDIS, lacking
+from tests.programs import ANY_REDIS, NODE
 
 CALM = {"raft": {"election_timeout_ms": 1_000}}
 
@@ -119,13 +118,12 @@ def test_clients_of_redis_cluster_follow_a_failover(redirecting: Cluster, tmp_pa
     def start() -> list[Any]:
         nodes = [ClusterNode("127.0.0.1", port) for port in ports]
         writers: list[Any] = [PythonWriter("redis-py cluster", RedisCluster(startup_nodes=nodes))]
-        if node_complaint() is None:
+        if NODE.find():
             writers += (NodeWriter(library, "cluster", ports, tmp_path) for library in LIBRARIES)
         return writers
 
     _kill_the_leader(redirecting, start)
-    if (complaint := node_complaint()) is not None:
-        lacking(complaint)
+    NODE.require()  # the test is complete only with those clients
 
 
 # -- Sentinel
@@ -138,13 +136,12 @@ def test_clients_of_sentinel_follow_a_failover(watched: Cluster, tmp_path: Path)
         sentinel = Sentinel([("127.0.0.1", port) for port in ports], min_other_sentinels=2)
         assert len(sentinel.discover_slaves("mymaster")) == 2
         writers: list[Any] = [PythonWriter("redis-py sentinel", sentinel.master_for("mymaster"))]
-        if node_complaint() is None:
+        if NODE.find():
             writers += (NodeWriter(library, "sentinel", ports, tmp_path) for library in LIBRARIES)
         return writers
 
     _kill_the_leader(watched, start)
-    if (complaint := node_complaint()) is not None:
-        lacking(complaint)
+    NODE.require()  # the test is complete only with those clients
 
 
 def test_leadership_transfer_is_announced_to_sentinel_clients(watched: Cluster) -> None:

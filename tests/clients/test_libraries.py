@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
-import subprocess
 import sys
 import threading
 from collections.abc import Iterator
@@ -16,21 +14,20 @@ from ironkv.client.connection import Client, info
 from ironkv.testing import Cluster, wait_for
 from tests.clients.conftest import programs
 from tests.clients.crew import Crew
-from tests.redis_programs import lacking
+from tests.programs import NODE
 
 # The slowest programs start first, and the others run beside them.
 PYTHON = (
     "celery_tasks", "dramatiq_tasks", "rq_queue", "redis_py", "redis_py_asyncio", "django_cache",
     "valkey_glide", "page_cache",
 )  # fmt: skip
-NODE = ("bullmq", "rate_limiter", "ioredis", "node_redis", "connect_redis", "glide")
+NODE_PROGRAMS = ("bullmq", "rate_limiter", "ioredis", "node_redis", "connect_redis", "glide")
 CACHE = 15
 """Database from which keys are evicted while the programs run."""
 CACHE_BYTES = 64 << 20
-DATABASES = {name: i for i, name in enumerate((*PYTHON, *NODE))} | {"page_cache": CACHE}
+DATABASES = {name: i for i, name in enumerate((*PYTHON, *NODE_PROGRAMS))} | {"page_cache": CACHE}
 POLICIES = f"{CACHE} allkeys-lru {DATABASES['connect_redis']} allkeys-lru"
 """Eviction policies: a cache and a store of sessions lose their oldest keys, other databases none."""
-OLDEST_NODE = 20
 
 
 @pytest.fixture(scope="module")
@@ -71,7 +68,7 @@ def crew(
 ) -> Iterator[Crew]:
     """Start the programs of all selected tests."""
     crew = Crew(tmp_path_factory.mktemp("crew"))
-    node_is_here = node_complaint() is None
+    node_is_here = NODE.find() is not None
     port = cluster.wait_for_leader().port
     for item in request.session.items:
         if item.path != Path(__file__) or not hasattr(item, "callspec"):
@@ -86,28 +83,14 @@ def crew(
     crew.close()
 
 
-def node_complaint() -> str | None:
-    """Return why the programs in `node/` cannot run here, or None."""
-    if not shutil.which("node") or not shutil.which("npm"):
-        return "no node or npm here (Debian: apt install nodejs npm)"
-    version = subprocess.run(["node", "--version"], capture_output=True, text=True, check=True).stdout.strip()
-    if int(version.removeprefix("v").split(".")[0]) < OLDEST_NODE:
-        return f"node {version} is too old: the clients need {OLDEST_NODE}"
-    if not (programs("node") / "node_modules" / ".package-lock.json").exists():
-        return "run: npm ci --ignore-scripts --prefix tests/clients/node"
-    return None
-
-
 @pytest.mark.parametrize("name", PYTHON)
 def test_python_program_succeeds(name: str, crew: Crew) -> None:
     crew.outcome(name)
 
 
-@pytest.mark.parametrize("name", NODE)
+@pytest.mark.parametrize("name", NODE_PROGRAMS)
 def test_node_program_succeeds(name: str, crew: Crew) -> None:
-    complaint = node_complaint()
-    if complaint is not None:
-        lacking(complaint)
+    NODE.require()
     crew.outcome(name)
 
 

@@ -13,7 +13,7 @@ import pytest
 from ironkv.testing import Cluster
 from tests.clients.crew import run
 from tests.profiles import scaled
-from tests.redis_programs import ANY_REDIS
+from tests.programs import ANY_REDIS
 
 DATABASE = 14
 BENCHMARK_DATABASE = 15

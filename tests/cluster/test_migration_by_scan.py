@@ -18,7 +18,7 @@ from tests.migration.source_server import PASSWORD, SERVERS, SourceServer, runni
 from tests.migration.states import differences
 from tests.migration.workload import Load, fill
 from tests.profiles import scaled
-from tests.redis_programs import Wanted
+from tests.programs import Release
 
 NO_PSYNC = ("--rename-command", "PSYNC", "", "--rename-command", "SYNC", "")
 KEYS = scaled(20_000, in_ci=10_000)
@@ -100,7 +100,7 @@ def has_keys(cluster: Cluster, count: int) -> bool:
 
 
 @pytest.mark.parametrize("wanted", SERVERS, ids=str)
-def test_changes_of_consumer_groups_arrive_without_events(tmp_path: Path, wanted: Wanted) -> None:
+def test_changes_of_consumer_groups_arrive_without_events(tmp_path: Path, wanted: Release) -> None:
     with (
         running_source(tmp_path / "redis", *NO_PSYNC, wanted=wanted) as source,
         Cluster(1, parent=tmp_path) as cluster,

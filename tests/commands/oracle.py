@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 from tests.commands.wire import read_reply
-from tests.redis_programs import REDIS, Wanted
+from tests.programs import REDIS, Release
 
 PROGRAM = "redis-server"
 TIMEOUT_S = 10.0
@@ -91,7 +91,7 @@ def _connect(path: Path) -> Any:
 
 
 @contextlib.contextmanager
-def running_oracle(dump: bytes | None = None, wanted: Wanted = REDIS) -> Iterator[Oracle]:
+def running_oracle(dump: bytes | None = None, wanted: Release = REDIS) -> Iterator[Oracle]:
     """Run a server during the block. If it is not installed, skip the test, or fail it in CI.
 
     `dump` is an RDB file that the server loads first.

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import os
 import re
-import shutil
 import socket
 import subprocess
 import sys
@@ -18,6 +16,7 @@ import yaml
 from ironkv.config import settings as config
 from ironkv.config import sources
 from ironkv.testing import Cluster
+from tests.programs import SYSTEMD_ANALYZE
 
 ROOT = Path(__file__).resolve().parents[2]
 DOCKER = ROOT / "deploy" / "docker"
@@ -119,18 +118,15 @@ def test_dockerfile_passes_hadolint() -> None:
 
 @pytest.mark.parametrize("name", ["ironkv@.service", "ironkv-proxy.service"])
 def test_systemd_accepts_the_unit_and_its_restrictions(tmp_path: Path, name: str) -> None:
-    if shutil.which("systemd-analyze") is None:
-        if os.environ.get("CI"):
-            pytest.fail("no systemd-analyze (Debian: apt install systemd)")
-        pytest.skip("no systemd-analyze here (Debian: apt install systemd)")
+    analyze = SYSTEMD_ANALYZE.require()
     unit = tmp_path / name.replace("@", "@shard1-node1")
     unit.write_text(re.sub(r"/opt/ironkv/bin/ironkv\S*", sys.executable, UNIT.with_name(name).read_text()))
     verify = subprocess.run(
-        ["systemd-analyze", "verify", "--man=no", unit], capture_output=True, text=True, check=False
+        [analyze, "verify", "--man=no", unit], capture_output=True, text=True, check=False
     )
     assert (verify.returncode, verify.stderr) == (0, "")
     security = subprocess.run(
-        ["systemd-analyze", "security", "--offline=yes", "--no-pager", "--threshold=20", unit],
+        [analyze, "security", "--offline=yes", "--no-pager", "--threshold=20", unit],
         capture_output=True, text=True, check=False,
     )  # fmt: skip
     assert security.returncode == 0, security.stdout[-300:]

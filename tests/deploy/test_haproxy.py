@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import os
 import re
-import shutil
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -13,6 +11,7 @@ import pytest
 
 from ironkv.client.connection import Client, ErrorReply, info
 from ironkv.testing import Cluster, free_ports, wait_for
+from tests.programs import HAPROXY
 
 CONFIG = Path(__file__).resolve().parents[2] / "deploy" / "haproxy" / "haproxy.cfg"
 BALANCED = {"server": {"on_follower_write": "forward"}, "http": {"enabled": True, "token": "of the console"}}
@@ -21,10 +20,7 @@ BALANCED = {"server": {"on_follower_write": "forward"}, "http": {"enabled": True
 @pytest.fixture(scope="module")
 def balanced(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Cluster, int]]:
     """Yield a cluster, and the port at which haproxy serves it. Only addresses differ from the file."""
-    if shutil.which("haproxy", path=f"{os.environ['PATH']}:/usr/sbin") is None:
-        if os.environ.get("CI"):
-            pytest.fail("no haproxy (Debian: apt install haproxy)")
-        pytest.skip("no haproxy here (Debian: apt install haproxy)")
+    program = HAPROXY.require()
     tmp_path, (port,) = tmp_path_factory.mktemp("balanced"), free_ports(1)
     with Cluster(parent=tmp_path, settings=BALANCED) as cluster:
         text = CONFIG.read_text().replace("bind :6379", f"bind 127.0.0.1:{port}")
@@ -36,10 +32,7 @@ def balanced(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Cluster
         path = tmp_path / "haproxy.cfg"
         path.write_text(text)
         log = (tmp_path / "haproxy.log").open("wb")
-        haproxy = subprocess.Popen(
-            ["haproxy", "-db", "-f", path], stdout=log, stderr=log,
-            env={**os.environ, "PATH": f"{os.environ['PATH']}:/usr/sbin"},
-        )  # fmt: skip
+        haproxy = subprocess.Popen([program, "-db", "-f", path], stdout=log, stderr=log)
         try:
             wait_for(lambda: node_behind(port) or haproxy.poll() is not None, "haproxy serves")
             assert haproxy.poll() is None, (tmp_path / "haproxy.log").read_text()

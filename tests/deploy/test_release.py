@@ -19,6 +19,7 @@ import yaml
 from ironkv import __version__
 from tests.cli.ports import port_for_a_cluster
 from tests.deploy.chart import CHART
+from tests.programs import GIT
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -39,6 +40,9 @@ def clean() -> dict[str, str]:
 @pytest.fixture(scope="module")
 def release(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Return the directory `dist` of a release of the files as they are here, committed or not."""
+    GIT.require()
+    if not (ROOT / ".git").exists():
+        pytest.skip("a release is built from a git checkout, and this is a plain copy")
     tree = tmp_path_factory.mktemp("release")
     names = run("git", "ls-files", "--cached", "--others", "--exclude-standard", cwd=ROOT).splitlines()
     for name in names:

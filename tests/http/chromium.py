@@ -21,7 +21,8 @@ from typing import Any, Self
 
 import aiohttp
 
-PROGRAM = shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")
+from tests.programs import CHROMIUM
+
 TIMEOUT_S = 60.0
 
 
@@ -29,11 +30,11 @@ class Page:
     """One tab in a Chromium process of its own. Use it in a `with` block, whose end stops Chromium."""
 
     def __init__(self) -> None:
-        assert PROGRAM is not None
+        program = CHROMIUM.require()
         self._profile = tempfile.mkdtemp(prefix="ironkv-chromium-")
         self._process = subprocess.Popen(
             [
-                PROGRAM, "--headless=new", "--no-sandbox", "--disable-gpu", "--remote-debugging-port=0",
+                program, "--headless=new", "--no-sandbox", "--disable-gpu", "--remote-debugging-port=0",
                 "--disable-dev-shm-usage", "--no-first-run", "--disable-background-networking",
                 "--disable-extensions", "--hide-scrollbars", f"--user-data-dir={self._profile}",
                 # Otherwise each navigation starts a process, which costs more than the page.
@@ -186,6 +187,10 @@ class Page:
         self.close()
 
     def close(self) -> None:
+        # Closing the session does not release the WebSocket's connection. The garbage collector would do so
+        # during some later test, with a ResourceWarning that fails that test.
+        if hasattr(self, "_socket"):
+            self._loop.run_until_complete(self._socket.close())
         if hasattr(self, "_session"):
             self._loop.run_until_complete(self._session.close())
         self._process.kill()

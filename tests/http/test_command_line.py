@@ -13,7 +13,7 @@ from ironkv.http import command_line
 from ironkv.http.replies import Fragment, decode
 from ironkv.testing import Cluster, Node
 from tests.http.conftest import TOKEN, get, post
-from tests.redis_programs import ANY_REDIS
+from tests.programs import ANY_REDIS
 
 SHOWN = [
     "FLUSHALL", "SET greeting hello", "GET greeting", "GET none",

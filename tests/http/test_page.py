@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 import urllib.error
 from collections.abc import Iterator
@@ -14,14 +13,9 @@ import pytest
 from ironkv.client.connection import Client
 from ironkv.testing import Cluster, Node, wait_for
 from tests.cluster.conftest import CALM
-from tests.http import chromium
 from tests.http.chromium import Page
 from tests.http.conftest import TOKEN, get, settled
 from tests.migration.source_server import PASSWORD, running_source
-
-pytestmark = pytest.mark.skipif(
-    chromium.PROGRAM is None and not os.environ.get("CI"), reason="needs chromium (apt install chromium)"
-)
 
 TABS = {"/": "Overview", "/keys": "Keys", "/commands": "Commands", "/cluster": "Cluster", "/shell": "Shell"}
 MARKUP = "<img src=x onerror=alert(1)>"
@@ -340,3 +334,9 @@ def test_page_of_a_follower_removes_a_member_and_adds_it_again(page: Page, clust
         page.enter(f"dialog [name={name}]", value)
     confirm(page)
     page.find("#members tr", f"{gone.id}Followervoter")
+
+
+def test_closed_browser_leaves_no_connection_to_the_garbage_collector() -> None:
+    with Page() as closed:
+        pass
+    assert closed._socket.closed

@@ -3,27 +3,21 @@
 from __future__ import annotations
 
 import json
-import os
 import re
 import shutil
 import subprocess
 import urllib.request
 from pathlib import Path
 
-import pytest
-
 from ironkv.testing import Cluster, free_ports, wait_for
 from tests.http.conftest import TOKEN, get
+from tests.programs import PROMETHEUS, PROMTOOL
 
 DEPLOY = Path(__file__).resolve().parents[2] / "deploy"
 RULES = DEPLOY / "prometheus" / "ironkv-alerts.yml"
 MONITORING = DEPLOY.parent / "docs" / "guides" / "monitoring.md"
 METRICS = DEPLOY.parent / "docs" / "reference" / "metrics.md"
 """Generated list, which also has the metrics of optional features."""
-prometheus = pytest.mark.skipif(
-    shutil.which("promtool") is None and not os.environ.get("CI"),
-    reason="needs prometheus (apt install prometheus)",
-)
 
 
 def named(text: str) -> set[str]:
@@ -50,7 +44,6 @@ def test_every_alert_is_documented() -> None:
         assert f"`{alert}`" in text, alert
 
 
-@prometheus
 def test_prometheus_accepts_configuration_and_rules() -> None:
     for command in (
         ("check", "config", "prometheus.yml"),
@@ -58,17 +51,15 @@ def test_prometheus_accepts_configuration_and_rules() -> None:
         ("test", "rules", "ironkv-alerts-test.yml"),
     ):
         ran = subprocess.run(
-            ["promtool", *command], cwd=RULES.parent, capture_output=True, text=True, timeout=60
+            [PROMTOOL.require(), *command], cwd=RULES.parent, capture_output=True, text=True, timeout=60
         )
         assert ran.returncode == 0, ran.stdout + ran.stderr
 
 
-@prometheus
 def test_a_real_prometheus_scrapes_all_nodes(watched: Cluster, tmp_path: Path) -> None:
     scrape(watched, RULES.parent / "prometheus.yml", tmp_path)
 
 
-@prometheus
 def test_prometheus_of_the_compose_file_sends_the_token(tmp_path: Path) -> None:
     settings = {"http": {"enabled": True, "token": TOKEN}}
     with Cluster(1, parent=tmp_path, settings=settings) as guarded:
@@ -87,7 +78,7 @@ def scrape(cluster: Cluster, settings: Path, directory: Path) -> None:
     shutil.copy(RULES, directory)
     (port,) = free_ports(1)
     command = [
-        "prometheus",
+        PROMETHEUS.require(),
         f"--config.file={directory}/prometheus.yml",
         f"--storage.tsdb.path={directory}/data",
         f"--web.listen-address=127.0.0.1:{port}",

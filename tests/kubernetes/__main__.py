@@ -21,7 +21,7 @@ from typing import Final
 from tests.archive import s3
 from tests.kubernetes import image, machine
 from tests.kubernetes.api import run
-from tests.redis_programs import BUILD
+from tests.programs import BUILD
 
 CONDA: Final = (
     "kubernetes-server=1.34", "kubernetes-node=1.34", "kubernetes-client=1.34", "kubernetes-helm=4", "etcd"

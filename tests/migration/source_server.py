@@ -9,7 +9,7 @@ from pathlib import Path
 
 from ironkv.client.connection import Client, ErrorReply
 from ironkv.testing import free_ports, wait_for
-from tests.redis_programs import REDIS, REDIS_7_0, VALKEY, Installation, Wanted
+from tests.programs import REDIS, REDIS_7_0, VALKEY, Installation, Release
 
 PASSWORD = "the source's secret"
 SERVERS = (REDIS, VALKEY, REDIS_7_0)
@@ -51,7 +51,7 @@ class SourceServer:
 
 
 @contextlib.contextmanager
-def running_source(path: Path, *options: str, wanted: Wanted = REDIS) -> Iterator[SourceServer]:
+def running_source(path: Path, *options: str, wanted: Release = REDIS) -> Iterator[SourceServer]:
     """Run a server in `path` during the block, or skip the test if it is not installed."""
     installation = wanted.require()
     path.mkdir(exist_ok=True)

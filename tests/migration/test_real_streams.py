@@ -26,7 +26,7 @@ from ironkv.testing import Cluster, wait_for
 from tests.migration.random_writes import KINDS, writes
 from tests.migration.source_server import PASSWORD, SERVERS, SourceServer, running_source
 from tests.migration.states import differences
-from tests.redis_programs import REDIS, Wanted
+from tests.programs import REDIS, Release
 
 EXAMPLES = int(os.environ.get("IRONKV_EXAMPLES", "150")) // 5
 WORKING = (0, 1, 15)
@@ -114,7 +114,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 
 @contextlib.contextmanager
-def migrating(path: Path, cluster: Cluster, wanted: Wanted) -> Iterator[tuple[Migration, SourceServer]]:
+def migrating(path: Path, cluster: Cluster, wanted: Release) -> Iterator[tuple[Migration, SourceServer]]:
     """Yield a migration that has not begun, and the real replica."""
     options = (
         "--appendonly", "yes", "--appendfsync", "no", "--aof-timestamp-enabled", "yes",
@@ -156,7 +156,7 @@ def _check_files(migration: Migration) -> None:
 
 
 @pytest.mark.parametrize("wanted", SERVERS, ids=str)
-def test_forms_that_only_a_replica_gets(tmp_path: Path, cluster: Cluster, wanted: Wanted) -> None:
+def test_forms_that_only_a_replica_gets(tmp_path: Path, cluster: Cluster, wanted: Release) -> None:
     with migrating(tmp_path, cluster, wanted) as (migration, _):
         migration.follow(migration.server)
         for lines in FORMS.values():
@@ -175,7 +175,7 @@ def test_forms_that_only_a_replica_gets(tmp_path: Path, cluster: Cluster, wanted
 
 
 @pytest.mark.parametrize("wanted", SERVERS, ids=str)
-def test_random_commands_at_the_source(tmp_path: Path, cluster: Cluster, wanted: Wanted) -> None:
+def test_random_commands_at_the_source(tmp_path: Path, cluster: Cluster, wanted: Release) -> None:
     # A migration that has stopped cannot run a smaller example, so nothing is shrunk.
     @settings(max_examples=EXAMPLES, phases=[Phase.generate], suppress_health_check=list(HealthCheck))
     @given(st.sampled_from(sorted(KINDS)).flatmap(writes))

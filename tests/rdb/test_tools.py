@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import io
 import json
-import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -24,6 +23,7 @@ from ironkv.testing import Cluster, Server, wait_for
 from tests.commands.local import Local
 from tests.commands.oracle import running_oracle
 from tests.commands.wire import meaning
+from tests.programs import ANY_REDIS
 from tests.rdb.keys import making, seen
 from tests.rdb.test_file import KEY, whole
 from tests.rdb.test_versions import ARRAY
@@ -129,9 +129,7 @@ def test_import_outlives_the_leader(cluster: Cluster, tmp_path: Path) -> None:
 
 
 def test_redis_cli_fetches_the_state_from_any_node(cluster: Cluster, tmp_path: Path) -> None:
-    program = shutil.which("redis-cli")
-    if program is None:
-        pytest.skip("*** redis-cli is not installed ***")
+    program = ANY_REDIS.require().program("cli")
     source = _many_keys()
     expected = _all_of(source)
     leader = cluster.wait_for_leader()

@@ -16,8 +16,8 @@ from ironkv.client.connection import Client, ErrorReply, info
 from ironkv.testing import Cluster, Node, wait_for
 from tests.migration.source_server import PASSWORD, SERVERS, SourceServer, running_source
 from tests.migration.states import differences
+from tests.programs import REDIS, REDIS_7_0, VALKEY, Release
 from tests.rdb.keys import MAKERS
-from tests.redis_programs import REDIS, REDIS_7_0, VALKEY, Wanted
 
 LIBRARY = b"#!lua name=lib\nredis.register_function('f', function() return 1 end)"
 FIELDS = (
@@ -52,18 +52,20 @@ def ours(node: Node) -> Iterator[Client]:
         client.pipeline([["DEL", "small", "large"], ["CONFIG", "SET", "snapshot.rdb_format", "redis"]])
 
 
-def _run(wanted: Wanted, tool: str, *words: object, given: bytes = b"") -> subprocess.CompletedProcess[bytes]:
+def _run(
+    wanted: Release, tool: str, *words: object, given: bytes = b""
+) -> subprocess.CompletedProcess[bytes]:
     command = [wanted.require().program(tool), *map(str, words)]
     return subprocess.run(command, input=given, capture_output=True, timeout=60, check=False)
 
 
-def _fetch(wanted: Wanted, node: Node, directory: Path) -> Path:
+def _fetch(wanted: Release, node: Node, directory: Path) -> Path:
     directory.mkdir()
     assert _run(wanted, "cli", "-p", node.port, "--rdb", directory / "dump.rdb").returncode == 0
     return directory / "dump.rdb"
 
 
-def _check_loads(wanted: Wanted, path: Path, ours: Client) -> None:
+def _check_loads(wanted: Release, path: Path, ours: Client) -> None:
     assert _run(wanted, "check-rdb", path).returncode == 0
     with (
         running_source(path.parent, "--sanitize-dump-payload", "yes", wanted=wanted) as target,
@@ -72,7 +74,7 @@ def _check_loads(wanted: Wanted, path: Path, ours: Client) -> None:
         assert not differences(theirs, ours)
 
 
-def _check_refuses(wanted: Wanted, path: Path) -> None:
+def _check_refuses(wanted: Release, path: Path) -> None:
     """Assert that a server ends with an error, instead of starting without some data."""
     done = _run(wanted, "server", "--port", 0, "--unixsocket", "socket", "--dir", path.parent)
     assert done.returncode == 1
@@ -80,7 +82,7 @@ def _check_refuses(wanted: Wanted, path: Path) -> None:
 
 
 @pytest.mark.parametrize("wanted", SERVERS, ids=str)
-def test_fetched_file_is_loaded(node: Node, ours: Client, tmp_path: Path, wanted: Wanted) -> None:
+def test_fetched_file_is_loaded(node: Node, ours: Client, tmp_path: Path, wanted: Release) -> None:
     _check_loads(wanted, _fetch(wanted, node, tmp_path / "target"), ours)
     assert _run(wanted, "cli", "-p", node.port, "--functions-rdb", tmp_path / "dump.rdb").returncode == 0
     with running_source(tmp_path, wanted=wanted) as target, target.connect() as theirs:
@@ -89,7 +91,7 @@ def test_fetched_file_is_loaded(node: Node, ours: Client, tmp_path: Path, wanted
 
 @pytest.mark.parametrize("wanted", FORMAT, ids=str)
 def test_setting_chooses_who_loads_field_deadlines(
-    node: Node, ours: Client, tmp_path: Path, wanted: Wanted
+    node: Node, ours: Client, tmp_path: Path, wanted: Release
 ) -> None:
     ours.pipeline([line.split() for line in FIELDS])
     ours.call("CONFIG", "SET", "snapshot.rdb_format", FORMAT[wanted])

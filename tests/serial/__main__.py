@@ -8,7 +8,7 @@ import random
 import sys
 import time
 
-from tests.redis_programs import REDIS
+from tests.programs import REDIS
 from tests.serial import real_nodes, server
 from tests.sim.checks import Violation
 

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from ironkv.testing import wait_for
-from tests.redis_programs import Installation
+from tests.programs import Installation
 
 
 @contextlib.contextmanager

@@ -13,7 +13,7 @@ import pytest
 from ironkv.raft.messages import Entry, EntryKind
 from ironkv.replication import entry_codec
 from tests.commands.wire import ErrorReply
-from tests.redis_programs import REDIS
+from tests.programs import REDIS
 from tests.serial import real_nodes, replay, server
 from tests.serial.grammar import FAR_MS, LONG_S, ODD, Grammar, templates
 from tests.serial.operations import Kind, Operation, Session

@@ -16,7 +16,7 @@ import redis
 
 from ironkv.testing import ShardedCluster, wait_for
 from tests.clients.conftest import programs
-from tests.redis_programs import ANY_REDIS
+from tests.programs import ANY_REDIS
 from tests.shards.router import Router, ironkv
 
 LIBRARIES: Final = ("redis-py", "ioredis", "node-redis", "valkey-glide")

@@ -7,16 +7,15 @@ import gc
 import pytest
 
 from ironkv.testing import ShardedCluster
-from tests.clients.test_libraries import node_complaint
-from tests.redis_programs import lacking
+from tests.programs import ANY_REDIS, NODE
 from tests.shards.libraries import check_with_redis_cli, working
 from tests.shards.router import ironkv
 
 
 @pytest.mark.filterwarnings("ignore:unclosed <socket")  # redis-py drops connections when it renews its map
 def test_cluster_clients_get_no_error_during_a_rebalance() -> None:
-    if why := node_complaint():
-        lacking(why)
+    NODE.require()
+    ANY_REDIS.require()
     with ShardedCluster(1, size=1) as cluster, working(cluster, rest_ms=10):
         cluster.add_shard()
         ironkv("shards", "rebalance", "-p", cluster.nodes[0].port, "--yes")

@@ -12,7 +12,7 @@ import pytest
 
 from ironkv.features.tracking.tracked_client import TrackedClient
 from tests.profiles import scaled
-from tests.redis_programs import REDIS
+from tests.programs import REDIS
 from tests.sim.checks import Violation
 from tests.sim.whole import knobs, scenes, seeds, troubles
 from tests.sim.whole.bystanders import AS_GUEST

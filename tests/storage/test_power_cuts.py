@@ -32,10 +32,6 @@ CUTS = int(os.environ.get("POWER_CUTS", scaled(20, in_ci=8)))
 
 @pytest.fixture(scope="module")
 def recorder(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    if shutil.which("cc") is None:
-        pytest.fail(
-            "no C compiler: a disk that loses what was not synced needs one (Debian: apt install gcc)"
-        )
     return compiled(tmp_path_factory.mktemp("recorder"))
 
 

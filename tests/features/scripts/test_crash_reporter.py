@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from ironkv.local.processes import Process
+from tests.programs import UNSHARE
 
 SHA = "5ca1ab1e" * 5
 HANG_S, HANG_CPU_S = 0.5, 0.2
@@ -158,7 +159,7 @@ def test_hang_in_c_code_kills_the_process(start: Start, tmp_path: Path, work: st
 )
 def test_reporter_works_beside_pid_1_of_a_container(tmp_path: Path, work: str, reason: str) -> None:
     """PID 1 ignores signals from its container, and all other processes there end with it."""
-    container = ("unshare", "--pid", "--fork", "--mount-proc")
+    container = (UNSHARE.require(), "--pid", "--fork", "--mount-proc")
     if subprocess.run([*container, "true"], capture_output=True, check=False).returncode != 0:
         pytest.skip("NOT TESTED: a container. Making one needs the right to unshare")
     command = [*container, sys.executable, "-c", f"{PRELUDE}assert os.getpid() == 1; {work}", str(tmp_path)]

@@ -18,7 +18,7 @@ from multiprocessing import get_context
 from multiprocessing.queues import Queue
 from pathlib import Path
 
-from tests.redis_programs import REDIS
+from tests.programs import REDIS
 from tests.serial import server
 from tests.sim.whole import branches, cluster, seeds
 

@@ -17,6 +17,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from tests.programs import COMPILER
+
 SECTOR: Final = 512
 _HEAD: Final = struct.Struct("=ciqI")
 
@@ -35,7 +37,7 @@ def compiled(folder: Path) -> Path:
     """Compile the recorder and return the library to preload."""
     library = folder / "recorder.so"
     source = Path(__file__).with_name("recorder.c")
-    subprocess.run(["cc", "-shared", "-fPIC", "-O1", "-o", library, source, "-ldl"], check=True)
+    subprocess.run([COMPILER.require(), "-shared", "-fPIC", "-O1", "-o", library, source, "-ldl"], check=True)
     return library
 
 
