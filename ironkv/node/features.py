@@ -132,7 +132,8 @@ class Features:
         self.roles = Roles(server)
         self.standby = Standby(server)
         self.shards = Shards(
-            server, Neighbours(transactions, self.blocking, self.tracking, pubsub, self.config)
+            server,
+            Neighbours(transactions, self.blocking, self.tracking, pubsub, self.config, authorizer.accounts),
         )
         self.shard_status = ShardStatus(server, self.shards)
         self.cluster = ClusterCommands(server, self.shard_status.views)

@@ -36,7 +36,7 @@ class Learn(Struct, tag=0, array_like=True):
 
 
 class Share(Struct, tag=1, array_like=True):
-    """Step that records the shared state, as the first shard had it at an index of its log."""
+    """Step that records the shared state, or a piece of it, as the first shard had it at an index."""
 
     index: int
     image: bytes
@@ -106,7 +106,7 @@ def apply_step(db: Database, item: list[Any], now_ms: int) -> Reply:
                 keyspace.set_sharding(sharding.with_histories(step.histories))
             record_map(keyspace, step.map)
         case Share() if step.index >= sharding.shared_index:
-            SharedState.decode(step.image).install(keyspace)
+            SharedState.of(keyspace).after(step.image).install(keyspace)
             keyspace.set_sharding(replace(sharding, shared_index=step.index))
         case Members():
             record_map(keyspace, sharding.map.with_members(step.shard, step.members))

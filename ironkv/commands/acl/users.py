@@ -7,7 +7,7 @@ that is so, a node with the setting `requirepass` asks for the password in the s
 from __future__ import annotations
 
 import hmac
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -110,6 +110,11 @@ class Accounts:
         """Whether a new connection is the default user without authentication."""
         user = self.user(DEFAULT_NAME)
         return user is not None and user.enabled and user.nopass
+
+    def is_open_with(self, users: Iterable[User]) -> bool:
+        """Return what `open` would be if these were the users of the state."""
+        default = next((user for user in users if user.name == DEFAULT_NAME), DEFAULT_USER)
+        return default.enabled and default.nopass and not self._configured()
 
     @property
     def wide_open(self) -> bool:

@@ -72,13 +72,18 @@ class Guard(Gate):
             or (refusal := permissions.refusal(command, args)) is None
         ):
             return command
-        # Another node has checked the client's own request, and sends what a CONFIG SET logs in its place.
-        if client.origin_node and is_logged_item(args):
-            refusal = permissions.refusal(find(_CONFIG_SET), _CONFIG_SET)
-            if refusal is None:
-                return command
+        if client.origin_node and may_pass_on(permissions, args):
+            return command
         error, denial = refusal
         return error if denial is None else Denied(error, denial)
+
+
+def may_pass_on(permissions: Permissions, args: Args) -> bool:
+    """Return whether a request from another node stands for a CONFIG SET that these permissions allow.
+
+    That node has checked the client's own request, and sends what the CONFIG SET logs in its place.
+    """
+    return is_logged_item(args) and permissions.refusal(find(_CONFIG_SET), _CONFIG_SET) is None
 
 
 class _GavePassword(State):

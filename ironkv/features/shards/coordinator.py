@@ -1,4 +1,4 @@
-"""Coordinator: the leader of the first shard ends moves, and spreads the map and the shared state.
+"""Coordinator: the leader of the first shard ends moves, and spreads the map.
 
 The leaders of the other shards record what it sends them. It needs no memory: each heartbeat tells it what a
 shard lacks.
@@ -14,10 +14,8 @@ from ironkv.features.shards.messages import Envelope, Heartbeat, MapNews
 from ironkv.features.shards.own_log import OwnLog
 from ironkv.keyspace.feature_level import SHARD_HISTORIES
 from ironkv.keyspace.shard_map import Member
-from ironkv.replication.group import ITEM_MAX
 from ironkv.server.admission import Need
-from ironkv.shards.effects import Finish, Learn, Members, Share
-from ironkv.shards.shared_state import SharedState
+from ironkv.shards.effects import Finish, Learn, Members
 
 log = logging.getLogger(__name__)
 
@@ -28,13 +26,12 @@ class Coordinator:
     def __init__(self, own: OwnLog, directory: Directory, check: HistoryCheck) -> None:
         self._own, self._group, self._directory = own, own.group, directory
         self._check = check
-        self._spread = 0, b""
-        """Version of the map and digest of the shared state that all leaders were last sent."""
+        self._spread = 0
+        """Version of the map that all leaders were last sent."""
         self._newest: Learn | None = None
         """Newest map that has arrived here."""
         directory.on(Heartbeat, self._on_heartbeat)
         directory.on(MapNews, self._on_map)
-        directory.on(Share, self._on_shared_state)
 
     @property
     def _coordinates(self) -> bool:
@@ -50,8 +47,6 @@ class Coordinator:
         self._send_map(envelope.node, heartbeat)  # also to a shard that was removed
         if not directory.is_from(envelope, name):
             return
-        if heartbeat.shared != own.shared_digest():
-            directory.send([envelope.node], self._share())
         if directory.heard[name].heartbeat is heartbeat and heartbeat.members != known.by_name[name].members:
             own.submit((Members, name), Members(name, heartbeat.members), need=Need.NOTHING)
         move = known.running.get(name)
@@ -73,24 +68,16 @@ class Coordinator:
             follows = heartbeat.map_digest if has_had else b""
             self._directory.send([leader], MapNews(sharding.map, sharding.histories, follows))
 
-    def _share(self) -> Share:
-        return Share(self._group.machine.applied, SharedState.of(self._group.keyspace).encode())
-
     def poll(self) -> None:
-        """Record the newest map; or send what has changed to the leaders of the other shards."""
+        """Record the newest map; or send a changed one to the leaders of the other shards."""
         own, directory, known = self._own, self._directory, self._own.sharding.map
         if self._newest is not None and own.leads:
             self._learn(self._newest)
-        if not self._coordinates or self._spread == (known.version, own.shared_digest()):
-            return
-        leaders = [leader for shard in known.shards[1:] if (leader := directory.leader(shard)) is not None]
-        if self._spread[0] != known.version:
+        if self._coordinates and self._spread != known.version:
+            self._spread = known.version
             for shard in known.shards[1:]:
                 if (heard := directory.heard.get(shard.name)) is not None:
                     self._send_map(heard.leader, heard.heartbeat)
-        if self._spread[1] != own.shared_digest():
-            directory.send(leaders, self._share())
-        self._spread = known.version, own.shared_digest()
 
     def _on_map(self, envelope: Envelope, news: MapNews) -> None:
         sharding = self._own.sharding
@@ -118,11 +105,3 @@ class Coordinator:
             self._own.submit(Learn, news, need=Need.NOTHING)
         else:
             self._newest = None
-
-    def _on_shared_state(self, envelope: Envelope, share: Share) -> None:
-        own = self._own
-        if envelope.token == envelope.cluster and not own.sharding.is_first:
-            # An equal state is recorded, too. Its index keeps out a late message with an earlier state.
-            differs = share.image != SharedState.of(self._group.keyspace).encode()
-            if (share.index, differs) > (own.sharding.shared_index, False):
-                own.submit((Share, share.index), share, need=Need.MACHINE, size_max=ITEM_MAX)

@@ -133,6 +133,10 @@ class Request(Struct, tag=16, array_like=True):
     args: list[bytes]
     users: bytes = b""
     """Digest of the users with which the sender has checked the command. Nodes of 0.3 send none."""
+    user: bytes | None = None
+    """Name of the client's user. None for the console, which has its own token, and from nodes of 0.3."""
+    passwords: tuple[bytes, ...] = ()
+    """For the default user: the hashes of the passwords that the sender accepts, also by its settings."""
 
 
 class Response(Struct, tag=17, array_like=True):
@@ -144,8 +148,30 @@ class Response(Struct, tag=17, array_like=True):
     """Whether the request was refused because its sender has other users than the first shard."""
 
 
+class Compare(Struct, tag=30, array_like=True):
+    """Request of the first shard for `Holdings`. It needs `feature_level.SHARED_IN_PIECES`."""
+
+
+class Holdings(Struct, tag=31, array_like=True):
+    """Digests of a shard's users, and of each of its libraries."""
+
+    users: bytes
+    libraries: tuple[bytes, ...]
+
+
 Body: TypeAlias = (
-    Heartbeat | Ask | MapNews | Share | Offer | Receipt | Published | Request | Response | Objection
+    Heartbeat
+    | Ask
+    | MapNews
+    | Share
+    | Offer
+    | Receipt
+    | Published
+    | Request
+    | Response
+    | Compare
+    | Holdings
+    | Objection
 )
 
 
@@ -163,6 +189,7 @@ SENDERS: Final[dict[type, Sender]] = {
     Ask: Sender.ANY_SHARD,
     Request: Sender.ANY_SHARD,  # a shard outside the map gets an error for its client
     MapNews: Sender.FIRST_SHARD,
+    Compare: Sender.FIRST_SHARD,
     Share: Sender.FIRST_SHARD,
     Response: Sender.FIRST_SHARD,
 }

@@ -4,13 +4,11 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Hashable
-from hashlib import blake2b
 
 from ironkv.commands.costs.model import Cost
 from ironkv.errors import NoRoom, ReplyError
 from ironkv.keyspace.shard_map import Member
 from ironkv.keyspace.sharding import Sharding
-from ironkv.message_pack import pack
 from ironkv.replication.batch import ReplyReceiver
 from ironkv.replication.group import Group
 from ironkv.replication.items import Effects
@@ -31,8 +29,7 @@ class OwnLog(ReplyReceiver):
         self._is_awake = False
         self.in_flight: deque[Hashable] = deque()
         """Names of the steps without an outcome, oldest first."""
-        self._shared: tuple[SharedState, bytes] | None = None
-        """Shared state at the last call of `shared_digest`, and its digest."""
+        self._shared = SharedState.of(group.keyspace)
 
     @property
     def sharding(self) -> Sharding:
@@ -61,17 +58,16 @@ class OwnLog(ReplyReceiver):
         alone = Member(settings.node.id, host, settings.server.port, host, settings.cluster.port)
         return next((each for each in self.members() if each.id == alone.id), alone)
 
+    @property
+    def shared(self) -> SharedState:
+        """Users, functions and encoding limits. The object, with its digests, stays until they change."""
+        if not self._shared.is_of(self.group.keyspace):
+            self._shared = SharedState.of(self.group.keyspace)
+        return self._shared
+
     def shared_digest(self) -> bytes:
         """Return the digest of the users, functions and encoding limits."""
-        state = SharedState.of(self.group.keyspace)
-        if self._shared is None or self._shared[0] != state:
-            self._shared = state, blake2b(state.encode(), digest_size=16).digest()
-        return self._shared[1]
-
-    def users_digest(self) -> bytes:
-        """Return the digest of the users."""
-        users = SharedState.of(self.group.keyspace).users
-        return blake2b(pack([user.plain() for user in users]), digest_size=16).digest()
+        return self.shared.digest
 
     def submit(
         self,

@@ -12,6 +12,7 @@ from ironkv.errors import CommandError
 from ironkv.features.attachment import Attached
 from ironkv.features.shards.coordinator import Coordinator
 from ironkv.features.shards.directory import Directory
+from ironkv.features.shards.distribution import Distribution
 from ironkv.features.shards.export import Export
 from ironkv.features.shards.gate import SlotGate
 from ironkv.features.shards.histories import HistoryCheck
@@ -19,7 +20,7 @@ from ironkv.features.shards.importer import Importer
 from ironkv.features.shards.messages import Envelope, Published
 from ironkv.features.shards.own_log import OwnLog
 from ironkv.features.shards.replica_reads import ReplicaReads
-from ironkv.features.shards.shared import SharedCommands
+from ironkv.features.shards.shared import FirstShardCommands, SharedCommands
 from ironkv.features.shards.unjoined import Unjoined
 from ironkv.features.shards.watch import Watch
 from ironkv.keyspace.shard_map import format_ranges
@@ -30,6 +31,7 @@ from ironkv.server.server import Server
 from ironkv.server.states import Step
 
 if TYPE_CHECKING:
+    from ironkv.commands.acl.users import Accounts
     from ironkv.features.admin.config import ConfigCommands
     from ironkv.features.blocking.blocking import Blocking
     from ironkv.features.pubsub.pubsub import PubSub
@@ -47,6 +49,7 @@ class Neighbours(NamedTuple):
     tracking: Tracking
     pubsub: PubSub
     config: ConfigCommands
+    accounts: Accounts
 
 
 class Shards(Feature):
@@ -115,7 +118,8 @@ class ShardNode:
         self.gate = SlotGate(server.clients, directory, neighbours.transactions)
         self.history_check = HistoryCheck(own, directory, self._stop)
         self.export = Export(own, directory, self._on_freezing)
-        self.shared = SharedCommands(server, own, directory)
+        self.shared = SharedCommands(server, own, directory, neighbours.accounts)
+        self.distribution = Distribution(own, directory, server.admission, neighbours.accounts)
         self.watch = Watch(own, directory)
         self.replica_reads = ReplicaReads(server.group)
         self._polls: list[Callable[[], None]] = [
@@ -124,6 +128,8 @@ class ShardNode:
             Importer(own, directory, server.admission).poll,
             Coordinator(own, directory, self.history_check).poll,
             directory.poll,
+            self.distribution.poll,
+            FirstShardCommands(server, own, directory, neighbours.accounts, self.distribution).poll,
             self.shared.poll,
             self.watch.poll,
         ]

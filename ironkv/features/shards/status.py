@@ -174,6 +174,7 @@ class ShardStatus(Feature):
         yield "shard_held_seconds", int(self._node.gate.held_s)
         yield "shard_moves", len(sharding.map.moves)
         yield "shard_move_obstacle", "" if progress is None else progress.obstacle
+        yield "shard_users_obstacle", self._node.distribution.obstacle
         strays = (f"{name}={each.host}:{each.port}" for name, each in watch.strays().items())
         yield "shard_strays", ",".join(strays)
         yield "shard_machine", machine_id()

@@ -1,0 +1,241 @@
+"""Distribution: the first shard brings its users, functions and encoding limits to the other shards.
+
+Each heartbeat has the digest of a shard's shared state. While that differs, the leaders repeat this exchange:
+
+    first → other   Compare
+    other → first   Holdings: the digests of its users, and of each of its libraries
+    first → other   Share: the users if they differ, else about `PIECE_BYTES` of the libraries that it lacks
+
+The users go first and alone, so that a revoked password never waits for a large library. A shard below
+`SHARED_IN_PIECES` knows only the last message, and gets the whole state in it.
+
+Neither side needs to remember anything, so a lost message or a new leader only causes another exchange. For
+the same reason, a node that lacks memory just reports an obstacle.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import Final, NamedTuple
+
+from ironkv.commands.acl.users import Accounts
+from ironkv.features.shards.directory import Directory
+from ironkv.features.shards.messages import Compare, Envelope, Heartbeat, Holdings
+from ironkv.features.shards.own_log import OwnLog
+from ironkv.keyspace.feature_level import SHARED_IN_PIECES
+from ironkv.keyspace.shard_map import Member
+from ironkv.message_pack import UnpackError
+from ironkv.replication.items import cost_of_size
+from ironkv.server.admission import Admission, Need
+from ironkv.shards.effects import Share
+from ironkv.shards.shared_state import SharedState
+
+log = logging.getLogger(__name__)
+
+PIECE_BYTES: Final = 1 << 20
+"""Bytes of libraries after which a `Share` is full. A single library may be larger."""
+SHARE_MAX: Final = 64 << 20
+"""Maximum bytes of a `Share`. Only a state of 0.3, which had no `keyspace.size_limits`, can come near it."""
+RESEND_MS: Final = 500.0
+"""Time after which an exchange without an effect begins again."""
+RESEND_BYTES_PER_MS: Final = 2_000
+"""A large `Share` adds time at this rate, because its receiver may still be logging it."""
+BYTES_PER_MS: Final = 50_000
+"""Rate of all `Share` messages together. Otherwise a copy for each shard would be in memory at once."""
+BURST_MS: Final = 100.0
+"""Time whose bytes may be sent at once."""
+NO_MEMORY: Final = "this node has too little free memory"
+WOULD_OPEN: Final = (
+    "the default user has no password there, and would lose its password here: "
+    "set one at the first shard with CONFIG SET requirepass"
+)
+
+
+class _Obstacle(Exception):
+    """Reason why a `Share` is not sent or not logged."""
+
+
+class _Exchange(NamedTuple):
+    """Newest exchange with a shard."""
+
+    digest: bytes
+    """Digest of the first shard's state when the exchange began."""
+    cause: tuple[object, ...]
+    """Leader, term and digest of the other shard at that time."""
+    again_ms: float
+    """Time of the steady clock at which it is repeated, unless one of these has changed before."""
+
+
+class Distribution:
+    """Work of this node for the shared state, in the first shard or in another one."""
+
+    def __init__(self, own: OwnLog, directory: Directory, admission: Admission, accounts: Accounts) -> None:
+        self._own = own
+        self._group = own.group
+        self._directory = directory
+        self._admission = admission
+        self._accounts = accounts
+        self.obstacle = ""
+        """Why the newest `Share` was not sent or not logged by this leader; empty if it was."""
+        self._digest = b""
+        """Digest of the state that this node distributes; empty while it does not lead the first shard."""
+        self._since_index = 0
+        """Applied index at which this node has first seen that state."""
+        self._exchanges: dict[str, _Exchange] = {}
+        self._wanted: dict[str, tuple[Member, Holdings | None]] = {}
+        """Leader and holdings of each shard that waits for a `Share`. Without holdings, it gets all."""
+        self._image: tuple[Holdings | None, bytes] | None = None
+        """Newest image, and the holdings for which it was made. Mostly, all shards need the same one."""
+        self._sent_until_ms = 0.0
+        """Time of the steady clock until which the sent bytes use up `BYTES_PER_MS`."""
+        directory.on(Holdings, self._on_holdings)
+        directory.on(Compare, self._on_compare)
+        directory.on(Share, self._on_share)
+
+    def _report(self, obstacle: str) -> None:
+        if obstacle and obstacle != self.obstacle:
+            log.warning("the users and functions of the first shard cannot be copied: %s", obstacle)
+        self.obstacle = obstacle
+
+    # -- at the first shard
+
+    def lagging(self) -> list[str]:
+        """Return the shards that this leader hears, and that may not have its shared state yet."""
+        shards = self._own.sharding.map.shards[1:]
+        heard = ((shard.name, self._directory.fresh(shard.name)) for shard in shards)
+        return [
+            name for name, each in heard if each is not None and not self._has_state(name, each.heartbeat)
+        ]
+
+    def _has_state(self, name: str, heartbeat: Heartbeat) -> bool:
+        """Return whether a shard has the state, and would ignore a late `Share` with an earlier one.
+
+        An equal digest is not enough. If a user is created and deleted, the shard may have missed both
+        changes, and the first one may still arrive. So it must log a `Share` with a later index.
+        """
+        if heartbeat.shared != self._own.shared.digest:
+            return False
+        if heartbeat.level >= SHARED_IN_PIECES:
+            return heartbeat.shared_index >= self._since_index
+        exchange = self._exchanges.get(name)  # a node of 0.3 does not report the index
+        return exchange is not None and exchange.digest == heartbeat.shared
+
+    def poll(self) -> None:
+        """Begin the exchanges that are due, and send what the other shards wait for."""
+        own = self._own
+        if not own.leads:
+            self.obstacle = ""
+        digest = own.shared.digest if own.leads and own.sharding.is_first else b""
+        if digest != self._digest:
+            self._digest = digest
+            self._since_index = self._group.machine.applied
+            self._image = None
+            self._exchanges.clear()
+            self._wanted.clear()
+        if not digest:
+            return
+        now = self._group.scheduler.steady_ms()
+        lagging = self.lagging()
+        for name in lagging:
+            self._begin(name, now)
+        while self._wanted and self._sent_until_ms <= now:
+            name = next(iter(self._wanted))
+            self._send_share(name, *self._wanted.pop(name), now)
+        if not (lagging or self._wanted):
+            self._image = None
+            self.obstacle = ""
+
+    def _begin(self, name: str, now: float) -> None:
+        """Begin an exchange with a shard, unless the previous one may still have an effect."""
+        leader, heartbeat, _ = self._directory.heard[name]
+        if self._own.sharding.has_had(heartbeat.version, heartbeat.map_digest) is False:
+            return  # this node was deposed, or its shard was set back to users that may be revoked
+        cause = leader, heartbeat.term, heartbeat.shared
+        previous = self._exchanges.get(name)
+        if previous is not None and previous.cause == cause and now < previous.again_ms:
+            return
+        self._exchanges[name] = _Exchange(self._digest, cause, now + RESEND_MS)
+        if heartbeat.level >= SHARED_IN_PIECES:
+            self._directory.send([leader], Compare())
+        else:
+            self._wanted[name] = leader, None
+
+    def _on_holdings(self, envelope: Envelope, holdings: Holdings) -> None:
+        if envelope.shard in self._exchanges:
+            self._wanted[envelope.shard] = envelope.node, holdings
+            self._own.wake()
+
+    def _send_share(self, name: str, leader: Member, holdings: Holdings | None, now: float) -> None:
+        try:
+            if self._image is None or self._image[0] != holdings:
+                self._image = holdings, self._encode(holdings)
+            image = self._image[1]
+            self._directory.send([leader], Share(self._group.machine.applied, image))
+        except (_Obstacle, MemoryError) as error:
+            self._report(str(error) or NO_MEMORY)
+            return
+        self._sent_until_ms = max(self._sent_until_ms, now - BURST_MS) + len(image) / BYTES_PER_MS
+        again_ms = now + RESEND_MS + len(image) / RESEND_BYTES_PER_MS
+        self._exchanges[name] = self._exchanges[name]._replace(again_ms=again_ms)
+
+    def _encode(self, holdings: Holdings | None) -> bytes:
+        """Return the next image for a shard with these holdings. Raises _Obstacle."""
+        state = self._own.shared
+        with_users = holdings is None or holdings.users != state.users_digest
+        size = sum(user.size for user in state.users) if with_users else 0
+        names = set()
+        if holdings is None:
+            names = {library.name for library in state.libraries}
+            size += sum(library.size for library in state.libraries)
+        elif not with_users:
+            held = set(holdings.libraries)
+            for library, digest in zip(state.libraries, state.library_digests, strict=True):
+                if digest not in held and size < PIECE_BYTES:
+                    names.add(library.name)
+                    size += library.size
+        self._check_room(size)
+        return state.encode_only(with_users=with_users, libraries=names)
+
+    def _check_room(self, size: int) -> None:
+        """Raise _Obstacle unless this node can hold the copies of an image with so many bytes."""
+        if size > SHARE_MAX:
+            raise _Obstacle(f"they take {size} bytes, above the limit of {SHARE_MAX}: delete some of them")
+        if not self._admission.machine_holds(cost_of_size(size)):
+            raise _Obstacle(NO_MEMORY)
+
+    # -- at the other shards
+
+    def _on_compare(self, envelope: Envelope, compare: Compare) -> None:
+        if self._own.leads:
+            state = self._own.shared
+            self._directory.send([envelope.node], Holdings(state.users_digest, state.library_digests))
+
+    def _on_share(self, envelope: Envelope, share: Share) -> None:
+        own = self._own
+        name = Share, share.index
+        if not own.leads or own.sharding.is_first or name in own.in_flight:
+            return
+        try:
+            if self._is_news(share):
+                refusal = own.submit(name, share, need=Need.MACHINE, size_max=SHARE_MAX)
+                self._report("" if refusal is None else str(refusal))
+        except (_Obstacle, MemoryError) as error:
+            self._report(str(error) or NO_MEMORY)
+
+    def _is_news(self, share: Share) -> bool:
+        """Return whether a `Share` changes the state or its index. Raises _Obstacle."""
+        present, index = self._own.shared, self._own.sharding.shared_index
+        if share.index < index:
+            return False
+        self._check_room(len(share.image))
+        try:
+            state = present.after(share.image)
+        except (ValueError, TypeError, UnpackError) as error:  # in the log, it would stop all nodes
+            raise _Obstacle(f"their image is not valid here ({type(error).__name__})") from error
+        if index == 0 and self._would_open(state):
+            raise _Obstacle(WOULD_OPEN)
+        return share.index > index or state.digest != present.digest
+
+    def _would_open(self, state: SharedState) -> bool:
+        """Return whether these users would let clients in without a password, which they need so far."""
+        return not self._accounts.open and self._accounts.is_open_with(state.users)

@@ -1,0 +1,149 @@
+"""Users and libraries reach the other shards in bounded pieces, and never cost a node."""
+
+from __future__ import annotations
+
+from hashlib import blake2b
+from typing import Any
+
+import pytest
+
+from ironkv.commands.scripting import function_libraries
+from ironkv.features.shards import distribution
+from ironkv.features.shards.messages import Envelope, Holdings
+from ironkv.keyspace.feature_level import SHARED_IN_PIECES
+from ironkv.message_pack import pack
+from ironkv.shards.effects import Share
+from ironkv.shards.shared_state import SharedState
+from tests.features.shards.test_obstacles import parts_of
+from tests.features.shards.virtual import Shard, Shards
+from tests.features.test_size_limits import library
+from tests.node.virtual import encode
+
+SIZE = 20_000
+
+
+@pytest.fixture
+def sent(shards: Shards, monkeypatch: pytest.MonkeyPatch) -> list[bytes]:
+    """Return the list to which the image of each `Share` is added."""
+    images: list[bytes] = []
+
+    def note(envelope: Envelope, to: Shard) -> bool:
+        if isinstance(envelope.body, Share):
+            images.append(envelope.body.image)
+        return True
+
+    shards.passes = note
+    monkeypatch.setattr(distribution, "PIECE_BYTES", SIZE)
+    return images
+
+
+def load(shard: Shard, names: str, size: int = SIZE) -> None:
+    for name in names:
+        assert shard.client().call(b"FUNCTION", b"LOAD", b"REPLACE", library(name, size)) == name.encode()
+
+
+def state_of(shard: Shard) -> bytes:
+    return SharedState.of(shard.leader().keyspace).encode()
+
+
+def obstacle_of(shard: Shard) -> str:
+    return parts_of(shard).distribution.obstacle
+
+
+def test_image_and_digest_are_those_of_the_previous_version(first: Shard) -> None:
+    first.ask(
+        "ACL SETUSER zoe on >x ~a* (+get %R~b)", "ACL SETUSER ada", "CONFIG SET set-max-intset-entries 7"
+    )
+    load(first, "ba")
+    keyspace, state = first.leader().keyspace, parts_of(first).own.shared
+    users = [keyspace.users[name].plain() for name in (b"ada", b"zoe")]
+    image = pack([users, [each.plain() for each in keyspace.libraries], [("set_integers", 7)]])
+    assert (state.encode(), state.digest) == (image, blake2b(image, digest_size=16).digest())
+
+
+def test_change_carries_only_what_a_shard_lacks(first: Shard, second: Shard, sent: list[bytes]) -> None:
+    load(second, "abc")
+    assert max(map(len, sent)) < 1.1 * SIZE
+    sent.clear()
+    second.ask("ACL SETUSER ada", "FUNCTION DELETE b")
+    load(second, "a")  # the same text, at another place in the order
+    assert max(map(len, sent)) < 200
+    assert state_of(second) == state_of(first)
+
+
+def test_libraries_above_the_limit_reach_a_new_shard_in_pieces(
+    shards: Shards, first: Shard, sent: list[bytes], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    load(first, "abcdef")
+    monkeypatch.setattr(function_libraries, "LIBRARIES_BYTES", 2 * SIZE)
+    monkeypatch.setattr(distribution, "SHARE_MAX", 2 * SIZE)
+    second = shards.add()
+    shards.move("0-9", second)
+    assert second.ask("FUNCTION DELETE a", "FCALL f 0") == [b"OK", SIZE]
+    assert state_of(second) == state_of(first)
+    assert sum(map(len, sent)) < 7 * SIZE
+
+
+def test_whole_image_for_older_shards_is_encoded_once_and_seldom_sent(
+    shards: Shards, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first, *older = (shards.add(level=SHARED_IN_PIECES - 1) for _ in range(3))
+    encode_only = SharedState.encode_only
+    encoded: list[object] = []
+    lost: list[Envelope] = []
+
+    def counting(state: SharedState, **options: Any) -> bytes:
+        encoded.append(options)
+        return encode_only(state, **options)
+
+    def losing(envelope: Envelope, to: Shard) -> bool:
+        assert not isinstance(envelope.body, Holdings)
+        if isinstance(envelope.body, Share):
+            lost.append(envelope)
+        return not isinstance(envelope.body, Share)
+
+    monkeypatch.setattr(SharedState, "encode_only", counting)
+    monkeypatch.setattr(distribution, "RESEND_BYTES_PER_MS", SIZE / 4_000)
+    shards.passes = losing
+    first.client().raw(encode([b"FUNCTION", b"LOAD", library("a", SIZE)]))
+    shards.advance(2_000)
+    assert (len(encoded), len(lost)) == (1, 2)
+    shards.passes = lambda envelope, to: True
+    shards.advance(3_000)
+    assert [state_of(each) for each in older] == [state_of(first)] * 2
+
+
+@pytest.mark.parametrize("is_sender", [True, False])
+@pytest.mark.parametrize("raises", [True, False])
+def test_lack_of_memory_is_an_obstacle_that_does_not_delay_users(
+    shards: Shards,
+    first: Shard,
+    second: Shard,
+    monkeypatch: pytest.MonkeyPatch,
+    is_sender: bool,
+    raises: bool,
+) -> None:
+    def holds(cost: Any) -> bool:
+        if cost.scratch > SIZE and raises:
+            raise MemoryError
+        return bool(cost.scratch <= SIZE)
+
+    short = first if is_sender else second
+    monkeypatch.setattr(short.leader().server.admission, "machine_holds", holds)
+    first.client().raw(encode([b"FUNCTION", b"LOAD", library("a", SIZE)]))
+    shards.advance(100)
+    assert "too little free memory" in obstacle_of(short)
+    first.client().send("ACL SETUSER ada")
+    shards.advance(100)
+    assert second.ask("ACL USERS", "FUNCTION LIST") == [[b"ada", b"default"], []]
+    monkeypatch.delattr(short.leader().server.admission, "machine_holds")
+    shards.advance(1_000)
+    assert (state_of(second), obstacle_of(short)) == (state_of(first), "")
+
+
+def test_invalid_image_is_not_logged(shards: Shards, first: Shard, second: Shard) -> None:
+    share = Share(999, pack([None, [], [("a limit of a later version", 1)]]))
+    first.leader().do(lambda: parts_of(first).directory.to_leader(first.sharding.map.shards[1], share))
+    shards.settle()
+    assert "not valid" in obstacle_of(second)
+    assert second.sharding.shared_index < 999
