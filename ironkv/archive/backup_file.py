@@ -199,7 +199,7 @@ def load(reader: Reader, keyspace: Keyspace, report: Report) -> None:
     manifest, path = reader.header.manifest, Path(reader.name)
     images = groupby(chain.from_iterable(reader.records()), lambda record: SnapshotStore.group_of(record[0]))
     held = (_whole(path, group, list(records)) for group, records in images)
-    for done, _ in enumerate(loading(path, manifest, held, keyspace, {})):
+    for done in loading(path, manifest, held, keyspace, {}):
         report("verifying", min(0.99, done / (GROUPS * max(len(keyspace.used()), 1))))
     if (keys := sum(map(len, keyspace.used()))) != manifest.keys:
         raise Fault(f"{reader.name} holds {keys} keys, but was made with {manifest.keys}")

@@ -260,6 +260,28 @@ class ExpiringHash(Hash):
         new.deadlines = Deadlines({fields[position]: deadline_ms for position, deadline_ms in placed})
         return new
 
+    def triples(self, maximum: int) -> Iterator[list[Any]]:
+        """Yield lists of field, value, deadline or None, for at most `maximum` fields each.
+
+        Unlike `pieces`, this lets fields expire between two lists, also in the hash that `add_triples` fills.
+        """
+        fields = self.fields()  # a copy, because the last field takes the position of an expired one
+        for at in range(0, len(fields), maximum):
+            items: list[Any] = []
+            for field in fields[at : at + maximum]:
+                if (value := self.get(field)) is not None:
+                    items += field, value, self.deadline(field)
+            yield items
+
+    def add_triples(self, items: list[Any]) -> None:
+        """Add items of `triples`. The encoding stays the same."""
+        pairs = items[:]
+        del pairs[2::3]
+        self.extend(pairs)
+        for field, deadline_ms in zip(items[::3], items[2::3], strict=True):
+            if deadline_ms is not None:
+                self.deadlines.set(field, deadline_ms)
+
     # -- deadlines
 
     def deadline(self, field: bytes) -> int | None:

@@ -13,7 +13,7 @@ from typing import Any, ClassVar, Self
 
 from ironkv.keyspace import encoding_limits
 from ironkv.keyspace.overlay import layered, layered_list
-from ironkv.keyspace.random_access import index, random_index, random_sample, swap_remove, walk
+from ironkv.keyspace.random_access import append_all, index, random_index, random_sample, swap_remove, walk
 
 Pair = tuple[bytes, bytes]
 
@@ -71,6 +71,13 @@ class Hash:
     def from_pieces(cls, encoding: bytes, items: list[bytes]) -> Self:
         words = iter(items)
         return cls.rebuilt(encoding, zip(words, words, strict=True))
+
+    def extend(self, items: list[bytes]) -> None:
+        if self._names is None:
+            self._table.update(zip(items[::2], items[1::2], strict=True))
+        else:
+            append_all(self._names, self._table, items[::2])
+            self._values += items[1::2]
 
     # -- reading
 

@@ -142,6 +142,15 @@ class List:
     def from_pieces(cls, encoding: bytes, items: list[bytes]) -> Self:
         return cls.rebuilt(encoding, items)
 
+    def extend(self, items: list[bytes]) -> None:
+        was_quicklist = self._is_quicklist
+        self._is_quicklist = True  # so that the limits of a listpack do not convert it
+        self._size = None
+        self.push_right(items)
+        self._is_quicklist = was_quicklist
+        if not was_quicklist:
+            self._size = LISTPACK_FRAME + _total(self)
+
     def _fill(self, items: Sequence[bytes]) -> None:
         if len(items) <= BLOCK:
             self._blocks = [list(items)]

@@ -24,6 +24,12 @@ def index(names: list[bytes]) -> dict[bytes, int]:
     return dict(zip(names, range(len(names)), strict=True))
 
 
+def append_all(names: list[bytes], positions: dict[bytes, int], more: list[bytes]) -> None:
+    """Append names, which must all be new."""
+    positions.update(zip(more, range(len(names), len(names) + len(more)), strict=True))
+    names += more
+
+
 def swap_remove(names: list[bytes], positions: dict[bytes, int], name: bytes) -> int | None:
     """Remove a name and return its position, or None if it does not exist.
 

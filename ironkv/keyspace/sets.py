@@ -13,7 +13,7 @@ from typing import ClassVar, Final, Self
 
 from ironkv.keyspace import encoding_limits
 from ironkv.keyspace.overlay import layered, layered_list
-from ironkv.keyspace.random_access import index, random_index, random_sample, swap_remove, walk
+from ironkv.keyspace.random_access import append_all, index, random_index, random_sample, swap_remove, walk
 from ironkv.keyspace.values import is_int64
 
 NUMBER_LONGEST: Final = 20
@@ -78,6 +78,12 @@ class Set:
     @classmethod
     def from_pieces(cls, encoding: bytes, items: list[bytes]) -> Self:
         return cls.rebuilt(encoding, items)
+
+    def extend(self, items: list[bytes]) -> None:
+        if self._names is None:
+            self._positions.update(dict.fromkeys(items, 0))
+        else:
+            append_all(self._names, self._positions, items)
 
     # -- reading
 

@@ -163,11 +163,17 @@ class Block:
         return len(self.starts)
 
     def copy(self) -> Self:
+        new = self.sharing_data()
+        new.data = self.data[:]
+        return new
+
+    def sharing_data(self) -> Self:
+        """Return a copy that must not be changed. It can share `data`, because that only grows."""
         new = self.__class__.__new__(self.__class__)
         new.key, new.fields, new.top, new.taken, new.size = (
             self.key, self.fields, self.top, self.taken, self.size
         )  # fmt: skip
-        new.data, new.later_ms, new.sequences = self.data[:], self.later_ms[:], self.sequences[:]
+        new.data, new.later_ms, new.sequences = self.data, self.later_ms[:], self.sequences[:]
         new.base_ms, new.starts, new.lengths = self.base_ms, self.starts[:], self.lengths[:]
         return new
 
@@ -284,14 +290,19 @@ class Entries:
     @classmethod
     def of_blocks(cls, blocks: list[Block]) -> Self:
         new = cls()
-        new._blocks = blocks
-        new._keys = [block.key for block in blocks]
-        new._length = sum(map(len, blocks))
-        for block in filter(None, blocks):
-            # The header of an array in MessagePack grows with its length.
-            new.words_max = max(new.words_max, 2 * len(unpack_trusted(max(block.packed()))))
-            new.bytes_max = max(new.bytes_max, max(block.lengths) + sum(map(len, block.fields)))
+        for block in blocks:
+            new.add_block(block)
         return new
+
+    def add_block(self, block: Block) -> None:
+        """Append a block. There must be no fresh entries."""
+        self._blocks.append(block)
+        self._keys.append(block.key)
+        self._length += len(block)
+        if block:
+            # The header of an array in MessagePack grows with its length.
+            self.words_max = max(self.words_max, 2 * len(unpack_trusted(max(block.packed()))))
+            self.bytes_max = max(self.bytes_max, max(block.lengths) + sum(map(len, block.fields)))
 
     def copy(self) -> Self:
         return self.of_blocks([block.copy() for block in self.blocks])

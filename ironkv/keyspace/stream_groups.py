@@ -7,7 +7,9 @@ Invariants between two commands
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator
+from operator import attrgetter
 from typing import Any, Final, TypeAlias
 
 from sortedcontainers import SortedDict, SortedList
@@ -113,8 +115,8 @@ class Group:
         return pending
 
     def hold_all(self, held: Iterable[Held]) -> None:
-        """Add all these pending ids to a group that has none."""
-        by_name: dict[bytes, list[Id]] = {name: [] for name in self.consumers}
+        """Add all these pending ids, which must not be pending yet."""
+        by_name: defaultdict[bytes, list[Id]] = defaultdict(list)
         pending: dict[Id, Pending] = {}
         for id_, name, delivered_ms, deliveries in held:
             pending[id_] = Pending(self.consumers[name], delivered_ms, deliveries)
@@ -127,6 +129,15 @@ class Group:
         """Yield the pending ids in order."""
         for id_, each in self.pending.items():
             yield id_, each.consumer.name, each.delivered_ms, each.deliveries
+
+    def held_now(self) -> Callable[[], Iterator[Held]]:
+        """Return a function that yields what `all_held` yields now, whatever changes later."""
+        ids = list(self.pending)
+        pending = list(map(self.pending.__getitem__, ids))
+        names = list(map(attrgetter("consumer.name"), pending))
+        times = list(map(attrgetter("delivered_ms"), pending))
+        deliveries = list(map(attrgetter("deliveries"), pending))
+        return lambda: zip(ids, names, times, deliveries, strict=True)
 
     def hand_over(self, id_: Id, pending: Pending, consumer: Consumer) -> None:
         """Assign a pending id to another consumer."""

@@ -10,9 +10,9 @@ Invariants between two commands
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
-from typing import ClassVar, Self
+from typing import Any, ClassVar, NamedTuple, Self
 
 from ironkv.keyspace.feature_level import AS_REDIS_8
 from ironkv.keyspace.overlay import layered_by_key
@@ -164,49 +164,74 @@ class Stream:
 
     def pieces(self, maximum: int) -> Iterator[list[bytes]]:
         """Yield packed parts: the counters, the blocks, then each group with consumers and pending ids."""
-        yield [pack([*_halves(self.last_id), *_halves(self.max_deleted), self.added])]
-        blocks = self.entries.blocks
-        step = max(1, maximum // 100)
-        for at in range(0, len(blocks), step):
-            yield [pack([_BLOCK, *block.parts()]) for block in blocks[at : at + step]]
-        for name, group in self.groups_in_order():
-            yield from _pieces_of(name, group, maximum)
+        groups = (_GroupImage.of(name, group, group.all_held) for name, group in self.groups_in_order())
+        return map(list, _pieces(self._counters(), self.entries.blocks, groups, maximum))
+
+    def pieces_now(self, maximum: int) -> Callable[[], Iterator[Iterable[bytes]]]:
+        """Return a function that yields what `pieces` yields now, whatever changes later.
+
+        Packing takes most of the time, and as much memory as the stream. So each item is packed only when it
+        is taken from its piece.
+        """
+        counters = self._counters()
+        blocks = [block.sharing_data() for block in self.entries.blocks]
+        groups = [_GroupImage.of(name, group, group.held_now()) for name, group in self.groups_in_order()]
+        return lambda: _pieces(counters, blocks, groups, maximum)
+
+    def _counters(self) -> list[int]:
+        return [*_halves(self.last_id), *_halves(self.max_deleted), self.added]
 
     @classmethod
     def from_pieces(cls, encoding: bytes, items: list[bytes]) -> Self:
         new = cls()
-        head, *rest = map(unpack, items)
+        head = unpack(items[0])
         new.last_id, new.max_deleted, new.added = id_of(*head[:2]), id_of(*head[2:4]), head[4]
-        blocks: list[Block] = []
-        pending: dict[bytes, list[Held]] = {}
-        for kind, *parts in rest:
+        new.extend(items[1:])
+        return new
+
+    def extend(self, items: list[bytes]) -> None:
+        for kind, *parts in map(unpack, items):
             if kind == _BLOCK:
-                blocks.append(Block.from_parts(*parts))
+                self.entries.add_block(Block.from_parts(*parts))
             elif kind == _GROUP:
                 name, ms, sequence, entries_read = parts
-                new.groups[name] = Group(id_of(ms, sequence), entries_read)
+                self.groups[name] = Group(id_of(ms, sequence), entries_read)
             elif kind == _CONSUMER:
                 name, consumer, seen_ms, active_ms = parts
-                new.groups[name].add_consumer(consumer, seen_ms).active_ms = active_ms
+                self.groups[name].add_consumer(consumer, seen_ms).active_ms = active_ms
             else:
                 name, held = parts
-                pending.setdefault(name, []).extend((id_of(*each[:2]), *each[2:]) for each in held)
-        for name, all_held in pending.items():
-            new.groups[name].hold_all(all_held)
-        new.entries = Entries.of_blocks(blocks)
-        return new
+                self.groups[name].hold_all((id_of(*each[:2]), *each[2:]) for each in held)
 
 
 def _halves(id_: Id) -> tuple[int, int]:
     return id_ >> 64, id_ & HALF_MAX
 
 
-def _pieces_of(name: bytes, group: Group, maximum: int) -> Iterator[list[bytes]]:
-    consumers = group.in_order()
-    yield [
-        pack([_GROUP, name, *_halves(group.last_id), group.entries_read]),
-        *(pack([_CONSUMER, name, each.name, each.seen_ms, each.active_ms]) for each in consumers),
-    ]
-    held = group.all_held()
-    while part := [[*_halves(id_), *rest] for id_, *rest in islice(held, maximum)]:
-        yield [pack([_PENDING, name, part])]
+class _GroupImage(NamedTuple):
+    """What the pieces of a stream say about one group."""
+
+    name: bytes
+    rows: list[list[Any]]
+    """The group itself, and then each consumer."""
+    held: Callable[[], Iterator[Held]]
+
+    @classmethod
+    def of(cls, name: bytes, group: Group, held: Callable[[], Iterator[Held]]) -> _GroupImage:
+        rows: list[list[Any]] = [[_GROUP, name, *_halves(group.last_id), group.entries_read]]
+        rows += ([_CONSUMER, name, each.name, each.seen_ms, each.active_ms] for each in group.in_order())
+        return cls(name, rows, held)
+
+
+def _pieces(
+    counters: list[int], blocks: Sequence[Block], groups: Iterable[_GroupImage], maximum: int
+) -> Iterator[Iterable[bytes]]:
+    yield [pack(counters)]
+    step = max(1, maximum // 100)
+    for at in range(0, len(blocks), step):
+        yield (pack([_BLOCK, *block.parts()]) for block in blocks[at : at + step])
+    for group in groups:
+        yield map(pack, group.rows)
+        held = group.held()
+        while part := [[*_halves(id_), *rest] for id_, *rest in islice(held, maximum)]:
+            yield [pack([_PENDING, group.name, part])]

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable
 from itertools import chain
 from typing import Final, NamedTuple
 
+from ironkv.keyspace.feature_level import LOWEST
 from ironkv.keyspace.field_expiry import ExpiringHash
 from ironkv.keyspace.hashes import Hash
 from ironkv.keyspace.lists import List
@@ -42,6 +43,8 @@ class ValueType(NamedTuple):
     """Items of one element, in `arguments` and in the value's pieces."""
     words: Callable[[Value], Iterable[bytes]] = _nothing
     """Returns the strings that a collection holds, for estimates of cost."""
+    level: int = LOWEST
+    """Feature level that has added the type. A value moves only to a shard that has this level."""
 
     @property
     def name(self) -> bytes:

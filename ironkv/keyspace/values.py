@@ -55,6 +55,12 @@ class Structure(Protocol):
         Everything that a later command could observe is the same: order, encoding and counters.
         """
 
+    def extend(self, items: list[Any]) -> None:
+        """Add the next items of the pieces, which must be whole elements. The encoding stays the same.
+
+        The result is that of `from_pieces` for all items. So a large value can be rebuilt in short steps.
+        """
+
 
 Value: TypeAlias = Any
 """Bytes for a string, else a Structure; in a slot also a `PackedValue`. Never None.

@@ -27,7 +27,7 @@ from typing import Any, ClassVar, Final, NamedTuple, Self
 from ironkv.keyspace import encoding_limits
 from ironkv.keyspace.fenwick_tree import FenwickTree
 from ironkv.keyspace.overlay import layered, layered_blocks, layered_list
-from ironkv.keyspace.random_access import index, random_index, random_sample, swap_remove, walk
+from ironkv.keyspace.random_access import append_all, index, random_index, random_sample, swap_remove, walk
 
 BLOCK: Final = 512
 
@@ -153,6 +153,13 @@ class SortedSet:
             new._block_scores.append(block_scores)
             new._tops.append((block_scores[-1], block[-1]))
         return new
+
+    def extend(self, items: list[Any]) -> None:
+        members, scores = items[::2], items[1::2]
+        append_all(self._names, self._positions, members)
+        self._scores.extend(scores)
+        for member, score in zip(members, scores, strict=True):
+            self._link(score, member)
 
     # -- reading
 

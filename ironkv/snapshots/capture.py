@@ -1,7 +1,7 @@
 """Copy-on-write snapshot of the keyspace while it serves commands, without a fork and without a pause.
 
 `walk` encodes the groups that changed since the last snapshot, slot by slot. Before a write changes a slot
-that was not encoded yet, `before_write` encodes it. So all images show the state at the moment when `Capture`
+that was not encoded yet, `before_write` detaches it. So all images show the state at the moment when `Capture`
 was created. This class also keeps the data of databases that are cleared or swapped meanwhile.
 """
 
@@ -12,10 +12,9 @@ from itertools import compress
 from typing import Any
 
 from ironkv.keyspace.keyspace import Keyspace
-from ironkv.keyspace.packing import PackedValue
 from ironkv.keyspace.slots import SLOTS
 from ironkv.keyspace.values import Value
-from ironkv.snapshots.slot_codec import GROUP_SLOTS, GROUPS, encode_globals, encode_slot, slots_of
+from ironkv.snapshots.slot_codec import GROUP_SLOTS, GROUPS, encode_detached, encode_globals, slots_of
 
 Place = tuple[int, int]
 """(database, slot)."""
@@ -53,28 +52,24 @@ class Capture:
                     todo[first : first + GROUP_SLOTS] = b"\1" * GROUP_SLOTS
             numbers = range(index * SLOTS, (index + 1) * SLOTS)
             self._where.update(zip(map(id, compress(values, todo)), compress(numbers, todo), strict=True))
-        self._early: dict[Place, Iterable[bytes]] = {}
-        self._open: tuple[Place, Iterator[bytes]] | None = None
+        self._early: dict[Place, Iterator[bytes]] = {}
+        """Images of the slots that have changed before `walk` has reached them."""
         self._walked = 0
         keyspace.before_write = self.before_write
 
     def before_write(self, values: dict[bytes, Value]) -> None:
-        """Encode the slot with these values before it changes, unless that is done."""
+        """Keep the image of the slot with these values before it changes, unless that is done."""
         number = self._where.get(id(values))
         if number is None:
             return
         index, slot = place = divmod(number, SLOTS)
-        if self._open is not None and self._open[0] == place:
-            self._early[place] = list(self._open[1])
-        elif self._todo[index][slot]:
-            self._todo[index][slot] = 0
-            deadlines = self._deadlines[index][slot]
-            if set(map(type, values.values())) <= {bytes, PackedValue}:
-                # These are immutable, so a shallow copy of the dicts is enough. It takes very little time.
-                copied = None if deadlines is None else deadlines.copy()
-                self._early[place] = encode_slot(values.copy(), copied)
-            else:
-                self._early[place] = list(encode_slot(values, deadlines))
+        if self._todo[index][slot]:
+            self._early[place] = self._detach(index, slot)
+
+    def _detach(self, index: int, slot: int) -> Iterator[bytes]:
+        image = encode_detached(self._values[index][slot], self._deadlines[index][slot])
+        self._todo[index][slot] = 0
+        return image
 
     def walk(self) -> Iterator[tuple[tuple[int, int], list[Any] | None]]:
         """Yield the parts of each group as `(group, [slot, part])`, then `(group, None)` at its end.
@@ -92,15 +87,7 @@ class Capture:
 
     def _parts(self, place: Place) -> Iterator[bytes]:
         index, slot = place
-        if not self._todo[index][slot]:
-            yield from self._early.pop(place)
-            return
-        self._todo[index][slot] = 0
-        image = encode_slot(self._values[index][slot], self._deadlines[index][slot])
-        self._open = place, image
-        yield from image
-        self._open = None
-        yield from self._early.pop(place, ())
+        return self._detach(index, slot) if self._todo[index][slot] else self._early.pop(place)
 
     @property
     def progress(self) -> float:

@@ -17,8 +17,9 @@ and no random numbers. The state outside the slots has an image of its own (`enc
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from hashlib import blake2b, sha1
+from io import BytesIO
 from itertools import compress, groupby
 from typing import Any, Final
 
@@ -33,6 +34,7 @@ from ironkv.keyspace.packing import PackedValue, from_encoded
 from ironkv.keyspace.sessions import Sessions
 from ironkv.keyspace.sharding import Sharding
 from ironkv.keyspace.slots import SLOTS
+from ironkv.keyspace.streams import Stream
 from ironkv.keyspace.users import User
 from ironkv.keyspace.value_types import STRUCTURES, stored_name
 from ironkv.keyspace.values import Structure, Value
@@ -51,6 +53,7 @@ GROUPS: Final = SLOTS // GROUP_SLOTS
 
 _WHOLE, _BEGIN, _PIECE = range(3)
 _LONGEST: Final = 2**32 - 1
+_IMMUTABLE: Final = {bytes, PackedValue}
 
 Values = dict[bytes, Value]
 Deadlines = dict[bytes, int] | None
@@ -78,6 +81,45 @@ def encode_slot(values: Values, deadlines: Deadlines) -> Iterator[bytes]:
             yield _pack((_WHOLE, list(values), held, _placed(list(values), deadlines)))
             return
     yield from _long_image(values, deadlines or {})
+
+
+def encode_detached(values: Values, deadlines: Deadlines) -> Iterator[bytes]:
+    """Return the parts of a slot's image as the slot is now. The slot may change while they are taken.
+
+    This copies references only. Encoding a large value at once would stop the node for up to a second, and
+    would need as much memory again as the value.
+    """
+    values = values.copy()
+    if not set(map(type, values.values())) <= _IMMUTABLE:
+        for key, value in values.items():
+            if type(value) not in _IMMUTABLE:
+                values[key] = _Detached(value)
+    return encode_slot(values, None if deadlines is None else deadlines.copy())
+
+
+class _Detached:
+    """What `encode_slot` needs of a structure, as the structure was when this object was created."""
+
+    __slots__ = ("_encoding", "_length", "_pieces", "type_name")
+
+    def __init__(self, value: Value) -> None:
+        self.type_name = stored_name(value)
+        self._encoding: bytes = value.encoding()
+        self._length = len(value)
+        self._pieces: Callable[[], Iterator[Iterable[Any]]]
+        if type(value) is Stream:
+            self._pieces = value.pieces_now(PIECE_ITEMS)
+        else:
+            self._pieces = list(value.pieces(PIECE_ITEMS)).__iter__
+
+    def __len__(self) -> int:
+        return self._length
+
+    def encoding(self) -> bytes:
+        return self._encoding
+
+    def pieces(self, maximum: int) -> Iterator[Iterable[Any]]:
+        return self._pieces()
 
 
 def _placed(keys: list[bytes], deadlines: Deadlines) -> list[int]:
@@ -117,10 +159,12 @@ def _plain(value: Value) -> tuple[Any, int | None]:
     items: list[Any] = []
     weight = 0
     for piece in [value.items()] if type(value) is PackedValue else value.pieces(PIECE_ITEMS):
-        weight += ITEM_BYTES * len(piece) + sum([len(item) for item in piece if type(item) is bytes])
-        if weight > PART_BYTES:
-            return None, None
-        items += piece
+        # The items of any other piece are encoded when they are taken, so no more are taken than can fit.
+        for some in [piece] if type(piece) is list else zip(piece):
+            weight += ITEM_BYTES * len(some) + sum([len(item) for item in some if type(item) is bytes])
+            if weight > PART_BYTES:
+                return None, None
+            items += some
     return (stored_name(value), value.encoding(), items), weight
 
 
@@ -135,16 +179,19 @@ def _in_pieces(key: bytes, value: Value, deadline_ms: int | None) -> Iterator[by
         yield from _split(piece)
 
 
-def _split(piece: list[Any]) -> Iterator[bytes]:
+def _split(piece: Iterable[Any]) -> Iterator[bytes]:
     """Yield a piece as one part, or as several if its elements are long."""
-    low, size = 0, 0
-    for at, item in enumerate(piece):
+    items: list[Any] = []
+    size = 0
+    for item in piece:
+        items.append(item)
         size += ITEM_BYTES + (len(item) if type(item) is bytes else 0)
         if size > PART_BYTES:
-            yield _pack((_PIECE, piece[low : at + 1]))
-            low, size = at + 1, 0
-    if low < len(piece):
-        yield _pack((_PIECE, piece[low:]))
+            yield _pack((_PIECE, items))
+            items = []
+            size = 0
+    if items:
+        yield _pack((_PIECE, items))
 
 
 # -- decoding
@@ -152,26 +199,47 @@ def _split(piece: list[Any]) -> Iterator[bytes]:
 
 def decode_slot(database: Database, slot: int, image: Iterable[bytes]) -> None:
     """Fill an empty slot from its image. Raises Fault if the image is not valid."""
-    unfinished: _Unfinished | None = None
-    try:
-        for part in image:
+    loader = SlotLoader(database)
+    for part in image:
+        loader.add(slot, part)
+    loader.end()
+
+
+_UNREADABLE: Final = (ValueError, TypeError, LookupError, RecursionError, UnpackError, Mismatch)
+
+
+class SlotLoader:
+    """Decoder that fills empty slots, one part at a time. Its methods raise Fault for an invalid image."""
+
+    def __init__(self, database: Database) -> None:
+        self._database = database
+        self._unfinished: _Unfinished | None = None
+
+    def add(self, slot: int, part: bytes) -> None:
+        """Read the next part. The parts of one slot must follow each other."""
+        try:
             kind, *rest = _unpack_whole(part) if part.startswith(_WHOLE_HEAD) else _unpack(part)
-            if kind == _PIECE and unfinished is not None:
-                unfinished.add(*rest)
-                continue
-            if unfinished is not None:
-                unfinished.restore(database)
-                unfinished = None
+            if kind == _PIECE and self._unfinished is not None:
+                self._unfinished.add(*rest)
+                return
+            self.end()
             if kind == _WHOLE:
-                _load_whole(database, slot, *rest)
+                _load_whole(self._database, slot, *rest)
             elif kind == _BEGIN:
-                unfinished = _Unfinished(*rest)
+                self._unfinished = _Unfinished(*rest)
             else:
                 raise Fault(f"an image of slot {slot} has a part of unknown kind {kind!r}")
-        if unfinished is not None:
-            unfinished.restore(database)
-    except (ValueError, TypeError, LookupError, RecursionError, UnpackError, Mismatch) as error:
-        raise Fault(f"an image of slot {slot} cannot be read: {error!r}") from error
+        except _UNREADABLE as error:
+            raise Fault(f"an image of slot {slot} cannot be read: {error!r}") from error
+
+    def end(self) -> None:
+        """Store the large value whose parts have all been read, if there is one."""
+        if (unfinished := self._unfinished) is not None:
+            self._unfinished = None
+            try:
+                self._database.restore(*unfinished.item())
+            except _UNREADABLE as error:
+                raise Fault(f"the image of a large value cannot be read: {error!r}") from error
 
 
 def _unpack(part: bytes | Packed) -> Any:
@@ -203,26 +271,36 @@ def _rebuilt(kind: bytes, encoding: bytes, items: list[Any]) -> Structure:
 
 
 class _Unfinished:
-    """Large value of which only some pieces have been read."""
+    """Large value of which only some pieces have been read.
+
+    A string or a stream grows with each piece, because its pieces would take as much memory again. The items
+    of other types become the elements themselves.
+    """
 
     def __init__(self, key: bytes, kind: bytes, encoding: bytes, deadline_ms: int | None) -> None:
         self._key, self._kind, self._encoding, self._deadline_ms = key, kind, encoding, deadline_ms
-        self._pieces: list[Any] = []
+        self._string = BytesIO()
+        self._stream: Stream | None = None
+        self._items: list[Any] = []
 
     def add(self, piece: Any) -> None:
         if self._kind == b"string":
-            self._pieces.append(piece)
+            self._string.write(piece)
+        elif self._kind != Stream.type_name:
+            self._items += piece
+        elif self._stream is None:
+            self._stream = Stream.from_pieces(self._encoding, piece)
         else:
-            self._pieces += piece
+            self._stream.extend(piece)
 
     def item(self) -> tuple[bytes, Value, int | None]:
         """Return the key, its value and its deadline."""
-        string = self._kind == b"string"
-        value = b"".join(self._pieces) if string else _rebuilt(self._kind, self._encoding, self._pieces)
+        value: Value = self._stream
+        if self._kind == b"string":
+            value = self._string.getvalue()  # it hands its buffer over without a copy
+        elif value is None:
+            value = _rebuilt(self._kind, self._encoding, self._items)
         return self._key, value, self._deadline_ms
-
-    def restore(self, database: Database) -> None:
-        database.restore(*self.item())
 
 
 class ItemReader:

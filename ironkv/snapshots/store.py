@@ -27,7 +27,7 @@ import logging
 import struct
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, fields
-from itertools import islice
+from itertools import chain, islice
 from pathlib import Path
 from struct import Struct
 from typing import Any, Final, NamedTuple, TypeAlias
@@ -52,6 +52,8 @@ EXTRAS: Final = (255, 0)
 """Group that stores the state outside the slots."""
 PRUNE_KEYS: Final = 1_000
 """Maximum images removed in one transaction."""
+LOAD_BYTES: Final = 1 << 20
+"""Bytes of the records that are read at once while a snapshot is loaded."""
 WHOLE: Final = 1 << 62
 """Size limit in bytes that no image reaches."""
 
@@ -391,12 +393,20 @@ class SnapshotStore:
         plan = self.plan(manifest)
         digests: dict[Group, bytes] = {}
 
-        def held() -> Iterator[list[Record]]:
-            return (self.records(group, index) for group, index in plan)
-
-        for done, _ in enumerate(loading(self.path, manifest, held(), keyspace, digests), 1):
+        held = (self._image(group, index) for group, index in plan)
+        for done in loading(self.path, manifest, held, keyspace, digests):
             yield done / len(plan)
         self.digests = digests
+
+    def _image(self, group: Group, index: int) -> Iterator[Record]:
+        """Yield the records of one image, which are read a few at a time. Raises Damaged."""
+        after = -1
+        while records := self.records(group, index, after, LOAD_BYTES):
+            yield from records
+            key, record = records[-1]
+            if _is_last(record):
+                return
+            after = self.chunk_of(key)
 
     def close(self) -> None:
         self._env.close()
@@ -405,42 +415,40 @@ class SnapshotStore:
 def loading(
     path: Path,
     manifest: Manifest,
-    held: Iterable[list[Record]],
+    held: Iterable[Iterable[Record]],
     keyspace: Keyspace,
     digests: dict[Group, bytes],
-) -> Iterator[None]:
-    """Fill an empty keyspace from the records of all groups of a snapshot, and yield after each group.
+) -> Iterator[int]:
+    """Fill an empty keyspace from the records of all groups of a snapshot, one record at a time.
 
-    Stores the groups' digests in `digests`. Raises Damaged if records are damaged or missing.
+    Yields the number of the present group, from 1, after each record. Stores the groups' digests in
+    `digests`. Raises Damaged if records are damaged or missing.
     """
     beside = b""
-    for records in held:
-        group = SnapshotStore.group_of(records[0][0])
-        contents = [open_record(path, key, record) for key, record in records]
+    for number, image in enumerate(held, 1):
+        records = iter(image)
+        first = next(records)
+        group = SnapshotStore.group_of(first[0])
+        contents = (open_record(path, key, record) for key, record in chain([first], records))
         if group == EXTRAS:
             beside = b"".join(part for content in contents for part in content[1::2])
             slot_codec.decode_globals(keyspace, beside)
-        elif digest := _load_group(keyspace, group, contents):
-            digests[group] = digest
-        yield
+            yield number
+            continue
+        digest = slot_codec.GroupDigest()
+        loader = slot_codec.SlotLoader(keyspace.database(group[0]))
+        for content in contents:
+            digest.add(content)
+            for slot, part in zip(content[::2], content[1::2], strict=True):
+                loader.add(slot, part)
+            yield number
+        loader.end()
+        if value := digest.value():
+            digests[group] = value
     if slot_codec.digest_of_state(digests, beside, manifest.stamp_ms) != manifest.digest:
         raise Damaged(f"{path}: snapshot {manifest.index} is not whole: its digest does not match")
     keyspace.advance(manifest.stamp_ms)
     keyspace.applied_index = manifest.index
-
-
-def _load_group(keyspace: Keyspace, group: Group, contents: list[list[Any]]) -> bytes:
-    """Fill the group's slots and return its digest."""
-    database = keyspace.database(group[0])
-    digest = slot_codec.GroupDigest()
-    by_slot: dict[int, list[bytes]] = {}
-    for content in contents:
-        digest.add(content)
-        for slot, part in zip(content[::2], content[1::2], strict=True):
-            by_slot.setdefault(slot, []).append(part)
-    for slot, image in by_slot.items():
-        slot_codec.decode_slot(database, slot, image)
-    return digest.value()
 
 
 def _pages(stat: dict[str, Any]) -> int:
