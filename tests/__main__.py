@@ -52,6 +52,7 @@ NIGHT = {
     "a large migration from Redis": (sys.executable, "-m", "tests.migration"),
     "an archive under kills and an absent bucket": (sys.executable, "-m", "tests.archive"),
     "shards that grow and shrink under kills": (sys.executable, "-m", "tests.shards"),
+    "large keys on nodes with little memory": (sys.executable, "-m", "tests.sizes"),
     "benchmarks, time limits and builds": ("tools/test", "-m", "nightly"),
     "the Helm chart on a real kubelet": ("tools/kubernetes-test",),
     "planted bugs": ("tools/mutate",),

@@ -38,6 +38,8 @@ AUDITED_DENIALS: Final = 4
 """Level from which the leader reports its denials of forwarded requests for the audit log."""
 SHARD_HISTORIES: Final = 4
 """Level from which a shard records histories and past maps, and gives up only slots that it has frozen."""
+MOVES_IN_PIECES: Final = 4
+"""Level from which a shard takes a large value in pieces (`shards.pieces`)."""
 LEVEL = 4
 """The highest level that this version supports. CONTRIBUTING.md says when to raise it."""
 

@@ -38,6 +38,14 @@ PAST_MAPS: Final = 8_192
 Attempt: TypeAlias = tuple[int, int]
 """One try to copy the slots of a move: (term of the source's leader, number within that term)."""
 
+IMPORT_SHARE: Final = 0.75
+"""Share of a target's memory for keys up to which it imports. The rest stays for its own clients."""
+
+
+def import_limit(maxmemory: int, empty: int) -> int:
+    """Return the bytes in use at which imports wait. A process without keys uses `empty` bytes."""
+    return empty + int(IMPORT_SHARE * (maxmemory - empty))
+
 
 class Import(Struct, frozen=True, array_like=True):
     """Progress of the running move at its target."""

@@ -13,6 +13,6 @@ Guarantees: at most one shard serves a slot, and a shard begins to serve it only
     MAP: answers MOVED         MAP: serves              ←
     SWEEP, SWEEP, …
 
-Read `keyspace.shard_map` and `keyspace.sharding` first, then `commands.cluster.shards`, `effects`, `parts`
-and `fence`.
+Read `keyspace.shard_map` and `keyspace.sharding` first, then `commands.cluster.shards`, `effects`, `parts`,
+`pieces` and `fence`.
 """

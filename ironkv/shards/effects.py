@@ -6,8 +6,9 @@ changes nothing. A step is the only item of its entry (`fence`).
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterator
-from itertools import compress, islice
+from itertools import compress, islice, repeat
 from typing import Any, Final, TypeAlias
 
 from msgspec import Struct
@@ -17,13 +18,15 @@ from ironkv.commands.cluster.shards import record_map
 from ironkv.commands.scripting import effects
 from ironkv.errors import Fault
 from ironkv.keyspace.feature_level import SHARD_HISTORIES
-from ironkv.keyspace.keyspace import Database
-from ironkv.keyspace.shard_map import Member, ShardMap, slots_in
+from ironkv.keyspace.keyspace import Database, Keyspace
+from ironkv.keyspace.shard_map import Member, Ranges, ShardMap
 from ironkv.keyspace.sharding import Attempt, Import, ShardHistory, Sharding
 from ironkv.message_pack import Mismatch, pack_fast, unpacker_of
 from ironkv.resp.replies import OK, Reply
-from ironkv.shards import parts
+from ironkv.shards import parts, pieces
 from ironkv.shards.shared_state import SharedState
+
+log = logging.getLogger(__name__)
 
 SHARD: Final = b"SHARD"
 
@@ -61,6 +64,12 @@ class Part(Struct, tag=3, array_like=True):
     is_last: bool = False
 
 
+class PartWithPiece(Part, tag=9):
+    """Part that also stores a piece of a large value. It needs `feature_level.MOVES_IN_PIECES`."""
+
+    piece: pieces.Piece | None = None
+
+
 class Freeze(Struct, tag=4, array_like=True):
     """Step of a source that ends all use of the moving slots."""
 
@@ -79,8 +88,16 @@ class Sweep(Struct, tag=6, array_like=True):
     maximum: int
 
 
-Step: TypeAlias = Learn | Share | Members | Part | Freeze | Finish | Sweep
+Step: TypeAlias = Learn | Share | Members | Part | PartWithPiece | Freeze | Finish | Sweep
 decode_step: Final = unpacker_of(Step)  # type: ignore[arg-type,var-annotated]
+
+
+def size_of_part(part: Part) -> int:
+    """Return the approximate bytes of the keys and values in a part."""
+    size = parts.size_of(part.records)
+    if isinstance(part, PartWithPiece) and (piece := part.piece) is not None:
+        size += len(piece.key) + len(piece.items) + len(piece.fragment)
+    return size
 
 
 def effect_of(step: Step) -> list[bytes]:
@@ -117,7 +134,7 @@ def apply_step(db: Database, item: list[Any], now_ms: int) -> Reply:
         case Finish():
             record_map(keyspace, sharding.map.finished(step.move))
         case Sweep():
-            _sweep(db, sharding, step.maximum)
+            _sweep(keyspace, sharding, step.maximum)
     return OK
 
 
@@ -131,23 +148,58 @@ def _import(db: Database, sharding: Sharding, part: Part) -> None:
         state = Import(part.attempt)
     if state is None or (part.attempt, part.number) != (state.attempt, state.parts):
         return
-    if state.parts or not any(map(db.values.__getitem__, slots_in(sharding.move.slots))):
+    if state.parts or not has_keys(keyspace, sharding.move.slots):
         # A key that a client of the source has seen expire must not come back here.
         keyspace.advance(part.frozen_at_ms)
-        parts.store(db, part.records)
-        state = Import(state.attempt, state.parts + 1, part.is_last)
+        if _store(db, part):
+            state = Import(state.attempt, state.parts + 1, part.is_last)
+        else:
+            state = Import(attempt_after(state.attempt))
     keyspace.set_sharding(replace(sharding, imported=state))
 
 
-def leftover_slots(db: Database, sharding: Sharding) -> Iterator[int]:
-    """Yield the foreign slots that still have keys."""
-    for first, last in sharding.foreign:
-        if any(values := db.values[first : last + 1]):
-            yield from compress(range(first, last + 1), values)
+def _store(db: Database, part: Part) -> bool:
+    """Store the keys of a part. Return False if it is not valid, which every replica finds alike.
+
+    The part was made by another shard. If it stopped this node, it would stop all others and each restart.
+    """
+    piece = part.piece if isinstance(part, PartWithPiece) else None
+    try:
+        parts.store(db, part.records)
+        if piece is not None:
+            pieces.store(db, piece)
+    except (MemoryError, RecursionError):
+        raise  # other replicas may have succeeded
+    except Exception as error:
+        log.error(
+            "move %d: part %d is not valid, so the copy is discarded: %r", part.move, part.number, error
+        )
+        if piece is not None:
+            db.remove(piece.key)  # it may be changed only in part, and a snapshot could fail on that
+        return False
+    return True
 
 
-def _sweep(db: Database, sharding: Sharding, maximum: int) -> None:
-    for slot in leftover_slots(db, sharding):
+def attempt_after(attempt: Attempt) -> Attempt:
+    """Return the attempt by which a target discards this one. The source's next one is at least as high."""
+    return attempt[0], attempt[1] + 1
+
+
+def has_keys(keyspace: Keyspace, slots: Ranges) -> bool:
+    """Return whether these slots hold keys, or fragments that wait for one."""
+    return any(any(db.values[first : last + 1]) for db in keyspace.used() for first, last in slots)
+
+
+def leftover_slots(keyspace: Keyspace, sharding: Sharding) -> Iterator[tuple[Database, int]]:
+    """Yield the foreign slots that still have keys, or fragments that wait for one."""
+    for db in keyspace.used():
+        for first, last in sharding.foreign:
+            if any(values := db.values[first : last + 1]):
+                yield from zip(repeat(db), compress(range(first, last + 1), values))
+
+
+def _sweep(keyspace: Keyspace, sharding: Sharding, maximum: int) -> None:
+    for db, slot in leftover_slots(keyspace, sharding):
         keys = [*islice(reversed(db.values[slot]), maximum)]
         db.remove_all(keys)
         if not (maximum := maximum - len(keys)):

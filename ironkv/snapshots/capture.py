@@ -1,8 +1,8 @@
 """Copy-on-write snapshot of the keyspace while it serves commands, without a fork and without a pause.
 
 `walk` encodes the groups that changed since the last snapshot, slot by slot. Before a write changes a slot
-that was not encoded yet, `before_write` detaches it. So all images show the state at the moment when `Capture`
-was created. This class also keeps the data of databases that are cleared or swapped meanwhile.
+that was not encoded yet, `before_write` detaches it. So all images show the state at the moment when
+`Capture` was created. It also keeps the data of databases that are cleared or swapped meanwhile.
 """
 
 from __future__ import annotations

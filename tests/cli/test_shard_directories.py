@@ -73,13 +73,13 @@ class Pair:
         one, two = self.one, self.two
         backlog = parts.Backlog(one.machine.keyspace.database(0), ((A, A),))
         two.step(Part(1, (1, 0), 0, []))
-        two.step(Part(1, (1, 0), 1, backlog.take()))
+        two.step(Part(1, (1, 0), 1, backlog.take().records))
         yield "importing", two
         one.write("SET {a}kept new KEEPTTL", "DEL {a}deleted")
         backlog.note_writes([b"{a}kept", b"{a}deleted"])
         one.step(Freeze(1))
         yield "frozen", one
-        two.step(Part(1, (1, 0), 2, backlog.take(), STAMP_MS, True))
+        two.step(Part(1, (1, 0), 2, backlog.take().records, STAMP_MS, True))
         yield "imported", two
         one.step(Finish(1))
         yield "released", one

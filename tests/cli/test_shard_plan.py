@@ -63,7 +63,7 @@ def test_new_shards_get_one_range_each() -> None:
 @pytest.mark.parametrize(
     ("limits", "free", "limit"),
     [
-        ({"maxmemory": 150}, 60, "its maxmemory"),
+        ({"maxmemory": 150}, 30, "up to which it imports"),
         ({"maxmemory": 900, "host_memory_limit": 200}, 50, "its container"),
         ({}, 730, "its machine"),
     ],
@@ -79,8 +79,9 @@ def test_the_room_of_a_shard_is_that_of_its_smallest_node(
         NodeStatus(name, "", 0, {field: str(value * MB) for field, value in fields.items()})
         for name, fields in (("n1", usual), ("n2", {**usual, "total_system_memory": 1000, **limits}))
     ]
-    contents = Contents.of([3, 1, *[0] * (SLOTS - 2)], [*nodes, NodeStatus("n3", "", 0, why="down")])
+    rest = [0] * (SLOTS - 2)
+    contents = Contents.of([3, 1, *rest], [100, 500, *rest], [*nodes, NodeStatus("n3", "", 0, why="down")])
     assert contents.room is not None
     assert (round(contents.room.free / MB), contents.room.node) == (free, "n2")
     assert limit in contents.room.limit
-    assert contents.bytes_in(0b10) == 15 * MB
+    assert contents.bytes_in(0b10) == 50 * MB

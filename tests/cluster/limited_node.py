@@ -1,10 +1,12 @@
 """Node on a system that lacks features: `python -m tests.cluster.limited_node FEATURE,FEATURE ARGUMENT…`.
 
 The features are taken away before IronKV is imported. A name with a dot is an attribute of a module.
+`memory=MB` limits the memory, and `turns` records how long the event loop is busy at a time.
 """
 
 from __future__ import annotations
 
+import asyncio
 import ctypes
 import errno
 import fcntl
@@ -12,12 +14,17 @@ import importlib
 import os
 import resource
 import sys
+import time
+from collections.abc import Awaitable
 from types import SimpleNamespace
 from typing import Any
 
 F_FULLFSYNC = 51
 FULL_FLUSHES = "full-flushes"
 """File that gets the inode of each file whose flush would have emptied the drive's cache on macOS."""
+TURNS = "turns"
+"""File that gets the seconds of processor time of each turn of the event loop that takes `LONG_TURN_S`."""
+LONG_TURN_S = 0.02
 
 
 def hide(*prefixes: str) -> None:
@@ -73,6 +80,25 @@ def imitate_macos() -> None:
     vars(sys).update(platform="darwin")
 
 
+def record_turns() -> None:
+    """Append long turns to `TURNS`. Unlike the time on a clock, processor time ignores other processes."""
+    import uvloop
+
+    run = uvloop.run
+
+    def tick(before_s: float) -> None:
+        if (took_s := time.thread_time() - before_s) >= LONG_TURN_S:
+            with open(TURNS, "a") as file:
+                print(f"{took_s:.3f}", file=file)
+        asyncio.get_running_loop().call_later(LONG_TURN_S / 2, tick, time.thread_time())
+
+    async def with_ticks(main: Awaitable[Any]) -> Any:
+        tick(time.thread_time())
+        return await main
+
+    vars(uvloop).update(run=lambda main: run(with_ticks(main)))
+
+
 def take_away(feature: str) -> None:
     match feature:
         case "direct-io":
@@ -81,6 +107,11 @@ def take_away(feature: str) -> None:
             refuse_system_calls()
         case "linux":
             imitate_macos()
+        case "turns":
+            record_turns()
+        case _ if feature.startswith("memory="):
+            limit = int(feature.removeprefix("memory=")) << 20
+            resource.setrlimit(resource.RLIMIT_DATA, (limit, limit))
         case _ if feature.startswith("/"):
             hide(feature)
         case _:

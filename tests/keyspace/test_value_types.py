@@ -8,6 +8,7 @@ from ironkv.cli.offline import key_listing
 from ironkv.commands.table import find
 from ironkv.keyspace.value_types import VALUE_TYPES, type_of
 from ironkv.resp.replies import OK
+from ironkv.shards import pieces
 from ironkv.snapshots import slot_codec
 from tests.commands.local import Local
 
@@ -58,6 +59,15 @@ def test_a_copy_is_equal(local: Local) -> None:
 
 def test_a_snapshot_keeps_the_value(local: Local) -> None:
     assert slot_codec.digest_of_keyspace(slot_codec.reread(local.keyspace)) == digest(local)
+
+
+def test_a_move_in_pieces_keeps_the_value(local: Local, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pieces, "PIECE_BYTES", 1)
+    before, cut = digest(local), [*pieces.cut(b"key", local.db.find(b"key"), None)]
+    assert local.do("DEL key") == 1
+    for piece in cut:
+        pieces.store(local.db, piece)
+    assert digest(local) == before
 
 
 def test_rdb_keeps_the_value(local: Local) -> None:

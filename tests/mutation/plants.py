@@ -15,6 +15,7 @@ WRITES: Final = (
 )
 CLOCK: Final = ("tests/system/test_clock.py", WHOLE)
 STATE: Final = ("tests/replication/test_state_machine.py", WHOLE, "tests/snapshots/test_capture.py")
+LARGE_VALUES: Final = ("tests/features/shards/test_large_values.py",)
 JOURNAL: Final = ("tests/storage/test_journal.py", WHOLE)
 DAMAGE: Final = ("tests/replication/test_damaged_files.py",)
 SNAPSHOTS: Final = ("tests/storage/test_snapshots.py", WHOLE, "tests/replication/test_recovery.py")
@@ -1236,13 +1237,13 @@ PLANTS: Final = (
         " & ~arriving)",
         ")",
         (SHARDS,),
-        also=(("shards/effects.py", "if state.parts or not any(", "if True or not any("),),
+        also=(("shards/effects.py", "if state.parts or not has_keys(", "if True or not has_keys("),),
     ),
     Plant(
         "shards, M5: an import begins among leftover keys",
         "shards/effects.py",
-        "if state.parts or not any(",
-        "if True or not any(",
+        "if state.parts or not has_keys(",
+        "if True or not has_keys(",
         (SHARDS,),
     ),
     Plant(
@@ -1321,6 +1322,55 @@ PLANTS: Final = (
         "elif args[0] in EVICTIONS:",
         "elif False:",
         (SHARDS,),
+    ),
+    Plant(
+        "V1: a large value moves as one part",
+        "shards/parts.py",
+        'if pieces.is_large(found.get(some[0], b"")):',
+        "if False:",
+        LARGE_VALUES,
+    ),
+    Plant(
+        "V1: a value that changes is copied on from where it was",
+        "shards/parts.py",
+        "            self._large = None  # its further",
+        "            del changed[self._large[0]]  # its further",
+        (SHARDS,),
+    ),
+    Plant(
+        "V1: a lack of memory at the source is no obstacle of the move",
+        "features/shards/export.py",
+        '            self._fail(transfer, "the source lacks the memory to copy a value")\n',
+        "            pass\n",
+        LARGE_VALUES,
+    ),
+    Plant(
+        "V1: the source sends a part of a higher feature level than the target has",
+        "features/shards/export.py",
+        "if level > transfer.target_level:",
+        "if False:",
+        LARGE_VALUES,
+    ),
+    Plant(
+        "V8: an import fills the target up to maxmemory",
+        "features/memory/room.py",
+        "else import_limit(limit, memory.empty)",
+        "else limit",
+        LARGE_VALUES,
+    ),
+    Plant(
+        "V8: a waiting move keeps its keys at the target",
+        "features/shards/importer.py",
+        "if is_full and has_keys(",
+        "if False and has_keys(",
+        LARGE_VALUES,
+    ),
+    Plant(
+        "V8: the plan takes all keys for equally large",
+        "cli/online/shard_checks.py",
+        "        data = min((_counted(node)",
+        "        sizes = keys_by_slot\n        data = min((_counted(node)",
+        ("tests/cli/test_shard_plan.py",),
     ),
     Plant(
         "shards, M13: moved keys lose their deadlines",

@@ -247,6 +247,24 @@ def test_large_value_is_split_into_parts(what: str) -> None:
     assert again.keyspace.database(0).deadline(b"k") is not None
 
 
+def test_write_does_not_wait_until_a_large_value_is_encoded(monkeypatch: pytest.MonkeyPatch) -> None:
+    replica = Replica()
+    replica.write(BIG["a list"])
+    for number in range(300):
+        replica.write([b"XADD", b"{k}stream", b"*", b"f", b"%1000d" % number])
+    replica.write([b"XGROUP", b"CREATE", b"{k}stream", b"g", b"0"])
+    replica.write([b"XREADGROUP", b"GROUP", b"g", b"c", b"COUNT", b"9", b"STREAMS", b"{k}stream", b">"])
+    digest, index = replica.digest(), replica.machine.applied
+    imaging, image = Capture(replica.keyspace), Image()
+    with monkeypatch.context() as patch:
+        patch.setattr(slot_codec, "_pack", lambda part: pytest.fail("the write encodes a part"))
+        replica.write([b"LPOP", b"k"])
+        replica.write([b"XADD", b"{k}stream", b"MAXLEN", b"298", b"*", b"f", b"v"])
+        replica.write([b"XCLAIM", b"{k}stream", b"g", b"d", b"0", b"%d-0" % (STAMP_MS + 8)])
+    taken(imaging.walk(), image)
+    assert restored(image, imaging.extras, imaging, index).digest() == digest
+
+
 @given(st.binary(max_size=200))
 def test_invalid_image_is_refused(data: bytes) -> None:
     keyspace = Keyspace()

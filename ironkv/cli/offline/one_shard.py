@@ -134,9 +134,9 @@ def rejoined(old: Sharding, current: ShardMap) -> Sharding:
 
 
 def keep_slots(keyspace: Keyspace, slots: int) -> None:
-    """Delete the keys of all other slots."""
-    db = keyspace.database(0)
+    """Delete the keys of all other slots, and the fragments that wait for them (`shards.pieces`)."""
     keyspace.applying = True  # as in an entry: expired keys need no tick
     for slot in slots_in(ranges_of(bits_of(ALL_SLOTS) & ~slots)):
-        db.remove_all([*db.values[slot]])
+        for db in keyspace.used():
+            db.remove_all([*db.values[slot]])
     keyspace.applying = False

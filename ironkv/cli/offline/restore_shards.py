@@ -437,9 +437,7 @@ def _released(log: Log, copy: cuts.Copy, report: Report) -> Iterator[parts.Recor
     """Yield the keys of a copy from an earlier state of its shard."""
     leg = [each for each in log.legs if each.first <= copy.state.entry][-1]
     machine = _replay(leg, report, copy.state.entry)[0]
-    backlog = parts.Backlog(machine.keyspace.database(0), ranges_of(copy.slots))
-    while not backlog.has_copied_all:
-        yield from backlog.take()
+    yield from parts.whole_slots(machine.keyspace.database(0), ranges_of(copy.slots))
 
 
 def _store(keyspace: Keyspace, records: list[parts.Record]) -> None:

@@ -10,17 +10,21 @@ from typing import Any, Final, NamedTuple
 from ironkv.cli import output
 from ironkv.cli.online.node_status import read_status
 from ironkv.client.access import Access
-from ironkv.client.connection import mapped
+from ironkv.client.connection import ErrorReply, mapped
 from ironkv.client.leader import Leader
 from ironkv.client.shards import wait_for_level
 from ironkv.diagnosis.host_checks import FULL
 from ironkv.diagnosis.node_status import NodeStatus, fields, leader_of
 from ironkv.keyspace.feature_level import SHARDS
 from ironkv.keyspace.shard_map import ranges_of, slots_in
+from ironkv.keyspace.sharding import import_limit
 from ironkv.keyspace.slots import SLOTS
 
 LEVEL_S: Final = 5.0
 """Seconds in which a cluster that has just started, or has just been upgraded, raises its feature level."""
+SIZED_SLOTS: Final = 128
+SIZED_KEYS: Final = 50_000
+"""Maximum slots and keys whose sizes one request asks for. Other clients of the leader wait meanwhile."""
 PARAMETERS: Final = ("cluster.enabled", "cluster.sharded", "tls-cluster")
 _PROXY: Final = re.compile(rb" addr=(\S+):\d+ .* cmd=ironkv\|leader ")
 """Line of CLIENT LIST for the connection on which a proxy asks a node for the leader."""
@@ -113,7 +117,7 @@ class Contents(NamedTuple):
     """Size of a shard's data, and its room for more."""
 
     keys_by_slot: Sequence[int]
-    bytes_per_key: float
+    bytes_by_slot: Sequence[float]
     room: Room | None
     """Least room among the nodes that answer, because each of them holds all data of the shard."""
 
@@ -124,21 +128,41 @@ class Contents(NamedTuple):
         listed: Any = leader.call("CLUSTER", "SLOT-STATS", "SLOTSRANGE", 0, SLOTS - 1)
         for slot, stats in listed:
             keys_by_slot[slot] = mapped(stats)["key-count"]
-        return cls.of(keys_by_slot, nodes_of(leader))
+        return cls.of(keys_by_slot, _sizes(leader, keys_by_slot), nodes_of(leader))
 
     @classmethod
-    def of(cls, keys_by_slot: Sequence[int], nodes: Sequence[NodeStatus]) -> Contents:
+    def of(cls, keys_by_slot: Sequence[int], sizes: Sequence[int], nodes: Sequence[NodeStatus]) -> Contents:
+        """Divide the memory that the nodes have measured among the slots, in proportion to `sizes`."""
         there = [node for node in nodes if not node.why and not node.loading]
         data = min((_counted(node) - node.number("used_memory_startup") for node in there), default=0)
         rooms = [room for node in there for room in _rooms(node)]
-        return cls(keys_by_slot, max(data, 0) / max(sum(keys_by_slot), 1), min(rooms, default=None))
+        scale = max(data, 0) / max(sum(sizes), 1)
+        return cls(keys_by_slot, [scale * size for size in sizes], min(rooms, default=None))
 
     def keys_in(self, slots: int) -> int:
         return sum(self.keys_by_slot[slot] for slot in slots_in(ranges_of(slots)))
 
     def bytes_in(self, slots: int) -> int:
-        """Return an estimate, for which all keys of the shard have the same size."""
-        return round(self.keys_in(slots) * self.bytes_per_key)
+        """Return the estimated memory of the keys in these slots."""
+        return round(sum(self.bytes_by_slot[slot] for slot in slots_in(ranges_of(slots))))
+
+
+def _sizes(leader: Leader, keys_by_slot: Sequence[int]) -> Sequence[int]:
+    """Return the estimated bytes of each slot. For a node of 0.3, all keys count as equally large."""
+    filled = [slot for slot in range(SLOTS) if keys_by_slot[slot]]
+    step = max(1, min(SIZED_KEYS // max(*keys_by_slot, 1), SIZED_SLOTS))
+    sizes = [0] * SLOTS
+    for at in range(0, len(filled), step):
+        slots = filled[at : at + step]
+        try:
+            found: Any = leader.call("SHARDS", "SIZES", ",".join(map(str, slots)))
+        except ErrorReply as error:
+            if "unknown subcommand" not in str(error):
+                raise
+            return keys_by_slot
+        for slot, size in zip(slots, found, strict=True):
+            sizes[slot] = size
+    return sizes
 
 
 def _counted(node: NodeStatus) -> int:
@@ -148,7 +172,9 @@ def _counted(node: NodeStatus) -> int:
 
 def _rooms(node: NodeStatus) -> Iterator[Room]:
     if (limit := node.number("maxmemory")) > 0:
-        yield Room(max(limit - _counted(node), 0), node.id, f"its maxmemory of {output.size(limit)}")
+        highest = import_limit(limit, node.number("used_memory_startup"))
+        what = f"the {output.size(highest)} up to which it imports (maxmemory is {output.size(limit)})"
+        yield Room(max(highest - _counted(node), 0), node.id, what)
     for field, what in (("host_memory_limit", "container"), ("total_system_memory", "machine")):
         if (limit := node.number(field)) > 0:
             free = max(int(FULL * limit) - node.number("used_memory_rss"), 0)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from itertools import islice
+from math import ceil
 from sys import getsizeof
 from typing import Final
 
@@ -25,6 +26,10 @@ DEADLINE_BYTES: Final = 150
 ITEM_BYTES: Final = 40
 """Bytes that a dict or list needs for an item, without the item's own bytes."""
 SAMPLES: Final = 5
+SLOT_STRUCTURES: Final = 8
+"""Number of the longest structures of a slot that `slot_bytes` looks at, and number of the others."""
+SLOT_SAMPLES: Final = 16
+"""Elements of each of these that it looks at."""
 
 
 container(
@@ -90,6 +95,25 @@ def footprint(value: Value, samples: int) -> int:
             break
     items = max(len(value) * type_of(value).items_each, count)
     return getsizeof(value) + (total * items // seen if seen else 0)
+
+
+def slot_bytes(db: Database, slot: int) -> int:
+    """Estimate the bytes of all keys of a slot.
+
+    One key may be larger than all others together, and a random sample would miss it. So every string
+    counts, and so do the longest structures. Only the other structures are sampled.
+    """
+    values = db.values[slot]
+    total = KEY_BYTES * len(values) + DEADLINE_BYTES * len(db.deadlines[slot] or ())
+    total += sum(map(getsizeof, values)) + sum(map(getsizeof, values.values()))
+    structures = [value for value in values.values() if not isinstance(value, bytes)]
+    structures.sort(key=len, reverse=True)
+    longest, others = structures[:SLOT_STRUCTURES], structures[SLOT_STRUCTURES:]
+    total += sum(footprint(value, SLOT_SAMPLES) for value in longest)
+    if others:
+        sample = others[:: ceil(len(others) / SLOT_STRUCTURES)]
+        total += sum(footprint(value, SLOT_SAMPLES) for value in sample) * len(others) // len(sample)
+    return total
 
 
 def _stream_footprint(stream: Stream, samples: int) -> int:

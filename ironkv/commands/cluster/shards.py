@@ -33,6 +33,8 @@ STATUS
     Return the shards, their slots and leaders, and the moves under way.
 MAP
     Return the map in the form that JOIN takes.
+SIZES <slots>
+    Return the estimated bytes of the keys in each of at most 512 slots.
 INIT <name> <token>
     Make this cluster the first shard, which owns all slots.
 JOIN <name> <token> <map>
@@ -51,6 +53,7 @@ CANCEL [<id> ...]
 )
 declare("SHARDS|STATUS", 2, "noscript stale +harmless")
 declare("SHARDS|MAP", 2, "admin noscript stale")
+declare("SHARDS|SIZES", 3, "admin noscript no_multi stale")
 
 
 def _write(

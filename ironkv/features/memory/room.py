@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 from ironkv.commands.admin.process_memory import URGENT, USUAL, process_memory
 from ironkv.errors import OUT_OF_MEMORY, NoRoom, NotAvailable
 from ironkv.features.memory import machine_memory
+from ironkv.keyspace.sharding import import_limit
 from ironkv.server.admission import Room
 
 if TYPE_CHECKING:
@@ -21,6 +22,8 @@ It is three quarters of what docs/reference/guarantees.md promises. The rest is 
 """
 UNNOTICED_MIN: Final = 4 << 20
 """Bytes of writes after which a leader near its limit checks the memory again."""
+IMPORTING: Final = 0.05
+"""Maximum share of the time for measurements while keys arrive from another shard."""
 
 
 class RoomForWrites:
@@ -68,6 +71,21 @@ class RoomForWrites:
         if evicts:
             return Room(data, machine, data, max(0, used - memory.empty))
         return Room(data, machine, max(limit - used, UNNOTICED_MIN), 0)
+
+    def room_for_import(self, *, is_frozen: bool) -> int:
+        """Return the bytes that the keys of a move may add, which may be negative. Nothing is evicted for it.
+
+        Clients wait for frozen slots, so the last keys of these may also take half of the margin.
+        """
+        limit, memory = self._settings.limits.maxmemory, self._memory
+        machine = machine_memory.available_bytes(process_memory.unused)
+        if not limit:
+            return machine
+        memory.notice_clears()
+        # The size of the process also shows what the estimate for a few large keys misses.
+        used = max(memory.bytes(IMPORTING), memory.of_process(IMPORTING))
+        highest = limit + MARGIN_MIN // 2 if is_frozen else import_limit(limit, memory.empty)
+        return min(highest - used, machine)
 
     def refusal(self, lacking: str | None, *, may_be_full: bool) -> NotAvailable | None:
         """Return the error for commands that add data, or None. `lacking` says why the disk is full.

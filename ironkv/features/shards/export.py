@@ -1,26 +1,36 @@
 """Export: the leader of a move's source copies the slots to the target, and freezes them near the end.
 
 Only this leader knows how far it has come. The next one begins a new attempt, which the target prefers.
+
+An attempt may also fail: the target discards it, lacks a feature level, or this node cannot encode a value.
+The leader then opens a new attempt at once, which frees the target's memory. But it copies nothing until
+another try may succeed, and reports the reason as an obstacle meanwhile (`_Setback`).
 """
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from dataclasses import dataclass
 from itertools import count
 from typing import Final
 
+from ironkv.commands.admin.memory import slot_bytes
 from ironkv.commands.named_keys import named_keys
+from ironkv.errors import Fault
+from ironkv.features.memory.memory import human
 from ironkv.features.shards.directory import Directory
-from ironkv.features.shards.messages import Envelope, Offer, Progress, Receipt
+from ironkv.features.shards.messages import Envelope, Offer, Progress, Receipt, needs_level
 from ironkv.features.shards.own_log import OwnLog
+from ironkv.keyspace.feature_level import MOVES_IN_PIECES, SHARDS
 from ironkv.keyspace.shard_map import Member, Move, slots_in
 from ironkv.keyspace.sharding import Attempt
 from ironkv.replication.batch import Batch
+from ironkv.replication.group import ITEM_MAX
 from ironkv.replication.items import commands_of
 from ironkv.server.admission import Need
 from ironkv.shards import parts
-from ironkv.shards.effects import Freeze, Part
+from ironkv.shards.effects import Freeze, Part, PartWithPiece, attempt_after, size_of_part
 
 log = logging.getLogger(__name__)
 
@@ -34,10 +44,20 @@ CATCH_UP_MIN: Final = 20_000
 
 So a move ends even if clients write faster than it copies.
 """
+LARGE_RETRIES: Final = 2
+"""Further copies of changed large values before the freeze, beyond one for each large value of the slots.
+
+A value that changes during these, too, is copied while its clients wait.
+"""
+RETRY_MS: Final = 1_000.0
+RETRY_MAX_MS: Final = 60_000.0
+"""Time between a failed attempt and the next one. It doubles with each failure of a move."""
+MORE_ROOM: Final = 1.25
+"""Factor by which the target's room must have grown for an attempt that is not expected to fit."""
 SKEW_MAX_MS: Final = 2_000
 """Maximum difference between the clocks of source and target. Keys would expire early by that much."""
-VALUE_MAX: Final = 1 << 30
-"""Maximum bytes of a part, which must fit into one entry and one frame."""
+PART_MAX: Final = ITEM_MAX // 2
+"""Maximum bytes of a part, which must fit into one entry and one frame. Only a huge key comes near it."""
 
 
 class _Transfer:
@@ -50,12 +70,32 @@ class _Transfer:
         self.opening = Part(move.id, attempt, 0, [], frozen_at_ms)
         self.part = self.opening
         """Newest part. The next one is taken once the target has applied it."""
+        self.level = SHARDS
+        """Feature level that `part` needs."""
         self.is_confirmed = self.is_complete = False
+        self.target_level = SHARDS
+        self.room: int | None = None
+        """Bytes that the target could still import at its last receipt; None if it does not tell."""
+        self.first_room: int | None = None
+        """Value of `room` when the first keys were copied."""
         self.skew_ms = 0
         """Time by which the target's clock was ahead at its last receipt."""
         self.obstacle = ""
         self.sent_to: Member | None = None
         self.resend_at_ms, self.resend_ms = 0.0, RESEND_MS
+
+
+@dataclass(slots=True)
+class _Setback:
+    """Last failure of a move, and what the target had at that time."""
+
+    move: Move
+    reason: str
+    """Why no keys are copied; empty once they are copied again."""
+    target_level: int
+    room: int | None
+    wait_ms: float
+    retry_at_ms: float
 
 
 class Export:
@@ -65,6 +105,7 @@ class Export:
         self._own, self._group, self._directory = own, own.group, directory
         self._on_freezing = on_freezing
         self._transfer: _Transfer | None = None
+        self._setback: _Setback | None = None
         self._attempts = count()
         self.freezing: Move | None = None
         """Move whose freeze is in flight. Its requests wait already, so the fence need not refuse them."""
@@ -80,7 +121,8 @@ class Export:
         copied = (
             transfer.keys if transfer.backlog.has_copied_all else min(transfer.backlog.copied, transfer.keys)
         )
-        obstacle = transfer.obstacle or self._obstacle(transfer)
+        setback = "" if self._setback is None else self._setback.reason
+        obstacle = transfer.obstacle or setback or self._obstacle(transfer)
         return Progress(transfer.move.id, copied, transfer.keys, self._own.sharding.is_frozen, obstacle)
 
     def poll(self) -> None:
@@ -98,8 +140,14 @@ class Export:
         if self.freezing is not None and (transfer is None or Freeze not in own.in_flight):
             self.freezing = None
             self._on_freezing()
+        if self._setback is not None and self._setback.move != move:
+            self._setback = None
         if move is not None:
-            self._continue(transfer or self._begin(move))
+            transfer = transfer or self._begin(move)
+            try:
+                self._continue(transfer)
+            except Exception as error:
+                self._on_exception(transfer, error)
 
     def _begin(self, move: Move) -> _Transfer:
         group, db = self._group, self._group.keyspace.database(0)
@@ -117,12 +165,67 @@ class Export:
         self._group.events.batch_applied.unsubscribe(self._on_applied)
         self._transfer = None
 
+    def _on_exception(self, transfer: _Transfer, error: Exception) -> None:
+        """End an attempt after an exception, because its backlog may have lost keys."""
+        if isinstance(error, Fault):
+            raise error
+        self._group.scheduler.report(self.poll, error)
+        if isinstance(error, MemoryError):
+            self._fail(transfer, "the source lacks the memory to copy a value")
+        else:
+            self._fail(transfer, f"the source has failed to copy a value: {error!r}")
+
+    def _fail(self, transfer: _Transfer, reason: str) -> None:
+        """End an attempt, and hold the next one back."""
+        self._abandon()
+        wait_ms = RETRY_MS if self._setback is None else min(2 * self._setback.wait_ms, RETRY_MAX_MS)
+        retry_at_ms = self._group.scheduler.steady_ms() + wait_ms
+        level, room = transfer.target_level, transfer.first_room
+        self._setback = _Setback(transfer.move, reason, level, room, wait_ms, retry_at_ms)
+        log.warning("move %d waits, and will begin again: %s", transfer.move.id, reason)
+        self._own.wake()
+
+    def _is_held_back(self, transfer: _Transfer) -> bool:
+        """Return whether another try would probably fail as the last one did."""
+        setback, now = self._setback, self._group.scheduler.steady_ms()
+        if setback is None or not setback.reason:
+            return False
+        # The estimate may be too high, so much more room is worth a try whatever the estimate says.
+        has_more_room = (
+            transfer.room is not None
+            and setback.room is not None
+            and transfer.room > MORE_ROOM * max(setback.room, parts.PART_BYTES)
+        )
+        if not has_more_room and transfer.target_level <= setback.target_level:
+            if now < setback.retry_at_ms:
+                return True
+            if reason := self._lack_of_room(transfer.move, transfer.room):
+                setback.reason = reason
+                setback.retry_at_ms = now + RETRY_MS
+                return True
+        setback.reason = ""
+        return False
+
+    def _lack_of_room(self, move: Move, room: int | None) -> str:
+        """Return an obstacle if the slots of a move probably need more than `room` bytes."""
+        db = self._group.keyspace.database(0)
+        needed = sum(slot_bytes(db, slot) for slot in slots_in(move.slots))
+        if room is None or needed <= max(room, 0):
+            return ""
+        return (
+            f"the target has no room: the slots need about {human(needed)}, and it can import "
+            f"{human(max(room, 0))}. Give it more memory, or move fewer slots"
+        )
+
     def _on_applied(self, batch: Batch, took_ns: int, has_failed: bool) -> None:
-        if self._transfer is not None:
-            commands = (
-                batch.items if not batch.typed else [c for item in batch.items for c in commands_of(item)]
-            )
-            self._transfer.backlog.note_writes(named_keys(commands))
+        if (transfer := self._transfer) is not None:
+            try:
+                commands = batch.items
+                if batch.typed:
+                    commands = [command for item in batch.items for command in commands_of(item)]
+                transfer.backlog.note_writes(named_keys(commands))
+            except Exception as error:
+                self._on_exception(transfer, error)
 
     def _continue(self, transfer: _Transfer) -> None:
         if transfer.is_complete or self._group.keyspace.migration is not None:
@@ -134,23 +237,39 @@ class Export:
                 self._send(transfer, transfer.part, leader)
                 if transfer.part.number:
                     transfer.resend_ms = min(2 * transfer.resend_ms, RESEND_MAX_MS)
+        elif self._is_held_back(transfer):
+            if now >= transfer.resend_at_ms:
+                self._send(transfer, transfer.opening, leader)  # its receipt tells the target's room again
         elif self._own.sharding.is_frozen or not self._is_nearly_done(transfer):
-            transfer.part, transfer.is_confirmed = self._next_part(transfer), False
-            self._send(transfer, transfer.part, leader)
+            self._copy_next(transfer, leader)
         elif self._obstacle(transfer):
             transfer.backlog.copied_again = 0  # else the changes of a long wait would be left for the pause
             if now >= transfer.resend_at_ms:
                 self._send(transfer, transfer.opening, leader)  # its receipt tells the target's time again
         elif not self.freezing:
-            self._own.submit(Freeze, Freeze(transfer.move.id), need=Need.NOTHING)
-            if Freeze in self._own.in_flight:
-                self.freezing = transfer.move
-                self._on_freezing()
+            self._freeze(transfer)
+
+    def _freeze(self, transfer: _Transfer) -> None:
+        """Log the freeze, unless the target may refuse what is left. No timeout thaws frozen slots."""
+        if transfer.backlog.has_large_changes():
+            if transfer.target_level < MOVES_IN_PIECES:
+                self._fail(transfer, needs_level(MOVES_IN_PIECES, transfer.target_level))
+                return
+            if reason := self._lack_of_room(transfer.move, transfer.first_room):
+                self._fail(transfer, reason)
+                return
+        self._own.submit(Freeze, Freeze(transfer.move.id), need=Need.NOTHING)
+        if Freeze in self._own.in_flight:
+            self.freezing = transfer.move
+            self._on_freezing()
 
     def _is_nearly_done(self, transfer: _Transfer) -> bool:
         backlog = transfer.backlog
         has_given_up = backlog.copied_again > max(backlog.copied, CATCH_UP_MIN)
-        return backlog.has_copied_all and (len(backlog.changed) <= LEFT_KEYS or has_given_up)
+        if not (backlog.has_copied_all and (len(backlog.changed) <= LEFT_KEYS or has_given_up)):
+            return False
+        may_retry = backlog.large_copied_again < backlog.large_copied + LARGE_RETRIES and not has_given_up
+        return not (may_retry and backlog.has_large_changes())
 
     def _obstacle(self, transfer: _Transfer) -> str:
         """Return why the slots must not be frozen now, or an empty string."""
@@ -164,23 +283,40 @@ class Export:
             return f"the clocks of source and target differ by {abs(transfer.skew_ms) // 1000} s"
         return ""
 
-    def _next_part(self, transfer: _Transfer) -> Part:
+    def _copy_next(self, transfer: _Transfer, to: Member | None) -> None:
+        """Take the next part from the backlog, and send it."""
         backlog, number = transfer.backlog, transfer.part.number + 1
-        records = backlog.take()
+        if number == 1:
+            transfer.first_room = transfer.room
+        records, piece, level = backlog.take()
         is_last = self._own.sharding.is_frozen and backlog.has_copied_all and not backlog.changed
-        return Part(transfer.move.id, transfer.attempt, number, records, self._frozen_at_ms(), is_last)
+        fields = transfer.move.id, transfer.attempt, number, records, self._frozen_at_ms(), is_last
+        part = Part(*fields) if piece is None else PartWithPiece(*fields, piece)
+        if level > transfer.target_level:  # a node of 0.3 would not check that itself
+            self._fail(transfer, needs_level(level, transfer.target_level))
+        elif size_of_part(part) > PART_MAX:
+            self._fail(transfer, "the name of a key is too long to move")
+        else:
+            transfer.part = part
+            transfer.level = level
+            transfer.is_confirmed = False
+            self._send(transfer, part, to)
 
     def _send(self, transfer: _Transfer, part: Part, to: Member | None) -> None:
         transfer.sent_to, transfer.resend_at_ms = to, self._group.scheduler.steady_ms() + transfer.resend_ms
-        if parts.size_of(part.records) > VALUE_MAX:
-            transfer.obstacle = f"slot {part.records[-1].slot} has a value that is too large to move"
-        elif to is not None:
-            self._directory.send([to], Offer(part, self._own.shared_digest()))
+        if to is not None:
+            self._directory.send([to], Offer(part, self._own.shared_digest(), transfer.level))
 
     def _on_receipt(self, envelope: Envelope, receipt: Receipt) -> None:
         transfer, imported = self._transfer, receipt.imported
         if transfer is None or receipt.move != transfer.move.id:
             return
+        if imported is not None and imported.attempt == attempt_after(transfer.attempt):
+            reason = transfer.obstacle or "the target has discarded the copy, and its log says why"
+            self._fail(transfer, reason)
+            return
+        transfer.target_level = max(transfer.target_level, receipt.level)
+        transfer.room = receipt.room
         transfer.obstacle, transfer.skew_ms = receipt.obstacle, receipt.time_ms - self._group.leader_time_ms()
         if imported is not None and imported.is_complete:
             transfer.is_complete = True

@@ -10,10 +10,11 @@ from typing import Final, TypeAlias
 
 from msgspec import Struct
 
+from ironkv.keyspace.feature_level import SHARDS
 from ironkv.keyspace.shard_map import Member, ShardMap
 from ironkv.keyspace.sharding import Import, ShardHistory
 from ironkv.message_pack import unpacker_of
-from ironkv.shards.effects import Part, Share
+from ironkv.shards.effects import Part, PartWithPiece, Share
 
 
 class Progress(Struct, frozen=True, array_like=True):
@@ -106,8 +107,10 @@ class Objection(Struct, tag=40, array_like=True):
 class Offer(Struct, tag=13, array_like=True):
     """Part for the target of a move, with the digest of the source's shared state."""
 
-    part: Part
+    part: Part | PartWithPiece
     shared: bytes
+    level: int = 0
+    """Feature level that the part needs. Nodes of 0.3 send none."""
 
 
 class Receipt(Struct, tag=14, array_like=True):
@@ -118,6 +121,17 @@ class Receipt(Struct, tag=14, array_like=True):
     time_ms: int
     """Cluster time of the target."""
     obstacle: str
+    level: int = SHARDS
+    """Feature level of the target. Nodes of 0.3 send none."""
+    room: int | None = None
+    """Bytes that the target could still import at the last offer. Nodes of 0.3 send none."""
+
+
+def needs_level(needed: int, level: int) -> str:
+    """Return the obstacle for a part that needs a higher feature level than the target has."""
+    return (
+        f"a value needs feature level {needed}, and the target has {level}: upgrade all nodes of the target"
+    )
 
 
 class Published(Struct, tag=15, array_like=True):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from ironkv.commands.admin.memory import slot_bytes
 from ironkv.commands.cluster.shards import NOT_SHARDED
 from ironkv.commands.table import Args
 from ironkv.errors import CommandError
@@ -11,7 +12,7 @@ from ironkv.features.admin.host_info import machine_id
 from ironkv.features.cluster.peers import Peer, ShardView, node_id, own_view
 from ironkv.features.shards.messages import Heartbeat
 from ironkv.features.shards.shards import ShardNode, Shards
-from ironkv.keyspace.shard_map import Move, Shard, bits_of, format_ranges
+from ironkv.keyspace.shard_map import MOVE_SLOTS, Move, Shard, bits_of, format_ranges, parse_ranges, slots_in
 from ironkv.message_pack import pack_fast
 from ironkv.resp.replies import Reply
 from ironkv.server.client import Client
@@ -77,6 +78,15 @@ class ShardStatus(Feature):
     def shards_map(self, client: Client, args: Args) -> Reply:
         """Return the map for SHARDS JOIN."""
         return pack_fast(self._node.own.sharding.map)
+
+    @serves("SHARDS|SIZES")
+    def shards_sizes(self, client: Client, args: Args) -> Reply:
+        """Return the estimated bytes of each slot: SHARDS SIZES slots. A plan needs them before INIT."""
+        slots = slots_in(parse_ranges(args[2].decode("latin-1")))
+        if len(slots) > MOVE_SLOTS:
+            raise CommandError(f"ERR SHARDS SIZES takes at most {MOVE_SLOTS} slots")
+        db = self.keyspace.database(0)
+        return [slot_bytes(db, slot) for slot in slots]
 
     @serves("SHARDS|STATUS")
     def shards_status(self, client: Client, args: Args) -> Reply:

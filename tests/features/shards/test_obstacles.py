@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import random
-
 import pytest
 
 from ironkv.commands.costs.model import FREE
@@ -157,19 +155,19 @@ def test_late_message_does_not_bring_a_deleted_user_back(shards: Shards, first: 
     assert second.settle().ask("ACL USERS") == [[b"default"]]
 
 
-def test_value_that_is_too_large_stops_its_move_and_stays(
+def test_key_whose_name_is_too_long_stops_its_move_and_stays(
     shards: Shards, first: Shard, second: Shard, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(export, "VALUE_MAX", 100)
-    value = random.Random(0).randbytes(1000).hex().encode()
-    first.ask(b"SET a " + value)
+    monkeypatch.setattr(export, "PART_MAX", 100)
+    key = "{a}" + 1_000 * "x"
+    first.ask(f"SET {key} 1")
     begin(shards, second, lambda envelope, to: True)
     progress = parts_of(first).export.progress()
     assert progress is not None
-    assert progress.obstacle == "slot 15495 has a value that is too large to move"
-    assert first.ask("GET a", "SHARDS CANCEL") == [value, 1]
+    assert progress.obstacle == "the name of a key is too long to move"
+    assert first.ask(f"GET {key}", "SHARDS CANCEL") == [b"1", 1]
     shards.wait_for_moves()
-    assert first.ask("GET a") == [value]
+    assert first.ask(f"GET {key}") == [b"1"]
 
 
 def test_slots_that_are_leaving_a_shard_cannot_be_moved_to_it(

@@ -185,9 +185,10 @@ class Checks:
                 return f"{machine.name} does not catch up"
             if sharding.map != self.map:
                 return f"{machine.name} has version {sharding.map.version} of the map, not {self.map.version}"
-            values = process.keyspace.database(0).values
-            if any(values[slot] and self.map.owners[slot] is not listed for slot in SLOTS_IN_USE):
-                return f"{machine.name} keeps leftover keys"
+            for db in process.keyspace.used():
+                for slot in SLOTS_IN_USE:
+                    if db.values[slot] and (db.index or self.map.owners[slot] is not listed):
+                        return f"{machine.name} keeps leftover keys in database {db.index}"
             if listed is not None:
                 if [each.port for each in listed.members] != [each.port for each in machine.shard.machines]:
                     return f"the map names other members of {listed.name}"

@@ -109,6 +109,13 @@ NOISE: Final = (
     "EVAL redis.call('set',ARGV[1],'x','px',20) 0 Ku",
 )  # fmt: skip
 """Commands whose replies are not judged. K stands for a hash tag."""
+LARGE: Final = (
+    "SET Ka LONG", "SET Kb LONG PX 40", "RPUSH Kl MANY", "RPUSH Kl V LONG", "SADD Ks MANY", "SADD Ks LONG",
+    "HSET Kh PAIRS", "HSET Kh LONG LONG", "HSETEX Kh PX 30 FIELDS COUNT PAIRS",
+    "HSETEX Kh PXAT V FIELDS COUNT PAIRS", "ZADD Kz PAIRS", "ZADD Kz 1 LONG", "XADD Kx * PAIRS",
+    "XADD Kx * f LONG", "XREADGROUP GROUP g LONG STREAMS Kx >",
+)  # fmt: skip
+"""Further such commands, whose sizes a seed draws: a LONG string, MANY numbers, or COUNT PAIRS of these."""
 
 
 @cache
@@ -153,13 +160,23 @@ class Clients:
     def fill(self) -> Task[None]:
         """Put keys of all types into the slots."""
         commands = [
-            _words(command, tag_of(slot), next(self._values))
+            self._sized(command, slot)
             for slot in SLOTS_IN_USE
-            for command in self._chance.sample(NOISE, 10)
+            for command in self._chance.sample(NOISE, 10) + self._chance.sample(LARGE, 2)
             if not command.startswith(("BL", "XREAD ", "EVAL"))
         ]
         yield from self._cluster.shards[0].leader().ask(*commands)
         self.is_active = True
+
+    def _sized(self, command: str, slot: int) -> list[bytes]:
+        """Return a command of `NOISE` or `LARGE` for a slot."""
+        value, size = next(self._values), self._cluster.large_bytes
+        count = size // 50 + 1
+        numbers = [str(value % 40 + number) for number in range(2 * count)]
+        long = "".join(self._chance.choices(ascii_lowercase, k=size)) if "LONG" in command else ""
+        command = command.replace("LONG", long).replace(" COUNT ", f" {count} ")
+        command = command.replace("MANY", " ".join(numbers)).replace("PAIRS", " ".join(numbers))
+        return _words(command, tag_of(slot), value)
 
     def read_all(self) -> Task[None]:
         for key, (slot, name) in self.keys.items():
@@ -225,7 +242,9 @@ class Clients:
 
     def _noise(self, slot: int, machine: Machine | None) -> Task[None]:
         chosen = self._chance.sample(NOISE, self._chance.choice((1, 2, 5)))
-        commands = [_words(command, tag_of(slot), next(self._values)) for command in chosen]
+        if self._chance.random() < 0.15:
+            chosen.append(self._chance.choice(LARGE))
+        commands = [self._sized(command, slot) for command in chosen]
         if self._chance.random() < 0.2:
             commands = [[b"MULTI"], *commands, [b"EXEC"]]
         elif self._chance.random() < 0.1:  # a run, which is applied in bulk

@@ -39,6 +39,13 @@ OF_SHARDS: Final[Table] = {
     "keyspace.shard_map.MOVE_SLOTS": (1, 2),
     "shards.parts.PART_KEYS": (2, 4, 8),
     "shards.parts.PART_BYTES": (150, 600),
+    "shards.pieces.PIECE_BYTES": (100, 200, 600),
+    "shards.pieces.BATCH_ELEMENTS": (1, 3),
+    "features.shards.export.LARGE_RETRIES": (0, 1),
+    "features.shards.export.RETRY_MS": (5.0, 50.0),
+    "features.shards.export.RETRY_MAX_MS": (100.0,),
+    "features.shards.importer.DISCARD_MS": (3.0, 30.0),
+    "features.shards.importer.SWEEP_ELEMENTS": (1, 10),
     "features.shards.export.LEFT_KEYS": (0, 2),
     "features.shards.export.CATCH_UP_MIN": (0, 5),
     "features.shards.export.RESEND_MS": (3.0, 30.0),
@@ -141,6 +148,9 @@ class Cluster:
         self.evicts = chance.random() < 0.5
         policy = chance.choice(("volatile-lru", "volatile-ttl")) if self.evicts else "noeviction"
         self.limits: dict[str, Any] = {"maxmemory": MAXMEMORY, "maxmemory_policy": policy}
+        piece_bytes = int(self.knobs.constants.get("shards.pieces.PIECE_BYTES", 200))
+        self.large_bytes = int(piece_bytes * chance.choice((0.9, 1.5, 4)))
+        """Approximate size of a large value, and of a long element."""
         self.delay_ms, self.disk_ms = chance.choice((0.2, 1.0, 2.0)), chance.choice((0.2, 1.0))
         skew_max_ms = float(self.knobs.constants.get("features.shards.export.SKEW_MAX_MS", 2_000))
         self._skew_ms = 0.6 * skew_max_ms * chance.choice((0, 1, 1))

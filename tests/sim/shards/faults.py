@@ -10,7 +10,9 @@ from unittest import mock
 
 from ironkv.features.shards.own_log import OwnLog
 from ironkv.keyspace.shard_map import Move, slots_in
-from ironkv.shards.effects import Finish, Freeze, Part, Step, Sweep
+from ironkv.shards.effects import Finish, Freeze, Part, PartWithPiece, Step, Sweep
+from ironkv.shards.parts import Backlog, Copies
+from tests.node.exceptions import Planted, PlantedMemoryError
 from tests.sim.checks import must
 from tests.sim.shards.machine import CLUSTER_PORTS, HOST, Machine, Task
 
@@ -21,6 +23,7 @@ STEPS: Final = (
     "planned",  # the first shard has applied SHARDS MOVE
     "opening",  # the target proposes part 0
     "copying",  # the target proposes a part with keys
+    "piece",  # the target proposes a part with a piece of a large value
     "freezing",  # the source proposes the freeze
     "frozen",
     "last part",  # the target proposes it
@@ -32,7 +35,8 @@ STEPS: Final = (
 )
 FAULTS: Final = (
     "crash", "crash all", "power cut", "pause", "isolate", "cut shards", "delay", "lost map", "lost disk",
-    "snapshot", "transfer", "members", "full disk", "memory", "clock", "cancel", "cancel, again",
+    "snapshot", "transfer", "members", "full disk", "memory", "exception", "clock", "cancel",
+    "cancel, again",
 )  # fmt: skip
 OF_THREE: Final = ("isolate", "lost disk", "transfer", "members")
 """Faults that need a shard of several nodes."""
@@ -44,6 +48,8 @@ class Faults:
         self._aimed: list[tuple[str, str]] = []
         """Faults that wait for their step."""
         self._heals: list[Callable[[], Any]] = []
+        self._errors: list[Exception] = []
+        """Exceptions that a source meets when it takes its next parts."""
         self._move: Move | None = None
         """Move that has taken the last step."""
 
@@ -53,12 +59,15 @@ class Faults:
             self._aimed.append((self._chance.choice(STEPS), self._chance.choice(FAULTS)))
         if self._chance.random() < 0.3:  # the source stays frozen while the target serves
             self._aimed.append(("imported", "lost map"))
+        if self._chance.random() < 0.4:  # a value has arrived in part
+            self._aimed.append(("piece", self._chance.choice(FAULTS)))
         if self._cluster.evicts and self._chance.random() < 0.4:  # only these evict keys that are copied
             self._aimed.append((self._chance.choice(("copying", "freezing")), "memory"))
 
     def end(self) -> None:
         """End all faults."""
         self._aimed.clear()
+        self._errors.clear()
         self._cluster.clients.is_active = False
         self._world.run_until(self._world.now)  # a fault may be about to strike
         while self._heals:
@@ -79,6 +88,9 @@ class Faults:
             machine: Any = self._world.turn_of
             if len(own.in_flight) > before:
                 match step:
+                    case PartWithPiece(is_last=False):
+                        self._cluster.counts["pieces"] += 1
+                        self.step("piece", machine, move)
                     case Part():
                         self.step(
                             "last part" if step.is_last else "copying" if step.number else "opening",
@@ -95,7 +107,15 @@ class Faults:
                         self.step("sweeping", machine, self._move)
             return refusal
 
-        with mock.patch.object(OwnLog, "submit", observed):
+        take = Backlog.take
+
+        def failing(backlog: Backlog) -> Copies:
+            copies = take(backlog)
+            if self._errors:  # the keys have left the backlog
+                raise self._errors.pop()
+            return copies
+
+        with mock.patch.object(OwnLog, "submit", observed), mock.patch.object(Backlog, "take", failing):
             yield
 
     def step(self, step: str, machine: Machine, move: Move | None) -> None:
@@ -201,6 +221,8 @@ class Faults:
                 leader.is_short_of_memory = True
                 leader.do(lambda: leader.process and leader.process.features.memory.recheck())
                 self._for_a_while(lambda: setattr(leader, "is_short_of_memory", False))
+            case "exception":
+                self._errors.append(chance.choice((PlantedMemoryError(), Planted())))
             case "clock":  # only an election sets the time of a shard
                 wall_off_ms = cluster.wall_off()
                 for machine in shard.machines:

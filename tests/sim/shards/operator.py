@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ironkv.features.shards.messages import Body, Offer
 from ironkv.keyspace.shard_map import format_ranges
+from ironkv.shards.effects import Part
 from tests.node.virtual import Error
 from tests.sim.checks import must
 from tests.sim.shards.clients import MOVING_SLOTS, tag_of
@@ -144,7 +145,8 @@ class Operator:
         numbers = {0}
 
         def write_on(to: Machine, body: Body, size: int) -> None:
-            if type(body) is Offer and body.part.number not in numbers:
+            # The pieces of a large value do not count, because their number depends on its size.
+            if type(body) is Offer and type(body.part) is Part and body.part.number not in numbers:
                 numbers.add(body.part.number)
                 must(len(numbers) < FLOOD_PARTS_MAX, "a move does not end under constant writes")
                 cluster.spawn(source.leader().ask([b"MSET", *(word for key in keys for word in (key, b"x"))]))

@@ -1,0 +1,1 @@
+"""Large keys on real nodes with little memory: `python -m tests.sizes`."""

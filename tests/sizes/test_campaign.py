@@ -1,0 +1,17 @@
+"""The campaign with a key of a few pieces. `python -m tests.sizes` is the large version."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.sizes import campaign
+from tests.sizes.keys import KINDS, MB
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+def test_key_goes_through_all_stages(tmp_path: Path) -> None:
+    figures = campaign.run(KINDS["long-elements"], 4 * MB, tmp_path)
+    assert figures.copies == "done, done"
