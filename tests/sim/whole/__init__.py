@@ -24,6 +24,8 @@ simulated:
     administration  inspection, backups, restarts and nearly full disks, beside any clients
     lifecycle   a node that loads its state, or hands over before it stops
     proxies     a proxy, whose clients demand that each request takes effect exactly once
+    marked      requests that crash or stall whichever node runs them, and the count of the leaders they cost
+    refusals    the check that only a request which has met two lost leaders is refused for that reason
     source      the source of a migration
     caches      what clients have cached, and the check that it is not stale
     membership  operators that change the members, and nodes that ask to join

@@ -12,6 +12,7 @@ from tests.node.virtual import Error, Transport
 from tests.serial.operations import shown
 from tests.sim.checks import must
 from tests.sim.whole.history import Op
+from tests.sim.whole.refusals import check_refusal_of_node, is_refusal
 
 if TYPE_CHECKING:
     from tests.sim.whole.cluster import Cluster
@@ -98,6 +99,8 @@ class Request:
     def __init__(self, commands: list[list[bytes]], op: Op | None) -> None:
         self.commands, self.op = commands, op
         self.replies: list[Any] = []
+        self.term = 0
+        """Term of its node when it was sent."""
         self.cached: list[Any] | None = None
         """Entry of the client's cache for the key when the request was sent (`caches`)."""
 
@@ -142,6 +145,8 @@ class Caller:
         assert computer is not None
         assert transport is not None
         self.waiting.extend(requests)
+        for request in requests:
+            request.term = computer.core.term if computer.core is not None else 0
         data = b"".join(map(encode, (command for request in requests for command in request.commands)))
         if self.cluster.trace:
             asked = "; ".join(shown(args)[:400] for each in requests for args in each.commands)
@@ -173,6 +178,8 @@ class Caller:
             must(bool(self.waiting), f"{self.name} gets a reply to nothing: {reply!r}")
             request = self.waiting[0]
             request.replies.append(reply)
+            if is_refusal(reply) and self.computer is not None:
+                check_refusal_of_node(self.name, self.computer, request.term)
             if request.whole:
                 self.waiting.popleft()
                 self.take(request)

@@ -16,7 +16,7 @@ from ironkv.features.forwarding.forwarder import Forwarder
 from ironkv.keyspace.keyspace import Keyspace
 from ironkv.keyspace.sessions import KEPT_MS
 from ironkv.raft.configuration import Configuration
-from ironkv.raft.messages import AppendReply, Entry, EntryKind, Message, Persist, Vote, VoteReply
+from ironkv.raft.messages import AppendReply, Entry, EntryKind, Message, Persist, TimeoutNow, Vote, VoteReply
 from ironkv.raft.voters import majority
 from ironkv.snapshots.slot_codec import encode_globals, encode_slot
 from ironkv.storage import codec
@@ -54,6 +54,8 @@ class Checks:
         self.newer: set[tuple[int, Configuration]] = set()
         """Later configurations that were active on any node, committed or not."""
         self.leaders: dict[int, tuple[str, int]] = {}
+        self.transfers: set[int] = set()
+        """Terms whose leaders have asked a successor to take over."""
         self.votes: dict[tuple[str, int], str] = {}
         """The candidate that got the vote, by voter and term.
 
@@ -190,6 +192,8 @@ class Checks:
                 self._vote(computer, message.term, message.to)
             case Vote():
                 self._vote(computer, message.term, computer.name)
+            case TimeoutNow():
+                self.transfers.add(message.term)
             case AppendReply() if message.match is not None:
                 hard, keys = computer.promised(), computer.entries.keys
                 base = base_of(computer.disk)

@@ -28,6 +28,7 @@ from tests.sim.checks import Violation, must
 from tests.sim.whole import (
     administration,
     lifecycle,
+    marked,
     scenes,
     seeds,
     serial_clients,
@@ -169,6 +170,15 @@ class Cluster:
             self.mode = staging.choice(("forward", "forward", self.mode))
         if self.is_attended and self.mode == "reject" and not self.is_serial:
             self.mode = attending.choice(("reject", "readonly", "redirect", "forward"))
+        is_proxied = not (self.is_serial or self.has_scenes or seed in seeds.EARLY)
+        marking = self.knobs.chance("marks")
+        has_marks = is_proxied and seed not in seeds.UNMARKED and marking.random() < 0.5
+        if has_marks:
+            self.knobs.constants |= marked.CONSTANTS
+            self.mode = marking.choice(("forward", "forward", self.mode))
+            if marking.random() < 0.7:  # other faults often leave no leader to be hit
+                self.storm = replace(self.weather, trouble_every=1500, delay=min(self.weather.delay, 5))
+                self.weather = self.storm
         evicts = seed % 17 in (0, 2, 6, 12) or (self.is_tight and staging.random() < 0.5)
         self.evicting = evicts and self.mode != "redirect" and not self.is_serial
         """Whether clients use a second database, from which keys are evicted. Redis Cluster has only one.
@@ -187,9 +197,9 @@ class Cluster:
         self.computers = {name: Computer(self, name) for name in self.names}
         self.clients = [Client(self, number) for number in range(0 if self.is_serial else CLIENTS)]
         self.serial = serial_clients.SerialClients(self) if self.is_serial else None
-        is_proxied = not (self.is_serial or self.has_scenes or seed in seeds.EARLY)
         self.proxies = Proxies(self) if is_proxied else None
         """A proxy with its clients. The serial oracle and the scenes would delete their keys."""
+        self.marked = marked.MarkedRequests(self, self.proxies) if has_marks and self.proxies else None
         self.tell(f"{self.weather} reads={self.reads} on_follower_write={self.mode}")
         self.tell(str(self.knobs))
 
@@ -445,6 +455,8 @@ class Cluster:
             self.world.after(600, self._keep_house)
             if self.proxies is not None:
                 self.world.after(300, self.proxies.start)
+            if self.marked is not None:
+                self.world.after(700, self.marked.go_on)
             if self.serial is not None:
                 self.world.after(300, self.serial.go_on)
             for number in range(scenes.STAGES * self.has_scenes):

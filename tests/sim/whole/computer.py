@@ -47,6 +47,10 @@ class Stopped(BaseException):
         self.fault = fault
 
 
+class Crash(BaseException):
+    """End of a process in the middle of a marked request (`marked`)."""
+
+
 class Broken(BaseException):
     """Violation inside a node's code. A BaseException, because the node would handle it as its own error."""
 
@@ -146,6 +150,9 @@ class Computer:
                     work()
         except PowerCut:
             self.cluster.tell(f"{self.name} loses power in the middle of a commit")
+            self.crash()
+            self.cluster.start_later(self)
+        except Crash:
             self.crash()
             self.cluster.start_later(self)
         except Stopped as stopped:
@@ -400,6 +407,8 @@ class Process(OpenNode):
                 recovering.send(None)
         self.group.start()
         self.computer.cluster.checks.watch(self.computer, self)
+        if self.computer.cluster.marked is not None:
+            self.computer.cluster.marked.watch(self.computer, self)
 
     def join(self) -> None:
         self.computer.cluster.exceptions.disturb_jobs(self)

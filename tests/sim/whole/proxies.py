@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 import hiredis
 
 from ironkv.commands.table import TABLE
+from ironkv.keyspace.keyspace import Database
 from ironkv.keyspace.sessions import KEPT_MS
 from ironkv.proxy.client import ProxyClient
 from ironkv.proxy.link import Address
@@ -26,6 +27,7 @@ from tests.node.virtual import Error
 from tests.proxy.sockets import End, joined
 from tests.sim.checks import must
 from tests.sim.whole.callers import FIRST_PORT, encode
+from tests.sim.whole.refusals import check_refusal, is_refusal
 from tests.sim.whole.subscribers import Listener, Publisher
 
 if TYPE_CHECKING:
@@ -60,6 +62,8 @@ class Proxies:
         self._muted: set[Computer] = set()
         nodes = tuple(Address("10.0.0.1", FIRST_PORT + place) for place in range(len(cluster.founders)))
         self.proxy = Proxy(Options(nodes, self.timeout_s), self)
+        self._terms = [0]
+        """Terms of the leaders that the proxy has followed, in order; 0 for none."""
         self.applications = [Application(self, number) for number in range(APPLICATIONS)]
         self.listener = Listener(self)
         self.publisher = Publisher(self, self.listener)
@@ -73,6 +77,17 @@ class Proxies:
         """Whether a timeout, a limit on sessions or a failed effect may leave an outcome unknown."""
         checks = self.cluster.checks
         return self._has_tight_limits or checks.has_refused_session or checks.has_withheld
+
+    def note_term(self) -> int:
+        """Return the position of the proxy's present term among those that it has followed."""
+        if self._terms[-1] != self.proxy.shard.term:
+            self._terms.append(self.proxy.shard.term)
+        return len(self._terms) - 1
+
+    def check_refusal(self, who: str, since: int) -> None:
+        """Check that the proxy may refuse a request that was sent when `note_term` returned `since`."""
+        shard = self.proxy.shard
+        check_refusal(who, {*self._terms[since:]} - {0}, shard.term, shard.leader.transferred_terms())
 
     def start(self) -> None:
         self.proxy.start()
@@ -100,6 +115,7 @@ class Proxies:
         return self.chance.randrange(1, 60) if self.chance.random() < 0.2 else 1 << 18
 
     def connect(self, address: Address, protocol: asyncio.Protocol) -> None:
+        self.note_term()  # no request reaches a leader without a new connection
         computer = self.cluster.computers[self.cluster.names[(address.port - FIRST_PORT) % 100]]
         self.post(lambda: self._connect(computer, protocol))
 
@@ -168,7 +184,7 @@ class Proxies:
         keyspace = leader.process.keyspace
         database = keyspace.database(0 if self.cluster.mode == "redirect" else int(DATABASE))
 
-        def values(key: bytes) -> list[bytes]:
+        def values(key: bytes, database: Database = database) -> list[bytes]:
             found: Any = TABLE[b"LRANGE"].handler(database, [b"LRANGE", key, b"0", b"-1"], keyspace.stamp_ms)
             return [*found]
 
@@ -176,6 +192,8 @@ class Proxies:
             each.check(values(each.key))
         self.cluster.checks.messages.check()
         self.listener.check()
+        if self.cluster.marked is not None:
+            self.cluster.marked.check(partial(values, database=keyspace.database(0)))
         seen = Counter(self.popped + values(QUEUE))
         must(max(seen.values(), default=1) == 1, f"an element was pushed twice: {seen.most_common(1)}")
         must(seen.keys() <= self.queued.keys(), "the queue had an element whose push was refused")
@@ -195,6 +213,10 @@ class Application(asyncio.Protocol):
         self._waiting: deque[tuple[str, bytes, int]] = deque()
         """Open operations: their kind, their value, and the number of replies in front of the real one."""
         self._number = 0
+        self._sent_in: dict[bytes, int] = {}
+        """Result of `Proxies.note_term` when each operation was sent, by its value."""
+        self._is_turned_away = False
+        """Whether its greeting was refused, after which the proxy closes the connection."""
         self._done: list[bytes] = []
         self._unknown: set[bytes] = set()
 
@@ -217,6 +239,8 @@ class Application(asyncio.Protocol):
         theirs.protocol.connection_made(theirs)
         database = b"0" if proxies.cluster.mode == "redirect" else DATABASE
         self._waiting.append(("greet", b"", 1))
+        self._sent_in[b""] = proxies.note_term()
+        self._is_turned_away = False
         self._send([[b"HELLO", self._chance.choice((b"2", b"3"))], [b"SELECT", database]])
 
     def _send(self, commands: list[list[bytes]]) -> None:
@@ -239,6 +263,7 @@ class Application(asyncio.Protocol):
             )
         )
         self._waiting.append((kind, value, len(commands) - 1))
+        self._sent_in[value] = self._proxies.note_term()
         return commands
 
     def data_received(self, data: bytes) -> None:
@@ -256,11 +281,14 @@ class Application(asyncio.Protocol):
 
     def _take(self, kind: str, value: bytes, reply: Any) -> None:
         proxies = self._proxies
-        if isinstance(reply, Error):
+        if is_refusal(reply):
+            proxies.check_refusal(self.name, self._sent_in[value])
+            self._is_turned_away |= kind == "greet"
+        elif isinstance(reply, Error):
             text = str(reply)
             # Without a session, the proxy cannot repeat a refused write in front of others in flight.
-            is_refusal = proxies.cluster.checks.has_refused_session and is_not_served(f"-{text}\r".encode())
-            if not (is_refusal or any(word in text for word in (*NO_ROOM, "previous errors"))):
+            is_passed_on = proxies.cluster.checks.has_refused_session and is_not_served(f"-{text}\r".encode())
+            if not (is_passed_on or any(word in text for word in (*NO_ROOM, "previous errors"))):
                 must(
                     text.startswith("UNKNOWN") or "the proxy finds no leader" in text, f"{self.name}: {text}"
                 )
@@ -289,7 +317,7 @@ class Application(asyncio.Protocol):
             self._unknown.add(value)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        must(self._proxies.may_be_unknown, f"{self.name} loses its connection")
+        must(self._proxies.may_be_unknown or self._is_turned_away, f"{self.name} loses its connection")
         for kind, value, _ in self._waiting:
             self._is_unknown(kind, value)
         self._waiting.clear()

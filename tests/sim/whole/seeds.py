@@ -15,3 +15,5 @@ EARLY: Final = frozenset(FAILED[: FAILED.index(593483974343) + 1])
 """Seeds that failed before runs had a proxy or an archive. A later seed needs them to repeat its fault."""
 UNATTENDED: Final = frozenset(FAILED[: FAILED.index(1030) + 1])
 """Seeds that failed before runs had an administrator, or visitors of loading nodes."""
+UNMARKED: Final = frozenset(FAILED[: FAILED.index(391127299528) + 1])
+"""Seeds that failed before runs had marked requests."""

@@ -23,6 +23,7 @@ from tests.proxy.sockets import End, joined
 from tests.sim.checks import must
 from tests.sim.whole.bystanders import Actor
 from tests.sim.whole.callers import encode
+from tests.sim.whole.refusals import is_refusal
 
 if TYPE_CHECKING:
     from tests.sim.whole.cluster import Cluster
@@ -89,6 +90,8 @@ class _Client(asyncio.Protocol):
         self._pause_ms = pause_ms
         self._end: End | None = None
         self._reader: Any = None
+        self._sent_in = 0
+        """Result of `Proxies.note_term` when the last request was sent."""
         self.is_waiting = self.is_stopped = False
 
     def go_on(self) -> None:
@@ -104,6 +107,7 @@ class _Client(asyncio.Protocol):
         if self._end.is_open and not self.is_waiting:
             self.is_waiting, request = True, self.next_request()
             proxies.cluster.tell(f"the {type(self).__name__} → the proxy {request}")
+            self._sent_in = proxies.note_term()
             self._end.write(encode(request))
 
     def next_request(self) -> list[bytes]:
@@ -116,6 +120,8 @@ class _Client(asyncio.Protocol):
         self.proxies.cluster.note(data)
         self._reader.feed(data)
         while (reply := self._reader.gets()) is not False:
+            if is_refusal(reply):
+                self.proxies.check_refusal(f"the {type(self).__name__}", self._sent_in)
             self.take(reply)
 
     def connection_lost(self, exc: Exception | None) -> None:

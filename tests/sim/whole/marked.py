@@ -1,0 +1,190 @@
+"""Marked requests: they crash or stall whichever node runs them (`tests.node.marks`).
+
+Each is sent on a connection of its own: to the leader, to a follower or to the proxy. Its client may wait for
+the replies, close its sending side, or leave. These are the checks (`ironkv.repetition`):
+
+    - A marked request hits at most two leaders, apart from those that hand over.
+    - A read gets no further attempt once its sender knows that the client has ended its input.
+    - What was refused has not happened, and what was acknowledged has happened once.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import hiredis
+
+from ironkv.proxy.client import ProxyClient
+from ironkv.proxy.link import Address
+from ironkv.server.client import Client
+from tests.node.marks import MARK, watch_marks
+from tests.node.virtual import Error
+from tests.proxy.sockets import End, joined
+from tests.sim.checks import must
+from tests.sim.whole.callers import FIRST_PORT, encode
+from tests.sim.whole.computer import Computer, Crash, Process
+from tests.sim.whole.refusals import check_refusal_of_node, is_refusal
+
+if TYPE_CHECKING:
+    from tests.sim.whole.cluster import Cluster
+    from tests.sim.whole.proxies import Proxies
+
+CONSTANTS = {"peers.probes.LEADER_LIMIT_S": 0.2}
+"""With the real patience for a busy leader, a storm would be too short for three stalls."""
+STALL_MS = 1_200.0
+UNTIL_MS = 3_500.0
+"""Time after which no marked request begins, because a third leader could no longer be hit."""
+PUSH_SCRIPT = b"return redis.call('RPUSH', KEYS[1], ARGV[1])"
+
+
+class MarkedRequests:
+    """The marked requests of a run, mostly one at a time."""
+
+    def __init__(self, cluster: Cluster, proxies: Proxies) -> None:
+        self.cluster = cluster
+        self.proxies = proxies
+        self.chance = cluster.knobs.chance("marked requests")
+        self._requests: dict[bytes, MarkedRequest] = {}
+        self._latest: MarkedRequest | None = None
+
+    def watch(self, computer: Computer, process: Process) -> None:
+        watch_marks(process, partial(self._hit, computer))
+
+    def go_on(self) -> None:
+        world = self.cluster.world
+        if world.now > UNTIL_MS:
+            return
+        world.after(self.chance.expovariate(1 / 100), self.go_on)
+        if self.cluster.leaders() and (self._latest is None or self._latest.is_over or self.chance.random() < 0.2):
+            mark = b"%b%d" % (MARK.encode(), len(self._requests))
+            self._latest = self._requests[mark] = MarkedRequest(self, mark)
+
+    def _hit(self, computer: Computer, mark: bytes, client: Client, release: Callable[[], None]) -> bool:
+        cluster = self.cluster
+        request = self._requests[mark]
+        if not cluster.stormy:
+            return False
+        cluster.tell(f"{mark.decode()} hits {computer.name}")
+        request.note_hit(computer)
+        if request.crashes:
+            raise Crash
+        computer.pause()
+        computer.do(release)
+        life = computer.life
+        cluster.world.after(STALL_MS, lambda: computer.resume() if computer.life == life else None)
+        return True
+
+    def check(self, values_of: Callable[[bytes], list[bytes]]) -> None:
+        """Judge all requests, given a function that returns the final contents of a list in database 0."""
+        for request in self._requests.values():
+            request.check(values_of(request.key))
+
+    @property
+    def refused(self) -> int:
+        """Number of requests that were not sent to a third leader."""
+        return sum(any(map(is_refusal, each.replies)) for each in self._requests.values())
+
+
+class MarkedRequest(asyncio.Protocol):
+    """A marked request with its connection. It may share a pipeline with writes that are not marked."""
+
+    def __init__(self, marked: MarkedRequests, mark: bytes) -> None:
+        self._cluster = cluster = marked.cluster
+        self._proxies = proxies = marked.proxies
+        chance = marked.chance
+        self._mark = mark
+        self.key = key = b"{%b} list" % mark
+        self.crashes = chance.random() < 0.6
+        """Whether it crashes a node. Otherwise it stalls it."""
+        forms = {
+            "read": [[b"LLEN", mark]],
+            "script that reads": [[b"EVAL_RO", b"return 1", b"0", mark]],
+            "write": [[b"RPUSH", key, mark]],
+            "script": [[b"EVAL", PUSH_SCRIPT, b"1", key, mark]],
+            "transaction": [[b"MULTI"], [b"RPUSH", key, mark], [b"EXEC"]],
+            "blocking": [[b"BLPOP", mark, b"0.05"]],
+        }
+        self._form = chance.choice([*forms])
+        self._commands = forms[self._form]
+        if chance.random() < 0.5:
+            self._commands = [[b"RPUSH", key, b"before"], *self._commands, [b"RPUSH", key, b"behind"]]
+        self._ends = chance.choice(("waits", "waits", "waits", "half-closes", "leaves"))
+        self.replies: list[Any] = []
+        self._reader = hiredis.Reader(replyError=Error, notEnoughData=...)
+        self._hit_terms: set[int] = set()
+        self._is_closed = self._was_abandoned = False
+        self._sender: ProxyClient | None = None
+        self._node: Computer | None = None
+        if chance.random() < 0.4:
+            self._sender = ProxyClient(proxies.proxy)
+            self._since = proxies.note_term()
+            mine: Any = End(self, proxies.post)
+            theirs: Any = End(self._sender.socket, proxies.post)
+            joined(mine, theirs)
+            theirs.protocol.connection_made(theirs)
+            self.connection_made(mine)
+        else:
+            running = [each for each in cluster.computers.values() if each.running]
+            self._node = chance.choice([*running, *cluster.leaders()])
+            assert self._node.core is not None
+            self._since = self._node.core.term
+            proxies.connect(Address("10.0.0.1", FIRST_PORT + cluster.names.index(self._node.name)), self)
+
+    def __str__(self) -> str:
+        way = "the proxy" if self._node is None else self._node.name
+        return f"{self._mark.decode()} ({self._form}, through {way}, its client {self._ends})"
+
+    @property
+    def is_over(self) -> bool:
+        return self._is_closed or len(self.replies) == len(self._commands)
+
+    def connection_made(self, transport: Any) -> None:
+        self._cluster.tell(f"{self} is sent: {self._commands}")
+        transport.write(b"".join(map(encode, self._commands)))
+        if self._ends == "half-closes":
+            transport.write_eof()
+        elif self._ends == "leaves":
+            self._cluster.world.after(50, transport.close)
+
+    def data_received(self, data: bytes) -> None:
+        self._cluster.note(data)
+        self._reader.feed(data)
+        for reply in iter(self._reader.gets, ...):
+            self.replies.append(reply)
+            if is_refusal(reply) and self._node is None:
+                self._proxies.check_refusal(str(self), self._since)
+            elif is_refusal(reply) and self._node is not None:
+                check_refusal_of_node(str(self), self._node, self._since)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._is_closed = True
+
+    def note_hit(self, computer: Computer) -> None:
+        """Check that the request may run on this node."""
+        if computer.core is None or not computer.leads:
+            return
+        term = computer.core.term
+        is_again = bool(self._hit_terms - {term})
+        must(not (is_again and self._was_abandoned), f"{self} is read again for a client that may have left")
+        is_read = self._form in ("read", "script that reads")
+        self._was_abandoned = is_read and self._sender is not None and self._sender.socket.is_half_closed
+        lost = self._hit_terms - self._cluster.checks.transfers - {term}
+        must(len(lost) < 2, f"{self} hits the leader of term {term}, after those of {sorted(lost)}")
+        self._hit_terms.add(term)
+
+    def check(self, values: list[bytes]) -> None:
+        must(self.is_over, f"{self} gets no reply after the storm: {self.replies}")
+        for position, command in enumerate(self._commands):
+            if command[0] not in (b"RPUSH", b"EVAL"):
+                continue
+            count = values.count(command[-1])
+            is_queued = self._form == "transaction" and command[-1] == self._mark
+            reply = self.replies[position + is_queued : position + is_queued + 1]
+            if not reply or str(reply[0]).startswith("UNKNOWN"):
+                allowed = (0, 1)
+            else:
+                allowed = (0,) if isinstance(reply[0], Error) else (1,)
+            must(count in allowed, f"{self}: {command} has happened {count} times, and is told {reply}")

@@ -1,0 +1,35 @@
+"""Refusals: the check that a client is told of two lost leaders only where `ironkv.repetition` allows it.
+
+The checks of each client then show that the request has not happened, as after any CLUSTERDOWN.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any
+
+from ironkv.repetition import NOT_REPEATED
+from tests.node.virtual import Error
+from tests.sim.checks import must
+
+if TYPE_CHECKING:
+    from tests.sim.whole.computer import Computer
+
+
+def is_refusal(reply: Any) -> bool:
+    """Return whether a reply says that a request is not sent to a third leader."""
+    return isinstance(reply, Error) and str(NOT_REPEATED) in str(reply)
+
+
+def check_refusal(who: str, terms: Iterable[int], current: int, transferred: Iterable[int]) -> None:
+    """Check that a request may be refused, given the `terms` in which its sender may have sent it."""
+    lost = {*terms} - {*transferred, current}
+    must(len(lost) >= 2, f"{who} is told that two leaders were lost, but only those of {sorted(lost)} were")
+
+
+def check_refusal_of_node(who: str, computer: Computer, since: int) -> None:
+    """Check the same for a request that a node has received in term `since` or later."""
+    if (process := computer.process) is not None:
+        current = process.driver.core.term
+        terms = [term for term in computer.cluster.checks.leaders if since <= term <= current]
+        check_refusal(who, terms, current, process.server.transferred_terms)
