@@ -60,7 +60,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "system.open_files", "system.tls",
     },
     # These reach a node through its socket, as any client does, or its directory once it is stopped.
-    "client": {"keyspace.feature_level", "keyspace.shard_map", "message_pack", "system.tls"},
+    "client": {"keyspace.feature_level", "keyspace.shard_map", "message_pack", "repetition", "system.tls"},
     "proxy": {"commands", "errors", "keyspace.feature_level", "repetition", "resp", "system"},
     "archive": {
         "__version__", "client", "errors", "keyspace", "message_pack", "raft.log", "raft.messages",

@@ -9,6 +9,7 @@ from typing import Any, Final, Self
 
 from ironkv.client.access import Access, Unreachable
 from ironkv.client.connection import Argument, Client, ErrorReply, Reply, mapped, maps
+from ironkv.client.repeated import RepeatedCommands, is_final
 
 PATIENCE_S: Final = 60.0
 """Default seconds for which a command waits for a leader."""
@@ -44,6 +45,8 @@ class Leader:
         self.members = [replace(access, name=node, host=host, port=port) for node, host, port in members]
         self.patience_s = patience_s
         self._client: Client | None = None
+        self._term = 0
+        """Term of the node that was asked last."""
 
     def __enter__(self) -> Self:
         return self
@@ -59,12 +62,14 @@ class Leader:
     def call(self, *command: Argument) -> Reply:
         """Run a command on the leader. It may run more than once. Raises Unreachable, ErrorReply."""
         deadline, reason = time.monotonic() + self.patience_s, "no node leads it"
+        repeated = RepeatedCommands()
         while True:
             try:
                 if (client := self._leading()) is not None:
-                    return client.call(*command)
+                    with repeated.attempt(self._term):
+                        return client.call(*command)
             except ErrorReply as error:
-                if error.code not in NOT_NOW:
+                if error.code not in NOT_NOW or is_final(error):
                     raise
                 reason = str(error)
                 self.close()  # a node may load its state for minutes, while another one leads
@@ -91,6 +96,7 @@ class Leader:
             if status["cluster"] != self.name:
                 raise Unreachable(f"{self.access.host}:{self.access.port} belongs to {status['cluster']}")
             self._learn(status)
+            self._term = status["term"]
             if status["role"] == "leader":
                 return self._client
             self.close()

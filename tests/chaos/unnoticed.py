@@ -4,6 +4,10 @@ One node at a time is killed, paused, cut off or restarted, so a majority always
 retry work through `ironkv proxy`, and through a node that is spared for a round of faults. Any error and any
 lost connection ends the run. Their history must be linearizable, which also shows that each write took effect
 once.
+
+One error is allowed, because faults may follow each other closely: a request that was under way during two
+faults of leaders may be refused (`ironkv.repetition`). Its client sends it again, so the history also shows
+that it had not happened.
 """
 
 from __future__ import annotations
@@ -18,6 +22,7 @@ import tempfile
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Sequence
+from dataclasses import dataclass
 from itertools import count
 from pathlib import Path
 from random import Random
@@ -27,6 +32,7 @@ import hiredis
 
 from ironkv.client.connection import ErrorReply, encode
 from ironkv.keyspace.feature_level import LEVEL
+from ironkv.repetition import NOT_REPEATED
 from ironkv.testing import wait_for
 from tests.chaos import clients
 from tests.chaos.hosts import FIRST, Host, Hosts, build_weather
@@ -43,16 +49,28 @@ CLIENTS: Final = 3
 Address = tuple[str, int]
 
 
-class Connection:
-    """Connection on which every error is a violation."""
+@dataclass
+class LeaderFaults:
+    """Numbers of the faults that have hit a leader. An orderly restart hands over, and is not counted."""
 
-    def __init__(self, name: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    begun: int = 0
+    ended: int = 0
+
+
+class Connection:
+    """Connection on which every error is a violation, unless two faults of leaders explain it."""
+
+    def __init__(
+        self, name: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, faults: LeaderFaults
+    ) -> None:
         self._name, self._reader, self._writer = name, reader, writer
+        self._faults = faults
         self._parser = hiredis.Reader()
 
     async def ask(self, *requests: Sequence[bytes]) -> list[Any]:
         """Send a pipeline, and return its replies. Raises Violation."""
         replies: list[Any] = []
+        ended_before = self._faults.ended
         self._writer.write(b"".join(map(encode, requests)))
         try:
             async with asyncio.timeout(ANSWER_S):
@@ -65,16 +83,24 @@ class Connection:
                         raise ConnectionResetError("closed")
         except OSError as error:
             raise Violation(f"{self._name}: {requests}: {error!r} after {replies}") from None
-        is_refused = any(isinstance(each, hiredis.ReplyError) for each in replies)
-        must(not is_refused, f"{self._name}: {requests}: {replies}")
+        refused = [at for at, each in enumerate(replies) if isinstance(each, hiredis.ReplyError)]
+        if not refused:
+            return replies
+        is_allowed = self._faults.begun - ended_before >= 2
+        is_allowed &= all(str(NOT_REPEATED) in str(replies[at]) for at in refused)
+        must(is_allowed, f"{self._name}: {requests}: {replies}")
+        if requests[0][0] == b"MULTI":
+            return await self.ask(*requests)
+        for at in refused:
+            [replies[at]] = await self.ask(requests[at])
         return replies
 
 
 @contextlib.asynccontextmanager
-async def connected(name: str, address: Address) -> AsyncIterator[Connection]:
+async def connected(name: str, address: Address, faults: LeaderFaults) -> AsyncIterator[Connection]:
     reader, writer = await asyncio.open_connection(*address)
     try:
-        yield Connection(name, reader, writer)
+        yield Connection(name, reader, writer, faults)
     finally:
         writer.transport.abort()
 
@@ -82,7 +108,8 @@ async def connected(name: str, address: Address) -> AsyncIterator[Connection]:
 class Workload:
     """Clients of all rounds, and their history."""
 
-    def __init__(self, seed: int, pause_s: float) -> None:
+    def __init__(self, seed: int, pause_s: float, faults: LeaderFaults) -> None:
+        self._faults = faults
         self.record = clients.Record()
         self.popped = 0
         self._chance = Random(seed)
@@ -95,7 +122,7 @@ class Workload:
     async def operate(self, name: str, address: Address, over: asyncio.Event) -> None:
         """Send single commands, scripts, pipelines and transactions."""
         chance = self._chance
-        async with connected(name, address) as connection:
+        async with connected(name, address, self._faults) as connection:
             while not over.is_set():
                 kinds = chance.sample(list(clients.KINDS), chance.choice((1, 1, 3)))
                 ops = [self.record.history.began(self._draw(kind)) for kind in kinds]
@@ -118,7 +145,7 @@ class Workload:
         jobs, stream = (b"%s %d" % (kind, next(self._values)) for kind in (b"jobs", b"stream"))
 
         async def consume(request: list[bytes], number_in: Callable[[Any], bytes]) -> None:
-            async with connected(f"{name}, {request[0].decode()}", address) as consumer:
+            async with connected(f"{name}, {request[0].decode()}", address, self._faults) as consumer:
                 for expected in count(1):
                     number = int(number_in(*await consumer.ask(request)))
                     if number == -expected:
@@ -126,7 +153,7 @@ class Workload:
                     must(number == expected, f"{name}: {request} returns job {number}, not {expected}")
                     self.popped += 1
 
-        async with connected(name, address) as producer, asyncio.TaskGroup() as group:
+        async with connected(name, address, self._faults) as producer, asyncio.TaskGroup() as group:
             await producer.ask([b"XGROUP", b"CREATE", stream, b"g", b"0", b"MKSTREAM"])
             read = [
                 b"XREADGROUP",
@@ -161,6 +188,7 @@ class Faults:
         self._began = time.monotonic()
         self.counts: Counter[str] = Counter()
         self.of_leaders = 0
+        self.costing_leaders = LeaderFaults()
 
     def inject(self, spared: Host) -> None:
         hosts, chance = self._hosts, self._chance
@@ -181,6 +209,8 @@ class Faults:
             f"{seconds:8.2f}  {self.counts.total():3}  {kind}: {victim.id}{', which leads' * leads}",
             flush=True,
         )
+        costs_leader = leads and kind != "restart"
+        self.costing_leaders.begun += costs_leader
         self._begin(kind, victim)
         time.sleep(chance.uniform(0.1, 2.0))
         if kind.startswith("partition"):
@@ -190,6 +220,7 @@ class Faults:
             must(host is victim or host.is_up(), f"{host.id} has stopped itself:\n{host.log_tail()}")
         wait_for(hosts.level, "all nodes level", pause=0.1)
         time.sleep(chance.uniform(0, 0.5))
+        self.costing_leaders.ended += costs_leader
 
     def _begin(self, kind: str, victim: Host) -> None:
         network = self._hosts.network
@@ -234,7 +265,8 @@ def _has_sessions(hosts: Hosts) -> bool:
 
 def _run(hosts: Hosts, options: argparse.Namespace) -> None:
     """Run the faults, judge the history and print the counts. Raises Violation, also within a group."""
-    workload, faults = Workload(options.seed, options.pause), Faults(hosts, options.seed)
+    faults = Faults(hosts, options.seed)
+    workload = Workload(options.seed, options.pause, faults.costing_leaders)
     wait_for(hosts.level, "a cluster", pause=0.1)
     wait_for(lambda: _has_sessions(hosts), "the newest feature level")
     nodes = [(host.host, host.port) for host in hosts.members]

@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 STORIES, CORE, WHOLE, SHARDS = "stories", "core", "whole", "shards"
 RAFT: Final = (STORIES, CORE, WHOLE)
 SESSIONS = ("tests/features/sessions", "tests/features/forwarding/test_failover.py")
+REPETITION: Final = ("tests/features/forwarding/test_repetition.py", "tests/proxy/test_repetition.py")
 READS: Final = ("tests/replication/test_linearizable_reads.py", WHOLE, "tests/server/test_pipelines.py")
 WRITES: Final = (
     "tests/replication/test_step_down_and_trimming.py",
@@ -752,6 +753,55 @@ PLANTS: Final = (
         "on_kept(decode(kept)[run.answered :])",
         "on_kept([])",
         ("tests/proxy/test_failover.py", WHOLE),
+    ),
+    Plant(
+        "U2: a request is sent to one leader after the other",
+        "repetition.py",
+        "return len(lost) >= LOST_LEADERS_MAX",
+        "return False",
+        (*REPETITION, WHOLE),
+    ),
+    Plant(
+        "U2: the proxy repeats the read of a client that may have left",
+        "proxy/client_socket.py",
+        "self.is_half_closed = True",
+        "pass",
+        REPETITION[1:],
+    ),
+    Plant(
+        "U2: a follower repeats the read of a client that may have left",
+        "features/forwarding/forwarder.py",
+        "elif client.ending:",
+        "elif False:",
+        REPETITION,
+    ),
+    Plant(
+        "U2: a deposed leader does not count itself",
+        "features/forwarding/handover.py",
+        "run.tried_in = frozenset([term])",
+        "pass",
+        REPETITION,
+    ),
+    Plant(
+        "U2: a deposed leader forwards what the proxy or a follower repeats, too",
+        "features/forwarding/runs.py",
+        "return not client.origin_node and client.state(Attached) is None",
+        "return True",
+        REPETITION,
+    ),
+    Plant(
+        "a leader that has handed over counts as lost",
+        "repetition.py",
+        "difference(transferred, [term])",
+        "difference([term])",
+        REPETITION,
+    ),
+    Plant(
+        "a blocked client is refused after two changes of leader",
+        "features/blocking/blocking.py",
+        "self.server.clients.blocked(waiter.client)",
+        "pass",
+        REPETITION,
     ),
     Plant(
         "the proxy publishes a message again although its reply was kept",

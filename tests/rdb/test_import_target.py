@@ -29,6 +29,7 @@ class Nodes:
         self.faults: Callable[[], str] = lambda: ""
         self.connections = 0
         self.writes = 0
+        self.term = 1
 
     def execute(self, command: Sequence[bytes]) -> Any:
         reply = self.local.reply([bytes(word) for word in command])
@@ -45,6 +46,8 @@ class Connection:
         self._nodes = nodes
 
     def call(self, *words: Any) -> Any:
+        if words == ("RAFT", "STATUS"):
+            return {b"role": b"leader", b"term": self._nodes.term}
         if words[0] == "RAFT":
             return [{b"id": b"n2", b"host": b"other", b"port": 2}]
         self._nodes.local.index = words[1]
@@ -166,6 +169,28 @@ def test_without_a_leader_the_import_ends(monkeypatch: pytest.MonkeyPatch) -> No
     monkeypatch.setattr(import_target, "TIMEOUT_S", 0.05)
     with pytest.raises(Refused, match="no leader for 0 s"):
         cluster.run(0, [[b"GET", b"k"]])
+
+
+@pytest.mark.parametrize(("whole_max", "deadly"), [(8 << 20, b"RESTORE"), (0, b"APPEND")])
+def test_a_key_that_costs_two_leaders_ends_the_import(
+    monkeypatch: pytest.MonkeyPatch, whole_max: int, deadly: bytes
+) -> None:
+    monkeypatch.setattr(import_target, "WHOLE_MAX", whole_max)
+    monkeypatch.setattr(import_target, "TIMEOUT_S", 1.0)
+    source, nodes = Local(), Nodes()
+    source.ask([b"SET", b"k", b"v"])
+    execute = nodes.execute
+
+    def crash(command: Sequence[bytes]) -> Any:
+        if command[0] == deadly:
+            nodes.term += 1
+            assert nodes.term <= 3, "a third leader has got the command"
+            raise ConnectionResetError
+        return execute(command)
+
+    monkeypatch.setattr(nodes, "execute", crash)
+    with pytest.raises(Refused, match="two leaders were lost"):
+        _import(nodes, list(items(source.keyspace)))
 
 
 def test_a_node_that_never_answered_is_reported_at_once() -> None:

@@ -20,7 +20,8 @@ from typing import Final
 from ironkv.cli.failure import Refused
 from ironkv.cli.offline.key_listing import field_deadlines
 from ironkv.client.access import Access, Unreachable
-from ironkv.client.connection import Client, ErrorReply, ProtocolFault, maps
+from ironkv.client.connection import Client, ErrorReply, ProtocolFault, mapped, maps
+from ironkv.client.repeated import RepeatedCommands, is_final
 from ironkv.keyspace.hashes import Hash
 from ironkv.keyspace.sets import Set
 from ironkv.keyspace.slots import slot_of
@@ -68,19 +69,36 @@ class Cluster:
         """Whether a node has accepted the password and answered."""
         self._db = 0
         self._give_up = 0.0
+        self._term = 0
+        """Term of the connected node. If the user may not ask for it, each connection has a new one."""
+        self._interrupted: tuple[list[Command], RepeatedCommands] = ([], RepeatedCommands())
+        """Commands that have raised Interrupted last, and their attempts. The caller may send them again."""
 
     def run(self, db: int, commands: list[Command], *, repeatable: bool = True) -> list[object]:
         """Run commands and return the replies in order. Raises Refused.
 
         Commands that had no effect are sent again, to the leader. If the outcome is unknown, `repeatable`
-        commands are sent again, too. Otherwise, this raises Interrupted.
+        commands are sent again, too. Otherwise, this raises Interrupted. It raises Refused once two
+        leaders were lost while they ran the commands.
         """
+        earlier, repeated = self._interrupted
+        if commands != earlier:
+            repeated = RepeatedCommands()
+        try:
+            return self._run(db, commands, repeated, repeatable=repeatable)
+        except Interrupted:
+            self._interrupted = (commands, repeated)
+            raise
+
+    def _run(
+        self, db: int, commands: list[Command], repeated: RepeatedCommands, *, repeatable: bool
+    ) -> list[object]:
         replies: list[object] = [None] * len(commands)
         waiting = list(range(len(commands)))
         self._give_up = time.monotonic() + TIMEOUT_S
         while waiting:
             try:
-                found = self._ask(db, [commands[place] for place in waiting])
+                found = self._ask(db, [commands[place] for place in waiting], repeated)
             except (OSError, ProtocolFault) as error:
                 self._lost(error)
                 if not repeatable:
@@ -89,29 +107,51 @@ class Cluster:
             again = []
             for place, reply in zip(waiting, found, strict=True):
                 replies[place] = reply
+                if isinstance(reply, ErrorReply) and is_final(reply):
+                    raise Refused(f"database {db}: {reply}")
                 if isinstance(reply, ErrorReply) and reply.code in (*NOTHING_DONE, UNKNOWN):
                     again.append(place)
-                    if reply.code == UNKNOWN and not repeatable:
-                        raise Interrupted
+                    if reply.code == UNKNOWN:
+                        repeated.add(self._term)
+                        if not repeatable:
+                            raise Interrupted
             if again:
                 self._find_leader(str(replies[again[0]]))
             waiting = again
         return replies
 
-    def _ask(self, db: int, commands: list[Command]) -> list[object]:
+    def _ask(self, db: int, commands: list[Command], repeated: RepeatedCommands) -> list[object]:
         try:
+            is_new = self._client is None
             if self._client is None:
                 self._client, self._db = self._way.connect(timeout=CLIENT_TIMEOUT_S), 0
                 self._learn_nodes(self._client)
                 self._has_worked = True
+            if is_new or repeated.tried_in:
+                leads = self._learn_term(self._client)
+                if repeated.tried_in and not leads:  # a follower would try two further leaders by itself
+                    return [ErrorReply("NOTLEADER this node does not lead")] * len(commands)
             if db != self._db:
                 self._client.call("SELECT", db)
                 self._db = db
-            return list(self._client.pipeline(commands))
+            with repeated.attempt(self._term):
+                return list(self._client.pipeline(commands))
         except ErrorReply as error:
             if error.code in NOTHING_DONE:
                 return [error] * len(commands)
             raise Refused(f"database {db}: {error}") from error
+
+    def _learn_term(self, client: Client) -> bool:
+        """Ask the node for its term. Return False if it says that it does not lead."""
+        try:
+            status = mapped(client.call("RAFT", "STATUS"))
+        except ErrorReply as error:
+            if error.code in NOTHING_DONE:
+                raise
+            self._term += 1
+            return True
+        self._term = status["term"]
+        return bool(status["role"] == "leader")
 
     def _learn_nodes(self, client: Client) -> None:
         """Add the other members of the cluster, as far as the user may see them."""

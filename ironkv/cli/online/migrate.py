@@ -27,7 +27,8 @@ from ironkv.cli.online.connection import access, add_options
 from ironkv.cli.online.import_target import Cluster
 from ironkv.cli.online.source_fence import CATCH_UP_S, NEAR_BYTES, Fence, offset_of, raised, release
 from ironkv.client.access import Access, StillLoading, Unreachable
-from ironkv.client.connection import Argument, Client, ErrorReply, info, maps
+from ironkv.client.connection import Argument, Client, ErrorReply, info, mapped, maps
+from ironkv.client.repeated import RepeatedCommands, is_final
 
 PASSWORD: Final = "IRONKV_SOURCE_PASSWORD"
 LEADER_S: Final = 30.0
@@ -175,12 +176,15 @@ class Target:
     def call(self, *command: Argument) -> Any:
         """Run a command that is safe to repeat on the leader. Raises OSError, ErrorReply."""
         give_up = time.monotonic() + LEADER_S
+        repeated = RepeatedCommands()
         while True:
             try:
                 with self.leader().connect() as client:
-                    return client.call(*command)
+                    term = mapped(client.call("RAFT", "STATUS"))["term"]
+                    with repeated.attempt(term):
+                        return client.call(*command)
             except ErrorReply as error:
-                if error.code not in TRY_AGAIN or time.monotonic() > give_up:
+                if error.code not in TRY_AGAIN or is_final(error) or time.monotonic() > give_up:
                     raise
             except OSError:
                 if len(self._ways) == 1 or time.monotonic() > give_up:

@@ -20,7 +20,12 @@ NOT_DONE = (
     "NOTLEADER", "CLUSTERDOWN", "LOADING", "TRYAGAIN", "MISCONF", "EXECABORT", "MOVED", "UNBLOCKED",
     "READONLY",
 )  # fmt: skip
-NOT_YET = ("needs feature level", "unknown command 'MARK'", "Unknown Redis command called")
+NOT_YET = (
+    "needs feature level",
+    "unknown command 'MARK'",
+    "unknown command 'mARK'",
+    "Unknown Redis command called",
+)
 """Errors that MARK may get during an upgrade (`tests.versions`)."""
 SETTLED_MS = 500.0
 """Time after a storm from which a leader must answer every request. A follower may have to catch up first."""

@@ -58,7 +58,9 @@ class MarkedRequests:
         if world.now > UNTIL_MS:
             return
         world.after(self.chance.expovariate(1 / 100), self.go_on)
-        if self.cluster.leaders() and (self._latest is None or self._latest.is_over or self.chance.random() < 0.2):
+        if self.cluster.leaders() and (
+            self._latest is None or self._latest.is_over or self.chance.random() < 0.2
+        ):
             mark = b"%b%d" % (MARK.encode(), len(self._requests))
             self._latest = self._requests[mark] = MarkedRequest(self, mark)
 
