@@ -149,7 +149,7 @@ declare(
 )
 declare("CLIENT|UNPAUSE", 2, "admin noscript loading stale @connection +audited")
 declare("CLIENT|TRACKING", -3, "noscript loading stale @connection +after_pending +changes_connection")
-declare("CLIENT|CACHING", 3, "noscript loading stale @connection")
+declare("CLIENT|CACHING", 3, "noscript loading stale @connection +restores_connection")
 declare("CLIENT|GETREDIR", 2, "noscript loading stale @connection")
 declare("CLIENT|TRACKINGINFO", 2, "noscript loading stale @connection")
 declare(
@@ -158,28 +158,43 @@ declare(
 declare(
     "IRONKV|WATCHED-SINCE",
     5,
-    "noscript stale no_auth no_multi skip_monitor @transaction +direct_only +needs_connection",
+    "noscript stale no_auth no_multi skip_monitor @transaction +direct_only +needs_connection "
+    "+restores_connection",
 )
 declare(
     "IRONKV|ATTACH",
     -3,
-    "noscript stale fast no_auth no_multi allow_busy skip_monitor @connection +direct_only +needs_connection",
+    "noscript stale fast no_auth no_multi allow_busy skip_monitor @connection +direct_only +needs_connection "
+    "+restores_connection +of_proxy +always_admitted",
+    secrets_from=2,
+)
+declare(
+    "IRONKV|RESTORE",
+    -3,
+    "noscript stale no_auth no_multi allow_busy skip_monitor @connection +direct_only +needs_connection "
+    "+needs_current_state +of_proxy +not_queued +for_subscribers",
     secrets_from=2,
 )
 
 # -- transactions, and waiting for replicas
 
-declare("MULTI", 1, "noscript loading stale fast allow_busy @transaction +not_queued +needs_connection")
+declare(
+    "MULTI",
+    1,
+    "noscript loading stale fast allow_busy @transaction +not_queued +needs_connection "
+    "+restores_connection +always_admitted",
+)
 declare(
     "DISCARD",
     1,
-    "noscript loading stale fast allow_busy @transaction +not_queued +aborts_multi +needs_connection",
+    "noscript loading stale fast allow_busy @transaction +not_queued +aborts_multi +needs_connection "
+    "+always_admitted",
 )
 declare(
     "WATCH",
     -2,
     "noscript loading stale fast allow_busy @transaction "
-    "+after_pending +needs_leader +not_queued +needs_current_state +needs_connection",
+    "+after_pending +needs_leader +not_queued +needs_current_state +needs_connection +restores_connection",
     keys=ALL_KEYS,
     key_flags="RO",
 )
@@ -258,8 +273,9 @@ declare("PUBSUB|NUMSUB", -2, "pubsub loading stale")
 declare("PUBSUB|NUMPAT", 2, "pubsub loading stale")
 declare("PUBSUB|SHARDCHANNELS", -2, "pubsub loading stale")
 declare("PUBSUB|SHARDNUMSUB", -2, "pubsub loading stale")
-declare("IRONKV|FEED", 2, "noscript stale fast no_auth no_multi skip_monitor allow_busy +after_pending")
-declare("IRONKV|FEED-COUNT", 3, "noscript stale no_auth no_multi skip_monitor allow_busy +after_pending")
+_OF_FEEDS: Final = "allow_busy +after_pending +restores_connection +of_proxy +always_admitted"
+declare("IRONKV|FEED", 2, f"noscript stale fast no_auth no_multi skip_monitor {_OF_FEEDS}")
+declare("IRONKV|FEED-COUNT", 3, f"noscript stale no_auth no_multi skip_monitor {_OF_FEEDS}")
 
 # -- scripts
 
@@ -372,11 +388,18 @@ declare("SAVE", 1, "admin noscript no_async_loading no_multi")
 declare("BGSAVE", -1, "admin noscript no_async_loading")
 declare("BGREWRITEAOF", 1, "admin noscript no_async_loading")
 declare("LASTSAVE", 1, "loading stale fast @admin @dangerous +describes_node +harmless")
-_OF_SENDERS: Final = "noscript loading stale fast no_auth allow_busy skip_monitor skip_slowlog +not_queued"
-declare("IRONKV|LEADER", -2, f"{_OF_SENDERS} +harmless +direct_only", secrets_from=2)
+_OF_SENDERS: Final = (
+    "noscript loading stale fast no_auth allow_busy skip_monitor skip_slowlog +not_queued +of_proxy"
+)
+declare("IRONKV|LEADER", -2, f"{_OF_SENDERS} +harmless +direct_only +always_admitted", secrets_from=2)
 declare("IRONKV|SESSION-OPEN", 2, f"{_OF_SENDERS} +needs_connection +direct_only")
 declare("IRONKV|SESSION-RESUME", 5, f"{_OF_SENDERS} +needs_connection +direct_only", secrets_from=2)
-declare("IRONKV|SESSION-RUN", 7, f"{_OF_SENDERS} +needs_connection +direct_only +heads_run", secrets_from=2)
+declare(
+    "IRONKV|SESSION-RUN",
+    7,
+    f"{_OF_SENDERS} +needs_connection +direct_only +heads_run +always_admitted",
+    secrets_from=2,
+)
 declare("IRONKV|BACKUP", 2, "admin noscript no_multi +audited +needs_slots")
 declare("IRONKV|RECORDS", 4, "admin noscript no_multi")
 declare("IRONKV|ENTRIES", 3, "admin noscript no_multi +needs_slots")

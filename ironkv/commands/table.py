@@ -484,10 +484,15 @@ def _unknown(name: bytes, rest: Iterable[bytes]) -> str:
     return f"{text}, with args beginning with: {c_text(shown)}" if shown else text
 
 
+def meant_by(args: Args) -> Command | None:
+    """Return the row that a request names, even if its arguments are invalid; None if there is none."""
+    command = TABLE.get(args[0].upper())
+    if command is None or not command.subcommands:
+        return command
+    return command.subcommands.get(args[1].upper()) if len(args) > 1 else None
+
+
 def heads_run(args: Args) -> bool:
     """Return whether a request, which may be invalid, is one of a command with the trait `heads_run`."""
-    container = command_named(args[0])
-    if container is None or not container.subcommands or len(args) < 2:
-        return False
-    subcommand = container.subcommands.get(args[1].upper())
-    return subcommand is not None and subcommand.heads_run
+    command = meant_by(args)
+    return command is not None and command.heads_run

@@ -52,7 +52,9 @@ class Traits:
     """WRITE: whether it may hold a password, which must be hashed or sealed before it leaves the node."""
 
     heads_run: bool = False
-    """LOCAL: whether the following requests must not run without it. No rate limit refuses it."""
+    """LOCAL: whether the following requests must not run without it."""
+    always_admitted: bool = False
+    """LOCAL: whether no rate limit refuses it, because the following requests would run in a wrong state."""
 
     # -- shards
     for_all_shards: bool = False
@@ -65,6 +67,10 @@ class Traits:
     # -- the proxy
     changes_connection: bool = False
     """LOCAL: whether it sets something for the connection, which the proxy restores at the next leader."""
+    restores_connection: bool = False
+    """LOCAL: whether IRONKV RESTORE accepts it, although it changes neither settings nor subscriptions."""
+    of_proxy: bool = False
+    """LOCAL: whether the proxy sends it by itself, so that it does not use up the rate limits of clients."""
     not_repeated: bool = False
     """LOCAL: whether the proxy must not send it to the next leader if its reply is lost."""
     direct_only: bool = False

@@ -6,6 +6,10 @@ stays the same through a failover, and CLIENT UNBLOCK or a REDIRECT of invalidat
 A watch moves with the client. WATCH answers it `+OK term index expires_at_ms`: up to that entry the keys are
 unchanged, and none expires before that time (0: never). At the next leader, the proxy repeats the WATCH and
 passes these numbers to IRONKV WATCHED-SINCE, which searches the later entries for the keys.
+
+A proxy sends these commands within IRONKV RESTORE (`restoration`). One of version 0.3 sends them in a plain
+pipeline, with MULTI and the queued commands at its end. The node closes such a connection when it refuses the
+ATTACH or a MULTI, because the queued commands would run.
 """
 
 from __future__ import annotations
@@ -14,10 +18,11 @@ import hashlib
 from typing import Final
 
 from ironkv.commands.arguments import integer
-from ironkv.commands.table import Args
-from ironkv.errors import CommandError, SyntaxFault
+from ironkv.commands.table import Args, Command
+from ironkv.errors import CommandError, ReplyError, SyntaxFault
 from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.pubsub.subscriptions import ServedByFeeds, Subscriptions
+from ironkv.features.restoration import Restoring
 from ironkv.features.transactions.transactions import Transactions
 from ironkv.features.transactions.watched_keys import Watch, Watching
 from ironkv.raft.log import size_of
@@ -50,6 +55,12 @@ class Attached(State):
         """Whether the proxy is told when a command begins to wait. Proxies before 0.4 would pass that on."""
 
 
+class _ResumedByPipeline(State):
+    """State of a connection that a proxy of version 0.3 has restored."""
+
+    __slots__ = ()
+
+
 class Attachment(Feature):
     """IRONKV ATTACH and WATCHED-SINCE."""
 
@@ -59,6 +70,7 @@ class Attachment(Feature):
         self._transactions = transactions
         transactions.reply_to_watch = self._position
         server.clients.blocked.subscribe(_tell_blocked)
+        server.clients.refused.subscribe(self._on_refusal)
 
     @serves("IRONKV|ATTACH")
     def attach(self, client: Client, args: Args) -> Reply:
@@ -83,9 +95,18 @@ class Attachment(Feature):
         written_index = self.group.driver.core.last_index if b"RESUMED" in options else 0
         client.enter(Attached(digest, written_index, hears_blocked=b"NOTICES" in options))
         client.enter(ServedByFeeds())
+        if b"RESUMED" in options and client.state(Restoring) is None:
+            client.enter(_ResumedByPipeline())
         if b"WATCHING" in options:
             self._transactions.fail_watch(client)
         return [client.id, int(self._accounts.open)]
+
+    def _on_refusal(self, client: Client, command: Command | None, args: Args, error: ReplyError) -> None:
+        if command is None:
+            return
+        is_attach = command.name == "IRONKV|ATTACH" and b"RESUMED" in args[3:]
+        if is_attach or (command.name == "MULTI" and client.state(_ResumedByPipeline) is not None):
+            client.close_after_replies()
 
     def _position(self, client: Client, watch: Watch) -> Reply:
         if client.state(Attached) is None or watch.dirty:

@@ -44,6 +44,7 @@ from ironkv.features.pause import AllPaused, Pause, Transferring, WritesPaused
 from ironkv.features.pubsub.feeds import Feeds
 from ironkv.features.pubsub.pubsub import PubSub
 from ironkv.features.pubsub.subscriptions import Subscriptions
+from ironkv.features.restoration import Restoration
 from ironkv.features.scripts.busy import BusyScript
 from ironkv.features.scripts.crash_reports import CrashReports
 from ironkv.features.scripts.script_activity import ScriptActivity
@@ -144,3 +145,4 @@ class Features:
         self.forwarded = RemoteConnections(server, authorizer, transactions, self.sessions, self.forwarding)
         # The audit log wraps the finished steps, those of forwarding included.
         self.audit = Audit(server, authorizer, scripts.runner)
+        self.restoration = Restoration(server, authorizer, transactions, self.rate_limits, self.audit)

@@ -15,6 +15,7 @@ can say which of them took effect, and with which replies. Nothing is ever execu
     backend         a client's link to the leader and its open run, which it continues at the next leader
     attempts        counts the leaders that were lost while they ran a request
     state           what a connection has set up, and the requests that restore it
+    restoring       joins these requests into one, and tells which refusals are worth another attempt
     subscriptions   a client's subscriptions
     feeds           holds them at two nodes, and replaces a node that fails
     feed            the link to one of these nodes

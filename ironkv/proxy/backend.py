@@ -6,12 +6,16 @@ A backend replaces its link whenever the leader changes. A new link goes through
     restoring   The leader makes the new connection what the old one was: the same user, database and so on.
     ready       The client's requests may be sent, one run at a time.
 
+The proxy's own requests go out one at a time, so none depends on an earlier one that was refused. After a
+refusal that may pass, such as a rate limit, the backend tries again. The client's deadline ends this.
+
 A node that dies and a node that closes a client on purpose (CLIENT KILL, `timeout`) look the same. It was on
 purpose if that node then answers, on the leader watch's old connection, that it still leads.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final, Protocol
 
 from ironkv.commands.table import Args
@@ -21,6 +25,7 @@ from ironkv.proxy.leader import Leader
 from ironkv.proxy.link import Link, Receiver, Then, encode
 from ironkv.proxy.proxy import Proxy
 from ironkv.proxy.replies import ERROR, OK, decode
+from ironkv.proxy.restoring import NO_ROOM, NOT_NOW, is_passing, needs_login_first, restore_request
 from ironkv.proxy.session import Run
 from ironkv.proxy.shard import ProxyShard
 from ironkv.proxy.splitter import Splitter
@@ -29,7 +34,9 @@ from ironkv.repetition import BLOCKED_NOTICE
 
 GRACE_S: Final = 1.0
 """Seconds in which a former leader may still answer requests that no other node could."""
-_TRANSIENT: Final = (b"-LIMITED ", b"-BUSY ")
+PAUSE_FIRST_S: Final = 0.01
+PAUSE_MAX_S: Final = 0.25
+"""Seconds between two attempts of a refused request of the proxy. The pause doubles up to the maximum."""
 
 
 class BackendOwner(Protocol):
@@ -37,8 +44,14 @@ class BackendOwner(Protocol):
 
     state: ConnectionState
 
-    def restore(self) -> None:
-        """Restore the connection's state on a new link, through `Backend.ask`."""
+    def restoring_requests(self) -> list[Args]:
+        """Return the requests that give a new link the connection's state."""
+
+    def on_restored(self, wire: bytes) -> None:
+        """Handle the reply to IRONKV RESTORE, unless it is a refusal that may pass."""
+
+    def on_refused(self, error: bytes, refused_s: float) -> None:
+        """Note a refusal that may pass. The leader has been refusing for `refused_s` seconds."""
 
     def is_push(self, wire: bytes) -> bool:
         """Return whether this is a message, and so no reply to a request of the proxy itself."""
@@ -67,22 +80,17 @@ class BackendOwner(Protocol):
     def on_kept(self, kept: list[bytes | None]) -> None:
         """Answer the first requests, which must not be sent again. None stands for an unknown outcome."""
 
-    def flush(self) -> None:
-        """Send the replies so far."""
-
     def close(self, last: bytes = b"") -> None:
         """Close the connection, as the node has done."""
-
-    def give_up(self, reason: str) -> None:
-        """Close a connection that cannot continue at this leader."""
 
 
 class Backend(Receiver):
     """One client's way to the leader of a shard."""
 
     __slots__ = (
-        "_after", "_awaits_header", "_closed_by", "_is_plain", "_is_running", "_owner", "_proxy", "_run",
-        "_sent_at", "_shard", "_term", "attempts", "in_flight", "is_ready", "link",
+        "_after", "_awaits_header", "_closed_by", "_is_plain", "_is_restored", "_is_running", "_owner",
+        "_pause_s", "_proxy", "_refused_at", "_retry_at", "_run", "_sent_at", "_shard", "_term", "attempts",
+        "in_flight", "is_ready", "link", "refusal",
     )  # fmt: skip
 
     def __init__(self, proxy: Proxy, shard: ProxyShard, owner: BackendOwner) -> None:
@@ -111,6 +119,15 @@ class Backend(Receiver):
         """Question of the leader watch that the leader must have answered before the next link is made."""
         self._closed_by: Leader | None = None
         """Leader that may have closed the last link on purpose."""
+        self._is_restored = False
+        """Whether the link has the connection's state."""
+        self.refusal = b""
+        """Error with which the leader has last refused a request of the proxy; empty once it has accepted."""
+        self._refused_at = 0.0
+        """Time of the first of the present refusals."""
+        self._pause_s = 0.0
+        self._retry_at = 0.0
+        """Time before which no new link is made, after a refusal."""
 
     @property
     def term(self) -> int:
@@ -125,47 +142,121 @@ class Backend(Receiver):
         leader = watch.current
         if self.link is not None or leader is None or watch.confirmed < self._after:
             return
+        if self._proxy.now < self._retry_at:
+            return
         if leader is self._closed_by:
             self._owner.close()
             return
         self.link = Link(self._proxy.network, leader.address, self)
         self._term = leader.term
         if self._run is None:
-            self._owner.restore()
+            self._restore()
         else:
-            self.ask([*self._owner.state.login(), self._run.resume()], self._on_resumed)
+            self._log_in(self._resume)
 
-    def ask(self, requests: list[Args], then: Then) -> None:
-        """Send the proxy's own requests. Unless the node cannot serve them now, `then` gets the replies."""
+    def _log_in(self, then: Callable[[], None]) -> None:
+        """Make the link the client's user, and nothing more."""
 
-        def check(answers: list[bytes]) -> None:
-            if any(map(_is_transient, answers)):
-                self.drop_link()
+        def check(wire: bytes) -> None:
+            if wire[0] == ERROR:
+                self._owner.on_restored(wire)
             else:
-                self.is_ready = True
-                then(answers)
+                then()
 
-        assert self.link is not None
-        self.is_ready = False
-        self.link.ask(requests, check)
+        if login := self._owner.state.login():
+            self.ask(restore_request(login), check)
+        else:
+            then()
 
-    def _on_resumed(self, answers: list[bytes]) -> None:
+    def _resume(self) -> None:
+        """Ask what has become of the open run. This comes first, because its replies may change the state."""
+        assert self._run is not None
+        self.ask(self._run.resume(), self._on_resumed)
+
+    def _on_resumed(self, wire: bytes) -> None:
         run = self._run
         assert run is not None
-        *login, kept = answers
-        if login and login[0][0] == ERROR:
-            self._owner.give_up(f"the leader refuses its login: {replies.text_of(login[0])}")
+        if wire.startswith(NO_ROOM):
+            self.try_again(wire)
             return
-        if kept.startswith(b"-NOSESSION"):
+        if wire.startswith(b"-NOSESSION"):
             self._shard.session.expired(run.session)
         self._proxy.statistics.resumed_runs += 1
-        if kept[0] == ERROR:
+        if wire[0] == ERROR:
             self.abandon_run()
         else:
-            self._owner.on_kept(decode(kept)[run.answered :])
+            self._owner.on_kept(decode(wire)[run.answered :])
             self._end_run()
         if self.link is not None:
-            self._owner.restore()
+            self._restore()
+
+    def _restore(self) -> None:
+        request = restore_request(self._owner.restoring_requests())
+        if needs_login_first(request):
+            self._log_in(lambda: self.ask(request, self._on_restored))
+        else:
+            self.ask(request, self._on_restored)
+
+    def _on_restored(self, wire: bytes) -> None:
+        if wire.startswith(NO_ROOM):
+            self.try_again(wire)
+            return
+        if wire[0] != ERROR:
+            self._is_restored = True
+            self._forget_refusals()
+        self._owner.on_restored(wire)
+
+    # -- the proxy's own requests
+
+    def ask(self, request: Args, then: Then) -> None:
+        """Send a request of the proxy itself. `then` gets its reply, unless that is a refusal that may pass.
+
+        If the link ends first, `then` is not called. The next link begins again from the client's state.
+        """
+        link = self.link
+        assert link is not None
+
+        def send() -> None:
+            if self.link is link:
+                link.ask(request, check)
+
+        def check(wire: bytes) -> None:
+            if wire.startswith(NOT_NOW):
+                # A new link would need further requests, which a tight limit might never allow in a row.
+                self._note_refusal(wire)
+                self._proxy.network.call_later(self._pause_s, send)
+            elif is_passing(wire):
+                self.try_again(wire)
+            else:
+                if self._is_restored:
+                    self._forget_refusals()
+                self.is_ready = True
+                then(wire)
+
+        self.is_ready = False
+        send()
+
+    def try_again(self, refusal: bytes) -> None:
+        """End the link after a refusal that may pass, and make the next one after a pause."""
+        self.drop_link()
+        self._note_refusal(refusal)
+
+    def _note_refusal(self, refusal: bytes) -> None:
+        now = self._proxy.now
+        if not self.refusal:
+            self._refused_at = now
+        self.refusal = refusal
+        self._lengthen_pause()
+        self._owner.on_refused(refusal, now - self._refused_at)
+
+    def _lengthen_pause(self) -> None:
+        self._pause_s = min(2 * self._pause_s or PAUSE_FIRST_S, PAUSE_MAX_S)
+        self._retry_at = self._proxy.now + self._pause_s
+
+    def _forget_refusals(self) -> None:
+        self.refusal = b""
+        self._pause_s = 0.0
+        self._retry_at = 0.0
 
     # -- runs
 
@@ -178,19 +269,19 @@ class Backend(Receiver):
         if session.id:
             return True
         if session.begin_opening(self, self._proxy.now):
-            self.ask([[b"IRONKV", b"SESSION-OPEN"]], self._on_session)
+            self.ask([b"IRONKV", b"SESSION-OPEN"], self._on_session)
         return not session.is_opening
 
-    def _on_session(self, answers: list[bytes]) -> None:
+    def _on_session(self, wire: bytes) -> None:
         proxy = self._proxy
         session = self._shard.session
-        if answers[0].startswith(b"-NOAUTH"):
+        if wire.startswith(b"-NOAUTH"):
             self._owner.state.log_out()
             session.abandon_opening(self)
-        elif answers[0][0] == ERROR:
+        elif wire[0] == ERROR:
             session.refused(proxy.now)
         else:
-            session.opened(decode(answers[0]))
+            session.opened(decode(wire))
         proxy.network.call_later(0, proxy.wake)
 
     def send(self, wire: bytes, size: int, *, is_plain: bool) -> None:
@@ -288,7 +379,7 @@ class Backend(Receiver):
             if wire.startswith(b"-NOSESSION"):
                 self._shard.session.expired(run.session)
             self._end_run()
-            self.drop_link()
+            self.try_again(wire)
 
     def _may_repeat(self, error: bytes) -> bool:
         """Return whether an error only says that the first request needs another leader."""
@@ -315,6 +406,7 @@ class Backend(Receiver):
 
     def on_term(self, term: int) -> None:
         """Leave a former leader. The term is 0 if there has been no leader for too long."""
+        self._forget_refusals()
         link = self.link
         if link is None or term == self._term:
             return
@@ -326,15 +418,17 @@ class Backend(Receiver):
     def _leave(self, link: Link) -> None:
         if self.link is link:
             self.drop_link()
-            self._owner.flush()
 
     def on_lost(self, error: Exception | None) -> None:
         leader = self._shard.leader.current
-        self.drop_link()
         was_closed = error is None or isinstance(error, ConnectionResetError | BrokenPipeError)
-        if was_closed and leader is not None and leader.term == self._term:
+        # Before the link is restored, its end is a refusal whose text may be lost, as with `maxclients`.
+        is_refusal = not self._is_restored
+        self.drop_link()
+        if is_refusal:
+            self._lengthen_pause()
+        elif was_closed and leader is not None and leader.term == self._term:
             self._closed_by = leader
-        self._owner.flush()
 
     def drop_link(self) -> None:
         """End the link. The open run stays, so that the next link can resume it."""
@@ -361,11 +455,7 @@ class Backend(Receiver):
             self.link.abort()
         self.link = None
         self.is_ready = False
+        self._is_restored = False
         self.in_flight = 0
         self._awaits_header = False
         self._shard.session.abandon_opening(self)
-
-
-def _is_transient(wire: bytes) -> bool:
-    """Return whether the proxy should repeat its own request. An unused session ends by itself."""
-    return replies.is_not_served(wire) or replies.is_unknown(wire) or wire.startswith(_TRANSIENT)

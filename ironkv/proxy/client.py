@@ -23,7 +23,7 @@ from ironkv.proxy.backend import Backend
 from ironkv.proxy.client_socket import ClientSocket
 from ironkv.proxy.link import encode
 from ironkv.proxy.proxy import Proxy, ServedClient
-from ironkv.proxy.replies import ERROR, OK, UNKNOWN, decode
+from ironkv.proxy.replies import ERROR, OK, UNKNOWN
 from ironkv.proxy.requests import (
     INVALID,
     PLAIN,
@@ -33,9 +33,11 @@ from ironkv.proxy.requests import (
     command_of,
     extent,
     last_entries_request,
+    reads_from_end,
     with_last_ids,
     with_less_time,
 )
+from ironkv.proxy.restoring import NODE_IS_FULL
 from ironkv.proxy.state import ConnectionState
 from ironkv.proxy.subscriptions import Subscriptions
 from ironkv.repetition import NOT_READ, NOT_REPEATED, log_refusal
@@ -57,7 +59,7 @@ class ProxyClient:
     """One client of the proxy. Implements `ServedClient`, `SocketOwner` and `BackendOwner`."""
 
     __slots__ = (
-        "_backend", "_blocked_at", "_held_at", "_id", "_instead", "_is_free", "_is_target",
+        "_backend", "_blocked_at", "_held_at", "_id", "_instead", "_is_free", "_is_target", "_opened_at",
         "_proxy", "_requests", "_size", "_stuck_at", "_subscriptions", "_token", "_wire", "socket", "state",
     )  # fmt: skip
 
@@ -89,7 +91,8 @@ class ProxyClient:
         self._held_at: float | None = None
         """Time since which the next run has waited for the subscriptions of other clients."""
         self._stuck_at: float | None = None
-        """Time since which the first request has waited for a leader that serves it."""
+        """Time since which the first request has waited for a leader that serves it; None if none waits."""
+        self._opened_at = proxy.now
 
     @property
     def address(self) -> str:
@@ -215,6 +218,8 @@ class ProxyClient:
     def _take_requests(self) -> None:
         held = self.socket.parser.held
         requests, self._wire = self.socket.parse()
+        if not requests:  # only a part of one has arrived, and its time has not begun
+            self._stuck_at = None
         self._requests += requests
         self._size = held + len(self._wire)
 
@@ -312,7 +317,7 @@ class ProxyClient:
             args = [*args[:2], b"ON"]
         elif "blocking" in command.flags:
             if (request := last_entries_request(command, args)) is not None and not self.is_blocked:
-                self._backend.ask([request], self._on_last_entries)
+                self._backend.ask(request, self._on_last_entries)
                 return False
             now = self._proxy.network.now()
             if self._blocked_at is None:
@@ -325,9 +330,9 @@ class ProxyClient:
             self._send(encode([args]), 1, recorded, is_plain=False)
         return self.socket.ending and self.is_blocked  # then `advance` tells the node
 
-    def _on_last_entries(self, answers: list[bytes]) -> None:
-        if answers[0][0] != ERROR:  # else the request itself gets that error
-            self._requests[0] = with_last_ids(self._requests[0], answers[0])
+    def _on_last_entries(self, wire: bytes) -> None:
+        if wire[0] != ERROR:  # else the request itself usually gets that error
+            self._requests[0] = with_last_ids(self._requests[0], wire)
         self._blocked_at = self._proxy.network.now()
 
     def _leave_blocked(self) -> None:
@@ -401,6 +406,7 @@ class ProxyClient:
             for _ in range(count):
                 requests.popleft()
         self._blocked_at = None
+        self._held_at = None
         self._stuck_at = None
         self._backend.answered(count)
 
@@ -425,9 +431,6 @@ class ProxyClient:
         self.advance()
         self._proxy.grew(size)
 
-    def flush(self) -> None:
-        self.socket.flush()
-
     # -- the loss of a link
 
     def on_term(self, term: int) -> None:
@@ -445,6 +448,9 @@ class ProxyClient:
         self._subscriptions.abandon()
         if self.socket.ending and self.is_blocked:
             self.close()
+        elif self.is_blocked and reads_from_end(self._requests[0]):
+            self.give_up("its XREAD may miss entries, because the leader has not told the last ones")
+        self.socket.flush()
 
     def on_kept(self, kept: list[bytes | None]) -> None:
         for wire in kept:
@@ -458,6 +464,7 @@ class ProxyClient:
             self._answer(wire)
             if transaction is not None and transaction.changes_connection and _NOT_KEPT in wire:
                 self.give_up("the outcome of its transaction's commands for the connection is unknown")
+        self.socket.flush()
 
     def _wait_for_link(self) -> None:
         if self._requests or self._listens() or not self._id:
@@ -481,22 +488,38 @@ class ProxyClient:
             self.advance()
 
     def _is_out_of_time(self) -> bool:
-        """Return whether the first request has waited too long for a leader, or the proxy has."""
-        if not self._requests and self._id:
-            return False
+        """Return whether the client has waited too long for a leader, or the proxy has.
+
+        A request's time begins when that request first has to wait. The time in which a new client waits to
+        be accepted is counted apart, because its first request may come much later.
+        """
         proxy = self._proxy
-        if self._stuck_at is None:
+        if self._stuck_at is None and (self._requests or (self.socket.has_input and not self._id)):
             self._stuck_at = proxy.now
-        return max(proxy.now - self._stuck_at, proxy.shard.silent_s) >= proxy.options.failover_timeout_s
+        since = self._stuck_at if self._id else self._opened_at
+        if since is None:
+            return False
+        if not self._id and proxy.shard.leader.has_old_leader:
+            return True
+        return max(proxy.now - since, proxy.shard.silent_s) >= proxy.options.failover_timeout_s
+
+    def _reason_for_timeout(self) -> bytes:
+        watch = self._proxy.shard.leader
+        if watch.has_old_leader:
+            return replies.OLD_LEADER
+        if watch.current is not None and self._backend.refusal:
+            return replies.refused_by_leader(self._backend.refusal)
+        return replies.NO_LEADER
 
     def _fail_all(self) -> None:
         """Answer the parsed requests with errors."""
+        error = self._reason_for_timeout()
         self._backend.drop_link()
         self._wire = b""
         if not self._id:
-            self._reject(replies.NO_LEADER)
+            self._reject(error)
         self._backend.abandon_run()
-        self._refuse(len(self._requests), replies.NO_LEADER)
+        self._refuse(len(self._requests), error)
 
     def _refuse(self, count: int, error: bytes) -> None:
         """Answer the first requests with an error which says that they have not happened."""
@@ -518,29 +541,34 @@ class ProxyClient:
 
     # -- restoring the connection on a new link
 
-    def restore(self) -> None:
+    def restoring_requests(self) -> list[Args]:
         state = self.state
         attach = [b"IRONKV", b"ATTACH", self._token, b"NOTICES"]
         if self._id:
             attach.append(b"RESUMED")
-        if state.watch and not state.watches():
+        if state.has_lost_watch:
             attach.append(b"WATCHING")
-        requests = [attach, *state.login(), *state.settings(), *self._subscriptions.restore()]
-        if state.transaction:
-            requests.append([b"MULTI"])
-        self._backend.ask(requests, self._on_restored)
+        return [*state.logins(), attach, *state.requests(self._subscriptions.restore())]
 
-    def _on_restored(self, answers: list[bytes]) -> None:
+    def on_restored(self, wire: bytes) -> None:
+        if wire[0] != ERROR:
+            _, id_, is_open = wire.split()
+            self._on_accepted(int(id_), is_open=is_open == b"1")
+        elif not self._id:  # such as the node's protected mode
+            self._reject(wire)
+        elif wire.startswith(_NO_TARGET) and self._target() is not None:
+            self._backend.try_again(wire)  # until that client has its own link
+        else:
+            self.give_up(f"the leader does not restore it: {replies.text_of(wire)}")
+
+    def _on_accepted(self, id_: int, *, is_open: bool) -> None:
+        """Continue on a restored link. `is_open` says that the default user needs no password."""
         state = self.state
         is_new = not self._id
-        error = next((each for each in answers if each[0] == ERROR), None)
-        if error is not None:
-            self._on_refused(error)
-            return
         self._proxy.by_id.pop(self._id, None)
-        self._id, is_open = decode(answers[0])
-        self._proxy.by_id[self._id] = self
-        state.is_open = bool(is_open)
+        self._proxy.by_id[id_] = self
+        self._id = id_
+        state.is_open = is_open
         if is_open and not state.is_logged_in:
             state.is_logged_in = True
             self.socket.set_trusted(True)
@@ -550,16 +578,12 @@ class ProxyClient:
             self.give_up("the default user has a password now")
         elif not is_new:
             self._invalidate_caches()  # again: the kept replies may have been cached since
-        if state.queued() and not self.socket.closing:
-            # Only now that MULTI has succeeded. Behind a refused MULTI, the commands would run at once.
-            self._backend.ask(state.queued(), lambda answers: None)
 
-    def _on_refused(self, error: bytes) -> None:
-        if not self._id:  # such as the node's `maxclients` or protected mode
+    def on_refused(self, error: bytes, refused_s: float) -> None:
+        if not self._id and error.startswith(NODE_IS_FULL):  # a node would tell a new client at once, too
             self._reject(error)
-        elif error.startswith(_NO_TARGET) and self._target() is not None:
-            self._backend.drop_link()  # until that client has its own link
-        else:
+        elif self._listens() and not self._requests and refused_s >= self._proxy.options.failover_timeout_s:
+            # It has no request that could fail, and must not rely on invalidations that do not come.
             self.give_up(f"the leader does not restore it: {replies.text_of(error)}")
 
     # -- client-side caching

@@ -33,6 +33,8 @@ SILENT_S: Final = 1.0
 """Seconds without an answer after which a feed is replaced, if the client can do without it."""
 RETRY_FIRST_S: Final = 0.2
 RETRY_MAX_S: Final = 30.0
+RETRY_REFUSED_MAX_S: Final = 1.0
+"""Longest pause after a refusal that may pass. The client should not depend on one node for long."""
 UNSENT_MAX: Final = 32 << 20
 """Bytes of messages that may wait for a client, as by the default `client-output-buffer-limit` of Redis."""
 
@@ -91,13 +93,14 @@ class Feeds:
             self._added = [name for name in names if name not in since]
             if not since:
                 self.began_at = self._proxy.network.now()
+                self._retries.clear()  # an old pause could outlast the deadline of this subscription
         if self._added or self._ended:
-            self._change_all(_requests(b"subscribe", self._added))
+            self._change_all(one_by_one(b"subscribe", self._added))
         self._check()
 
     def _change_all(self, requests: list[Args]) -> None:
         for feed in self._feeds.values():
-            feed.change(requests, self._state.login())
+            feed.change(requests)
 
     def _continue_change(self) -> None:
         feeds = self._feeds.values()
@@ -113,7 +116,7 @@ class Feeds:
             if all(feed.is_trusted for feed in feeds):
                 ended, self._ended = self._ended, []
                 self._merge.end(ended)
-                self._change_all(_requests(b"unsubscribe", ended))
+                self._change_all(one_by_one(b"unsubscribe", ended))
             return
         for wire in self._confirmations:
             self._socket.push(wire)
@@ -186,7 +189,7 @@ class Feeds:
             return
         feed.close()
         _, pause_s = self._retries.get(feed.node, (0.0, 0.0))
-        pause_s = min(2 * pause_s or RETRY_FIRST_S, RETRY_MAX_S)
+        pause_s = min(2 * pause_s or RETRY_FIRST_S, RETRY_REFUSED_MAX_S if feed.is_refused else RETRY_MAX_S)
         self._retries[feed.node] = self._proxy.now + pause_s, pause_s
         others, merge = self._trusted(), self._merge
         if not merge.since:
@@ -267,15 +270,14 @@ class Feeds:
             else:
                 is_wanted = len(self._feeds) < 2 or node == leader
             if is_wanted and due[node] <= now:
-                login = self._state.login()
-                feed = self._feeds[node] = Feed(self._proxy, node, nodes[node], self, login)
-                counted = [*_requests(b"subscribe", self._merge.since), self._count]
-                feed.change([*counted, *_requests(b"subscribe", self._added)], login)
+                counted = [*one_by_one(b"subscribe", self._merge.since), self._count]
+                requests = [*counted, *one_by_one(b"subscribe", self._added)]
+                self._feeds[node] = Feed(self._proxy, node, nodes[node], self, self._state, requests)
 
 
-def _requests(word: bytes, names: Collection[Name]) -> list[Args]:
-    """Return the forms of SUBSCRIBE or UNSUBSCRIBE for these subscriptions."""
-    by_prefix: dict[bytes, Args] = {}
-    for prefix, name in names:
-        by_prefix.setdefault(prefix, [prefix + word]).append(name)
-    return [*by_prefix.values()]
+def one_by_one(word: bytes, names: Collection[Name]) -> list[Args]:
+    """Return a form of SUBSCRIBE or UNSUBSCRIBE for each of these subscriptions.
+
+    One request for all of them could exceed a limit, or the rights of each user who has made some of them.
+    """
+    return [[prefix + word, name] for prefix, name in names]

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 from ironkv.commands.table import Args
 from ironkv.errors import NO_PROXY
 from ironkv.proxy.link import Address, Link, Network, Receiver
-from ironkv.proxy.replies import decode, text_of
+from ironkv.proxy.replies import NEEDS_UPGRADE, decode, text_of
 
 ASK_EVERY_S: Final = 0.1
 """Seconds between two questions to a node while the leader is known. Otherwise each tick asks."""
@@ -46,6 +46,8 @@ class _Answer(NamedTuple):
     """Id of its cluster; 0 while the node is loading or new."""
     transferred: list[int]
     """Recent terms whose leaders have handed over."""
+    is_old: bool
+    """Whether the node runs a version before 0.4.0, which cannot restore a connection as a whole."""
 
 
 def _parse(wire: bytes) -> _Answer | None:
@@ -54,7 +56,14 @@ def _parse(wire: bytes) -> _Answer | None:
         addresses = [Address(host.decode(), int(port), name.decode()) for name, host, port, *_ in members]
         transferred = [int(each) for each in more[0]] if more else []
         return _Answer(
-            int(term), leader.decode(), node.decode(), int(level), addresses, int(cluster, 16), transferred
+            int(term),
+            leader.decode(),
+            node.decode(),
+            int(level),
+            addresses,
+            int(cluster, 16),
+            transferred,
+            is_old=not more,
         )
     except (TypeError, ValueError, AttributeError):
         return None
@@ -90,7 +99,7 @@ class _Probe(Receiver):
                 return
             self._link = Link(self._watch.network, self.address, self)
         self._is_asking, self._asked_at = True, self._watch.now
-        self._link.ask([request], lambda replies: self._on_answer(number, replies[0]))
+        self._link.ask(request, lambda wire: self._on_answer(number, wire))
 
     def _on_answer(self, number: int, wire: bytes) -> None:
         self._is_asking = False
@@ -102,13 +111,21 @@ class _Probe(Receiver):
                 self.answer = None
                 watch.choose(self)
             elif watch.current is not None and watch.current.address == address:
-                watch.heard_at = watch.now  # a rate limit says nothing about its role, but it is alive
+                watch.heard_at = watch.now  # an error says nothing about its role, but it is alive
             return
         if address.node and (answer.node != address.node or self.cluster not in (0, answer.cluster)):
             self.answer, self.problem = None, f"this is not the cluster's {address.node}"
         else:
             self.answer, self.answered, self.problem = answer, number, ""
         watch.choose(self)
+
+    def describe(self) -> str:
+        """Return why the node is not the proxy's leader."""
+        if self.problem:
+            return self.problem
+        if self.answer is None:
+            return "no answer"
+        return NEEDS_UPGRADE if self.answer.is_old else "does not lead"
 
     def on_lost(self, error: Exception | None) -> None:
         self.close()
@@ -130,6 +147,8 @@ class LeaderWatch:
         self.network = network
         self.now = 0.0
         self.current: Leader | None = None
+        self.has_old_leader = False
+        """Whether there is a leader, but one whose version is too old. It does not count as `current`."""
         self.level = 0
         """Feature level of the cluster."""
         self.heard_at = 0.0
@@ -151,9 +170,9 @@ class LeaderWatch:
         return self._wanted
 
     def nodes(self) -> dict[str, Address]:
-        """Return the members that answer, by id."""
+        """Return the members that answer and are new enough, by id."""
         probes = sorted(self._probes.values(), key=lambda probe: bool(probe.address.node))
-        nodes = {probe.answer.node: probe.address for probe in probes if probe.answer is not None}
+        nodes = {each.answer.node: each.address for each in probes if each.answer and not each.answer.is_old}
         return {node: address for node, address in nodes.items() if not self.is_removed(node)}
 
     def transferred_terms(self) -> set[int]:
@@ -177,10 +196,7 @@ class LeaderWatch:
 
     def problems(self) -> str:
         """Return what each node says, for a message about a missing leader."""
-        texts = {
-            str(probe.address): probe.problem or ("does not lead" if probe.answer else "no answer")
-            for probe in self._probes.values()
-        }
+        texts = {str(probe.address): probe.describe() for probe in self._probes.values()}
         return "; ".join(f"{address}: {text}" for address, text in texts.items())
 
     def tick(self, now: float, session: bytes) -> None:
@@ -209,7 +225,8 @@ class LeaderWatch:
             and (probe.address.node or answer.node not in promising)
         ]
         best = max(leading, key=lambda probe: bool(probe.address.node), default=None)
-        if best is None or best.answer is None:
+        self.has_old_leader = best is not None and best.answer is not None and best.answer.is_old
+        if best is None or best.answer is None or self.has_old_leader:
             self.current = None
             return
         answer, current = best.answer, self.current

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple, Protocol, TypeAlias, cast
 
@@ -17,8 +16,8 @@ HOLD_MAX: Final = 1 << 20
 COUNTED_MAX: Final = 64 << 10
 """Maximum bytes of a chunk that is offered whole. A larger one seldom ends with a reply."""
 
-Then: TypeAlias = Callable[[list[bytes]], None]
-"""Receives the encoded replies to the proxy's own requests."""
+Then: TypeAlias = Callable[[bytes], None]
+"""Receives the encoded reply to a request of the proxy itself."""
 
 
 class Address(NamedTuple):
@@ -95,8 +94,8 @@ class Link(asyncio.Protocol):
         self._early: list[bytes] = []
         """Requests that wait for the connection."""
         self._splitter = Splitter()
-        self._asked: deque[tuple[int, list[bytes], Then]] = deque()
-        """Open calls of `ask`: the number of requests, their replies so far, and the callback."""
+        self._asked: Then | None = None
+        """Callback of the open call of `ask`."""
         self._is_in_parts = self._is_paused = False
         self.is_ended = False
         """Whether `end_requests` has half-closed it."""
@@ -107,10 +106,13 @@ class Link(asyncio.Protocol):
         """Bytes in its buffers."""
         return self._splitter.held + (self._transport.get_write_buffer_size() if self._transport else 0)
 
-    def ask(self, requests: list[Args], then: Then) -> None:
-        """Send requests of the proxy itself. No request of `write` may be in flight."""
-        self._asked.append((len(requests), [], then))
-        self.write(encode(requests))
+    def ask(self, request: Args, then: Then) -> None:
+        """Send one request of the proxy itself. No other request may be in flight.
+
+        There is no way to ask for several at once, because a node may refuse the first and run the others.
+        """
+        self._asked = then
+        self.write(encode([request]))
 
     def write(self, data: bytes) -> None:
         if self._transport is None:
@@ -140,7 +142,7 @@ class Link(asyncio.Protocol):
     def abort(self) -> None:
         """End the link. No callback follows."""
         transport, self._transport, self._receiver = self._transport, None, _NOBODY
-        self._asked.clear()
+        self._asked = None
         if transport is not None:
             transport.abort()
 
@@ -190,10 +192,8 @@ class Link(asyncio.Protocol):
             self._is_in_parts = False
             self._receiver.on_part(wire, is_last=True)
         elif self._asked and not self._receiver.is_push(wire):
-            count, replies, then = self._asked[0]
-            replies.append(wire)
-            if len(replies) == count:
-                self._asked.popleft()
-                then(replies)
+            then = self._asked
+            self._asked = None
+            then(wire)
         else:
             self._receiver.on_reply(wire)

@@ -125,6 +125,11 @@ def last_entries_request(command: Command, args: Args) -> Args | None:
     return [b"XREAD", b"STREAMS", *keys, *[b"+"] * len(keys)] if keys else None
 
 
+def reads_from_end(args: Args) -> bool:
+    """Return whether a valid blocking request is an XREAD that still reads from `$`."""
+    return last_entries_request(find(args), args) is not None
+
+
 def with_last_ids(args: Args, last_entries: bytes) -> Args:
     """Return an XREAD with ids in place of `$`, given the reply to `last_entries_request`."""
     streams: Any = dict(decode(last_entries) or ())

@@ -19,6 +19,8 @@ _HARMLESS_IN_MULTI: Final = (b"-ERR MULTI calls can not be nested", b"-ERR WATCH
 WATCHED_MAX: Final = 256
 WATCHED_KEY_BYTES: Final = 1024
 """Number of watched keys, and bytes of one, above which a watch fails at the next leader."""
+FORMER_USERS_MAX: Final = 4
+"""Number of a connection's earlier users whose passwords are kept, as IRONKV RESTORE accepts."""
 
 
 class Transaction:
@@ -50,12 +52,11 @@ class Tracking:
             else:
                 self.options.append(word)
 
-    def requests(self) -> list[Args]:
+    def request(self) -> Args:
         request = [b"CLIENT", b"TRACKING", b"ON", *self.options]
         request += [b"REDIRECT", b"%d" % self.redirect] if self.redirect else []
         request += [word for prefix in self.prefixes for word in (b"PREFIX", prefix)]
-        # The client may have sent CLIENT CACHING YES last. Tracking one read too many does no harm.
-        return [request, [b"CLIENT", b"CACHING", b"YES"]] if b"OPTIN" in self.options else [request]
+        return request
 
 
 class Watch:
@@ -77,6 +78,9 @@ class ConnectionState:
 
     __slots__ = (
         "_credentials",
+        "_former_users",
+        "_has_set_up",
+        "_name",
         "_settings",
         "is_logged_in",
         "is_monitor",
@@ -103,6 +107,11 @@ class ConnectionState:
         self.tracking: Tracking | None = None
         self.transaction: Transaction | None = None
         self._credentials: Args = []
+        self._has_set_up = False
+        """Whether the present user has changed the state."""
+        self._former_users: dict[bytes, bytes] = {}
+        """Earlier users that have changed the state, with their passwords. Their rights may be needed."""
+        self._name = b""
         self._settings: dict[bytes, Args] = {}
         """The last request that has changed each of the other settings."""
 
@@ -129,6 +138,8 @@ class ConnectionState:
             self._apply(command, args, reply)
 
     def _apply(self, command: Command, args: Args, reply: bytes) -> None:
+        if command.name not in ("AUTH", "HELLO"):
+            self._has_set_up |= command.changes_connection or command.name == "WATCH"
         match command.name:
             case "MULTI":
                 self.transaction = Transaction()
@@ -142,6 +153,8 @@ class ConnectionState:
                 self._log_in(args[1] if len(args) == 3 else b"default", args[-1])
             case "HELLO":
                 self._hello(args)
+            case "CLIENT|SETNAME":
+                self._name = args[2]
             case "MONITOR":
                 self.is_monitor = True
             case "CLIENT|TRACKING":
@@ -158,7 +171,19 @@ class ConnectionState:
                 self._settings[b" ".join(args[:-1]).upper()] = args
 
     def _log_in(self, user: bytes, password: bytes) -> None:
-        self._credentials, self.is_logged_in = [user, password], True
+        # Without credentials, the client was the default user, which then accepted any password.
+        former_user, former_password = self._credentials or (b"default", b"")
+        if former_user != user:
+            if self._has_set_up:
+                self._former_users[former_user] = former_password
+            self._has_set_up = self._former_users.pop(user, None) is not None
+            if len(self._former_users) > FORMER_USERS_MAX:
+                del self._former_users[next(iter(self._former_users))]
+        self._credentials = [user, password]
+        self.is_logged_in = True
+
+    def note_subscription(self) -> None:
+        self._has_set_up = True
 
     def log_out(self) -> None:
         """Note that the node demands a login, although this client was logged in without a password."""
@@ -171,7 +196,7 @@ class ConnectionState:
             if word.upper() == b"AUTH":
                 self._log_in(next(words), next(words))
             else:
-                self._settings[b"CLIENT SETNAME"] = [b"CLIENT", b"SETNAME", next(words)]
+                self._name = next(words)
 
     def wants_reply(self) -> bool:
         """Return whether the client gets the reply that was just observed."""
@@ -183,28 +208,40 @@ class ConnectionState:
     # -- restoring it
 
     def login(self) -> list[Args]:
-        """Return the requests that make a new connection this client's user."""
+        """Return the request that makes a new connection this client's user, if one is needed."""
         return [[b"AUTH", *self._credentials]] if self._credentials else []
 
-    def settings(self) -> list[Args]:
-        """Return the requests that follow the login. All must succeed."""
-        requests: list[Args] = [[b"HELLO", b"3"]] if self.proto == 3 else []
+    def logins(self) -> list[Args]:
+        """Return the login, and behind it the former users."""
+        former = [[b"AUTH", user, password] for user, password in self._former_users.items()]
+        return [*self.login(), *former]
+
+    @property
+    def has_lost_watch(self) -> bool:
+        """Whether the client has a watch that must fail on the next link."""
+        return self.watch is not None and not self.watch.position
+
+    def requests(self, subscriptions: list[Args]) -> list[Args]:
+        """Return the requests that set the state up again, behind the logins."""
+        requests: list[Args] = []
+        if self.proto == 3 or self._name:  # every user may send HELLO, but not CLIENT SETNAME
+            requests.append([b"HELLO", b"%d" % self.proto, b"SETNAME", self._name])
         requests += self._settings.values()
-        requests += self.watches()  # in front of CLIENT CACHING, which concerns the next request
-        requests += self.tracking.requests() if self.tracking else []
-        return [*requests, [b"MONITOR"]] if self.is_monitor else requests
-
-    def watches(self) -> list[Args]:
-        """Return the requests that continue the watch; none if there is none, or if it must fail."""
-        if self.watch is None or not self.watch.position:
-            return []
-        return [[b"WATCH", *self.watch.keys], [b"IRONKV", b"WATCHED-SINCE", *self.watch.position]]
-
-    def queued(self) -> list[Args]:
-        """Return the requests that follow MULTI. If one is refused now, EXEC will say so."""
-        if self.transaction is None:
-            return []
-        return [INVALID] if self.transaction.is_flawed else self.transaction.requests
+        if self.watch is not None and self.watch.position:
+            requests.append([b"WATCH", *self.watch.keys])
+            requests.append([b"IRONKV", b"WATCHED-SINCE", *self.watch.position])
+        if self.tracking is not None:
+            requests.append(self.tracking.request())
+        if self.is_monitor:
+            requests.append([b"MONITOR"])
+        requests += subscriptions  # late, because a subscriber may send little else in RESP2
+        if self.tracking is not None and b"OPTIN" in self.tracking.options:
+            # The client may have sent this last. Tracking one read too many does no harm.
+            requests.append([b"CLIENT", b"CACHING", b"YES"])
+        if self.transaction is not None:
+            requests.append([b"MULTI"])
+            requests += [INVALID] if self.transaction.is_flawed else self.transaction.requests
+        return requests
 
     # -- without a node
 

@@ -12,7 +12,7 @@ from typing import Final
 
 from ironkv.commands.table import Args
 from ironkv.proxy.client_socket import ClientSocket
-from ironkv.proxy.feeds import Feeds
+from ironkv.proxy.feeds import Feeds, one_by_one
 from ironkv.proxy.merge import Name
 from ironkv.proxy.replies import INVALIDATE_CHANNEL, decode
 from ironkv.proxy.state import ConnectionState
@@ -93,13 +93,14 @@ class Subscriptions:
         confirmations, self._confirmations = self._confirmations, []
         names = [(kind, decode(each)[1]) for each in confirmations]
         (self._names.difference_update if is_end else self._names.update)(names)
+        self._state.note_subscription()
         self._feeds = self._feeds or Feeds(self._socket, self._state)
         self._feeds.change(names, confirmations, is_end=bool(is_end))
         return True
 
     def restore(self) -> list[Args]:
-        """Return the last requests that prepare the next link. Each has one reply."""
-        return [[kind + b"subscribe", name] for kind, name in sorted(self._names)]
+        """Return the requests that restore the subscriptions on the next link."""
+        return one_by_one(b"subscribe", sorted(self._names))
 
     def clear(self) -> None:
         self._names.clear()

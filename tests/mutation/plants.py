@@ -750,7 +750,7 @@ PLANTS: Final = (
     Plant(
         "the proxy sends a write again although its reply was kept",
         "proxy/backend.py",
-        "on_kept(decode(kept)[run.answered :])",
+        "on_kept(decode(wire)[run.answered :])",
         "on_kept([])",
         ("tests/proxy/test_failover.py", WHOLE),
     ),

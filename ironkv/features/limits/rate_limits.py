@@ -6,16 +6,22 @@ error LIMITED in order.
 
 While a bucket is more than half full, its clients get a small share of it in advance. The next chunks use
 this share, which costs almost nothing. By default there are no limits, and the request loop checks nothing.
+
+A proxy sends requests of its own on the connections of its clients. If these took the clients' tokens, a
+failover would make a client fail that has kept to its limit. So they have buckets of their own (`Allowance`).
 """
 
 from __future__ import annotations
 
 import time
 from collections.abc import Hashable
+from enum import Enum
+from itertools import takewhile
 from typing import Final, NamedTuple
 
-from ironkv.commands.table import Args, Refused, heads_run
+from ironkv.commands.table import Args, Refused, meant_by
 from ironkv.errors import CommandError
+from ironkv.resp.parser import wire_size
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports
 from ironkv.server.server import Fields, Server
@@ -34,6 +40,16 @@ ADVANCE: Final = 12
 UNBOUNDED: Final = 1 << 60
 KNOWN_MAX: Final = 10_000
 """Maximum number of buckets. Full ones are dropped first, then the oldest."""
+LIMITED: Final = "LIMITED too many requests from this client or user, try again later"
+
+
+class Allowance(Enum):
+    """Kind of requests that a proxy sends by itself. Each has further buckets, with the usual rates."""
+
+    PROXY = "proxy"
+    """Requests that restore a connection, or open or resume a session."""
+    QUEUED = "queued"
+    """Commands of restored transactions. They are charged afterwards, as there may be more than a burst."""
 
 
 class Rates(NamedTuple):
@@ -107,6 +123,8 @@ class RateLimits(Feature):
 
     def admit(self, client: Client, requests: list[Args], size: int) -> list[Args]:
         """Return the requests, with errors in place of those that exceed a limit. This is a `Filter`."""
+        if requests[0][0] == b"IRONKV" and _is_of_proxy(requests[0]):
+            return self._admit_of_proxy(client, requests, size)
         advance = client.state(Advance)
         if advance is None or advance.user != client.user:
             advance = client.enter(Advance(client.user))
@@ -132,9 +150,55 @@ class RateLimits(Feature):
         self.limited["address"] += wanted - within
         self.limited["user"] += within - allowed
         self.limited_bytes += size * refused // len(requests)
-        error = CommandError("LIMITED too many requests from this client or user, try again later")
+        error = CommandError(LIMITED)
         return requests[:allowed] + [
-            each if heads_run(each) else Refused.because(error, each) for each in requests[allowed:]
+            each if _is_always_admitted(each) else Refused.because(error, each) for each in requests[allowed:]
+        ]
+
+    def _admit_of_proxy(self, client: Client, requests: list[Args], size: int) -> list[Args]:
+        """Admit a chunk that begins with a proxy's own requests. A proxy sends them nowhere else."""
+        admitted: list[Args] = []
+        for args in takewhile(_is_of_proxy, requests):
+            if _is_always_admitted(args):
+                admitted.append(args)
+            elif self.has_left(client, Allowance.PROXY):
+                self.charge(client, Allowance.PROXY)
+                admitted.append(args)
+            else:
+                admitted.append(Refused.because(CommandError(LIMITED), args))
+        count = len(admitted)
+        if count == len(requests):
+            return admitted
+        size = max(size - wire_size(requests[:count]), 0)
+        return admitted + self.admit(client, requests[count:], size)
+
+    def has_left(self, client: Client, allowance: Allowance) -> bool:
+        """Return whether the client's address and user have a token left. If not, count a refusal."""
+        for kind, bucket in self._buckets_for(client, allowance):
+            if bucket.commands < 1 or bucket.bytes <= 0:
+                self.limited[kind] += 1
+                return False
+        return True
+
+    def charge(self, client: Client, allowance: Allowance, size: int = 0) -> None:
+        """Take the tokens for one command of `size` bytes, even if that leaves a debt."""
+        for _, bucket in self._buckets_for(client, allowance):
+            bucket.commands -= 1
+            bucket.bytes -= size
+
+    def _buckets_for(self, client: Client, allowance: Allowance) -> list[tuple[str, _Bucket]]:
+        """Return the buckets that count for a client, each with the kind of its limit."""
+        rates = self.rates
+        limits: list[tuple[str, Hashable, int, int]] = [
+            ("address", client.address.rpartition(":")[0], rates.address_commands, rates.address_bytes)
+        ]
+        if client.authenticated:
+            limits.append(("user", client.user, rates.user_commands, rates.user_bytes))
+        now_s = time.monotonic()
+        return [
+            (kind, self._filled((allowance, kind, name), commands or UNBOUNDED, size or UNBOUNDED, now_s))
+            for kind, name, commands, size in limits
+            if commands or size
         ]
 
     def _renew(self, advance: Advance, address: Hashable, user: Hashable) -> None:
@@ -166,6 +230,17 @@ class RateLimits(Feature):
         """Take the tokens for a chunk. Return how many of its commands are allowed."""
         if not commands and not size:
             return count
+        bucket = self._filled(source, commands, size, now_s)
+        allowed = min(count, int(bucket.commands)) if commands else count
+        if size and bucket.bytes <= 0:
+            allowed = 0
+        bucket.commands -= allowed
+        if allowed:  # a request larger than the burst passes once, and is charged afterwards
+            bucket.bytes -= taken
+        return allowed
+
+    def _filled(self, source: Hashable, commands: int, size: int, now_s: float) -> _Bucket:
+        """Return a bucket with the tokens that these rates have added since its last use."""
         burst = self.rates.burst_s
         bucket = self._buckets.get(source)
         if bucket is None:
@@ -175,13 +250,7 @@ class RateLimits(Feature):
         passed, bucket.at_s = max(0.0, now_s - bucket.at_s), now_s
         bucket.commands = min(commands * burst, bucket.commands + commands * passed)
         bucket.bytes = min(size * burst, bucket.bytes + size * passed)
-        allowed = min(count, int(bucket.commands)) if commands else count
-        if size and bucket.bytes <= 0:
-            allowed = 0
-        bucket.commands -= allowed
-        if allowed:  # a request larger than the burst passes once, and is charged afterwards
-            bucket.bytes -= taken
-        return allowed
+        return bucket
 
     def _forget(self, now_s: float) -> None:
         """Drop the buckets that are full again, or else the oldest half."""
@@ -190,3 +259,18 @@ class RateLimits(Feature):
         ]
         for source in idle or [*self._buckets][: KNOWN_MAX // 2]:
             del self._buckets[source]
+
+
+def _is_of_proxy(args: Args) -> bool:
+    command = meant_by(args)
+    return command is not None and command.of_proxy
+
+
+def _is_always_admitted(args: Args) -> bool:
+    """Return whether a request runs although it exceeds a limit.
+
+    MULTI does, and its transaction then fails as a whole. If MULTI were refused, the bucket could fill again
+    before the rest of the client's pipeline arrives, and those commands would run one by one.
+    """
+    command = meant_by(args)
+    return command is not None and command.always_admitted

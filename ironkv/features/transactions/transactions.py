@@ -21,6 +21,7 @@ from ironkv.commands.table import LOCAL, READ, TABLE, WRITE, Args, Command, find
 from ironkv.commands.transactions import ABORTED, EXEC, Part, Unlogged, aborted, apply_part, execute
 from ironkv.errors import OUT_OF_MEMORY, CommandError, ReplyError
 from ironkv.features.acl.authorization import Authorizer, Guard
+from ironkv.features.pubsub.subscriptions import Subscriptions
 from ironkv.features.scripts.scripts import Scripts
 from ironkv.features.tracking.tracked_client import TrackedClient
 from ironkv.features.transactions.parts import NOT_INSIDE, LocalCommand, Read, Refusal
@@ -93,12 +94,25 @@ class Transactions(Feature):
             client.refuse(command, args, refusal)
         return True
 
-    def _add(self, queue: TransactionQueue, command: Command, args: Args) -> ReplyError | None:
+    def queue_again(
+        self, client: Client, queue: TransactionQueue, command: Command, args: Args
+    ) -> ReplyError | None:
+        """Queue a request that was queued on an earlier connection, or return why it cannot be queued.
+
+        A lack of room or of leadership is no reason, because it may pass before EXEC, which checks both.
+        """
+        if (tracked := client.state(TrackedClient)) is not None:
+            command = tracked.in_transaction(command, args)
+        return self._add(queue, command, args, is_new=False)
+
+    def _add(
+        self, queue: TransactionQueue, command: Command, args: Args, *, is_new: bool = True
+    ) -> ReplyError | None:
         """Add a request to the queue, or return why it cannot be added."""
         # At EXEC, SCRIPT DEBUG would come too late for the scripts of the transaction.
         if "no_multi" in command.flags or (command.route is LOCAL and asks_to_debug(args)):
             return CommandError(NOT_INSIDE)
-        if command.route is WRITE:
+        if command.route is WRITE and is_new:
             if not self.group.leading and self.elsewhere is None:
                 return self.group.redirects.not_leader(command.slot_of(args))
             if self._admission.no_room is not None:
@@ -116,6 +130,9 @@ class Transactions(Feature):
             self.discard(client)
         elif (queue := client.state(TransactionQueue)) is not None:
             queue.flawed = True
+        elif args[0].upper() == b"MULTI" and len(args) == 1 and not _is_refusal_of_redis(client, error):
+            # The client may have sent the commands of the transaction already. They would run one by one.
+            client.close_after_replies()
 
     def queue_of(self, commands: list[tuple[Command, Args]]) -> TransactionQueue:
         """Return the queue of a transaction again, which has passed all checks before."""
@@ -339,6 +356,12 @@ class Transactions(Feature):
     def unwatch(self, client: Client) -> None:
         client.leave(Watching)
         self.unwatched(client)
+
+
+def _is_refusal_of_redis(client: Client, error: ReplyError) -> bool:
+    """Return whether Redis would also have refused a MULTI, and then left the connection open."""
+    is_subscriber = client.proto == 2 and client.state(Subscriptions) is not None
+    return is_subscriber or not client.authenticated or str(error).startswith("NOPERM")
 
 
 def _concerns_session(queue: TransactionQueue) -> bool:

@@ -104,7 +104,8 @@ def test_rate_limit_refuses_the_requests_and_not_their_head(make_cluster: Maker)
     cluster = make_cluster(rate_limit_address_commands=1).boot()
     cluster.elect("node1")
     sender = Sender(cluster)
-    head, reply = sender.client().ask(sender.head(1, 1), "INCR n")
+    assert sender.client().ask(sender.head(1, 1), "INCR n") == [b"OK", 1], "the head takes no token"
+    head, reply = sender.client().ask(sender.head(2, 1), "INCR n")
     assert (head, reply[:8]) == (b"OK", "-LIMITED")
 
 

@@ -1,0 +1,273 @@
+"""IRONKV RESTORE: gives a new connection from `ironkv proxy` the state of an earlier one, as a whole.
+
+    IRONKV RESTORE piece [piece ...]
+
+Together, the pieces are the encoded requests that set the state up: the login, settings such as SELECT,
+a watch, subscriptions, and finally MULTI with the queued commands. The reply is `+OK id is_open`, with the
+client's id, and 1 if the default user needs no password. Otherwise it is the error of the first request that
+has failed. The node then closes the connection, unless nothing has changed yet.
+
+A pipeline of the same requests would not do, because each of them can be refused alone. Behind a refused
+SELECT, writes would go to another database, and behind a refused MULTI, the queued commands would run.
+
+The command gives no further rights. Each request passes the client's gates and runs its usual handler.
+A client may have set something up as one user, and then logged in as another. So the first AUTH is the login,
+and further ones name such *former users*. A request that the login may not send is tried as each of these.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Final
+
+from ironkv.commands.table import Args, Command, find
+from ironkv.errors import NO_PROXY, CommandError, ReplyError
+from ironkv.features.acl.authorization import Authorizer, Denied, Guard
+from ironkv.features.audit.audit import Audit
+from ironkv.features.limits.rate_limits import LIMITED, Allowance, RateLimits
+from ironkv.features.transactions.queue import TransactionQueue
+from ironkv.features.transactions.transactions import Transactions
+from ironkv.resp.parser import UNAUTHENTICATED_BULK, Parser
+from ironkv.resp.replies import Status
+from ironkv.server.client import Client
+from ironkv.server.feature import Feature
+from ironkv.server.server import Server
+from ironkv.server.states import Gate, State
+
+RESTORE: Final = "IRONKV|RESTORE"
+SETUP_MAX: Final = 40
+"""Maximum number of requests beside subscriptions and queued commands. The rate limits count them as one."""
+FORMER_USERS_MAX: Final = 4
+PIECES_PER_TURN: Final = 4
+"""Pieces after which other clients are served, so that a huge transaction does not stall the node."""
+_INVALID: Final = "ERR this is not the state of a connection"
+
+
+class Restoring(State):
+    """Progress of a client's IRONKV RESTORE. The request stays first in the client's queue until it ends."""
+
+    def __init__(self, args: Args, parser: Parser) -> None:
+        self.args = args
+        self.parser = parser
+        self.next_piece = 2
+        """Position of the first argument that is not parsed yet."""
+        self.requests: deque[Args] = deque()
+        """Parsed requests that have not run yet."""
+        self.setup_count = 0
+        self.has_changed = False
+        """Whether a request has run, so that the connection may be partly restored."""
+        self.login: Args | None = None
+        self.former_users: list[Args] = []
+        """The further AUTH requests."""
+
+
+class Restoration(Feature):
+    """IRONKV RESTORE."""
+
+    def __init__(
+        self,
+        server: Server,
+        authorizer: Authorizer,
+        transactions: Transactions,
+        rate_limits: RateLimits,
+        audit: Audit,
+    ) -> None:
+        super().__init__(server)
+        self._accounts = authorizer.accounts
+        self._transactions = transactions
+        self._rate_limits = rate_limits
+        self._audit = audit
+        self.route(self._run, lambda command: command.name == RESTORE)
+        server.clients.refused.subscribe(self._on_refusal)
+
+    def _run(self, client: Client, command: Command, args: Args) -> bool:
+        """Begin or continue an IRONKV RESTORE. This is a `Step`."""
+        if client.pending:
+            return False
+        restoring = client.state(Restoring)
+        if restoring is None or restoring.args is not args:
+            limits = self.settings.limits
+            parser = Parser(limits.proto_max_bulk_len, limits.client_query_buffer_limit)
+            restoring = client.enter(Restoring(args, parser))
+        try:
+            if not self._continue(client, restoring, args):
+                return False
+        except ReplyError as error:
+            client.refuse(command, args, error.with_traceback(None))
+            return True
+        client.leave(Restoring)
+        client.reply(Status(b"OK %d %d" % (client.id, self._accounts.open)))
+        return True
+
+    def _on_refusal(self, client: Client, command: Command | None, args: Args, error: ReplyError) -> None:
+        """End a restoration that has failed, or that a gate has refused between two turns."""
+        if command is not None and command.name == RESTORE:
+            restoring = client.leave(Restoring)
+            if restoring is not None and restoring.has_changed:
+                client.close_after_replies()
+
+    def _continue(self, client: Client, restoring: Restoring, args: Args) -> bool:
+        """Run the next requests. Return False if the client is suspended. Raises ReplyError."""
+        if self.keyspace.sharding is not None:
+            raise NO_PROXY
+        for _ in range(PIECES_PER_TURN):
+            while restoring.requests:
+                if not self._run_one(client, restoring, restoring.requests[0]):
+                    return False
+                restoring.requests.popleft()
+                restoring.has_changed = True
+            if restoring.next_piece == len(args):
+                if not restoring.parser.idle:
+                    raise CommandError(_INVALID)
+                return True
+            piece = args[restoring.next_piece]
+            if not 0 < len(piece) <= UNAUTHENTICATED_BULK:
+                raise CommandError(_INVALID)
+            restoring.next_piece += 1
+            restoring.requests += restoring.parser.feed(piece)
+            if restoring.parser.error is not None:
+                raise CommandError(_INVALID)
+        client.suspend(restoring)
+        self.group.scheduler.call_later(0, client.resume)
+        return False
+
+    def _run_one(self, client: Client, restoring: Restoring, args: Args) -> bool:
+        """Run or queue one request. Return False if the client is suspended. Raises ReplyError."""
+        if (queue := client.state(TransactionQueue)) is not None:
+            return self._queue(client, queue, args)
+        command = find(args)
+        if not sets_up(command) or restoring.setup_count >= SETUP_MAX:
+            raise CommandError(_INVALID)
+        if command.name == "AUTH" and restoring.login is not None:
+            if len(restoring.former_users) >= FORMER_USERS_MAX:
+                raise CommandError(_INVALID)
+            restoring.former_users.append(args)
+        elif not self._set_up(client, restoring, command, args):
+            return False
+        elif command.name == "AUTH":
+            restoring.login = args
+        if not command.changes_subscriptions:
+            restoring.setup_count += 1
+        return True
+
+    # -- the login and the settings
+
+    def _set_up(self, client: Client, restoring: Restoring, command: Command, args: Args) -> bool:
+        """Run a request that is not queued. Return False if the client is suspended. Raises ReplyError."""
+        verdict = _obstacle(client, command, args)
+        if isinstance(verdict, Gate):
+            client.suspend(verdict)
+            return False
+        if command.name == "CLIENT|CACHING":
+            # The proxy sends this in case the client has. A client that may not send it has not.
+            if verdict is None and _refusal_of_guard(client, command, args) is None:
+                self._call(client, command, args)
+            return True
+        if verdict is not None:
+            raise verdict
+        is_for_leader = command.needs_current_state and self.group.leading and client.authenticated
+        if is_for_leader and not self.server.reads.is_exact_for(client):
+            return False
+        if command.name == "MULTI" and not self._rate_limits.has_left(client, Allowance.QUEUED):
+            raise CommandError(LIMITED)
+        self._call_as_any_user(client, restoring, command, args)
+        return True
+
+    def _call_as_any_user(self, client: Client, restoring: Restoring, command: Command, args: Args) -> None:
+        """Run a request as the login, or else as a former user. Raises ReplyError."""
+        refusal = _refusal_of_guard(client, command, args)
+        if refusal is None:
+            self._call(client, command, args)
+        elif type(refusal) is not Denied:
+            raise refusal
+        elif self._call_as_former_user(client, restoring, command, args):
+            pass
+        elif command.name == "WATCH":  # its transaction must not run, but the connection can continue
+            self._transactions.fail_watch(client)
+        else:
+            self.server.clients.refused(client, command, args, refusal)  # for ACL LOG and the audit log
+            raise CommandError(str(refusal))
+
+    def _call_as_former_user(
+        self, client: Client, restoring: Restoring, command: Command, args: Args
+    ) -> bool:
+        """Run a request as the first former user that may send it. Return False if there is none."""
+        login = restoring.login
+        if login is None:
+            return False
+        for former in [*restoring.former_users]:
+            if isinstance(self.server.loop.call(client, find(former), former), ReplyError):
+                restoring.former_users.remove(former)
+                self._rate_limits.charge(client, Allowance.PROXY)  # as any other guess of a password
+                continue
+            try:
+                if _refusal_of_guard(client, command, args) is None:
+                    self._call(client, command, args)
+                    return True
+            finally:
+                self._call(client, find(login), login)
+        return False
+
+    def _call(self, client: Client, command: Command, args: Args) -> None:
+        """Call the handler of a request that has passed all gates. Raises ReplyError."""
+        reply = self.server.loop.call(client, command, args)
+        if isinstance(reply, ReplyError):
+            raise reply
+        if command.audited:
+            self._audit.record(client.user, client.address, command.name, [], "OK", "proxy")
+
+    # -- the queued commands
+
+    def _queue(self, client: Client, queue: TransactionQueue, args: Args) -> bool:
+        """Queue a request. Return False if the client is suspended. Raises ReplyError.
+
+        An invalid or forbidden command fails only the transaction, as it does when a client sends it.
+        """
+        self._rate_limits.charge(client, Allowance.QUEUED, sum(map(len, args)))
+        try:
+            command = find(args)
+        except CommandError as error:
+            self.server.clients.refused(client, None, args, error)
+            return True
+        if command.not_queued:
+            raise CommandError(_INVALID)
+        verdict = _refusal_of_guard(client, command, args) or _obstacle(client, command, args)
+        if isinstance(verdict, Gate):
+            client.suspend(verdict)
+            return False
+        if verdict is None:
+            verdict = self._transactions.queue_again(client, queue, command, args)
+        elif type(verdict) is not Denied:
+            raise verdict
+        if verdict is not None:
+            self.server.clients.refused(client, command, args, verdict)
+        return True
+
+
+def sets_up(command: Command) -> bool:
+    """Return whether a command may be part of a restoration without being queued."""
+    if command.aborts_multi:
+        return False
+    return command.changes_connection or command.changes_subscriptions or command.restores_connection
+
+
+def _refusal_of_guard(client: Client, command: Command, args: Args) -> CommandError | None:
+    """Return why the client's user may not send a request, or None."""
+    guard = client.state(Guard)
+    verdict = command if guard is None else guard.admit(client, command, args)
+    return None if isinstance(verdict, Command) else verdict
+
+
+def _obstacle(client: Client, command: Command, args: Args) -> ReplyError | Gate | None:
+    """Ask the gates other than the guard. Return an error, the gate at which to wait, or None to go on."""
+    for gate in client.gates:
+        if type(gate) is Guard:
+            continue
+        verdict = gate.admit(client, command, args)
+        if verdict is None:
+            return gate
+        if isinstance(verdict, ReplyError):
+            return verdict
+        if not isinstance(verdict, Command):  # the transaction takes the request
+            break
+    return None

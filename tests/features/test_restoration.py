@@ -1,0 +1,131 @@
+"""IRONKV RESTORE, as any client may send it, and the pipeline that older proxies send in its place."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from ironkv.commands.table import every
+from ironkv.errors import CommandError
+from ironkv.features import restoration
+from ironkv.features.limits import rate_limits
+from ironkv.proxy.restoring import restore_request
+from ironkv.server.loading import Loading
+from tests.node.virtual import Maker, VirtualNode
+
+
+@pytest.fixture
+def leader(make_cluster: Maker) -> VirtualNode:
+    node = make_cluster().boot().elect()
+    node.client().ask("ACL SETUSER ann on >secret ~a* &a +get +multi +exec +subscribe")
+    return node
+
+
+@pytest.fixture
+def clock(monkeypatch: pytest.MonkeyPatch) -> list[float]:
+    now = [1000.0]
+    monkeypatch.setattr(rate_limits, "time", SimpleNamespace(monotonic=lambda: now[0]))
+    return now
+
+
+def restore(client: Any, *requests: str) -> Any:
+    return client.call(*restore_request([each.encode().split() for each in requests]))
+
+
+@pytest.mark.parametrize(
+    "forbidden", ["SELECT 1", "MONITOR", "CLIENT NO-EVICT ON", "CLIENT TRACKING ON BCAST", "SUBSCRIBE b"]
+)
+def test_it_gives_no_right(leader: VirtualNode, forbidden: str) -> None:
+    admin, client = leader.client(), leader.client()
+    admin.ask("CONFIG SET requirepass other")
+    assert restore(leader.client(), forbidden).startswith("-NOAUTH")
+    assert restore(client, "AUTH ann secret", "AUTH default guess", forbidden).startswith("-NOPERM")
+    assert client.transport.closed
+    assert {entry[3] for entry in admin.ask("ACL LOG")[0]} > {b"auth"}
+
+
+def test_it_runs_no_other_command(leader: VirtualNode) -> None:
+    for requests in (["SET k v"], ["RESET"], ["MULTI", "SET k v", "EXEC"], ["SELECT 1"] * 100):
+        assert restore(leader.client(), *requests) == "-ERR this is not the state of a connection"
+    for pieces in ([b""], [b"*1\r\n"], [b"*x\r\n"], [b"SELECT 1\r\n" * 5000]):
+        assert leader.client().call(b"IRONKV", b"RESTORE", *pieces).startswith("-ERR this is not")
+    assert leader.client().ask("GET k") == [None]
+
+
+def test_what_it_runs_needs_no_step_of_its_own(leader: VirtualNode) -> None:
+    """It calls handlers, so it must know whatever else the step of such a command does."""
+    loop = leader.server.loop
+    special = {each.name for each in every() if restoration.sets_up(each)}
+    assert {name for name in special if loop.steps[name] != loop.run_local} <= {"WATCH"}
+
+
+def test_other_clients_are_served_during_a_long_one(
+    leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(restoration, "PIECES_PER_TURN", 1)
+    client = leader.client()
+    request = restore_request([[b"MULTI"], *[[b"INCR", b"n"]] * 2000])
+    leader.do(lambda: leader.server.loop.receive(client.connection, [request], 50_000))
+    assert client.take() == []
+    leader.cluster.advance(10)
+    assert client.take()[0].startswith(b"OK ")
+    assert client.ask("EXEC")[0][-1] == 2000
+
+
+def test_queued_commands_do_not_evade_a_rate_limit(leader: VirtualNode, clock: list[float]) -> None:
+    leader.client().ask("CONFIG SET limits.rate_limit_user_commands 10")
+    transaction = ["AUTH ann secret", "MULTI", *["GET a"] * 50]
+    assert restore(leader.client(), *transaction).startswith(b"OK ")
+    clock[0] += 3
+    assert restore(leader.client(), *transaction).startswith("-LIMITED")
+    assert restore(leader.client(), "AUTH ann secret").startswith(b"OK ")
+    clock[0] += 2
+    assert restore(leader.client(), *transaction).startswith(b"OK ")
+
+
+def test_guesses_of_passwords_are_limited(leader: VirtualNode, clock: list[float]) -> None:
+    leader.client().ask("CONFIG SET limits.rate_limit_address_commands 2")
+    client = leader.client()
+    assert [restore(client, "AUTH ann guess")[:8] for _ in range(3)] == ["-WRONGPA", "-WRONGPA", "-LIMITED"]
+
+
+def test_the_pipeline_of_an_old_proxy_ends_at_a_refused_multi(leader: VirtualNode) -> None:
+    leader.client().ask("ACL SETUSER ann +incr -multi")
+    client = leader.client()
+    replies = client.ask("IRONKV ATTACH token RESUMED", "AUTH ann secret", "MULTI", "INCR a")
+    assert len(replies) == 3
+    assert client.transport.closed
+    direct = leader.client()
+    assert direct.ask("AUTH ann secret", "MULTI", "INCR a")[-1] == 1, "as in Redis"
+
+
+@pytest.mark.parametrize("is_at_follower", [False, True])
+def test_a_rate_limit_fails_a_transaction_as_a_whole(
+    make_cluster: Maker, clock: list[float], is_at_follower: bool
+) -> None:
+    cluster = make_cluster(on_follower_write="forward").boot()
+    leader = cluster.elect()
+    client = (cluster.followers()[0] if is_at_follower else leader).client()
+    client.ask("CONFIG SET limits.rate_limit_address_commands 3")
+    client.ask("PING", "PING", "PING")
+    assert [reply[:8] for reply in client.ask("MULTI", "INCR n")] == [b"OK", "-LIMITED"]
+    clock[0] += 1
+    assert [reply[:10] for reply in client.ask("INCR n", "EXEC")] == [b"QUEUED", "-EXECABORT"]
+    assert client.ask("MULTI", "DISCARD") == [b"OK", b"OK"]
+    clock[0] += 1
+    assert client.ask("GET n") == [None]
+
+
+def test_any_other_refusal_of_multi_closes_the_connection(
+    leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def admit(self: object, client: object, command: Any, args: object) -> Any:
+        return CommandError("TRYAGAIN later") if command.name == "MULTI" else command
+
+    monkeypatch.setattr(Loading, "admit", admit)
+    leader.server.clients.close_gate(Loading(leader.server.clients))
+    client = leader.client()
+    assert client.ask("MULTI", "INCR n", "EXEC") == ["-TRYAGAIN later"]
+    assert client.transport.closed

@@ -1,0 +1,258 @@
+"""A connection is restored as a whole, whatever the next leader refuses for a while or for good."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from ironkv.commands.table import TABLE
+from ironkv.features.limits import rate_limits
+from ironkv.features.pubsub.subscriptions import Feed
+from ironkv.features.scripts.busy import BusyScript
+from tests.node.virtual import Cluster, VirtualNode
+from tests.proxy.virtual import Application, VirtualProxy
+
+
+@pytest.fixture(autouse=True)
+def _virtual_rates(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(rate_limits, "time", SimpleNamespace(monotonic=lambda: cluster.now / 1000))
+
+
+def configure(cluster: Cluster, setting: str) -> None:
+    """Change a setting of the followers, one of which will be the next leader."""
+    for node in cluster.followers():
+        assert node.client().ask(f"CONFIG SET {setting}") == [b"OK"]
+
+
+def make_busy(node: VirtualNode) -> BusyScript:
+    gate = BusyScript(TABLE[b"EVAL"], [b"EVAL", b"while true do end", b"0"])
+    gate.refuses = True
+    node.server.clients.close_gate(gate)
+    return gate
+
+
+def soon(app: Application, cluster: Cluster, *commands: str) -> list[Any]:
+    app.send(*commands)
+    cluster.advance(3000)
+    return app.take()
+
+
+# -- users
+
+
+def test_a_user_needs_only_the_rights_that_it_has_used(proxy: VirtualProxy, app: Application) -> None:
+    admin = proxy.client()
+    admin.ask("ACL SETUSER ann on >secret ~* +get +client|tracking +client|info")
+    app.ask("HELLO 3 AUTH ann secret SETNAME first", "CLIENT TRACKING ON OPTIN")
+    proxy.fail_over()
+    assert {b"name=first", b"flags=t"} <= {*app.ask("CLIENT INFO")[-1].split()}
+    assert admin.ask("ACL LOG") == [[]]
+
+
+@pytest.mark.parametrize("first_login", [[], ["AUTH bob secret"]])
+def test_the_state_of_a_former_user_is_restored(
+    proxy: VirtualProxy, app: Application, first_login: list[str]
+) -> None:
+    app.ask("ACL SETUSER bob on >secret ~* +@all", "ACL SETUSER ann on >secret ~* +get +acl|whoami")
+    app.ask(*first_login, "SELECT 3", "SET k v", "AUTH ann secret")
+    proxy.fail_over()
+    assert app.ask("GET k", "ACL WHOAMI") == [b"v", b"ann"]
+
+
+def test_a_former_user_may_be_deleted(proxy: VirtualProxy, app: Application) -> None:
+    app.ask("ACL SETUSER old on >secret ~* +@all", "ACL SETUSER new on >secret ~* +@all")
+    app.ask("AUTH old secret", "SELECT 3", "SET k v", "AUTH new secret", "ACL DELUSER old")
+    proxy.fail_over()
+    assert app.ask("GET k") == [b"v"]
+
+
+def test_no_request_runs_in_another_database(cluster: Cluster, proxy: VirtualProxy, app: Application) -> None:
+    app.ask("ACL SETUSER ann on >secret ~* +@all", "AUTH ann secret", "SELECT 3", "ACL SETUSER ann -select")
+    proxy.fail_over()
+    assert soon(app, cluster, "SET k v") == []
+    assert app.is_closed
+    assert cluster.leader().client().ask("GET k") == [None]
+
+
+def test_a_watch_that_is_forbidden_now_fails_its_transaction(proxy: VirtualProxy, app: Application) -> None:
+    app.ask("ACL SETUSER ann on >secret ~* +@all", "AUTH ann secret", "WATCH k", "ACL SETUSER ann -watch")
+    proxy.fail_over()
+    assert app.ask("MULTI", "INCR n", "EXEC") == [b"OK", b"QUEUED", None]
+
+
+def test_a_queued_command_that_is_forbidden_now_fails_its_transaction(
+    proxy: VirtualProxy, app: Application
+) -> None:
+    app.ask("ACL SETUSER ann on >secret ~* +@all", "AUTH ann secret", "MULTI", "INCR n", "DEL k")
+    proxy.client().ask("ACL SETUSER ann -del")
+    proxy.fail_over()
+    aborted, value = app.ask("EXEC", "GET n")
+    assert (aborted[:10], value) == ("-EXECABORT", None)
+
+
+def test_a_large_transaction_is_restored_behind_a_password(
+    cluster: Cluster, proxy: VirtualProxy, app: Application
+) -> None:
+    """Before the login, a node accepts only small requests."""
+    app.ask(
+        "ACL SETUSER default resetpass >secret", "AUTH secret", "MULTI", *[f"APPEND k {'x' * 50_000}"] * 9
+    )
+    proxy.fail_over()
+    assert soon(app, cluster, "EXEC")[0][-1] == 450_000
+
+
+# -- refusals that pass
+
+
+@pytest.mark.parametrize("limit", ["address_commands 1", "user_commands 1", "address_bytes 100"])
+def test_restoring_does_not_use_up_a_rate_limit(
+    cluster: Cluster, proxy: VirtualProxy, app: Application, limit: str
+) -> None:
+    app.ask("ACL SETUSER ann on >secret ~* +@all", "AUTH ann secret", "SELECT 1", "MULTI", *["INCR n"] * 100)
+    configure(cluster, f"limits.rate_limit_{limit}")
+    proxy.fail_over()
+    assert soon(app, cluster, "EXEC") == [[*range(1, 101)]]
+
+
+def test_a_run_is_resumed_under_a_tight_limit(
+    cluster: Cluster, proxy: VirtualProxy, app: Application
+) -> None:
+    app.ask("ACL SETUSER ann on >secret ~* +@all", "AUTH ann secret")
+    configure(cluster, "limits.rate_limit_address_commands 1")
+    proxy.mute("node2")
+    app.send("INCR n")
+    proxy.fail_over()
+    assert soon(app, cluster, "GET n") == [1, b"1"]
+
+
+def test_a_client_within_its_limit_is_never_limited(cluster: Cluster, app: Application) -> None:
+    """The proxy asks for the leader ten times a second, opens a session, and heads each write."""
+    cluster.leader().client().ask("CONFIG SET limits.rate_limit_address_commands 2")
+    for number in range(1, 6):
+        assert app.ask("INCR n") == [number]
+        cluster.advance(500)
+
+
+@pytest.mark.parametrize("obstacle", ["busy", "maxclients", "pause"])
+@pytest.mark.parametrize("lasts_ms", [1000, 4000])
+def test_a_refusal_is_tried_again_within_the_timeout(cluster: Cluster, obstacle: str, lasts_ms: int) -> None:
+    proxy = VirtualProxy(cluster, failover_timeout_s=3.0)
+    app = proxy.client()
+    app.ask("SELECT 1", "MULTI", "INCR n")
+    successor = cluster.nodes["node3"]
+    admin = successor.client()
+    if obstacle == "busy":
+        gate = make_busy(successor)
+    else:
+        admin.ask("CONFIG SET maxclients 2" if obstacle == "maxclients" else f"CLIENT PAUSE {lasts_ms}")
+    cluster.elect("node3")
+    cluster.advance(200)
+    app.send("EXEC")
+    cluster.advance(lasts_ms)
+    if obstacle == "busy":
+        successor.server.clients.open_gate(gate)
+    admin.ask("CONFIG SET maxclients 100")
+    cluster.advance(500)
+    [reply] = app.take()
+    if lasts_ms < 3000:
+        assert reply == [1]
+    else:
+        assert reply.startswith("-EXECABORT")
+        assert ("the leader refuses the proxy" in reply) == (obstacle != "pause")
+    assert app.ask("GET n") == [b"1" if lasts_ms < 3000 else None]
+
+
+def test_a_new_client_can_end_a_busy_script(cluster: Cluster, proxy: VirtualProxy) -> None:
+    make_busy(cluster.leader())
+    assert proxy.client().ask("SCRIPT KILL")[0].startswith("-NOTBUSY")
+
+
+def test_a_new_client_learns_at_once_that_the_leader_is_full(cluster: Cluster, proxy: VirtualProxy) -> None:
+    cluster.leader().client().ask("CONFIG SET maxclients 1")
+    assert proxy.client().take() == ["-ERR max number of clients reached"]
+
+
+def test_a_receiver_of_invalidations_does_not_stay_without_a_link(cluster: Cluster) -> None:
+    app = VirtualProxy(cluster, failover_timeout_s=1.0).client()
+    app.ask("HELLO 3", "CLIENT TRACKING ON")
+    make_busy(cluster.nodes["node3"])
+    cluster.elect("node3")
+    cluster.advance(2000)
+    assert app.is_closed
+
+
+# -- subscribers
+
+
+def feed_count(cluster: Cluster) -> int:
+    clients = [client for node in cluster.nodes.values() for client in node.server.clients.by_id.values()]
+    return sum(client.state(Feed) is not None for client in clients)
+
+
+def test_a_limited_change_of_subscriptions_is_tried_again(
+    cluster: Cluster, proxy: VirtualProxy, app: Application
+) -> None:
+    publisher = cluster.leader().client()
+    publisher.connection.address = "192.0.2.1:1"
+    app.ask("SUBSCRIBE a")
+    for node in cluster.nodes.values():
+        node.client().ask("CONFIG SET limits.rate_limit_address_commands 1")
+    assert soon(app, cluster, "SUBSCRIBE b c") == [[b"subscribe", b"b", 2], [b"subscribe", b"c", 3]]
+    assert publisher.ask("PUBLISH c x") == [1]
+    assert app.take() == [[b"message", b"c", b"x"]]
+
+
+def test_many_subscriptions_are_restored(cluster: Cluster, proxy: VirtualProxy, app: Application) -> None:
+    names = [f"{number:0200}" for number in range(1000)]
+    app.ask("ACL SETUSER ann on >p &* +subscribe +ping", "AUTH ann p")
+    cluster.leader().client().ask("ACL SETUSER default resetpass >other")
+    assert len(soon(app, cluster, " ".join(["SUBSCRIBE", *names]))) == 1000
+    proxy.fail_over()
+    assert soon(app, cluster, "PING") == [[b"pong", b""]]
+    assert feed_count(cluster) == 2
+
+
+def test_subscriptions_of_several_users_get_new_feeds(
+    cluster: Cluster, proxy: VirtualProxy, app: Application
+) -> None:
+    app.ask("ACL SETUSER ann on >p &a +subscribe", "ACL SETUSER bob on >p &b +subscribe")
+    app.ask("HELLO 3 AUTH ann p", "SUBSCRIBE a", "AUTH bob p", "SUBSCRIBE b")
+    proxy.fail_over()
+    cluster.advance(1500)
+    assert feed_count(cluster) == 2
+    assert proxy.client().ask("PUBLISH a x", "PUBLISH b y") == [1, 1]
+    assert [message[-1] for message in app.take()] == [b"x", b"y"]
+
+
+# -- deadlines
+
+
+@pytest.mark.parametrize("first", [b"", b"*2\r\n"], ids=["nothing", "a part of the request"])
+def test_an_idle_connection_has_the_whole_timeout(cluster: Cluster, first: bytes) -> None:
+    proxy = VirtualProxy(cluster, failover_timeout_s=2.0)
+    proxy.mute("node2")
+    app = proxy.client().raw(first)
+    proxy.fail_over()
+    cluster.boot("node2").advance(3000)
+    proxy.mute(cluster.leader().id)
+    app.raw(b"*2\r\n$4\r\nINCR\r\n$1\r\nn\r\n".removeprefix(first))
+    proxy.fail_over()
+    assert app.take() == [1]
+
+
+# -- versions
+
+
+def test_old_nodes_are_refused(cluster: Cluster, caplog: pytest.LogCaptureFixture) -> None:
+    for node in cluster.nodes.values():
+        handlers = node.server.loop.handlers
+        answer: Any = handlers["IRONKV|LEADER"]
+        handlers["IRONKV|LEADER"] = lambda *args, answer=answer: answer(*args)[:6]
+    proxy = VirtualProxy(cluster, failover_timeout_s=1.0)
+    [error] = proxy.client().take()
+    assert error.endswith("upgrade the nodes before the proxies")
+    cluster.advance(1000)
+    assert "upgrade the nodes before the proxies" in caplog.text
+    assert not proxy.proxy.is_ready
