@@ -61,7 +61,9 @@ MAY_IMPORT: dict[str, set[str]] = {
     },
     # These reach a node through its socket, as any client does, or its directory once it is stopped.
     "client": {"keyspace.feature_level", "keyspace.shard_map", "message_pack", "repetition", "system.tls"},
-    "proxy": {"commands", "errors", "keyspace.feature_level", "repetition", "resp", "system"},
+    "proxy": {
+        "commands", "errors", "keyspace.feature_level", "keyspace.sessions", "repetition", "resp", "system",
+    },
     "archive": {
         "__version__", "client", "errors", "keyspace", "message_pack", "raft.log", "raft.messages",
         "replication.entry_codec", "replication.state_machine", "snapshots", "storage.flush",

@@ -50,6 +50,7 @@ from ironkv.features.scripts.crash_reports import CrashReports
 from ironkv.features.scripts.script_activity import ScriptActivity
 from ironkv.features.scripts.scripts import Scripts, WantsDebugger
 from ironkv.features.sessions.commands import SessionCommands
+from ironkv.features.sessions.runs import DividedRun
 from ironkv.features.sessions.sessions import Sessions
 from ironkv.features.shards.gate import SlotGate
 from ironkv.features.shards.shards import Neighbours, Shards
@@ -69,6 +70,7 @@ from ironkv.server.server import Server
 GATES: Final = (
     TriedByFormerLeader,  # counts this node's attempt
     OwedByFormerLeader,  # waits
+    DividedRun,  # TRYAGAIN
     Guard,  # NOAUTH, NOPERM
     WantsDebugger,  # no scripts after SCRIPT DEBUG
     Subscriptions,  # RESP2: only the commands of subscribers

@@ -268,7 +268,7 @@ class Backend(Receiver):
         session = self._shard.session
         if session.id:
             return True
-        if session.begin_opening(self, self._proxy.now):
+        if session.begin_opening(self, self._owner.state.user, self._proxy.now):
             self.ask([b"IRONKV", b"SESSION-OPEN"], self._on_session)
         return not session.is_opening
 
@@ -279,7 +279,7 @@ class Backend(Receiver):
             self._owner.state.log_out()
             session.abandon_opening(self)
         elif wire[0] == ERROR:
-            session.refused(proxy.now)
+            session.refused(self._owner.state.user, proxy.now)
         else:
             session.opened(decode(wire))
         proxy.network.call_later(0, proxy.wake)

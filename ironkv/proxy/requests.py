@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from enum import Flag, auto
+from itertools import islice
 from typing import Any, Final
 
 import ironkv.commands.registry  # noqa: F401
@@ -11,10 +12,13 @@ from ironkv.commands import blocking
 from ironkv.commands.streams.stream_reads import parse_read
 from ironkv.commands.table import TABLE, WRITE, Args, Command, find
 from ironkv.errors import CommandError
+from ironkv.keyspace.sessions import RUN_MAX
 from ironkv.proxy.replies import decode
 
 INVALID: Final = [b"GET"]
 """A request that every node refuses, and that thereby fails an open transaction."""
+REQUESTS_MAX: Final = RUN_MAX
+"""Maximum number of requests in a run. The leader would divide a longer one, which costs a new connection."""
 
 
 class Way(Flag):
@@ -82,7 +86,7 @@ def extent(requests: Iterable[Args]) -> tuple[int, int, Way]:
     """Return the size of the next run, how many of its requests are recorded, and all their ways."""
     size = recorded = 0
     ways = PLAIN
-    for args in requests:
+    for args in islice(requests, REQUESTS_MAX):
         if args[0] in WRITES:
             recorded = size + 1
         elif args[0] not in READS:

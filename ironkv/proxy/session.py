@@ -45,7 +45,12 @@ class Session:
         self._opener: object = None
         """Backend that waits for the reply to SESSION-OPEN."""
         self._retry_at = 0.0
-        """Time until which clients wait for the opener, or do without a session if it was refused."""
+        """Time until which clients wait for the opener."""
+        self._refused: dict[bytes, float] = {}
+        """Time until which the clients of a user do without a session, because the leader has refused one.
+
+        Other users still ask. Otherwise a user that has opened too many would leave all without a session.
+        """
         self._free: list[int] = []
         """Heap of the free slots below `_slots`."""
         self._slots = 0
@@ -55,9 +60,9 @@ class Session:
     def is_opening(self) -> bool:
         return self._opener is not None
 
-    def begin_opening(self, opener: object, now: float) -> bool:
+    def begin_opening(self, opener: object, user: bytes, now: float) -> bool:
         """Return whether `opener` should send SESSION-OPEN now. It must then report the outcome."""
-        if now < self._retry_at:
+        if now < max(self._retry_at, self._refused.get(user, 0.0)):
             return False
         self._opener = opener
         self._retry_at = now + RETRY_S
@@ -69,9 +74,10 @@ class Session:
             self._opener = None
             self._retry_at = 0.0
 
-    def refused(self, now: float) -> None:
+    def refused(self, user: bytes, now: float) -> None:
         self._opener = None
-        self._retry_at = now + RETRY_S
+        self._retry_at = 0.0
+        self._refused[user] = now + RETRY_S
 
     def opened(self, id_: bytes) -> None:
         self._opener = None

@@ -207,6 +207,10 @@ class ConnectionState:
 
     # -- restoring it
 
+    @property
+    def user(self) -> bytes:
+        return self._credentials[0] if self._credentials else b"default"
+
     def login(self) -> list[Args]:
         """Return the request that makes a new connection this client's user, if one is needed."""
         return [[b"AUTH", *self._credentials]] if self._credentials else []

@@ -28,7 +28,7 @@ from ironkv.replication.items import (
     Transaction,
     commands_of,
 )
-from ironkv.replication.receipts import Receipt, Recorder
+from ironkv.replication.receipts import Receipt, Recorded, Recorder
 from ironkv.resp.replies import Reply
 
 Decision: TypeAlias = Callable[[], Reply]
@@ -227,9 +227,9 @@ class Batch:
             else:
                 yield next(owners), item, database
 
-    def recorded(self) -> dict[Recorder, list[tuple[object, int, bool]]]:
+    def recorded(self) -> dict[Recorder, Recorded]:
         """Return the items of runs of sessions, in the form that `Recorder.receipt` takes."""
-        found: dict[Recorder, list[tuple[object, int, bool]]] = {}
+        found: dict[Recorder, Recorded] = {}
         if any(owner.origin.recorder is not None for owner in self.owners):
             number = 0
             for owner, item, _ in self.owned():

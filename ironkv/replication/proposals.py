@@ -47,7 +47,7 @@ from ironkv.replication.events import GroupEvents
 from ironkv.replication.in_flight import InFlight
 from ironkv.replication.items import Deferred, Effects, Item, KnownReply, NeedsState
 from ironkv.replication.preparation import Preparation
-from ironkv.replication.receipts import Recorder, receipts_of
+from ironkv.replication.receipts import Recorded, Recorder, receipts_of
 from ironkv.replication.state_machine import PURGE_MAX, StateMachine
 from ironkv.replication.stats import ReplicationStats
 from ironkv.resp.replies import Reply, size_of
@@ -127,8 +127,8 @@ class Proposals:
         batch.work += cost.work  # as `charge`, without a call
         batch.memory += cost.memory
         self.credit -= cost.memory
-        if not owner.counts_bytes:
-            self.count_bytes(owner, size_of(cast("Reply", requests)))
+        if not owner.counts_bytes or owner.recorder is not None:
+            self._count_item(owner, requests)
 
     def add(
         self, owner: ReplyReceiver, item: Item, cost: Cost, database: int, decision: Decision | None = None
@@ -144,8 +144,18 @@ class Proposals:
         batch.work += cost.work  # as `charge`, without a call
         batch.memory += cost.memory
         self.credit -= cost.memory
+        if not owner.counts_bytes or owner.recorder is not None:
+            self._count_item(owner, item)
+
+    def _count_item(self, owner: ReplyReceiver, item: list[Args] | Item) -> None:
+        """Count the bytes of an item that `owner` has just added, and those of its receipt."""
+        size = 0
         if not owner.counts_bytes:
-            self.count_bytes(owner, item.size)
+            size = item.size if isinstance(item, Item) else size_of(cast("Reply", item))
+        if (recorder := owner.origin.recorder) is not None:
+            size += recorder.take_charge()
+        if size:
+            self.count_bytes(owner, size)
 
     def add_ahead(self, owner: ReplyReceiver, effects: Effects, cost: Cost) -> None:
         """Add effects in a batch of their own, ahead of an item that is about to return `Later.NEXT_ENTRY`.
@@ -365,9 +375,9 @@ class Proposals:
             self.in_flight.refuse(batches, error)
 
 
-def _settle(recorded: dict[Recorder, list[tuple[object, int, bool]]], *, is_logged: bool) -> None:
+def _settle(recorded: dict[Recorder, Recorded], *, is_logged: bool) -> None:
     for recorder, items in recorded.items():
-        recorder.settle(sum(not is_attempt for _, _, is_attempt in items), is_logged=is_logged)
+        recorder.settle(items, is_logged=is_logged)
 
 
 def _may_run(batch: Batch) -> bool:

@@ -13,6 +13,7 @@ from ironkv.commands.scripting.effects import CHECK
 from ironkv.commands.table import Handler
 from ironkv.errors import Fault
 from ironkv.keyspace import encoding_limits
+from ironkv.keyspace.feature_level import FAIR_SESSIONS
 from ironkv.keyspace.keyspace import Keyspace
 from ironkv.raft.configuration import ALONE, Configuration
 from ironkv.raft.messages import BATCH, CONFIG, Entry
@@ -104,11 +105,12 @@ class StateMachine:
         application.apply(items)
         self.replies = None
         self.failures += application.failures
+        is_fair = keyspace.feature_level >= FAIR_SESSIONS
         if receipts:
             results = None if application.failed_effects else _logged_only(items, application.replies)
-            keep(keyspace.sessions, receipts, results, stamp_ms)
+            keep(keyspace.sessions, receipts, results, stamp_ms, is_fair=is_fair)
         if receipts or stamp_ms >= keyspace.sessions.due_ms:
-            keyspace.sessions.trim(stamp_ms)
+            keyspace.sessions.trim(stamp_ms, is_fair=is_fair)
         if application.failed_effects:
             self.failed_effects += application.failed_effects
             self.set_suspect(index)

@@ -168,7 +168,8 @@ class Client(Sender):
 
     def reset(self) -> None:
         """Restore the session of a new client, for RESET."""
-        self.name, self.proto, self.db_index, self.replies = b"", 2, 0, "on"
+        self.name, self.proto, self.db_index = b"", 2, 0
+        self.set_replies("on")
         self.readonly = self.no_evict = self.follows_redirects = False
         for state in self.states:
             if not state.survives_reset:
@@ -359,6 +360,11 @@ class Client(Sender):
         if not self.lost:
             self.kill()
 
+    def set_replies(self, mode: str) -> None:
+        """Set the mode of CLIENT REPLY. This ends a recording, which would miss the further replies."""
+        self.replies = mode
+        self.recorder = None
+
     def record(self, recorder: Recorder) -> None:
         """Show the next replies to a recorder. As a mode of `replies`, this costs other clients no check."""
         self.recorder, self.replies = recorder, "recorded"
@@ -366,7 +372,7 @@ class Client(Sender):
     def _sends(self, reply: Reply) -> bool:
         """Record or drop a reply, as the mode of `replies` says. Return whether it is sent."""
         if self.replies == "recorded":
-            if self.recorder is None or self.recorder.note(reply):
+            if self.recorder is None or self.recorder.note(reply, self.user):
                 self.recorder, self.replies = None, "on"
             return True
         for each in reply if type(reply) is list else (reply,):

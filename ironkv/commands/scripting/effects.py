@@ -170,9 +170,12 @@ def _deliver(db: Database, item: list[Any], now_ms: int) -> Reply:
 
 
 def _open_session(db: Database, item: list[Any], now_ms: int) -> Reply:
-    """Apply [SESSION-OPEN, id, maximum bytes of a kept reply]. A draft has no sessions."""
+    """Apply [SESSION-OPEN, id, maximum bytes of a kept reply, user]. A draft has no sessions.
+
+    The user is missing for the session of a member, and below `feature_level.FAIR_SESSIONS`.
+    """
     if not isinstance(db.keyspace, Draft):
-        db.keyspace.sessions.open(item[1], item[2])
+        db.keyspace.sessions.open(*item[1:])
     return OK
 
 

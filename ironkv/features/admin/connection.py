@@ -177,13 +177,13 @@ class ConnectionCommands(Feature):
         """CLIENT REPLY ON | OFF | SKIP: only ON has a reply."""
         mode = args[2].upper()
         if mode == b"ON":
-            client.replies = "on"
+            client.set_replies("on")
         elif mode == b"OFF":
-            client.replies = "off"
+            client.set_replies("off")
         elif mode != b"SKIP":
             raise SyntaxFault
         elif client.replies != "off":
-            client.replies = "skip-next"
+            client.set_replies("skip-next")
         return OK
 
     @serves("CLIENT|CAPA")

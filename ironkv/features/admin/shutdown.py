@@ -44,7 +44,7 @@ class Shutdown(Feature):
         if self._scripts.running is not None and b"NOSAVE" not in options:
             raise CommandError(self._scripts.running.busy_error)
         client.closing = True
-        client.replies = "off"
+        client.set_replies("off")
         self._stop()
         return OK
 

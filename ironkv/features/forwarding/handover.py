@@ -19,7 +19,7 @@ from ironkv.commands.table import Args, Command, find
 from ironkv.features.blocking.waiter import Waiter
 from ironkv.features.forwarding.forwarded_client import Run
 from ironkv.features.forwarding.forwarder import Forwarder
-from ironkv.features.forwarding.runs import may_forward
+from ironkv.features.forwarding.runs import REQUESTS_MAX, may_forward
 from ironkv.features.tracking.tracked_client import CachedRead, TrackedClient, keys_read
 from ironkv.repetition import NO_TERMS, Terms
 from ironkv.replication.batch import TAKEN, Batch, ReplyReceiver
@@ -174,8 +174,8 @@ class Handover:
 
 def _joining(rest: Batch, at: int, database: int) -> list[Args]:
     """Return the requests from position `at` on that can share a run in this database."""
-    found = []
-    while at + 1 < len(rest.items) and rest.items[at] == database:
+    found: list[Args] = []
+    while at + 1 < len(rest.items) and rest.items[at] == database and len(found) < REQUESTS_MAX - 1:
         item = rest.items[at + 1]
         source = item.source if isinstance(item, Item) else item
         if not isinstance(source, list):

@@ -17,6 +17,7 @@ from ironkv.commands.transactions import EXEC
 from ironkv.errors import CommandError, NoRoom, NotAvailable
 from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.forwarding.follower import Forwarding
+from ironkv.features.sessions.runs import DividedRun
 from ironkv.features.sessions.sessions import NO_SESSION, Sessions
 from ironkv.features.transactions.transactions import Transactions
 from ironkv.keyspace.sessions import Ticket
@@ -226,7 +227,7 @@ class RemoteConnections(Feature):
         if kind == RUN:
             self._run(peer, number, remote, *rest)
         elif kind == OPEN and self.group.is_member(peer):
-            self._sessions.open(partial(self._opened, peer), for_member=True)
+            self._sessions.open(partial(self._opened, peer), user=None)
         elif kind == RESUME and self.group.is_member(peer):
             run, ticket, user = rest
             self._sessions.resume(_ticket(*ticket), user, partial(self._resumed, peer, number, run))
@@ -295,6 +296,7 @@ class RemoteConnections(Feature):
         remote.db_index, remote.proto = database, proto
         # The client's node has checked its permissions, but its users may be out of date.
         self._authorizer.renew_guard(remote)
+        remote.leave(DividedRun)
         remote.names_index = record is not None
         if record is not None:
             ticket, term, count = _ticket(*record[0]), record[1], record[2]

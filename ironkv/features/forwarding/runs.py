@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from ironkv.commands.table import LOCAL, WRITE, Args, Command, find
 from ironkv.errors import CommandError
 from ironkv.features.attachment import Attached
+from ironkv.keyspace.sessions import RUN_MAX
 from ironkv.server.client import Client
 
 CONFIG_SET = "CONFIG|SET"
+REQUESTS_MAX: Final = RUN_MAX
+"""Maximum number of requests in a run. The leader would divide a longer one, and refuse its rest."""
 
 
 def may_forward(client: Client) -> bool:
@@ -21,7 +26,7 @@ def may_forward(client: Client) -> bool:
 def take_run(client: Client, command: Command, args: Args) -> list[tuple[Command, Args]]:
     """Return the current request of a client, and remove the following ones that may join it."""
     run = [(command, args)]
-    count = client.queued - client.later
+    count = min(client.queued - client.later, REQUESTS_MAX - 1)
     if count <= 0 or command.blocks or command.route is LOCAL or client.replies != "on":
         return run
     for following in client.turn(count):

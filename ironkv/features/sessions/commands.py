@@ -58,7 +58,7 @@ class SessionCommands(Feature):
     @serves("IRONKV|SESSION-OPEN")
     def open(self, client: Client, args: Args) -> Reply:
         """Return the id of a new session."""
-        return _awaited(client, lambda done: self._sessions.open(done, for_member=False))
+        return _awaited(client, lambda done: self._sessions.open(done, user=client.user))
 
     @serves("IRONKV|SESSION-RESUME")
     def resume(self, client: Client, args: Args) -> Reply:

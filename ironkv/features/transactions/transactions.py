@@ -212,9 +212,10 @@ class Transactions(Feature):
         group, index = self.group, client.db_index
         item = Transaction(self._parts(client, queue), queue.commands)
         # The entry of a session must hold the replies that only this node can compute, as those of a script.
-        is_script = queue.has_script or (
-            client.recorder is not None and any(isinstance(part, Unlogged) for part in item.parts)
-        )
+        # An empty transaction goes the same way, on which nothing is logged without an effect.
+        is_script = queue.has_script
+        if client.recorder is not None:
+            is_script |= not item.parts or any(isinstance(part, Unlogged) for part in item.parts)
         cost = None if is_script else self._admission.estimate(_commands(item.parts, index))
         if isinstance(cost, TooCostly):
             self._abort(client, cost)

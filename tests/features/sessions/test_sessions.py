@@ -169,8 +169,10 @@ def test_dropped_replies_leave_their_number(monkeypatch: pytest.MonkeyPatch) -> 
     assert [kept.newest(ticket).kept for ticket in (old, new)] == [[None, None, b":3"], [None, None]]
     for slot in range(10):
         kept.keep(Ticket(b"s", slot, 8), b"user", 0, [None], 3)
-    kept.trim(3)
-    assert (kept.reply_limits, kept.bytes) == ({}, 0), "counts alone exceed the limit"
+    kept.trim(3, is_fair=False)
+    assert (kept.reply_limits, kept.bytes) == ({}, 0), (
+        "at level 3, counts that exceed the limit end a session"
+    )
 
 
 def test_replicas_copy_no_more_replies_of_an_entry_than_they_can_keep(
@@ -199,9 +201,8 @@ def test_entry_holds_no_more_replies_than_replicas_can_keep(
     assert 20_000 < cluster.leader().group.keyspace.sessions.bytes < 30_000
 
 
-def test_replies_that_wait_for_a_receipt_are_bounded(cluster: Cluster) -> None:
+def test_replies_that_wait_for_a_receipt_count_as_memory_of_the_client(cluster: Cluster) -> None:
     sender = Sender(cluster)
-    assert sender.client().ask(sender.head(1, sessions.RUN_MAX + 1))[0].startswith("-ERR")
     client = sender.client()
     client.ask(sender.head(2, sessions.RUN_MAX), *["PING"] * 100)
     assert client.connection.memory > 10_000, "it counts for maxmemory-clients"

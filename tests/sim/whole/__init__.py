@@ -26,6 +26,7 @@ simulated:
     proxies     a proxy, whose clients demand that each request takes effect exactly once
     marked      requests that crash or stall whichever node runs them, and the count of the leaders they cost
     refusals    the check that only a request which has met two lost leaders is refused for that reason
+    intruder    a user who may only read, and attacks the sessions of the proxy and the followers
     source      the source of a migration
     caches      what clients have cached, and the check that it is not stale
     membership  operators that change the members, and nodes that ask to join

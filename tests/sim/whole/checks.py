@@ -13,6 +13,7 @@ from zlib import crc32
 
 from ironkv.errors import CommandError, Fault, NoRoom, NotAvailable
 from ironkv.features.forwarding.forwarder import Forwarder
+from ironkv.keyspace import sessions
 from ironkv.keyspace.keyspace import Keyspace
 from ironkv.keyspace.sessions import KEPT_MS
 from ironkv.raft.configuration import Configuration
@@ -25,6 +26,7 @@ from tests.sim.checks import must
 from tests.sim.describe import members as shown
 from tests.sim.whole import membership
 from tests.sim.whole.history import History
+from tests.sim.whole.intruder import INTRUDER
 from tests.sim.whole.lmdb import Disk
 from tests.sim.whole.subscribers import Messages
 
@@ -91,6 +93,7 @@ class Checks:
         def watched_run(index: int, stamp_ms: int, items: Iterable[Any], receipts: Any = ()) -> list[Any]:
             program = list(items)
             replies = run(index, stamp_ms, program, receipts)
+            self._keeps_bounds(process, receipts)
             is_sound = self.cluster.planted or not process.state_machine.failed_effects
             must(is_sound, f"an effect of entry {index} fails on {computer.name}, whose state is right")
             self.has_withheld |= process.state_machine.suspect_index > 0
@@ -127,12 +130,14 @@ class Checks:
 
         open_session = process.features.sessions.open
 
-        def watched_open(done: Callable[[Any], None], *, for_member: bool) -> None:
+        def watched_open(done: Callable[[Any], None], *, user: bytes | None) -> None:
             def opened(reply: Any) -> None:
-                self.has_refused_session |= not for_member and isinstance(reply, CommandError | NoRoom)
+                self.has_refused_session |= user not in (None, INTRUDER) and isinstance(
+                    reply, CommandError | NoRoom
+                )
                 done(reply)
 
-            open_session(opened, for_member=for_member)
+            open_session(opened, user=user)
 
         process.features.sessions.open = watched_open  # type: ignore[method-assign]
         self.messages.watch(process)
@@ -317,14 +322,17 @@ class Checks:
             again = any(computer.name in each.everybody for each in self.ruling())
             must(again, f"{computer.name} serves, though it knows that it is no member")
 
+    def _keeps_bounds(self, process: Process, receipts: Any) -> None:
+        """Check the receipts of an entry, and the kept replies after it."""
+        for _, _, _, user, _, first, forms in receipts:
+            must(user != INTRUDER, "a run without a write has a receipt")
+            must(first + len(forms) <= sessions.RUN_MAX, "a run is not divided")
+        must(process.group.keyspace.sessions.bytes <= sessions.KEPT_BYTES, "kept replies exceed their limit")
+
     def _watch_resumed_runs(self, computer: Computer, forwarder: Forwarder) -> None:
         """Check that a resumed run gets all its replies. The history shows whether they are the true ones."""
         resumed, knobs = forwarder._resumed, self.cluster.knobs
-        is_tight = any(
-            word in name
-            for name in (*knobs.constants, *knobs.settings)
-            for word in ("sessions", "receipts", "kept")
-        )
+        is_tight = knobs.concern("sessions", "receipts", "kept")
 
         def watched(forwarded: Any, run: Any, kept: Any) -> None:
             self.cluster.tell(f"{computer.name} resumes {run.ticket}: {kept}")

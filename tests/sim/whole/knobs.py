@@ -91,11 +91,17 @@ CONSTANTS: Final[Table] = {
     "features.attachment.SEARCHED_BYTES": (1, 300),
     "keyspace.sessions.KEPT_BYTES": (1_500, 4_000),
     "keyspace.sessions.KEPT_MS": (1, 300),
+    "keyspace.sessions.RUN_MAX": (
+        1,
+        2,
+        4,
+    ),  # if the senders' limits are higher, the leader divides their runs
+    "features.forwarding.runs.REQUESTS_MAX": (1, 3),
+    "proxy.requests.REQUESTS_MAX": (1, 3),
     "replication.receipts.LOGGED_REPLIES": (0, 1),
     "features.sessions.sessions.IDLE_MS": (-1_000_000, 0),
     "features.sessions.sessions.CHECK_S": (0.1,),
-    "features.sessions.sessions.FENCES_MAX": (0, 2),
-    "features.sessions.sessions.SESSIONS_MAX": (0, 1, 2),
+    "features.sessions.sessions.SESSIONS_MAX": (0, 1, 2, 5),
     "features.forwarding.own_session.WITHOUT_MS": (1.0, 100.0),
     # the proxy
     "proxy.state.WATCHED_MAX": (0,),
@@ -125,6 +131,7 @@ CONSTANTS: Final[Table] = {
     "keyspace.zsets.BLOCK": (4, 8),
     "keyspace.stream_blocks.FRESH_MAX": (0, 2),
     "features.memory.eviction.KEYS_MAX": (1, 2),
+    "features.memory.eviction.NAMES_BYTES": (1, 20),
     # snapshots
     "snapshots.chunks.CHUNK_BYTES": (1, 200),
     "snapshots.writer.ORDER_BYTES": (1, 300),
@@ -194,6 +201,13 @@ class Knobs:
     def chance(self, purpose: str) -> random.Random:
         """Return random numbers that depend only on the seed and their purpose."""
         return random.Random(f"{self._seed} {purpose}")
+
+    def concern(self, *words: str) -> bool:
+        """Return whether a drawn limit that may drop replies has one of these words in its name."""
+        names = {*self.constants, *self.settings} - {
+            "keyspace.sessions.RUN_MAX"
+        }  # a divided run loses nothing
+        return any(word in name for name in names for word in words)
 
     def _draw(self, table: Table) -> dict[str, float | str]:
         chances = {name: self.chance(name) for name in table}

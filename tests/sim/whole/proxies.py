@@ -27,6 +27,7 @@ from tests.node.virtual import Error
 from tests.proxy.sockets import End, joined
 from tests.sim.checks import must
 from tests.sim.whole.callers import FIRST_PORT, encode
+from tests.sim.whole.intruder import Intruder
 from tests.sim.whole.refusals import check_refusal, is_refusal
 from tests.sim.whole.subscribers import Listener, Publisher
 
@@ -51,12 +52,7 @@ class Proxies:
         self.timeout_s = chance.choice((60.0, 60.0, 60.0, 0.4))
         ages_at_once = 2 * cluster.weather.clocks_off >= KEPT_MS  # a leader may advance the log's time so far
         self._has_tight_limits = (
-            self.timeout_s < 1
-            or ages_at_once
-            or any(
-                "sessions" in name or "kept" in name
-                for name in (*cluster.knobs.constants, *cluster.knobs.settings)
-            )
+            self.timeout_s < 1 or ages_at_once or cluster.knobs.concern("sessions", "kept")
         )
         self._ends: list[tuple[Computer, End]] = []
         self._muted: set[Computer] = set()
@@ -95,6 +91,8 @@ class Proxies:
             each.go_on()
         self.listener.go_on()
         self.publisher.go_on()
+        if self.cluster.knobs.chance("has intruder").random() < 0.5:
+            Intruder(self.cluster).go_on()
         self._trouble()
 
     # -- the proxy's network
