@@ -52,6 +52,7 @@ from ironkv.features.scripts.scripts import Scripts, WantsDebugger
 from ironkv.features.sessions.commands import SessionCommands
 from ironkv.features.sessions.runs import DividedRun
 from ironkv.features.sessions.sessions import Sessions
+from ironkv.features.shards.access_report import AccessReport
 from ironkv.features.shards.gate import SlotGate
 from ironkv.features.shards.shards import Neighbours, Shards
 from ironkv.features.shards.status import ShardStatus
@@ -138,6 +139,7 @@ class Features:
             server,
             Neighbours(transactions, self.blocking, self.tracking, pubsub, self.config, authorizer.accounts),
         )
+        self.access_report = AccessReport(server, authorizer.accounts)
         self.shard_status = ShardStatus(server, self.shards)
         self.cluster = ClusterCommands(server, self.shard_status.views)
         self.raft = RaftCommands(server)

@@ -61,6 +61,16 @@ def test_a_cluster_that_cannot_be_a_shard_is_told_all_steps(ctl: Ctl) -> None:
         assert document(ctl("shards", "--json", "-p", other.port))["shards"] == []
 
 
+def test_a_cluster_is_not_joined_if_that_would_remove_its_password(ctl: Ctl) -> None:
+    """The new cluster has the password in its log. The first shard's users, which have none, replace that."""
+    without = {**settings("b"), "server": {"on_follower_write": "redirect"}}
+    with Cluster(1, settings=settings("a")) as a, Cluster(1, settings=without) as b:
+        b.write("CONFIG", "SET", "requirepass", PASSWORD)
+        status, _, err = ctl("shards", "add", b.nodes[0].address, "-u", a.nodes[0].url, "--yes")
+        assert status == 1
+        assert "the same server.requirepass: b/node1 has `none`" in err
+
+
 def test_a_cluster_grows_and_shrinks(ctl: Ctl) -> None:
     with Cluster(1, settings=settings("a")) as a, Cluster(1, settings=settings("b")) as b:
         at, new = ("-u", a.nodes[0].url), b.nodes[0].address
@@ -70,7 +80,7 @@ def test_a_cluster_grows_and_shrinks(ctl: Ctl) -> None:
             unfit.write("SET", "key", "value")
             status, _, err = ctl("shards", "add", unfit.nodes[0].address, *at, "--yes")
         assert status == 1
-        assert all(step in err for step in ("cluster.name", "1 key", "cluster secret"))
+        assert all(step in err for step in ("cluster.name", "1 key", "same cluster.secret"))
         status, out, _ = ctl("shards", "add", new, *at, "--dry-run")
         assert status == 0
         assert "CROSSSLOT" in out

@@ -32,6 +32,10 @@ WIRE: Final = ("tests/peers/test_wire.py",)
 COSTS: Final = ("tests/commands/test_costs.py", "tests/server/test_admission.py")
 SHORTCUT: Final = ("tests/server/test_shortcut.py",)
 EXCEPTIONS: Final = ("tests/server/test_exceptions.py", WHOLE)
+STRANGERS: Final = ("tests/peers/test_strangers.py",)
+ACCESS: Final = ("tests/features/shards/test_access.py",)
+DISTRIBUTION: Final = ("tests/features/shards/test_distribution.py",)
+SIZE_LIMITS: Final = ("tests/features/test_size_limits.py",)
 BATCH_ORDER: Final = ("tests/replication/test_batch_order.py", WHOLE)
 
 
@@ -1327,6 +1331,112 @@ PLANTS: Final = (
         "            clients.close_gate(self)\n",
         "",
         (SHARDS,),
+    ),
+    Plant(
+        "V2: libraries have no limit in total",
+        "commands/scripting/function_libraries.py",
+        "    _check_size(db.keyspace.libraries, libraries, flush=flush)\n",
+        "",
+        (SHARDS, *SIZE_LIMITS),
+    ),
+    Plant(
+        "V2: users have no limit in total",
+        "commands/acl/acl.py",
+        "        _check_size(keyspace.users, user)\n",
+        "        pass\n",
+        SIZE_LIMITS,
+    ),
+    Plant(
+        "V2: each change sends all users and libraries",
+        "features/shards/distribution.py",
+        "            self._wanted[envelope.shard] = envelope.node, holdings\n",
+        "            self._wanted[envelope.shard] = envelope.node, None\n",
+        (SHARDS, *DISTRIBUTION),
+    ),
+    Plant(
+        "V2: the shared state is encoded again for each shard",
+        "features/shards/distribution.py",
+        "            if self._image is None or self._image[0] != holdings:\n",
+        "            if True:\n",
+        DISTRIBUTION,
+    ),
+    Plant(
+        "V2: the shared state is sent and taken without the memory for it",
+        "features/shards/distribution.py",
+        "        if not self._admission.machine_holds(cost_of_size(size)):\n",
+        "        if False:\n",
+        DISTRIBUTION,
+    ),
+    Plant(
+        "V3: the first shard runs the commands of any node without restrictions",
+        "features/shards/shared.py",
+        "        elif not (self._is_member(envelope) and self._has_current_users(envelope, request)):\n",
+        "        elif False:\n",
+        (SHARDS,),
+        (("features/shards/shared.py", "        if request.user is None:\n", "        if True:\n"),),
+    ),
+    Plant(
+        "V3: a node with old users changes the shared state",
+        "features/shards/shared.py",
+        "            return request.users == self._own.shared.users_digest\n",
+        "            return True\n",
+        ACCESS,
+    ),
+    Plant(
+        "V3: the first shard does not check the user's permissions",
+        "features/shards/shared.py",
+        "        if request.user is None:\n",
+        "        if True:\n",
+        ACCESS,
+    ),
+    Plant(
+        "V3: a user creates itself behind its deletion",
+        "features/shards/shared.py",
+        "                if find(request.args).changes_users:\n",
+        "                if False:\n",
+        (SHARDS, *ACCESS),
+    ),
+    Plant(
+        "V3: every kind of message is accepted from every shard",
+        "features/shards/directory.py",
+        "        match SENDERS.get(type(envelope.body), Sender.IN_MAP):\n",
+        "        match Sender.ANY_SHARD:\n",
+        ACCESS,
+    ),
+    Plant(
+        "V5: a node that dials another shard checks no name in the certificate",
+        "peers/links.py",
+        "        if shards is not None and not self.dialled and proves_secret and self._binding:\n",
+        "        if shards is not None:\n",
+        STRANGERS,
+    ),
+    Plant(
+        "V5: a message of a shard may name any host",
+        "peers/links.py",
+        "        if host != self._checked_host and self.transport",
+        "        if False and self.transport",
+        STRANGERS,
+    ),
+    Plant(
+        "V5: the proof of the secret is not bound to the TLS session",
+        "peers/secret.py",
+        "message + binding",
+        "message",
+        STRANGERS,
+    ),
+    Plant(
+        "V5: unbound proofs are accepted after the upgrade",
+        "peers/links.py",
+        "        if proves_secret and not self._binding and level >= BINDING_LEVEL:\n",
+        "        if False:\n",
+        STRANGERS,
+    ),
+    Plant(
+        "V5: without a secret, any certificate may choose its name as an id",
+        "peers/certificates.py",
+        "        if not (proves_secret or tls.is_for(",
+        "        if not (True or tls.is_for(",
+        STRANGERS,
     ),
     Plant(
         "shards, M2: the new map is sent before it is committed",

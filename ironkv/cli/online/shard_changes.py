@@ -116,7 +116,9 @@ def check_new(first: Leader, new: Leader) -> None:
     steps = [] if own is not None else [*shard_checks.steps_to_shard(new, theirs)]
     if new.name == first.name or (status is not None and status.named(new.name)):
         steps.append(f"Start a cluster with another cluster.name: a shard is already named {new.name}.")
-    _require(new, [*steps, *shard_checks.steps_to_join(ours, theirs)])
+    steps += shard_checks.steps_to_join(ours, theirs)
+    steps += shard_checks.steps_to_equal_access(first, new)
+    _require(new, steps)
 
 
 def _is_at(shard: shards.Shard | None, cluster: Leader) -> bool:

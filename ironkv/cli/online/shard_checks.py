@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import re
 from collections.abc import Iterator, Sequence
+from itertools import product
 from typing import Any, Final, NamedTuple
 
 from ironkv.cli import output
@@ -26,6 +27,7 @@ SIZED_SLOTS: Final = 128
 SIZED_KEYS: Final = 50_000
 """Maximum slots and keys whose sizes one request asks for. Other clients of the leader wait meanwhile."""
 PARAMETERS: Final = ("cluster.enabled", "cluster.sharded", "tls-cluster")
+PASSWORDS: Final = ("server.requirepass", "server.previous_requirepass")
 _PROXY: Final = re.compile(rb" addr=(\S+):\d+ .* cmd=ironkv\|leader ")
 """Line of CLIENT LIST for the connection on which a proxy asks a node for the leader."""
 
@@ -73,11 +75,61 @@ def steps_to_join(first: Sequence[NodeStatus], new: Sequence[NodeStatus]) -> Ite
         return
     if keys := keys_by_database(theirs).get(0):
         yield f"Choose an empty cluster: this one has {output.counted(keys, 'key')}."
-    if not _secrets(ours) & _secrets(theirs):
-        yield "Give it the cluster secret of the first shard (cluster.secret_file), and restart it."
-    modes = [node.config.get("tls-cluster") for node in (ours, theirs)]
-    if all(modes) and modes[0] != modes[1]:
-        yield "Set tls.cluster as the first shard has it, and restart it."
+
+
+class NodeAccess(NamedTuple):
+    """Reply of a node to SHARDS ACCESS."""
+
+    node: str
+    """Name of its cluster, and its id."""
+    settings: dict[str, str]
+    users: dict[str, str]
+    """Fingerprint of each user."""
+
+
+def steps_to_equal_access(first: Leader, new: Leader) -> Iterator[str]:
+    """Yield what must be done so that joining opens neither cluster. Raises Unreachable, ErrorReply."""
+    try:
+        ours = list(_access_of(first))
+        theirs = list(_access_of(new))
+    except ErrorReply as error:
+        if "unknown subcommand" not in str(error):
+            raise
+        yield "Upgrade all nodes of both clusters: their passwords and other settings must be compared."
+    else:
+        yield from access_differences(ours, theirs)
+
+
+def _access_of(cluster: Leader) -> Iterator[NodeAccess]:
+    for node in nodes_of(cluster):
+        if not node.why and not node.loading:
+            with cluster.access.connect(node.host, node.port, node.id) as client:
+                reply = mapped(client.call("SHARDS", "ACCESS"))
+            yield NodeAccess(f"{cluster.name}/{node.id}", mapped(reply["settings"]), mapped(reply["users"]))
+
+
+def access_differences(first: Sequence[NodeAccess], new: Sequence[NodeAccess]) -> Iterator[str]:
+    """Yield a step for each access setting and user in which a new node differs from the first shard."""
+    for key in dict.fromkeys(key for node in first for key in node.settings):
+        ours = {node.settings[key] for node in first if key in node.settings}
+        if key in PASSWORDS and ours == {"none"}:
+            continue  # the first shard has any password in its log, and `users` has that of a new node
+        for node in new:
+            if key in node.settings and ours != {node.settings[key]}:
+                yield (
+                    f"Give all nodes the same {key}: {node.node} has `{node.settings[key]}`, "
+                    f"and the first shard `{'` and `'.join(sorted(ours))}`."
+                )
+                break
+    # A client stays logged in when the first shard's user of that name replaces its own.
+    names = {
+        name
+        for node, other in product(new, first)
+        for name, user in node.users.items()
+        if other.users.get(name, user) != user
+    }
+    for name in sorted(names):
+        yield f"Give the user {name} the passwords and rules that ACL LIST shows at the first shard."
 
 
 def without_setting(leader: Leader) -> list[str]:

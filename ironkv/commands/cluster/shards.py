@@ -35,6 +35,8 @@ MAP
     Return the map in the form that JOIN takes.
 SIZES <slots>
     Return the estimated bytes of the keys in each of at most 512 slots.
+ACCESS
+    Return the settings and users that decide about access to this node. Shards must have the same.
 INIT <name> <token>
     Make this cluster the first shard, which owns all slots.
 JOIN <name> <token> <map>
@@ -54,6 +56,7 @@ CANCEL [<id> ...]
 declare("SHARDS|STATUS", 2, "noscript stale +harmless")
 declare("SHARDS|MAP", 2, "admin noscript stale")
 declare("SHARDS|SIZES", 3, "admin noscript no_multi stale")
+declare("SHARDS|ACCESS", 2, "admin noscript stale")
 
 
 def _write(

@@ -5,7 +5,8 @@ repeated or late, and any node may forget all of this. Each part only compares t
 heard, and takes the next step. A cluster without shards runs none of them.
 
 Read `shards` first, then `messages`, `directory` and `gate`. `export`, `importer` and `coordinator` make a
-move, and `shared` spreads users and functions. `replica_reads` keeps followers current, and `watch` and
-`status` inform operators. `unjoined` is for a cluster that is meant to be a shard, and is none. `histories`
+move. `shared` changes users and functions, and `distribution` brings them to all shards. `replica_reads`
+keeps followers current, and `watch`, `status` and `access_report` inform operators.
+`unjoined` is for a cluster that is meant to be a shard, and is none. `histories`
 stops a shard that was set back or replaced, which its own log cannot notice.
 """

@@ -65,6 +65,7 @@ class Checks:
             is_new, after = index > self._applied[machine.shard], keyspace.sharding
             if is_new:
                 self._applied[machine.shard] = index
+                self._cluster.access.check_state(machine, keyspace)
                 self._cluster.counts["entries"] += 1
                 self._cluster.counts["keys evicted"] += keyspace.evicted - evicted
             if after is not None and after is not before:

@@ -22,6 +22,7 @@ from ironkv.features.shards.messages import Body, MapNews, Request, decode_envel
 from ironkv.peers.links import Address
 from ironkv.peers.wire import WireError
 from tests.sim.checks import Violation, must
+from tests.sim.shards.access import Access
 from tests.sim.shards.checks import Checks
 from tests.sim.shards.clients import Clients
 from tests.sim.shards.faults import Faults
@@ -59,6 +60,14 @@ OF_SHARDS: Final[Table] = {
     "features.shards.directory.SILENT_ROUNDS": (2, 5),
     "features.shards.shared.SPREAD_MS": (0.0, 50.0),
     "features.shards.shared.ANSWER_MS": (100.0, 500.0),
+    "features.shards.shared.CATCH_UP_MS": (0.0, 80.0),
+    "features.shards.shared.RETRY_MS": (5.0, 30.0),
+    "features.shards.distribution.PIECE_BYTES": (1, 2_000),
+    "features.shards.distribution.RESEND_MS": (20.0, 100.0),
+    "features.shards.distribution.BYTES_PER_MS": (5, 100),
+    "features.shards.distribution.BURST_MS": (0.0,),
+    "keyspace.size_limits.USERS_BYTES": (1_500, 3_000),
+    "keyspace.size_limits.LIBRARIES_BYTES": (2_000, 8_000),
     "features.shards.replica_reads.BUSY_STREAK": (0, 3),
     "features.shards.watch.STRAY_MS": (50.0,),
     "features.shards.unjoined.LOOK_S": (0.0,),
@@ -179,6 +188,7 @@ class Cluster:
         self.clients = Clients(self)
         self.checks = Checks(self)
         self.faults = Faults(self)
+        self.access = Access(self)
         self.operator = Operator(self)
         self.tell(f"{[len(each.machines) for each in self.shards]} {self.raft} {self.limits} {self.knobs}")
 
@@ -245,6 +255,7 @@ class Cluster:
         """Do what `ShardLinks.send` does, for the node whose turn it is."""
         sender, to, body = self._turn(), self.by_port[address[1] - CLUSTER_PORTS], decode_envelope(data).body
         self.on_message(to, body, len(data))
+        self.access.check_message(body)
         if self.trace:
             self.tell(f"{sender.name} → {to.name} {str(body)[:200]}")
 

@@ -105,6 +105,10 @@ class Operator:
                 self.beside(again if shard in self._joined else self._add(shard))
             if chance.random() < 0.3:
                 self.beside(self._change_shared_state(chance.choice(listed)))
+            if chance.random() < 0.25:
+                self.beside(cluster.access.revoke_user())
+            if chance.random() < 0.25:
+                self.beside(cluster.access.grow(chance.choice(listed)))
             if len(listed) > 1 and chance.random() < 0.12:
                 yield from self._remove(chance.choice(listed[1:]))
                 continue

@@ -1,0 +1,68 @@
+"""Access settings: the settings that decide who may use a node, and what such a client may do.
+
+An administrator of any shard can change the users of all shards, and slots move between them. So a cluster is
+only as closed as its most open shard, and `ironkv shards add` demands equal access settings.
+
+Every setting is one, unless this module names it. So a setting that is added later cannot be forgotten: at
+worst, it is compared without need.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ironkv.config.settings import Settings
+from ironkv.config.validation import keys
+
+UNRELATED_SECTIONS: Final = frozenset(
+    {"node", "raft", "limits", "journal", "snapshot", "disk", "slowlog", "latency", "log", "audit"}
+)
+UNRELATED: Final = frozenset(
+    {
+        "server.on_follower_write",
+        "server.on_unknown_outcome",
+        "server.failover_timeout_ms",
+        "server.timeout",
+        "server.tcp_keepalive",
+        "server.notify_keyspace_events",
+        "cluster.enabled",
+        "cluster.compare_every_s",
+        "cluster.standby",
+        "cluster.sharded",
+        "http.enabled",
+    }
+)
+"""Settings of the other sections that do not decide about access."""
+OF_ONE_NODE: Final = frozenset(
+    {
+        "server.bind",
+        "server.port",
+        "server.unixsocket",
+        "cluster.name",
+        "cluster.port",
+        "cluster.nodes",
+        "cluster.join",
+        "cluster.secret_file",
+        "tls.cert_file",
+        "tls.key_file",
+        "http.bind",
+        "http.port",
+    }
+)
+"""Names, addresses and paths, which differ between nodes."""
+
+
+def access_settings(settings: Settings) -> list[str]:
+    """Return the access settings as `section.key`, without those of a port that this node does not open."""
+    related = [key for key in keys(Settings) if key.partition(".")[0] not in UNRELATED_SECTIONS]
+    return [key for key in related if key not in UNRELATED | OF_ONE_NODE and _has_effect(settings, key)]
+
+
+def _has_effect(settings: Settings, key: str) -> bool:
+    if key.startswith("http."):
+        return settings.http.enabled
+    if key == "server.unixsocketperm":
+        return bool(settings.server.unixsocket)
+    if key in ("tls.auth_clients", "tls.min_version", "tls.ca_cert_file"):
+        return settings.uses_tls
+    return True

@@ -1,0 +1,62 @@
+"""SHARDS ACCESS: what decides about access to this node, in a form that can be compared with other nodes."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from ironkv.commands.acl.users import Accounts
+from ironkv.commands.table import Args
+from ironkv.config.access import access_settings
+from ironkv.features.admin.host_info import fingerprint
+from ironkv.resp.replies import Reply
+from ironkv.server.client import Client
+from ironkv.server.feature import Feature, serves
+from ironkv.server.server import Server
+
+
+class AccessReport(Feature):
+    """Access settings and users of this node. Its cluster need not be a shard."""
+
+    def __init__(self, server: Server, accounts: Accounts) -> None:
+        super().__init__(server)
+        self._accounts = accounts
+
+    @serves("SHARDS|ACCESS")
+    def shards_access(self, client: Client, args: Args) -> Reply:
+        """Return each access setting, and a fingerprint of each user with the passwords that count here."""
+        return {
+            b"settings": {key.encode(): self._shown(key).encode() for key in access_settings(self.settings)},
+            b"users": {user.name: fingerprint(user.image).encode() for user in self._accounts.everyone()},
+        }
+
+    def _shown(self, key: str) -> str:
+        """Return what a setting means for access. Any free text may be a secret, so it is a fingerprint."""
+        settings = self.settings
+        value = settings.value(key)
+        if key == "cluster.secret":  # it may come from cluster.secret_file
+            return fingerprint(self.group.links.secret)
+        if key == "cluster.previous_secret":
+            return fingerprint(self.group.links.previous_secret)
+        if key == "tls.ca_cert_file":
+            return _authorities(value)
+        if key == "tls.port":
+            return _encryption(value, settings.server.port)
+        if isinstance(value, bool | int) or value in settings.choices(key):
+            return str(value).lower()
+        return fingerprint(str(value).encode("utf-8", "surrogateescape"))
+
+
+def _encryption(tls_port: int, port: int) -> str:
+    if not tls_port:
+        return "no TLS"
+    return "only TLS" if tls_port == port else "TLS beside a plain port"
+
+
+def _authorities(path: str) -> str:
+    """Return a fingerprint of the certificates in a file, whatever their order and the text between them."""
+    try:
+        text = Path(path).read_bytes() if path else b""
+    except OSError:
+        return "unreadable"
+    blocks = {b"".join(each.partition(b"-----END")[0].split()) for each in text.split(b"-----BEGIN")[1:]}
+    return fingerprint(b"".join(sorted(blocks)))
