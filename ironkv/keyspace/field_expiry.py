@@ -17,6 +17,7 @@ from heapq import heapify, heappop, heappush
 from itertools import islice
 from typing import Any, Final, Self
 
+from ironkv.interruption import interruptible
 from ironkv.keyspace.expiry import BUCKET_BITS
 from ironkv.keyspace.hashes import Hash, Pair
 from ironkv.keyspace.overlay import layered
@@ -232,6 +233,7 @@ class ExpiringHash(Hash):
         new.deadlines = self.deadlines.fork()
         return new
 
+    @interruptible
     def pieces(self, maximum: int) -> Iterator[list[Any]]:
         """Yield the pairs as a `Hash` does, then (position, deadline) for each deadline, and their number.
 
@@ -287,6 +289,7 @@ class ExpiringHash(Hash):
     def deadline(self, field: bytes) -> int | None:
         return self.deadlines.by_name.get(field)
 
+    @interruptible
     def deadlines_by_field(self) -> dict[bytes, int]:
         by_name = self.deadlines.by_name
         return {field: by_name[field] for field in self.fields() if field in by_name}
@@ -341,6 +344,7 @@ class LiveFields(ExpiringHash):
         deadline_ms = self.deadlines.by_name.get(field)
         return deadline_ms is None or not self._is_dead(deadline_ms)
 
+    @interruptible
     def _live_pairs(self, pairs: Iterable[Pair]) -> Iterator[Pair]:
         return (pair for pair in pairs if self._lives(pair[0]))
 
@@ -380,15 +384,19 @@ class LiveFields(ExpiringHash):
     def get(self, field: bytes) -> bytes | None:
         return super().get(field) if self._lives(field) else None
 
+    @interruptible
     def pairs(self) -> dict[bytes, bytes]:
         return dict(self._live_pairs(super().pairs().items()))
 
+    @interruptible
     def fields(self) -> list[bytes]:
         return list(self.pairs())
 
+    @interruptible
     def values(self) -> list[bytes]:
         return list(self.pairs().values())
 
+    @interruptible
     def scan(self, cursor: int, maximum: int) -> tuple[int, list[Pair]]:
         following, pairs = super().scan(cursor, maximum)
         return following, list(self._live_pairs(pairs))

@@ -11,6 +11,7 @@ import random
 from collections.abc import Iterable, Iterator
 from typing import Any, ClassVar, Self
 
+from ironkv.interruption import interruptible
 from ironkv.keyspace import encoding_limits
 from ironkv.keyspace.overlay import layered, layered_list
 from ironkv.keyspace.random_access import append_all, index, random_index, random_sample, swap_remove, walk
@@ -93,6 +94,7 @@ class Hash:
         position = self._table.get(field)
         return None if position is None else self._values[position]
 
+    @interruptible
     def get_all(self, fields: list[bytes]) -> list[bytes | None]:
         """Return the value of each field."""
         simple = self._names is None and type(self) is Hash
@@ -118,6 +120,7 @@ class Hash:
         """Return the deadlines in ms of all fields that have one, in the order of the fields."""
         return {}
 
+    @interruptible
     def scan(self, cursor: int, maximum: int) -> tuple[int, list[Pair]]:
         """Return the next cursor and the next pairs. A small hash returns all pairs at once."""
         names, values = self._names, self._values

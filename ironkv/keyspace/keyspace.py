@@ -46,6 +46,7 @@ from operator import mul
 from typing import ClassVar, Final
 
 from ironkv.errors import WrongType
+from ironkv.interruption import interruptible
 from ironkv.keyspace.accesses import AccessFrequencies, AccessTimes
 from ironkv.keyspace.encoding_limits import DEFAULT
 from ironkv.keyspace.expiry import BUCKET_BITS, BUCKET_MS, ExpiryIndex
@@ -581,12 +582,14 @@ class Database:
         left = [max(0, next(iter(deadlines.values())) - now_ms) for deadlines in self.deadlines if deadlines]
         return sum(left) // len(left) if left else 0
 
+    @interruptible
     def keys(self) -> Iterator[bytes]:
         """Yield every live key of the owned slots, slot by slot. Raises ExpiryNotLogged (reads only)."""
         for slot, values in compress(enumerate(self.values), self.owned):
             if values:
                 yield from self.live(slot)
 
+    @interruptible
     def live(self, slot: int) -> Iterable[bytes]:
         """Return the live keys of a slot, in the slot's order. Raises ExpiryNotLogged (reads only)."""
         values, deadlines = self.values[slot], self.deadlines[slot]

@@ -19,6 +19,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, islice
 from typing import ClassVar, Final, Self
 
+from ironkv.interruption import interruptible
 from ironkv.keyspace import encoding_limits
 from ironkv.keyspace.fenwick_tree import FenwickTree
 from ironkv.keyspace.overlay import layered_blocks
@@ -171,6 +172,7 @@ class List:
         block, position = self._locate(index)
         return self._blocks[block][position]
 
+    @interruptible
     def range(self, start: int, stop: int) -> list[bytes]:
         """Return the elements from `start` to before `stop`."""
         if start >= stop:
@@ -182,6 +184,7 @@ class List:
             found += self._blocks[block][: stop - start - len(found)]
         return found
 
+    @interruptible
     def indexes_of(self, item: bytes, maximum: int) -> Iterator[int]:
         """Yield the indexes of equal elements, from the head.
 
@@ -195,6 +198,7 @@ class List:
             if start >= maximum:
                 return
 
+    @interruptible
     def indexes_of_from_tail(self, item: bytes, maximum: int) -> Iterator[int]:
         """Yield the indexes of equal elements, from the tail.
 

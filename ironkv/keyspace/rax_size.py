@@ -11,11 +11,14 @@ from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from typing import Final
 
+from ironkv.interruption import interruptible
+
 KEY_BYTES: Final = 16
 _ROOT: Final = -1
 """Depth above the first branching, so that the next byte is byte 0."""
 
 
+@interruptible
 def node_count(keys: Sequence[int]) -> int:
     """Count the nodes of a tree with these keys, which must ascend. O(keys)."""
     shared = [(8 * KEY_BYTES - (one ^ other).bit_length()) // 8 for one, other in pairwise(keys)]
@@ -28,6 +31,7 @@ def node_count(keys: Sequence[int]) -> int:
     return nodes + runs if keys else 1
 
 
+@interruptible
 def _branchings(shared: list[int]) -> Iterator[tuple[int, int]]:
     """Yield the depths of every branching and of the one above it.
 

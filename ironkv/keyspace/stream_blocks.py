@@ -23,6 +23,7 @@ from operator import itemgetter
 from sys import getsizeof
 from typing import Any, Final, NamedTuple, Self, TypeAlias
 
+from ironkv.interruption import interruptible
 from ironkv.keyspace import encoding_limits, recent
 from ironkv.keyspace.feature_level import AS_REDIS_8
 from ironkv.keyspace.lists import entry_size, number_size
@@ -349,11 +350,13 @@ class Entries:
             return next((words[:] for _, words in self._fresh_between(id_, id_)), None)
         return self._blocks[found[0]].entry(found[1])[1]
 
+    @interruptible
     def weight(self) -> int:
         """Return an upper bound of the bytes of all entries, with their field names."""
         fresh = sum(sum(map(len, words)) + len(words) for _, words in self._fresh)
         return fresh + sum(block.size + len(block) * sum(map(len, block.fields)) for block in self._blocks)
 
+    @interruptible
     def footprint(self, samples: int) -> int:
         """Estimate the memory in bytes from about `samples` blocks, evenly spread; 0 takes all."""
         blocks, fresh = self._blocks, self._fresh

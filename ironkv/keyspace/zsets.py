@@ -24,6 +24,7 @@ from itertools import chain
 from operator import itemgetter
 from typing import Any, ClassVar, Final, NamedTuple, Self
 
+from ironkv.interruption import interruptible
 from ironkv.keyspace import encoding_limits
 from ironkv.keyspace.fenwick_tree import FenwickTree
 from ironkv.keyspace.overlay import layered, layered_blocks, layered_list
@@ -187,6 +188,7 @@ class SortedSet:
         block = bisect_left(self._tops, (score, member))
         return self._before(block) + self._position_in(block, score, member)
 
+    @interruptible
     def members(self, start: int, stop: int) -> list[bytes]:
         """Return the members of a range."""
         found: list[bytes] = []
@@ -194,6 +196,7 @@ class SortedSet:
             found += self._blocks[block][first:end]
         return found
 
+    @interruptible
     def scored(self, start: int, stop: int) -> list[Scored]:
         """Return the members of a range with their scores."""
         found: list[Scored] = []
@@ -203,6 +206,7 @@ class SortedSet:
             )
         return found
 
+    @interruptible
     def scan(self, cursor: int, maximum: int) -> tuple[int, list[Scored]]:
         """Return the next cursor and the next members. A small set returns all members at once, in order."""
         if not self._is_skiplist:
@@ -218,6 +222,7 @@ class SortedSet:
         positions = (random_index(size, rng) for _ in range(count))
         return ((self._names[position], self._scores[position]) for position in positions)
 
+    @interruptible
     def distinct_members(self, count: int, rng: random.Random) -> Iterable[Scored]:
         """Return `count` different random members, or all members in order if there are fewer."""
         if count >= len(self._names):
@@ -246,6 +251,7 @@ class SortedSet:
         """Whether `lex_range` finds a range by bisection."""
         return self._is_skiplist and (not self._blocks or self._block_scores[0][0] == self._tops[-1][0])
 
+    @interruptible
     def lex_range(self, lower: LexBound, upper: LexBound, *, backwards: bool = False) -> tuple[int, int]:
         """Return the range of members between two ends. All scores must be equal.
 
@@ -268,6 +274,7 @@ class SortedSet:
             return len(self)
         return self._before(block) + bisect(self._blocks[block], bound.member)
 
+    @interruptible
     def _lex_range_by_looking(self, lower: LexBound, upper: LexBound, backwards: bool) -> tuple[int, int]:
         members = self.members(0, len(self))
         if not (members and lower.is_below(members[-1]) and upper.is_above(members[0])):

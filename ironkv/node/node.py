@@ -10,12 +10,11 @@ import asyncio
 import logging
 import signal
 import ssl
-import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from ironkv.commands.table import WRITE
 from ironkv.features.scripts.script_activity import ScriptActivity
+from ironkv.node.busy_signal import BusySignal
 from ironkv.node.features import GATES, Features
 from ironkv.node.hand_over import hand_over, wait_until
 from ironkv.node.join import first_configuration
@@ -68,24 +67,8 @@ class Node:
         self._listener = Listener(self.server)
         self._ports = Ports(self.server)
         self.certificates = self._ports.certificates
-        self._cpu_timer = CpuTimer(self._send_busy_heartbeat)
-
-    def _send_busy_heartbeat(self) -> None:
-        """Send a busy heartbeat to the peers. The timer's signal interrupts a long callback."""
-        group = self.group
-        is_blocked = 1000 * (time.monotonic() - group.cron.now_s) > 2 * self.settings.raft.heartbeat_ms
-        if is_blocked and (not group.leading or self._is_writing()):
-            group.links.send_busy_heartbeat()
-
-    def _is_writing(self) -> bool:
-        """Return whether the node applies an entry or runs a script that writes.
-
-        Reads behind a client's writes run while their entry is applied, but they do not count.
-        """
-        heavy, script = self.server.command_stats.heavy_command, self.features.scripts.runner.context
-        if heavy is not None and heavy.route is not WRITE and script is None:
-            return False
-        return self.keyspace.applying or (script is not None and script.has_written)
+        self.busy_signal = BusySignal(self.server, self.features.scripts.runner)
+        self._cpu_timer = CpuTimer(self.busy_signal.handle)
 
     def run_for_console(
         self, args: list[bytes], database: int, address: str, done: Callable[[bytes, int], None]

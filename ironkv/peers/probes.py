@@ -15,8 +15,9 @@ Kernel          A single call in C can block Python's signal handlers too. But t
 
 A suspended process (SIGSTOP) looks busy. A suspended machine does not, because its kernel is suspended too.
 
-A sign of life is no sign of progress. So a leader sends busy heartbeats only during a write, which every
-other leader would have to do, too. The kernel's sign keeps it in office for `LEADER_LIMIT_S` only.
+A sign of life is no sign of progress. So a leader sends busy heartbeats for a few seconds only, except during
+a write, which every other leader would have to do, too (`node.busy_signal`). The kernel's sign keeps it in
+office for `LEADER_LIMIT_S` only.
 """
 
 from __future__ import annotations
@@ -28,6 +29,7 @@ import sys
 import termios
 import time
 from collections.abc import Callable
+from types import FrameType
 from typing import Final
 
 BUSY_LIMIT_S: Final = 5.0
@@ -35,7 +37,7 @@ BUSY_LIMIT_S: Final = 5.0
 LEADER_LIMIT_S: Final = 2.6
 """Seconds after which followers give up a leader that only its kernel speaks for.
 
-A read of 2 s costs no election, and with the default election timeout another node leads within 4 s.
+A call in C of 2 s costs no election, and with the default election timeout another node leads within 4 s.
 """
 ANSWER_S: Final = 0.025
 """Seconds that an idle peer may need to answer."""
@@ -52,10 +54,10 @@ class CpuTimer:
     """Calls `busy` in the main thread about each time that thread has used `BUSY_CPU_S` of processor time.
 
     The handler interrupts that thread anywhere between two steps of the interpreter. So `busy` must not
-    change anything that other code relies on.
+    change anything that other code relies on. It gets the interrupted frame.
     """
 
-    def __init__(self, busy: Callable[[], None]) -> None:
+    def __init__(self, busy: Callable[[FrameType | None], None]) -> None:
         self._busy = busy
         self._used_s = time.thread_time()
 
@@ -67,11 +69,11 @@ class CpuTimer:
     def stop(self) -> None:
         signal.setitimer(signal.ITIMER_PROF, 0.0)
 
-    def _expired(self, number: int, frame: object) -> None:
+    def _expired(self, number: int, frame: FrameType | None) -> None:
         """Handle the signal. The process has used the time, but perhaps in other threads."""
         before, self._used_s = self._used_s, time.thread_time()
         if self._used_s - before > BUSY_CPU_S / 4:
-            self._busy()
+            self._busy(frame)
 
 
 class Probe:

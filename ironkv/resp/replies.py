@@ -19,6 +19,7 @@
     BigNumber        bulk string            big number `(`
     Push             array                  push `>`
     Attributed       the value              attributes `|`, then the value
+    PreEncoded       the value
 
 Specification: https://redis.io/docs/latest/develop/reference/protocol-spec/
 """
@@ -112,6 +113,20 @@ class Attributed:
     def __init__(self, value: Reply, attributes: dict[Reply, Reply]) -> None:
         self.value = value
         self.attributes = attributes
+
+
+class PreEncoded:
+    """A reply together with its encoding, for a caller that must decide when that work is done."""
+
+    __slots__ = ("pieces", "proto", "size", "value")
+
+    def __init__(self, value: Reply, proto: int) -> None:
+        self.value = value
+        self.proto = proto
+        self.pieces: list[bytes] = []
+        append(self.pieces, value, proto)
+        self.size = sum(map(len, self.pieces))
+        """Bytes of the encoding."""
 
 
 class _NullArray:
@@ -339,6 +354,13 @@ def _attributed(out: list[bytes], value: Attributed, proto: int) -> None:
     append(out, value.value, proto)
 
 
+def _pre_encoded(out: list[bytes], reply: PreEncoded, proto: int) -> None:
+    if proto == reply.proto:
+        out += reply.pieces
+    else:  # a later command of the same transaction has changed the protocol
+        append(out, reply.value, proto)
+
+
 ENCODERS: Final[dict[type, Callable[[list[bytes], Any, int], None]]] = {
     bytes: _bulk,
     int: _integer,
@@ -358,10 +380,11 @@ ENCODERS: Final[dict[type, Callable[[list[bytes], Any, int], None]]] = {
     Verbatim: _verbatim,
     BigNumber: _big_number,
     Attributed: _attributed,
+    PreEncoded: _pre_encoded,
     _NullArray: _null_array,
 }
 
-COLLECTIONS: Final = frozenset((list, dict, Members, Pairs, Keyed))
+COLLECTIONS: Final = frozenset((list, dict, Members, Pairs, Keyed, PreEncoded))
 """Types of replies that may be large without being one string."""
 
 
@@ -395,6 +418,8 @@ def size_of(reply: Reply) -> int:
             left += [*each], [*each.values()]
         elif isinstance(each, (Status, Verbatim, BigNumber)):
             size += len(each.text)
+        elif isinstance(each, PreEncoded):
+            size += each.size
         elif isinstance(each, ReplyError):
             size += len(str(each))
     return size

@@ -21,7 +21,7 @@ from enum import Enum
 from itertools import chain
 from typing import Final, NamedTuple, Protocol
 
-from ironkv.commands.costs.meter import DELETING_NS, Limits, TooCostly
+from ironkv.commands.costs.meter import DELETING_NS, READS_ESTIMATED_NS, Limits, TooCostly
 from ironkv.commands.costs.model import FREE, WORD_BYTES, Cost, Growths, Sizes, cost_of_request, cost_of_state
 from ironkv.commands.scripting.effects import EVICTIONS
 from ironkv.commands.table import WRITE, Args, Command, command_named, find
@@ -241,6 +241,7 @@ class Admission:
         work = memory = scratch = unlimited_ns = 0
         copies = 0  # a reply may hold each copy of a string until the whole entry is applied
         limit_ns, is_exact = self.limits.write_ns, True
+        reads_ns = 0
         earlier: list[Growths] = []
         known = 0  # the commands before this position are in the last of `earlier`
         for position, (command, args, index) in enumerate(commands):
@@ -248,6 +249,9 @@ class Admission:
                 cost = cost_of_request(command, args)
                 work, memory, scratch = work + cost.work, memory + cost.memory, max(scratch, cost.scratch)
             if command.cost is not None and (command.costs_when is None or command.costs_when(args)):
+                is_read = command.route is not WRITE
+                if is_read and reads_ns > READS_ESTIMATED_NS:
+                    continue
                 if not earlier:
                     earlier = self._in_flight()
                     if len(commands) > 1:
@@ -256,10 +260,12 @@ class Admission:
                     if write.route is WRITE:
                         earlier[-1].add(write, its_args)
                 known = position
-                sizes = Sizes(self._keyspace.database(index), limit_ns, earlier)
+                work_max = READS_ESTIMATED_NS if is_read else limit_ns
+                sizes = Sizes(self._keyspace.database(index), work_max, earlier)
                 cost = cost_of_state(command, sizes, args)
                 copies += cost.scratch
-                if command.route is not WRITE:  # it is checked when it runs
+                if is_read:  # it is checked when it runs
+                    reads_ns += cost.work
                     unlimited_ns += min(cost.work, ENTRY_WORK_NS)
                 elif command.deletes:
                     unlimited_ns += cost.work

@@ -17,12 +17,14 @@ TURN_NS: Final = 100_000_000
 class Budget:
     """Time budget for one iteration of the event loop."""
 
-    __slots__ = ("_group", "_spent_ns", "_was_emptied", "is_spent", "waiting")
+    __slots__ = ("_group", "_spent_ns", "_was_emptied", "is_held", "is_spent", "waiting")
 
     def __init__(self, group: Group) -> None:
         self._group = group
         self._spent_ns = 0
         self.is_spent = False
+        self.is_held = False
+        """Whether the budget stays spent until `release`, whatever the estimates of the work have said."""
         self.waiting: deque[Callable[[], None]] = deque()
         """Work that waits for the next iteration, oldest first."""
         self._was_emptied = True
@@ -33,9 +35,21 @@ class Budget:
         before, self._spent_ns = self._spent_ns, self._spent_ns + ns
         if before <= SLICE_NS < self._spent_ns:  # a timer in each iteration would cost too much
             self._group.scheduler.call_later(0, self._renew)
-        self.is_spent = self._spent_ns > TURN_NS
+        self.is_spent = self._spent_ns > TURN_NS or self.is_held
+
+    def hold(self) -> None:
+        """Let all further work wait until `release`. A signal handler may call this."""
+        self.is_held = True
+        self.is_spent = True
+
+    def release(self) -> None:
+        """End `hold`. The waiting work continues in the next iteration."""
+        self.is_held = False
+        self._group.scheduler.call_later(0, self._renew)
 
     def _renew(self) -> None:
+        if self.is_held:
+            return
         if self.is_spent:
             self._group.wake()
         self._spent_ns, self.is_spent = 0, False

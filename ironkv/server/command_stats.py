@@ -77,8 +77,6 @@ class CommandStats:
         """Minimum nanoseconds at which a command is checked for the slow log and latency events."""
         self.large_request = self.large_reply = NEVER
         """Minimum bytes of a request and of a reply that is recorded."""
-        self.heavy_command: Command | None = None
-        """Heavy command that runs now, or None."""
         self._timed_ns = 0
         """Time of the commands of the current batch that were timed individually, in nanoseconds."""
         self._announced = 0
@@ -129,16 +127,6 @@ class CommandStats:
             for slow in self._slow_among([(command, [name, key]) for key in keys], ns):
                 self.note_slow(*slow, client)
 
-    def call_heavy(
-        self, command: Command, handler: Handler, database: Database, args: Args, now_ms: int
-    ) -> Reply:
-        """Call the handler of a command that may take long. It is `heavy_command` meanwhile."""
-        outer, self.heavy_command = self.heavy_command, command
-        try:
-            return handler(database, args, now_ms)
-        finally:
-            self.heavy_command = outer
-
     def _time_heavy_writes(self) -> dict[bytes, Handler]:
         """Time heavy writes individually. Return the handlers of all writes for the state machine."""
         writes = [command for command in every() if command.route is WRITE]
@@ -162,12 +150,10 @@ class CommandStats:
             if keyspace.applied_index != self._announced and keyspace.applying and not self._group.loading:
                 self._announced = keyspace.applied_index
                 self._group.driver.announce_commit()
-            outer, self.heavy_command = self.heavy_command, command
             timed_ns, began = self._timed_ns, perf_counter_ns()
             try:
                 return handler(database, args, now_ms)
             finally:
-                self.heavy_command = outer
                 ns = perf_counter_ns() - began
                 self._timed_ns = timed_ns + ns
                 usage.took(ns)

@@ -23,6 +23,7 @@ FULL: Final = 250_000
 """Minimum bytes of a chunk that filled the read buffer, so that more data waits in the socket.
 
 libuv would continue with this client, for up to 8 MB of requests, before it serves other clients or nodes.
+That takes seconds if they are many, or have many arguments.
 """
 LINGER_S: Final = 1.0
 """Seconds for a rejected client to confirm the end of TLS. `maxclients` does not limit such connections."""
@@ -136,7 +137,7 @@ class Connection(Client, asyncio.Protocol):
             self.flush()
         elif self.out and not self.dirty:
             self.flush()
-        if len(data) >= FULL and len(requests) > 1 and not self.closing:
+        if len(data) >= FULL and (len(requests) > 1 or parser.overhead >= FULL) and not self.closing:
             self.pause_reading("turn")
             self.schedule_flush()
             self.server.group.wake()

@@ -18,11 +18,13 @@ from typing import TypeAlias
 from ironkv.commands.reply_future import ReplyFuture
 from ironkv.commands.table import LOCAL, READ, WRITE, Args, Command, command_named, every, find
 from ironkv.errors import CommandError, ReplyError, internal_error, reply_for
-from ironkv.resp.replies import Reply
+from ironkv.interruption import is_interruptible, runs_reads
+from ironkv.resp.replies import COLLECTIONS, PreEncoded, Reply
 from ironkv.server.backpressure import CHUNK_MAX, Backpressure
 from ironkv.server.client import Client
 from ironkv.server.clients import Clients
-from ironkv.server.reads import Reads
+from ironkv.server.read_timer import ReadInterrupted
+from ironkv.server.reads import ENCODED_FROM, Reads
 from ironkv.server.shortcut import RUN_MIN, Shortcut
 from ironkv.server.states import Step
 from ironkv.server.writes import Writes
@@ -41,6 +43,7 @@ class RequestLoop:
         self._scheduler = clients.group.scheduler
         self._statistics, self._command_stats = clients.statistics, clients.command_stats
         self._backpressure = backpressure
+        self._reads = reads
         by_route: dict[object, Step] = {LOCAL: self.run_local, READ: reads.run, WRITE: writes.run}
         self.steps = {command.name: by_route[command.route] for command in every()}
         """Step of each command, by `Command.name`."""
@@ -145,6 +148,9 @@ class RequestLoop:
         """Answer a LOCAL command. This is a `Step`."""
         if client.pending and command.after_pending:
             return False
+        if self._reads.budget.is_held:
+            self._reads.wait_for_raft_timer(client)
+            return False
         reply = self.call(client, command, args)
         if isinstance(reply, ReplyFuture):
             client.wait_for(reply)
@@ -153,11 +159,23 @@ class RequestLoop:
             client.push_own()
         return True
 
+    @runs_reads
     def call(self, client: Client, command: Command, args: Args) -> Reply:
-        """Call the handler of a LOCAL command, and return its reply or its error."""
+        """Call the handler of a LOCAL command, and return its reply or its error.
+
+        Its time counts as that of a read, but only an `interruptible` handler is ended when the time is up.
+        """
         began = perf_counter_ns()
         try:
-            reply = self.handlers[command.name](client, args)
+            if self._reads.timer.is_up and self._is_refused(client, command):
+                raise ReadInterrupted
+            handler = self.handlers[command.name]
+            reply = handler(client, args)
+            if type(reply) in COLLECTIONS and len(reply) >= ENCODED_FROM and is_interruptible(handler):
+                reply = PreEncoded(reply, client.proto)
+        except ReadInterrupted:
+            command.usage.failed += 1
+            reply = self._reads.timer.error()
         except ReplyError as error:
             command.usage.failed += 1
             reply = error.with_traceback(None)
@@ -168,6 +186,15 @@ class RequestLoop:
         if client.lost:  # its transaction has outlived it, and nothing else would end a new state
             client.forget()
         return reply
+
+    def _is_refused(self, client: Client, command: Command) -> bool:
+        """Return whether a LOCAL command of a transaction must not begin, because the time for reads is up.
+
+        The transaction's writes and the proxy rely on commands such as SELECT, PUBLISH and UNWATCH.
+        """
+        if command.any_node or command.changes_connection or command.changes_subscriptions:
+            return False
+        return client.in_exec and self._reads.timer.refuses(client.id, command)
 
 
 def _wait(client: Client, command: Command, args: Args) -> bool:

@@ -3,7 +3,8 @@
     the client is owed no reply   at once under the leader's lease, else after a ReadIndex round
     it is owed replies            behind its writes, when their batch is applied (`replication.proposals`)
 
-A read that meets an expired key may report that only after an entry has logged a later time.
+A read that meets an expired key may report that only after an entry has logged a later time. A leader
+ends a read that takes too long (`server.read_timer`).
 """
 
 from __future__ import annotations
@@ -19,16 +20,18 @@ from ironkv.commands.reply_future import WouldBlock
 from ironkv.commands.slot_checks import refusal_of_request
 from ironkv.commands.table import READ, Args, Command, find
 from ironkv.errors import CommandError, internal_error
+from ironkv.interruption import runs_reads
 from ironkv.keyspace.keyspace import Database, ExpiryNotLogged, Keyspace
 from ironkv.keyspace.slots import slot_of
 from ironkv.replication.batch import CONFIRMING, ReplyReceiver
 from ironkv.replication.items import Deferred, DraftRead, Transaction
 from ironkv.replication.ticks import Ticks
-from ironkv.resp.replies import LARGE, NULL_ARRAY, Reply
+from ironkv.resp.replies import COLLECTIONS, LARGE, NULL_ARRAY, PreEncoded, Reply
 from ironkv.server.admission import REPLY_BYTE_NS, Admission
 from ironkv.server.budget import Budget
 from ironkv.server.client import Client
 from ironkv.server.clients import Clients
+from ironkv.server.read_timer import ReadInterrupted, ReadTimer
 
 DEFER_BEHIND_MAX: Final = 256
 """Maximum number of owed replies behind which a read is deferred. Beyond, the read waits.
@@ -37,6 +40,8 @@ All deferred replies of a batch are computed at once, whether or not their clien
 """
 WEIGHED_FROM: Final = 16
 """Number of owed replies from which a deferred GET is charged with the size of its value."""
+ENCODED_FROM: Final = 256
+"""Number of elements from which a read encodes its reply itself."""
 
 
 class Reads:
@@ -50,6 +55,8 @@ class Reads:
         self._ticks = ticks
         self.budget = Budget(group)
         """Budget of costly reads and read-only scripts."""
+        self.timer = ReadTimer(group)
+        group.cron.every(0.0, self._after_raft_timer)
         self._patience_ms = group.patience_ms if group.settings.forwards else 0.0
         """Time for which a read waits for a leader. Clients of a node that forwards know no other node."""
 
@@ -62,14 +69,15 @@ class Reads:
                 self.wait_for_round(client)
                 return False
             client.is_current = True
-        if command.cost is not None and self.waits_for_budget(client):
+        budget = self.budget
+        if budget.is_spent and (command.cost is not None or budget.is_held) and self.waits_for_budget(client):
             return False
         keyspace = self._keyspace
         database = keyspace.databases[client.db_index]
         if database is None:
             database = keyspace.database(client.db_index)
         try:
-            reply = self.execute(client, command, database, args, keyspace.now_ms, self.budget)
+            reply = self.execute(client, command, database, args, keyspace.now_ms, budget)
         except ExpiryNotLogged:
             if not self._group.leading or command.blocks:  # a deferred read cannot block
                 self.wait_for_tick(client)
@@ -84,6 +92,7 @@ class Reads:
             self._stats.note_large_reply(client, args, size)
         return True
 
+    @runs_reads
     def execute(
         self,
         client: Client,
@@ -96,15 +105,20 @@ class Reads:
         """Run a read, and return its reply or its error. Raises ExpiryNotLogged and WouldBlock."""
         stats, began = self._stats, perf_counter_ns()
         try:
+            if self.timer.is_up and self.timer.refuses(client.id, command):
+                raise ReadInterrupted
             if command.cost is not None:
                 work = check_read(self._admission.limits, command, database, args)
                 if budget is not None:
                     budget.spend(work)
-            if command.heavy:
-                reply = stats.call_heavy(command, command.handler, database, args, now_ms)
-            else:
-                handler = command.handler  # Python 3.11 would look for a method of this name at every call
-                reply = handler(database, args, now_ms)
+            handler = command.handler  # Python 3.11 would look for a method of this name at every call
+            reply = handler(database, args, now_ms)
+            # Encoding may take much longer than reading. Later, it could not end with an error any more.
+            if type(reply) in COLLECTIONS and (len(reply) >= ENCODED_FROM or self.budget.is_held):
+                reply = PreEncoded(reply, client.proto)
+        except ReadInterrupted:
+            command.usage.failed += 1
+            reply = self.timer.error()
         except CommandError as error:
             command.usage.failed += 1
             reply = error.with_traceback(None)
@@ -117,6 +131,24 @@ class Reads:
             reply = internal_error(command.lower_name, error)
         stats.took(client, command, args, perf_counter_ns() - began)
         return reply
+
+    @runs_reads
+    def call_limited(self, client: Client, command: Command, handler: Callable[[], Reply]) -> Reply:
+        """Call the bound handler of a read whose caller counts its calls and handles its exceptions itself.
+
+        Raises CommandError if the read takes too long.
+        """
+        try:
+            if self.timer.is_up and self.timer.refuses(client.id, command):
+                raise ReadInterrupted
+            return handler()
+        except ReadInterrupted:
+            raise self.timer.error() from None
+
+    def _after_raft_timer(self) -> None:
+        if self.budget.is_held:
+            self.timer.restart()
+            self.budget.release()
 
     # -- waiting for a current state
 
@@ -169,6 +201,11 @@ class Reads:
             client.suspend(self.budget)
             self.budget.waiting.append(lambda: self._continue(client, 1, self._group.leader_time_ms(), True))
         return self.budget.is_spent
+
+    def wait_for_raft_timer(self, client: Client) -> None:
+        """Suspend a client while `budget` is held. Unlike `waits_for_budget`, this needs no current state."""
+        client.suspend(self.budget)
+        self.budget.waiting.append(client.resume)
 
     def _continue(self, client: Client, count: int, time_ms: int, is_current: bool) -> None:
         """End the wait of a client's first `count` requests, which read at the cluster time `time_ms`."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -9,7 +10,10 @@ from pathlib import Path
 import pytest
 
 from bench import busy
-from ironkv.testing import Cluster, NodeSet
+from ironkv.client.connection import Client
+from ironkv.testing import Cluster, Node, NodeSet
+from tests.proxy_process import running_proxy
+from tests.server.long_reads import is_ended
 
 
 @pytest.fixture(scope="module")
@@ -26,6 +30,47 @@ def test_heavy_commands_cause_no_election(default_cluster: Cluster, name: str) -
     outcome = busy.run(default_cluster, case, 1)
     assert not outcome.elections
     assert not outcome.errors
+
+
+def term_of(node: Node) -> int:
+    facts = node.facts(30.0)
+    assert facts is not None
+    return facts.term
+
+
+@pytest.mark.parametrize(
+    ("way", "in_transaction"),
+    [
+        ("proxy", False),
+        ("leader", True),
+        pytest.param("leader", False, marks=pytest.mark.nightly),
+        pytest.param("follower", True, marks=pytest.mark.nightly),
+        pytest.param("proxy", True, marks=pytest.mark.nightly),
+    ],
+)
+def test_long_read_ends_with_an_error_and_causes_no_election(
+    default_cluster: Cluster, tmp_path: Path, way: str, in_transaction: bool
+) -> None:
+    leader = default_cluster.wait_for_leader()
+    read = ("SORT_RO", "list", "BY", "nosort", *["GET", "key:*"] * 5_000)  # 50 million lookups
+    with contextlib.ExitStack() as stack:
+        admin = stack.enter_context(leader.connect())
+        admin.call("CONFIG", "SET", "limits.max_read_work_ms", 0)
+        admin.call("DEL", "count", "list")
+        admin.call("RPUSH", "list", *range(10_000))
+        term = term_of(leader)
+        port = default_cluster.followers(leader)[0].port if way == "follower" else leader.port
+        if way == "proxy":
+            port = stack.enter_context(running_proxy([("127.0.0.1", port)], tmp_path / "proxy.log"))
+        client = stack.enter_context(Client("127.0.0.1", port, 30.0))
+        if in_transaction:
+            replies = client.pipeline([("MULTI",), ("INCR", "count"), read, ("INCR", "count"), ("EXEC",)])
+            first, error, second = replies[-1]
+            assert (first, second) == (1, 2)
+        else:
+            (error,) = client.pipeline([read])
+        assert is_ended(error), str(error)[:200]
+        assert term_of(leader) == term
 
 
 @pytest.mark.alone

@@ -613,7 +613,7 @@ class Error(Exception):
 def make_time_virtual(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(clock, "boot_s", lambda: cluster.now / 1000.0)
     times = SimpleNamespace(monotonic=lambda: cluster.now / 1000.0, time=time.time, time_ns=time.time_ns)
-    for module in ("replication.cron", "node.node"):
+    for module in ("replication.cron", "node.busy_signal"):
         monkeypatch.setattr(f"ironkv.{module}.time", times)
     monkeypatch.setattr(clock, "wall_ms", lambda: WALL_MS + cluster.now - STARTED_MS)
     # The election timeouts decide which node leads and when. A test must meet the same ones in each run.

@@ -99,7 +99,7 @@ def test_only_busy_heartbeats_of_the_current_leader_count(sender: str, term: int
 
 def test_the_cpu_timer_reports_computing_but_not_sleeping_threads() -> None:
     reports: list[float] = []
-    timer = CpuTimer(lambda: reports.append(time.monotonic()))
+    timer = CpuTimer(lambda frame: reports.append(time.monotonic()))
     timer.start()
     try:
         until = time.monotonic() + 60

@@ -2,14 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any
-
 import pytest
 
-from ironkv.keyspace.draft import DraftDatabase
-from ironkv.keyspace.keyspace import Database
 from tests.node.virtual import Cluster, VirtualNode
+from tests.server.long_reads import slow_down
 
 
 @pytest.mark.parametrize(
@@ -34,49 +30,36 @@ def test_followers_wait_only_for_a_leader_that_makes_progress(
     assert any(follower.leading for follower in followers) is not stays
 
 
-def while_key_is_read(monkeypatch: pytest.MonkeyPatch, leader: VirtualNode, work: Callable[[], None]) -> None:
-    """Call `work` whenever a command on the leader looks up the key `s`."""
-    for kind in (Database, DraftDatabase):
-
-        def interrupted(database: Database, key: bytes, find: Callable[..., Any] = kind.find) -> Any:
-            if key == b"s" and getattr(database.keyspace, "below", database.keyspace) is leader.keyspace:
-                work()
-            return find(database, key)
-
-        monkeypatch.setattr(kind, "find", interrupted)
-
-
 @pytest.mark.parametrize(
     ("commands", "is_progress"),
     [
         ("SUNION s", False),
         ("SET a 1;SUNION s", False),
         ("MULTI;SET a 1;SUNION s;EXEC", False),
+        ("MULTI;SET a 1;GEOPOS s a;EXEC", False),
         ("EVAL return(redis.call('SUNION','s')) 0", False),
         ("SUNIONSTORE d s", True),
         ("EVAL return(redis.call('SUNIONSTORE','d','s')) 0", True),
     ],
 )
-def test_a_leader_sends_busy_heartbeats_only_during_writes(
+def test_a_leader_sends_busy_heartbeats_without_a_limit_only_during_writes(
     leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, commands: str, is_progress: bool
 ) -> None:
-    # the nodes share the rows, which report to the last one built
-    leader.server.command_stats._time_heavy_writes()
-    leader.client().ask("SADD s a")
     sent: list[bool] = []
-    signals: list[int] = []
-
-    def signal() -> None:
-        signals.append(len(sent))
-        leader.cron.now_s -= 1  # the event loop has been blocked for a second
-        leader._send_busy_heartbeat()
-
     monkeypatch.setattr(leader.links, "send_busy_heartbeat", lambda: sent.append(True))
-    while_key_is_read(monkeypatch, leader, signal)
+    slow_down(monkeypatch, leader, b"s", 60.0)
     leader.client().ask(*commands.split(";"))
-    assert signals
-    assert signals == (list(range(len(sent))) if is_progress else [0] * len(signals))
     assert bool(sent) is is_progress
+
+
+def test_a_leader_sends_busy_heartbeats_during_a_read_that_it_is_about_to_end(
+    leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sent: list[bool] = []
+    monkeypatch.setattr(leader.links, "send_busy_heartbeat", lambda: sent.append(True))
+    slow_down(monkeypatch, leader, b"s", 2.0)
+    leader.client().ask("SUNION s")
+    assert sent
 
 
 def test_followers_apply_a_heavy_write_together_with_the_leader(

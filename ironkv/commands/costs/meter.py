@@ -18,6 +18,11 @@ from ironkv.resp.replies import SHORT, Reply, size_of
 
 DELETING_NS: Final = 10_000_000_000
 """Work that the deletes of one request may always take, whatever the limit for writes is."""
+READS_ESTIMATED_NS: Final = 3_000_000_000
+"""Work of reads beyond which they are not estimated, unless a limit asks for that.
+
+An estimate may take a good part of that time itself, and not everywhere can it be interrupted.
+"""
 HELD_FREE: Final = 8 << 20
 """Bytes that the replies of a transaction may always hold."""
 
@@ -52,7 +57,9 @@ def check_read(limits: Limits, command: Command, db: Database, args: Args, spent
     """Return the work of a read in ns. Raises TooCostly if it exceeds the limit, together with `spent_ns`."""
     if command.cost is None or (command.costs_when is not None and not command.costs_when(args)):
         return 0
-    work = cost_of_state(command, Sizes(db, limits.read_ns), args).work
+    # Without a limit, an exact estimate has no use, and may take as long as the read.
+    work_max = READS_ESTIMATED_NS if limits.read_ns == UNKNOWN else limits.read_ns
+    work = cost_of_state(command, Sizes(db, work_max), args).work
     if spent_ns + work > limits.read_ns:
         raise TooCostly("read", spent_ns + work, limits.read_ns)
     return work
@@ -78,14 +85,18 @@ class ReadMeter:
         self._held: dict[object, int] = {}
         """Bytes of the reply by read. All of them stay in memory until the transaction ends."""
 
-    def add(self, read: object, command: Command, db: Database, args: Args) -> None:
-        """Add a read before it runs. Raises TooCostly, and CommandError if the replies are too large."""
+    def add(self, read: object, command: Command, db: Database, args: Args) -> int:
+        """Add a read before it runs, and return its estimated nanoseconds.
+
+        Raises TooCostly, and CommandError if the replies are too large.
+        """
         self._spent_ns -= self._counted.pop(read, 0)
         self._held_bytes -= self._held.pop(read, 0)
         if self._held_bytes > max(self._limits.reply_bytes, HELD_FREE):
             raise CommandError("OOM the replies of this transaction exceed maxmemory-clients: split it")
         self._counted[read] = work = check_read(self._limits, command, db, args, self._spent_ns)
         self._spent_ns += work
+        return work
 
     def hold(self, read: object, reply: Reply) -> None:
         """Add the reply to a read of `add`."""

@@ -26,6 +26,7 @@ from ironkv.commands.scripting.effects import EFFECTS, MESSAGE
 from ironkv.commands.slot_checks import refusal_of_request, refuse_with_shards
 from ironkv.commands.table import LOCAL, READ, TABLE, WRITE, Args, Command, command_named, find
 from ironkv.errors import CommandError, NotAvailable
+from ironkv.interruption import runs_reads
 from ironkv.keyspace.keyspace import Database
 from ironkv.keyspace.migration import READ_ONLY
 from ironkv.message_pack import pack_fast
@@ -41,6 +42,8 @@ WORD_BYTES: Final = 2
 
 LONG_WRITE_NS: Final = 200_000_000
 """Estimated work of a write above which it does not run on the event loop."""
+LONG_READ_NS: Final = 10_000_000
+"""Estimated work of a read above which it runs where a leader can end it (`ScriptEnv.long_read`)."""
 SMALL_BYTES: Final = 4_096
 MEMORY_PER_BYTE: Final = 100
 """Effects of up to `SMALL_BYTES` are first charged with this bound of their memory, which needs no loop."""
@@ -114,6 +117,12 @@ class ScriptEnv(Protocol):
 
     def describe(self, client: Any, command: Command, args: Args) -> Reply:
         """Run a command that `describes_node` for a client. Any thread may call this. Raises CommandError."""
+
+    def long_read(self, client: Any, command: Command, handler: Callable[[], Reply]) -> Reply:
+        """Call the bound handler of a script's read that may take long. Raises CommandError."""
+
+    def queued_read(self, client: Any, command: Command, read: Callable[[], Reply], is_long: bool) -> Reply:
+        """Run a read of a transaction, or its estimate. Raises CommandError if its reads take too long."""
 
 
 class Context(Struct):
@@ -285,6 +294,7 @@ class ScriptCalls:
         self._context.activity.alive()
         self._context.poll()
 
+    @runs_reads
     def call(self, args: Args) -> Reply:
         """Run a command and return its reply. Raises CommandError, or an exception that ends the run.
 
@@ -311,8 +321,8 @@ class ScriptCalls:
                 if command.audited:
                     return self._write_audited(command, args)
             if command.route is READ:
-                if command.cost is not None and run.meter is not None:
-                    check_read(run.meter.limits, command, self.db, args)
+                if command.cost is not None:
+                    return self._read(command, args)
                 handler = command.handler  # Python 3.11 would look for a method of this name at every call
                 return handler(self.db, args, self.now_ms)
             if command.is_checked and not command.checks_first and len(args) != command.unchecked_size:
@@ -413,13 +423,17 @@ class ScriptCalls:
             return self._context.env.describe(self._context.client, command, args)
         raise _not_allowed()
 
+    @runs_reads
     def _read(self, command: Command, args: Args) -> Reply:
-        """Run a read, and record its keys if the client tracks them."""
-        if self._context.meter is not None:
-            check_read(self._context.meter.limits, command, self.db, args)
-        if self._context.reads is not None:  # an error such as WRONGTYPE also tells about the key
-            self._context.reads.update(dict.fromkeys(command.key_args(args), self.db.index))
+        """Check the cost of a read, run it, and record its keys if the client tracks them."""
+        run = self._context
+        work_ns = 0 if run.meter is None else check_read(run.meter.limits, command, self.db, args)
+        if run.reads is not None:  # an error such as WRONGTYPE also tells about the key
+            run.reads.update(dict.fromkeys(command.key_args(args), self.db.index))
         try:
+            if work_ns > LONG_READ_NS and run.env is not None:
+                handler = partial(command.handler, self.db, args, self.now_ms)
+                return run.env.long_read(run.client, command, handler)
             return command.handler(self.db, args, self.now_ms)
         except WouldBlock:  # a script never waits
             return NULL_ARRAY

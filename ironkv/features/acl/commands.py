@@ -10,6 +10,7 @@ from ironkv.commands.arguments import integer
 from ironkv.commands.containers import wrong_subcommand
 from ironkv.commands.table import Args, find
 from ironkv.errors import CommandError
+from ironkv.interruption import interruptible
 from ironkv.keyspace.users import Selector, User
 from ironkv.resp.quoting import decode_text
 from ironkv.resp.replies import OK, Members, Reply, Status
@@ -53,6 +54,7 @@ class AclCommands(Feature):
         return client.user
 
     @serves("ACL|DRYRUN")
+    @interruptible
     def acl_dryrun(self, client: Client, args: Args) -> Reply:
         """ACL DRYRUN username command [arg [arg ...]]."""
         user = self._accounts.user(args[2])

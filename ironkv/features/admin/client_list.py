@@ -12,6 +12,7 @@ from ironkv.commands.containers import wrong_subcommand
 from ironkv.commands.table import Args
 from ironkv.errors import CommandError, NotInteger, SyntaxFault
 from ironkv.features.pubsub.subscriptions import Subscriptions
+from ironkv.interruption import interruptible
 from ironkv.resp.quoting import decode_text
 from ironkv.resp.replies import NULL_ARRAY, OK, Reply, Verbatim
 from ironkv.server.client import Client
@@ -60,6 +61,7 @@ class ClientList(Feature):
         return _listing([client], client, args)
 
     @serves("CLIENT|LIST")
+    @interruptible
     def client_list(self, client: Client, args: Args) -> Reply:
         """CLIENT LIST [TYPE NORMAL | MASTER | REPLICA | PUBSUB] [ID client-id [client-id ...]]."""
         clients = self.server.clients.by_id
@@ -161,6 +163,7 @@ def _client_id(text: bytes) -> int:
         raise CommandError("ERR Invalid client ID") from None
 
 
+@interruptible
 def _listing(clients: Iterable[Client], me: Client, args: Args) -> Verbatim:
     now = me.clients.group.cron.now_s
     asked = _encoded_size(args)
@@ -186,6 +189,7 @@ def _positive_id(text: bytes) -> int:
     return number
 
 
+@interruptible
 def _encoded_size(args: Args) -> int:
     """Return the size in bytes of a request on the wire."""
     return len(b"*%d\r\n" % len(args)) + sum(len(b"$%d\r\n" % len(arg)) + len(arg) + 2 for arg in args)

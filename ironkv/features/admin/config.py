@@ -14,6 +14,7 @@ from ironkv.commands.reply_future import ReplyFuture
 from ironkv.commands.table import Args, every
 from ironkv.config.parameters import PARAMETERS
 from ironkv.errors import CommandError, IronKVError
+from ironkv.interruption import interruptible
 from ironkv.resp.replies import OK, Reply
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves
@@ -35,6 +36,7 @@ class ConfigCommands(Feature):
         logging.getLogger().setLevel(self.settings.log.level.upper())
 
     @serves("CONFIG|GET")
+    @interruptible
     def config_get(self, client: Client, args: Args) -> Reply:
         """Return settings by name or pattern: CONFIG GET parameter [parameter ...]."""
         settings = self.settings

@@ -21,6 +21,7 @@ from ironkv.commands.patterns import compile_ns
 from ironkv.commands.table import Args, every
 from ironkv.config.validation import PREVIOUS_SECRETS
 from ironkv.features.admin.host_info import fingerprint, host_info
+from ironkv.interruption import interruptible
 from ironkv.resp.quoting import decode_text
 from ironkv.resp.replies import Reply, Verbatim
 from ironkv.server.client import Client
@@ -64,12 +65,14 @@ class Info(Feature):
             yield from source()
 
     @serves("COMMAND|LIST")
+    @interruptible
     def command_list(self, client: Client, args: Args) -> Reply:
         """COMMAND LIST [FILTERBY MODULE module-name | ACLCAT category | PATTERN pattern]."""
         check_local(compile_ns(args[-1]), self.settings.limits.max_read_work_ms)
         return listed(args)
 
     @serves("INFO")
+    @interruptible
     def info(self, client: Client, args: Args) -> Reply:
         """Return some or all sections: INFO [section [section ...]].
 

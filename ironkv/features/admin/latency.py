@@ -7,6 +7,7 @@ import time
 from ironkv.commands.admin.latency import EVENTS, Event
 from ironkv.commands.table import Args, Command, every
 from ironkv.errors import CommandError
+from ironkv.interruption import interruptible
 from ironkv.resp.quoting import decode_text
 from ironkv.resp.replies import Reply, Verbatim
 from ironkv.server.client import Client
@@ -81,6 +82,7 @@ class LatencyMonitor(Feature):
         return Verbatim(f"{text}\n".encode())
 
     @serves("LATENCY|HISTOGRAM")
+    @interruptible
     def latency_histogram(self, client: Client, args: Args) -> Reply:
         """Return the calls and the cumulative latencies of each command: LATENCY HISTOGRAM [command ...]."""
         names = {decode_text(arg).lower() for arg in args[2:]}

@@ -152,11 +152,16 @@ class Blocking(Feature):
         if self._pacing.holds_back(waiter) and waiter.overdue is None:
             return None
         try:
-            found = waiter.read(self.keyspace, self.server.admission.limits)
+            found = self._new_entries(waiter)
         except CommandError as error:
             return error.with_traceback(None)
         self._pacing.add(waiter, size_of(found))
         return found
+
+    def _new_entries(self, waiter: Waiter) -> Reply:
+        """Return the new entries for an XREAD, or None. Raises CommandError."""
+        read = partial(waiter.read, self.keyspace, self.server.admission.limits)
+        return self.server.reads.call_limited(waiter.client, waiter.command, read)
 
     # -- replies of attempts
 
@@ -426,10 +431,10 @@ class Blocking(Feature):
         keyspace = self.keyspace
         keyspace.now_ms = keyspace.stamp_ms  # at the applied time no key can be due
         try:
-            found = waiter.read(keyspace, self.server.admission.limits)
+            found = self._new_entries(waiter)
         except WrongType:
             return
-        except TooCostly as error:
+        except CommandError as error:
             found = error
         if found is not None and not self._denied(waiter):
             self._pacing.add(waiter, size_of(found))

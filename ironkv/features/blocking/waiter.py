@@ -11,6 +11,7 @@ from ironkv.commands.reply_future import ReplyFuture
 from ironkv.commands.streams.stream_ids import id_text
 from ironkv.commands.streams.stream_reads import ReadRequest, new_entries
 from ironkv.commands.table import Args, Command
+from ironkv.interruption import interruptible
 from ironkv.keyspace.keyspace import Keyspace
 from ironkv.keyspace.value_types import VALUE_TYPES
 from ironkv.replication.batch import ReplyReceiver
@@ -68,6 +69,7 @@ class Waiter(ReplyReceiver):
             self.client.note_write(self.batch)
             self._blocking.tried(self, replies[0])
 
+    @interruptible
     def read(self, keyspace: Keyspace, limits: Limits) -> Reply:
         """Return the new entries for XREAD, or None. Raises WrongType and TooCostly."""
         assert self.reading is not None

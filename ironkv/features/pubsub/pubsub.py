@@ -24,6 +24,7 @@ from ironkv.commands.table import Args, Command
 from ironkv.features.pubsub.census import Census
 from ironkv.features.pubsub.exchange import Exchange
 from ironkv.features.pubsub.subscriptions import Feed, Kind, ServedByFeeds, Subscriber, Subscriptions
+from ironkv.interruption import interruptible
 from ironkv.replication.events import Event
 from ironkv.replication.items import Deferred
 from ironkv.resp.positions import LOG, Position
@@ -167,6 +168,7 @@ class PubSub(Feature):
     # -- inspecting
 
     @serves("PUBSUB|CHANNELS", "PUBSUB|SHARDCHANNELS")
+    @interruptible
     def pubsub_channels(self, client: Client, args: Args) -> Reply:
         """PUBSUB [SHARD]CHANNELS [pattern]: list the channels with subscribers."""
         if len(args) > 3:
@@ -175,9 +177,11 @@ class PubSub(Feature):
         if len(args) == 2:
             return [*names]
         check_local(match_ns(args[2], len(names), lambda: names), self.settings.limits.max_read_work_ms)
-        return [*filter(matcher(args[2]), names)]
+        matches = matcher(args[2])
+        return [name for name in names if matches(name)]  # `filter` would be one long call into C
 
     @serves("PUBSUB|NUMSUB", "PUBSUB|SHARDNUMSUB")
+    @interruptible
     def pubsub_numsub(self, client: Client, args: Args) -> Reply:
         """PUBSUB [SHARD]NUMSUB [channel [channel ...]]: count the subscribers."""
         names = self._counted(args[1])

@@ -43,6 +43,7 @@ from ironkv.server import budget
 from ironkv.server.admission import Shortage
 from ironkv.server.budget import Budget
 from ironkv.server.client import Client
+from ironkv.server.read_timer import ReadTimer
 from ironkv.server.server import Server
 from ironkv.shards import fence
 
@@ -147,6 +148,8 @@ class Runner:
         """Budget of the runs in batches. If they shared that of the reads, either could starve."""
         self.running: BusyScript | None = None
         """Current run in a thread, or None."""
+        self._queued_reads = ReadTimer(server.group)
+        """Time of the reads of the transaction in the thread."""
         self.context: Context | None = None
         """Context of the current run, on the event loop or in a thread."""
         self.audited: Event[[Client, Command, Args, int, object]] = Event()
@@ -159,6 +162,11 @@ class Runner:
     def is_free(self) -> bool:
         """Whether a run of a batch may begin now."""
         return self.running is None and not self.budget.is_spent
+
+    @property
+    def is_overdue(self) -> bool:
+        """Whether the run on the event loop has used up its time there."""
+        return self.clock_ns() > self._slice_ends_ns
 
     # -- on a draft
 
@@ -200,6 +208,7 @@ class Runner:
         busy = self.running = BusyScript(run.command, run.request)
         context = busy.context = self._context(run, busy.poll, busy.calls)
         db = draft.database(database)
+        self._queued_reads.restart()
 
         def work() -> Result:
             try:
@@ -248,7 +257,7 @@ class Runner:
 
     def _poll_slice(self) -> None:
         """Raise TakesLong if the run has used up its time on the event loop."""
-        if self.clock_ns() > self._slice_ends_ns:
+        if self.is_overdue:
             raise TakesLong
 
     def _context(self, run: Run, poll: Callable[[], None], calls: CallStats) -> Context:
@@ -346,9 +355,32 @@ class Runner:
         return self._pubsub.census.receivers(sharded, channel)
 
     def describe(self, client: Client, command: Command, args: Args) -> Reply:
-        return self._group.scheduler.run_on_loop(
-            lambda: self._server.loop.handlers[command.name](client, args)
-        )
+        handler = partial(self._server.loop.handlers[command.name], client, args)
+        read = partial(self._server.reads.call_limited, client, command, handler)
+        return self._group.scheduler.run_on_loop(read)
+
+    # A read in the thread blocks no heartbeat, but all clients wait for it, and only the event loop's thread
+    # receives the signal that could end it. So a leader lets the event loop run the long ones.
+
+    def long_read(self, client: Client, command: Command, handler: Callable[[], Reply]) -> Reply:
+        reads = self._server.reads
+        if not reads.timer.applies:
+            return handler()
+        return self._group.scheduler.run_on_loop(partial(reads.call_limited, client, command, handler))
+
+    def queued_read(
+        self, client: Client, command: Command, read: Callable[[], Reply], is_long: bool
+    ) -> Reply:
+        timer = self._queued_reads
+        if self.running is None or not timer.applies:
+            return read()
+        if timer.is_up and timer.refuses(client.id, command):
+            raise timer.error()
+        began_s = perf_counter()
+        try:
+            return self._group.scheduler.run_on_loop(read) if is_long else read()
+        finally:
+            timer.count(client.id, command, perf_counter() - began_s)
 
 
 def _leave_loop() -> None:

@@ -11,6 +11,7 @@ from ironkv.commands.traits import Traits
 from ironkv.errors import CommandError
 from ironkv.features.pubsub.subscriptions import Subscriptions
 from ironkv.features.tracking.mode import TrackingMode
+from ironkv.interruption import interruptible
 from ironkv.keyspace.keyspace import Database
 from ironkv.resp.replies import Push, Reply, encode
 from ironkv.server.client import Client
@@ -37,6 +38,7 @@ class CachedRead(Command):
         if not command.runs_lua:
             self.handler = self._read
 
+    @interruptible
     def _read(self, db: Database, args: Args, now_ms: int) -> Reply:
         self._tracked.tracking.add(self._tracked, self.keys_in(args), db)
         return self._command.handler(db, args, now_ms)

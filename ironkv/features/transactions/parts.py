@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from ironkv.commands.costs.meter import ReadMeter
 from ironkv.commands.reply_future import ReplyFuture, WouldBlock
-from ironkv.commands.scripting.redis_call import Context
+from ironkv.commands.scripting.redis_call import LONG_READ_NS, Context
 from ironkv.commands.slot_checks import refusal_of_request
 from ironkv.commands.table import Args, Command
 from ironkv.commands.transactions import Unlogged
@@ -17,6 +19,8 @@ from ironkv.server.client import Client
 from ironkv.server.server import Server
 
 NOT_INSIDE: Final = "ERR Command not allowed inside a transaction"
+LONG_READ_WORDS: Final = 1_000
+"""Number of arguments above which a read may take long, even if it has no estimate."""
 
 
 class Refusal(Unlogged):
@@ -80,16 +84,22 @@ class Read(Unlogged):
 
     def answer(self, db: Database, now_ms: int, context: Context | None = None) -> Reply:
         command, reads, sharding = self.command, self._server.reads, db.keyspace.sharding
+        # The reply to any other read is short, or a part of the data.
+        is_metered = command.cost is not None or command.runs_lua
+        work_ns = 0
         try:
             if sharding is not None and (refusal := refusal_of_request(sharding, command, self.args)):
                 return refusal
-            if command.cost is None and not command.runs_lua:  # its reply is short, or a part of the data
-                return reads.execute(self._client, command, db, self.args, now_ms)
-            self._meter.add(self, command, db, self.args)
+            if is_metered:  # an estimate may take long, too
+                add = partial(self._meter.add, self, command, db, self.args)
+                work_ns = self._run(context, partial(reads.call_limited, self._client, command, add), False)
             if command.runs_lua:
                 reply = command.handler(db, self.args, now_ms, context)
-            else:
+            elif context is None:
                 reply = reads.execute(self._client, command, db, self.args, now_ms)
+            else:
+                read = partial(reads.execute, self._client, command, db, self.args, now_ms)
+                reply = self._run(context, read, work_ns > LONG_READ_NS or len(self.args) > LONG_READ_WORDS)
         except CommandError as error:
             return error.with_traceback(None)
         except WouldBlock:
@@ -100,5 +110,11 @@ class Read(Unlogged):
             # Only this node runs the read. If the transaction ended here, the writes behind the read would
             # take effect on the other replicas alone.
             return internal_error(command.lower_name, error)
-        self._meter.hold(self, reply)
+        if is_metered:
+            self._meter.hold(self, reply)
         return reply
+
+    def _run(self, context: Context | None, work: Callable[[], Reply], is_long: bool) -> Reply:
+        if context is None or context.env is None:
+            return work()
+        return context.env.queued_read(self._client, self.command, work, is_long)

@@ -14,7 +14,7 @@ from time import perf_counter_ns
 from typing import Final
 
 from ironkv.commands.arguments import database_index
-from ironkv.commands.costs.meter import ReadMeter, TooCostly
+from ironkv.commands.costs.meter import READS_ESTIMATED_NS, ReadMeter, TooCostly
 from ironkv.commands.costs.model import FREE
 from ironkv.commands.scripting.eval import asks_to_debug
 from ironkv.commands.table import LOCAL, READ, TABLE, WRITE, Args, Command, find
@@ -279,14 +279,18 @@ class Transactions(Feature):
         """Run a transaction as a single read. Return False if it must wait."""
         reads, index, watching = self.server.reads, client.db_index, client.state(Watching)
         costly = [(command, args) for command, args in queue.commands if command.cost is not None]
-        work = sum(self._admission.work_of_deferred(command, args, index) for command, args in costly)
+        work = 0
+        for command, args in costly:
+            work += self._admission.work_of_deferred(command, args, index)
+            if work > READS_ESTIMATED_NS:
+                break
         if client.pending:  # changes of watched keys are known only after they are applied
             if watching is not None or queue.has_script or not reads.may_defer(client, work):
                 return False
         else:
             if (READ in queue.routes or watching is not None) and not self._may_read(client, watching):
                 return False
-            if (work or queue.has_script) and reads.waits_for_budget(client):
+            if (work or queue.has_script or reads.budget.is_held) and reads.waits_for_budget(client):
                 return False
         if watching is not None and self._is_void(watching.watch):
             self.discard(client)

@@ -1,0 +1,66 @@
+"""Busy signal: what a node does while its event loop is blocked.
+
+`peers.probes.CpuTimer` interrupts the loop's thread about ten times a second of processor time. The node then
+tells its peers that it lives, and a leader ends the reads that have held it for too long.
+"""
+
+from __future__ import annotations
+
+import time
+from types import FrameType
+
+from ironkv.features.scripts.runner import Runner, TakesLong
+from ironkv.interruption import interrupt, reader_of
+from ironkv.server.read_timer import ReadInterrupted
+from ironkv.server.server import Server
+
+
+class BusySignal:
+    """Handler of the signal. It may run between any two steps of other code, and so changes very little."""
+
+    def __init__(self, server: Server, runner: Runner) -> None:
+        self._group = server.group
+        self._reads = server.reads
+        self._runner = runner
+        self._handled_s = 0.0
+        """Monotonic time of the last signal in seconds."""
+
+    def handle(self, frame: FrameType | None) -> None:
+        """Handle a signal that has interrupted `frame`. Raises the exception that ends a read, if any."""
+        now_s = time.monotonic()
+        blocked_s = now_s - self._group.cron.now_s
+        elapsed_s = min(blocked_s, now_s - self._handled_s)
+        self._handled_s = now_s
+        if frame is not None and 1000 * blocked_s > 2 * self._group.settings.raft.heartbeat_ms:
+            self.on_blocked(frame, blocked_s, elapsed_s)
+
+    def on_blocked(self, frame: FrameType, blocked_s: float, elapsed_s: float) -> None:
+        """Handle an event loop that has been blocked for `blocked_s`, for the last `elapsed_s` by `frame`."""
+        timer = self._reads.timer
+        if not timer.applies:
+            self._group.links.send_busy_heartbeat()
+            return
+        script = self._runner.context
+        reader = reader_of(frame)
+        if reader is not None and (script is None or self._runner.running is not None):
+            self._on_read(frame, reader, elapsed_s)
+            return
+        # Every other leader would have to do the same write, so an election would only do harm. Other work,
+        # such as parsing a huge request, gets as much time as a read.
+        is_writing = self._group.keyspace.applying or (script is not None and script.has_written)
+        if is_writing or blocked_s < timer.limit_s:
+            self._group.links.send_busy_heartbeat()
+        if reader is not None and self._runner.is_overdue:
+            interrupt(frame, TakesLong)  # the script begins again in its thread
+
+    def _on_read(self, frame: FrameType, reader: FrameType, elapsed_s: float) -> None:
+        """Count the time of a read outside of a script. Each such reader has these two arguments."""
+        timer = self._reads.timer
+        timer.count(reader.f_locals["client"].id, reader.f_locals["command"], elapsed_s)
+        self._reads.budget.hold()
+        # The heartbeats cover the time that a read needs to end and to free its memory. They stop if the
+        # reads cannot be ended, so that the followers replace this leader after all.
+        if not timer.is_overrun:
+            self._group.links.send_busy_heartbeat()
+        if timer.is_up:
+            interrupt(frame, ReadInterrupted)

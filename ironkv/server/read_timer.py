@@ -1,0 +1,83 @@
+"""Read timer: limits the time for which reads hold the event loop of a leader.
+
+A leader that is caught in reads commits nothing, so its followers would replace it. Estimates cannot prevent
+that, because a busy machine is slower than any estimate. So the time is measured, and at no cost for a read:
+the signal of the busy heartbeat shows which read is running (`node.busy_signal`).
+
+The time counts from one turn of the Raft timer to the next, for all clients together. Reads that can wait do
+so as soon as the event loop is late (`Budget.hold`), and each of them then has the whole time for itself. The
+reads of one entry or one transaction cannot wait, and so they share the time.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ironkv.commands.table import Command
+from ironkv.errors import CommandError
+from ironkv.replication.group import Group
+
+READ_LIMIT_S: Final = 2.0
+"""Seconds of reads after which a leader ends them, unless the election timeout is longer."""
+BLAMED_SHARE: Final = 0.01
+"""Share of that time from which a client's calls of one command count as a cause of the delay."""
+
+
+class ReadInterrupted(BaseException):
+    """Ends a read whose time is up. It is a BaseException, so that no handler takes it for its own error."""
+
+
+class ReadTimer:
+    """Time that reads have taken since the last turn of the Raft timer, or in one transaction."""
+
+    __slots__ = ("_group", "_spent_by", "_spent_s", "is_up", "limit_s")
+
+    def __init__(self, group: Group) -> None:
+        self._group = group
+        self.limit_s = max(READ_LIMIT_S, group.settings.raft.election_timeout_ms / 1000)
+        self._spent_s = 0.0
+        self._spent_by: dict[tuple[int, str], float] = {}
+        """Seconds by client id and command name."""
+        self.is_up = False
+        """Whether the reads have reached the limit."""
+
+    @property
+    def applies(self) -> bool:
+        """Whether this node leads, and another voter could replace it."""
+        group = self._group
+        return group.leading and bool(group.driver.core.configuration.electors - {group.settings.node.id})
+
+    @property
+    def is_overrun(self) -> bool:
+        """Whether the reads have gone on for twice the limit, although the slow ones were ended."""
+        return self._spent_s >= 2 * self.limit_s
+
+    def count(self, client_id: int, command: Command, seconds: float) -> None:
+        """Count the time of a running read. A signal handler may call this."""
+        key = client_id, command.name
+        self._spent_by[key] = self._spent_by.get(key, 0.0) + seconds
+        self._spent_s += seconds
+        self.is_up = self._spent_s >= self.limit_s
+
+    def refuses(self, client_id: int, command: Command) -> bool:
+        """Return whether a read must not begin once the time `is_up`.
+
+        A cheap read should not fail for a slow one in the same entry. So at first, only a client's repetition
+        of a command that has used the time is refused.
+        """
+        spent_s = self._spent_by.get((client_id, command.name), 0.0)
+        return spent_s >= BLAMED_SHARE * self.limit_s or self.is_overrun
+
+    def restart(self) -> None:
+        """Begin again, because the Raft timer has had its turn."""
+        self._spent_s = 0.0
+        self._spent_by.clear()
+        self.is_up = False
+
+    def error(self) -> CommandError:
+        """Return the reply to a read that was ended or refused."""
+        return CommandError(
+            f"ERR this read was ended because reads may block the leader for {self.limit_s:g} s only: "
+            "ask for less at a time, for example with SCAN or a range, or send the read directly to a "
+            "follower, outside of a transaction with writes"
+        )

@@ -1,0 +1,278 @@
+"""Interruption of reads: each read of the command table can end at any point, and then has damaged nothing.
+
+The requests are generated, so a new command is tested without further work if one of `TAILS` suits it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from functools import cache
+from itertools import chain, product
+from random import Random
+from types import FrameType
+from typing import Any
+
+import pytest
+
+from ironkv.client.connection import encode
+from ironkv.commands import registry  # noqa: F401  (fills the table)
+from ironkv.commands.costs.meter import Limits, check_read
+from ironkv.commands.table import NO_KEYS, READ, Args, Command, every, find
+from ironkv.errors import CommandError
+from ironkv.interruption import interrupt, interruptible, runs_reads, unfinished_frame
+from ironkv.keyspace.accesses import AccessFrequencies
+from ironkv.keyspace.keyspace import Database, Keyspace
+from ironkv.resp import replies
+from ironkv.snapshots.capture import Capture
+from ironkv.snapshots.slot_codec import digest_of_keyspace
+from tests.node.virtual import Client, Cluster, VirtualNode
+from tests.server.long_reads import at_each_step, is_ended, signal
+
+KEYS = (b"string", b"counter", b"hash", b"expiring", b"list", b"set", b"numbers", b"zset", b"geo", b"stream")
+HEADS = ("", "KEY", "KEY KEY", "2 KEY KEY", "2 KEY other", "KEY other", "STREAMS KEY")
+TAILS = """
+; 0; 9; *; 0 -1; 0 -1 WITHSCORES; 1 2; 1 2 3 MANY; MANY; WITHSCORES; - +; + -; -inf inf; inf -inf; GET u8 0
+0 COUNT 9999; 0 MATCH *1* COUNT 9999; -HUGE; -HUGE WITHVALUES; -HUGE WITHSCORES; HUGE WITHSCORES
+FIELDS 2 1 2; 1 RANK -1 COUNT 0; SAMPLES 0; ALPHA; BY hash->* GET #; IDX; g; g - + 9999; FULL COUNT 0
+1 1 999 km WITHCOORD ASC; 1 999 km WITHDIST; FROMMEMBER 1 BYBOX 999 999 km ASC; 1 1 0 0; 1 0 -1 BIT
+"""
+"""Arguments behind the keys. MANY stands for a long list, and HUGE for a large number."""
+LUA = ("FUNCTION", "SCRIPT")
+"""Containers whose reads show libraries and scripts. Those have a limit in total, and are not interrupted."""
+WAYS = ("{}", "SET a 1;{}", "MULTI;{};EXEC", "MULTI;SET a 1;{};INCR b;EXEC")
+"""Ways in which a read runs. Behind a write it is part of an entry, where `find` unpacks and copies."""
+
+
+def writes(count: int) -> list[Args]:
+    """Return requests that create `KEYS` anew with `count` elements each."""
+    names = [b"%d" % number for number in range(1, count + 1)]
+    pairs = [word for name in names for word in (name, name)]
+    return [
+        [b"DEL", *KEYS],
+        [b"SET", b"string", b"ab" * count],
+        [b"PFADD", b"counter", *names],
+        [b"HSET", b"hash", *pairs],
+        [b"HSET", b"expiring", *pairs],
+        [b"HEXPIRE", b"expiring", b"99999", b"FIELDS", b"%d" % count, *names],
+        b"HEXPIRE expiring 2 FIELDS 1 3".split(),
+        [b"RPUSH", b"list", *names],
+        [b"SADD", b"set", b"word", *names],
+        [b"SADD", b"numbers", *names],
+        [b"ZADD", b"zset", *pairs],
+        [b"GEOADD", b"geo", *(word for name in names for word in (b"1", b"1.0" + name, name))],
+        *([b"XADD", b"stream", name, b"field", name] for name in names),
+        b"XGROUP CREATE stream g 0".split(),
+        b"XREADGROUP GROUP g c STREAMS stream >".split(),
+    ]
+
+
+def filled(count: int) -> Database:
+    db = Keyspace().database(0)
+    db.accesses = AccessFrequencies(0)
+    db.keyspace.applying = True
+    for args in writes(count):
+        find(args).handler(db, args, 1)
+    db.keyspace.applying = False
+    return db
+
+
+def words(request: Args, many: int) -> Args:
+    """Return a request for values with so many elements."""
+    args: Args = []
+    for word in request:
+        args += [b"1"] * many if word == b"MANY" else [word.replace(b"HUGE", b"%d" % many)]
+    return args
+
+
+@runs_reads
+def read(db: Database, args: Args) -> int:
+    """Run a read as `Reads.execute` does, and return the size of its reply."""
+    command = find(args)
+    check_read(Limits(), command, db, args)
+    return len(replies.encode(command.handler(db, args, 1), 3))
+
+
+def is_plain_read(command: Command) -> bool:
+    is_leaf = not command.subcommands and not command.name.endswith("|HELP")
+    return command.route is READ and is_leaf and not command.runs_lua and not command.name.startswith(LUA)
+
+
+@cache
+def requests() -> dict[str, list[Args]]:
+    """Return valid requests of each read: for each key, the one with the longest reply."""
+    db = filled(9)
+    tails = [tail.split() for tail in TAILS.encode().replace(b"\n", b";").split(b";")]
+    found: dict[str, list[Args]] = {}
+    for command in filter(is_plain_read, every()):
+        best: dict[bytes, tuple[int, Args]] = {}
+        name = command.name.encode().split(b"|")
+        has_keys = command.keys != NO_KEYS or command.find_keys is not None
+        for key, head, tail in product(KEYS if has_keys else KEYS[:1], HEADS if has_keys else [""], tails):
+            request = [*name, *head.encode().replace(b"KEY", key).split(), *tail]
+            args = words(request, 9)
+            if command.minimum <= len(args) <= command.maximum:
+                with contextlib.suppress(CommandError):
+                    size = len(replies.encode(command.handler(db, args, 1)))
+                    if key in command.key_args(args) or not has_keys:
+                        best[key] = max(best.get(key, (0, [])), (size, request))
+        found[command.name] = [request for _, request in best.values()]
+    return found
+
+
+def test_each_read_has_a_request() -> None:
+    lacking = [name for name, each in requests().items() if not each]
+    assert lacking == ["OBJECT|IDLETIME"], "add to `TAILS`; IDLETIME needs another eviction policy"
+
+
+# -- no mark is missing
+
+COUNT = 1_200
+
+
+class Wait:
+    """Steps for which an interruption of a read would have to wait."""
+
+    def __init__(self) -> None:
+        self.longest = (0, "")
+        """The most steps, and the function that has taken them."""
+        self._steps = 0
+        self._frame: FrameType | None = None
+        self._unfinished: FrameType | None = None
+
+    def step(self, frame: FrameType, event: str) -> None:
+        if event == "call" or frame is not self._frame:
+            self._frame = frame
+            self._unfinished = unfinished_frame(frame)
+        if self._unfinished is None:
+            return
+        if event == "call" and self._unfinished is frame:  # also a generator that continues after a yield
+            self._steps = 0
+        self._steps += 1
+        if self._steps > self.longest[0]:
+            self.longest = self._steps, self._unfinished.f_code.co_qualname
+
+
+def test_no_read_delays_its_interruption_by_a_loop_over_its_data(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ironkv.keyspace.stream_blocks.FRESH_MAX", 2)  # so many entries are packed at once
+    db = filled(COUNT)
+    for number in range(COUNT):  # one slot with many keys, of which one has a deadline
+        db.set(b"{a}%d" % number, b"")
+    db.set_deadline(b"{a}0", 1 << 50)
+    db.keyspace.stamp_ms = db.keyspace.now_ms = 5_000  # a field of `expiring` has expired
+    too_long = {}
+    for request in chain.from_iterable(requests().values()):
+        wait = Wait()
+        with at_each_step(wait.step):
+            read(db, words(request, COUNT))
+        if wait.longest[0] >= COUNT:
+            too_long[b" ".join(request)] = wait.longest
+    assert too_long == {}, "mark these functions as `interruptible`, if they change nothing"
+
+
+# -- no mark is wrong
+
+
+def ask(client: Client, way: str, args: Args) -> list[Any]:
+    """Send a read in one of the `WAYS`, and return the replies with those of a transaction in its place."""
+    client.raw(b"".join(encode(args if each == "{}" else each.split()) for each in way.split(";")))
+    client.node.cluster.advance(100)  # an interruption holds further reads until the Raft timer's turn
+    found = client.take()
+    return found[-1] if "EXEC" in way else found
+
+
+def interrupted(leader: VirtualNode, client: Client, way: str, args: Args, at: int) -> tuple[list[Any], int]:
+    """Ask with the signal at step `at`. Return the replies and the number of steps."""
+    steps = 0
+
+    def step(frame: FrameType, event: str) -> None:
+        nonlocal steps
+        steps += 1
+        if steps == at:
+            signal(leader, frame, leader.server.reads.timer.limit_s)
+
+    with at_each_step(step):
+        return ask(client, way, args), steps
+
+
+def images(capture: Capture) -> list[object]:
+    found: list[object] = [step for step in capture.walk() if step[1] is not None]
+    capture.end()
+    return found
+
+
+def test_an_interrupted_read_changes_no_digest_snapshot_or_later_reply(
+    cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # The smaller values are packed at once. The larger ones have blocks, and indexes that a read builds.
+    for name, value in {
+        "keyspace.UNPACKED_MAX": 0, "packing.ELEMENTS_MAX": 10, "packing.SCORED_MAX": 10, "lists.BLOCK": 4,
+        "zsets.BLOCK": 4, "stream_blocks.FRESH_PART": 1,
+    }.items():  # fmt: skip
+        monkeypatch.setattr(f"ironkv.keyspace.{name}", value)
+    follower = cluster.followers()[0]
+    writer, client, witness = leader.client(), leader.client(), follower.client()
+    writer.ask("CONFIG SET maxmemory-policy allkeys-lfu stream-node-max-entries 3")
+    client.ask("CLIENT TRACKING ON")
+    chance = Random(1)
+    ended = set()
+    for name, each in requests().items():
+        for request in chance.sample(each, min(len(each), 2)):
+            count = chance.choice((5, 20))
+            args = words(request, count)
+            way = chance.choice(WAYS)
+            _, steps = interrupted(leader, client, way, args, 0)
+            writer.raw(b"".join(map(encode, writes(count))))
+            cluster.settle()
+            captures = Capture(leader.keyspace), Capture(follower.keyspace)
+            found, _ = interrupted(leader, client, way, args, chance.randint(1, max(steps, 1)))
+            assert len(found) == len({*way.split(";")} - {"MULTI", "EXEC"})
+            assert not any("internal error" in str(reply) for reply in found)
+            if any(map(is_ended, found)):
+                ended.add(name)
+            if "RAND" not in name and not name.startswith(("OBJECT", "MEMORY", "XINFO", "XPENDING")):
+                for node in (leader, follower):
+                    monkeypatch.setattr(node.group, "may_read", lambda accepts_stale: True)
+                    node.keyspace.now_ms = node.keyspace.stamp_ms
+                assert ask(client, "{}", args) == ask(witness, "{}", args), request
+            writer.ask("RPUSH list x", "HSET hash x x", "SADD set x", "SADD numbers 0", "ZADD zset 0 x")
+            cluster.advance(100)
+            assert images(captures[0]) == images(captures[1]), request
+    assert digest_of_keyspace(leader.keyspace) == digest_of_keyspace(follower.keyspace)
+    assert len(ended) > len(requests()) // 2
+
+
+# -- the rule itself
+
+
+class Ended(BaseException):
+    pass
+
+
+def test_code_without_a_mark_finishes_before_the_interruption() -> None:
+    done = []
+
+    @interruptible
+    def compute() -> None:
+        done.append("inner")
+
+    def change() -> None:
+        done.append("begun")
+        compute()
+        done.append("finished")
+
+    @runs_reads
+    def reader() -> None:
+        handler()
+
+    @interruptible
+    def handler() -> None:
+        change()
+        done.append("continued")
+
+    def step(frame: FrameType, event: str) -> None:
+        if frame.f_code.co_name == "compute":
+            interrupt(frame, Ended)
+
+    with pytest.raises(Ended), at_each_step(step):
+        reader()
+    assert done == ["begun", "inner", "finished"]

@@ -1,0 +1,259 @@
+"""Long reads: a leader ends them with an error, in whichever way they run, and everything else goes on."""
+
+from __future__ import annotations
+
+from types import FrameType
+from typing import Any
+
+import pytest
+
+from ironkv.client.connection import encode
+from ironkv.commands.costs.model import Cost
+from ironkv.server.connection import FULL
+from ironkv.server.read_timer import READ_LIMIT_S
+from ironkv.snapshots.slot_codec import digest_of_keyspace
+from tests.node.virtual import Client, Cluster, Maker, VirtualNode
+from tests.server.long_reads import at_each_step, is_ended, signal, slow_down
+
+SLOW = "GEOPOS slow a"
+"""A read without an estimate."""
+PLACE = [None]
+
+
+@pytest.fixture
+def cluster(make_cluster: Maker) -> Cluster:
+    cluster = make_cluster(on_follower_write="forward").boot()
+    cluster.elect()
+    return cluster
+
+
+def ask(client: Client, *commands: str) -> list[Any]:
+    """Return the replies, with `ended` for the error of a long read."""
+    client.send(*commands).node.cluster.advance(600)
+    return marked(client.take())  # type: ignore[no-any-return]
+
+
+def marked(reply: Any) -> Any:
+    if isinstance(reply, list):
+        return [*map(marked, reply)]
+    return "ended" if is_ended(reply) else reply
+
+
+@pytest.mark.parametrize("is_forwarded", [False, True])
+@pytest.mark.parametrize(
+    ("commands", "last"),
+    [
+        (f"SET a 1;{SLOW};INCR a", [b"OK", "ended", 2]),
+        (f"MULTI;SET a 1;{SLOW};INCR a;GET a;EXEC", [[b"OK", "ended", 2, b"2"]]),
+        (f"MULTI;GET a;EVAL return(redis.call('INCR','a')) 0;{SLOW};GET a;EXEC", [[None, 1, "ended", b"1"]]),
+    ],
+)
+def test_a_long_read_among_writes_ends_alone(
+    cluster: Cluster,
+    leader: VirtualNode,
+    monkeypatch: pytest.MonkeyPatch,
+    is_forwarded: bool,
+    commands: str,
+    last: list[Any],
+) -> None:
+    monkeypatch.setattr("ironkv.features.transactions.parts.LONG_READ_WORDS", 2)
+    monkeypatch.setattr("ironkv.server.budget.SLICE_NS", 0)  # the slow read has used up the time of its run
+    slow_down(monkeypatch, leader, b"slow", READ_LIMIT_S)
+    node = cluster.followers()[0] if is_forwarded else leader
+    assert ask(node.client(), *commands.split(";"))[-len(last) :] == last
+    assert len({digest_of_keyspace(each.keyspace) for each in cluster.nodes.values()}) == 1
+
+
+def test_a_long_read_ends_with_an_error_that_names_the_ways_out(
+    leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    slow_down(monkeypatch, leader, b"slow", READ_LIMIT_S)
+    client = leader.client()
+    client.ask("CONFIG SET limits.max_read_work_ms 0")
+    (error,) = client.ask(SLOW)
+    assert is_ended(error)
+    assert "SCAN" in error
+    assert "follower" in error
+    assert ask(client, "GET a", "MULTI", SLOW, "GET a", "EXEC")[-1] == ["ended", None]
+
+
+def test_only_a_leader_with_other_voters_ends_a_read(
+    make_cluster: Maker, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for node in (cluster.followers()[0], make_cluster(1).boot().elect()):
+        slow_down(monkeypatch, node, b"slow", 100.0)
+        assert node.client().ask(SLOW) == [PLACE]
+
+
+@pytest.mark.parametrize("name", ["EVAL", "EVAL_RO"])
+def test_a_long_read_of_a_script_is_an_error_of_its_call(
+    leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    monkeypatch.setattr("ironkv.commands.scripting.redis_call.LONG_READ_NS", 0)
+    monkeypatch.setattr("ironkv.server.budget.SLICE_NS", 0)
+    leader.client().ask("SADD slow a")
+    slow_down(monkeypatch, leader, b"slow", READ_LIMIT_S)
+    assert ask(leader.client(), f"{name} return{{redis.pcall('SMEMBERS','slow'),1}} 0") == [["ended", 1]]
+
+
+def test_a_script_leaves_the_event_loop_amid_a_long_read(
+    leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    slow_down(monkeypatch, leader, b"slow", 0.1)
+    times = iter([0, 10**9])
+    monkeypatch.setattr(leader.features.scripts.runner, "clock_ns", lambda: next(times, 10**9))
+    monkeypatch.setattr(leader.features.scripts.runner, "_poll_slice", lambda: None)
+    client = leader.client()
+    client.ask("EVAL_RO return(redis.call('GEOPOS','slow','a')) 0")
+    assert leader.features.scripts.running is not None
+    assert ask(client, "PING") == [PLACE, b"PONG"]
+
+
+def test_a_blocked_xread_ends_too(leader: VirtualNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    reader = leader.client()
+    reader.ask("XREAD BLOCK 0 STREAMS s slow 0 0")
+    slow_down(monkeypatch, leader, b"slow", READ_LIMIT_S)
+    assert leader.client().ask("XADD s 1 a b") == [b"1-0"]
+    assert marked(reader.take()) == ["ended"]
+
+
+# -- reads that add up
+
+
+@pytest.mark.parametrize("read", [SLOW, f"MULTI;{SLOW};EXEC"])
+def test_a_pipeline_of_medium_reads_lets_the_raft_timer_run_and_gets_all_replies(
+    leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, read: str
+) -> None:
+    slow_down(monkeypatch, leader, b"slow", 0.6 * READ_LIMIT_S)
+    client = leader.client()
+    requests = read.split(";")
+    assert len(client.ask(*requests * 4)) == len(requests)
+    assert "ended" not in str(ask(client, "PING"))
+    assert client.replies[-1] == b"PONG"
+
+
+def test_medium_reads_of_one_entry_share_the_time_but_spare_other_reads(
+    cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    slow_down(monkeypatch, leader, b"slow", 0.3 * READ_LIMIT_S)
+    slow, other = leader.client(), leader.client()
+    slow.send("MULTI", "SET a 1", *[SLOW] * 50, "INCR a", "EXEC")
+    other.send("SET b 1", "GEOPOS b2 a", "GET b")
+    cluster.settle()
+    assert marked(slow.take()[-1]) == [b"OK", *[PLACE] * 3, *["ended"] * 47, 2]
+    assert other.take() == [b"OK", PLACE, b"1"]
+
+
+def test_many_clients_with_a_long_read_in_one_entry_do_not_add_up(
+    cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    slow_down(monkeypatch, leader, b"slow", 0.25 * READ_LIMIT_S)
+    signals: list[float] = []
+    handle = leader.busy_signal.on_blocked
+    monkeypatch.setattr(leader.busy_signal, "on_blocked", lambda *args: (signals.append(0), handle(*args)))
+    clients = [leader.client().send("INCR a", SLOW) for _ in range(50)]
+    cluster.settle()
+    assert [client.take()[0] for client in clients] == [*range(1, 51)]
+    assert len(signals) == 8
+
+
+def test_medium_reads_of_a_transaction_in_the_script_thread_add_up(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("ironkv.server.budget.SLICE_NS", 0)
+    times = iter(range(10**6))
+    monkeypatch.setattr("ironkv.features.scripts.runner.perf_counter", lambda: 1e9 + 0.6 * next(times))
+    replies = ask(cluster.followers()[0].client(), "MULTI", "SET a 1", *[SLOW] * 6, "INCR a", "EXEC")
+    assert replies[-1] == [b"OK", *[PLACE] * 4, "ended", "ended", 2]
+
+
+@pytest.mark.parametrize("write", ["PING", "SET a 1"])
+def test_the_reads_of_a_transaction_are_not_estimated_without_end_before_it_runs(
+    leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, write: str
+) -> None:
+    estimates: list[Any] = []
+
+    def estimate(*args: Any) -> Cost:
+        estimates.append(args)
+        return Cost(10**9)
+
+    monkeypatch.setattr("ironkv.server.admission.cost_of_state", estimate)
+    assert len(ask(leader.client(), "MULTI", write, *["DUMP s"] * 50, "EXEC")[-1]) == 51
+    assert len(estimates) < 5
+
+
+def test_a_request_with_very_many_arguments_is_parsed_in_turns(leader: VirtualNode) -> None:
+    client = leader.client()
+    client.raw(encode(["EXISTS", *["a"] * 100_000])[:FULL])
+    assert client.transport.reading_paused
+    leader.cluster.settle()
+    assert not client.transport.reading_paused
+
+
+# -- encoding, and commands of this node
+
+
+def ask_with_signal_in(function: str, client: Client, *commands: str) -> list[Any]:
+    """Ask, and deliver a signal that uses up the time whenever a function of this name begins."""
+
+    def step(frame: FrameType, event: str) -> None:
+        if event == "call" and frame.f_code.co_name == function:
+            signal(client.node, frame, READ_LIMIT_S)
+
+    with at_each_step(step):
+        return ask(client, *commands)
+
+
+def test_the_encoding_of_a_large_reply_belongs_to_its_read(leader: VirtualNode) -> None:
+    client = leader.client()
+    client.ask("RPUSH l" + " x" * 300)
+    transaction = ("MULTI", "LRANGE l 0 -1", "LPOP l", "EXEC")
+    assert ask_with_signal_in("_append_in_pieces", client, *transaction)[-1] == ["ended", b"x"]
+    assert ask(client, *transaction)[-1] == [[b"x"] * 299, b"x"]
+
+
+def test_a_reply_that_was_encoded_early_follows_a_later_change_of_protocol(leader: VirtualNode) -> None:
+    client = leader.client()
+    client.ask("SADD s " + " ".join(map(str, range(300))))
+    client.raw(b"".join(encode(each.split()) for each in ("MULTI", "SMEMBERS s", "HELLO 3", "EXEC")))
+    leader.cluster.settle()
+    assert b"~300\r\n" in client.transport.sent
+
+
+@pytest.mark.parametrize(
+    ("request_", "function"),
+    [
+        ("COMMAND INFO get", "described"),
+        ("COMMAND LIST FILTERBY PATTERN a*b", "_regex"),
+        ("CONFIG GET a*b*", "parameters_named"),
+        ("PUBSUB CHANNELS a*c*", "match_ns"),
+        ("CLIENT LIST", "line_of"),
+        ("INFO", "_text_of"),
+    ],
+)
+def test_a_command_of_this_node_that_changes_nothing_is_ended(
+    leader: VirtualNode, request_: str, function: str
+) -> None:
+    assert ask_with_signal_in(function, leader.client(), request_, "PING") == ["ended", b"PONG"]
+
+
+def test_a_command_of_this_node_that_has_an_effect_is_never_ended(leader: VirtualNode) -> None:
+    replies = ask_with_signal_in("_regex", leader.client(), "PSUBSCRIBE interrupted*pattern")
+    assert replies == [[b"psubscribe", b"interrupted*pattern", 1]]
+
+
+def test_commands_of_this_node_add_up_in_a_transaction(leader: VirtualNode) -> None:
+    client = leader.client()
+    replies = ask_with_signal_in(
+        "acl_users", client, "MULTI", *["ACL USERS"] * 2, "SELECT 1", "SET a 1", "EXEC"
+    )
+    assert replies[-1] == [[b"default"], "ended", b"OK", b"OK"]
+    assert ask(client, "GET a") == [b"1"]
+
+
+def test_a_read_of_the_console_is_ended(leader: VirtualNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    slow_down(monkeypatch, leader, b"slow", READ_LIMIT_S)
+    replies: list[bytes] = []
+    leader.run_for_console(SLOW.encode().split(), 0, "console", lambda reply, _: replies.append(reply))
+    leader.cluster.settle()
+    assert is_ended(replies[0].decode())
