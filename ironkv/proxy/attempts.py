@@ -36,8 +36,10 @@ class Attempts:
         tried_in[:count] = [extended[terms] for terms in tried_in[:count]]
 
     def excuse_first(self, term: int) -> None:
-        """Note that the first request is blocked at the leader of `term`, so it has done it no harm."""
+        """Note that the first request, which is a run of its own, has done the leader of `term` no harm."""
         self._tried_in[0] -= {term}
+        if self._tried_in == [NO_TERMS]:
+            self._tried_in.clear()
 
     def remove(self, count: int) -> None:
         """Forget the first requests, which have their replies."""

@@ -30,8 +30,14 @@ from ironkv.proxy.session import Run
 from ironkv.proxy.shard import ProxyShard
 from ironkv.proxy.splitter import Splitter
 from ironkv.proxy.state import ConnectionState
-from ironkv.repetition import BLOCKED_NOTICE
+from ironkv.repetition import BLOCKED_NOTICE, NO_TERMS, NOT_REPEATED, is_exhausted
 
+HARMLESS_BYTES: Final = 64 << 10
+"""Size up to which a connection's state is restored at any number of leaders.
+
+A leader has accepted each part of the state before. But a long transaction now arrives as one request, which
+may stall one leader after the other (`ironkv.repetition`).
+"""
 GRACE_S: Final = 1.0
 """Seconds in which a former leader may still answer requests that no other node could."""
 PAUSE_FIRST_S: Final = 0.01
@@ -89,8 +95,8 @@ class Backend(Receiver):
 
     __slots__ = (
         "_after", "_awaits_header", "_closed_by", "_is_plain", "_is_restored", "_is_running", "_owner",
-        "_pause_s", "_proxy", "_refused_at", "_retry_at", "_run", "_sent_at", "_shard", "_term", "attempts",
-        "in_flight", "is_ready", "link", "refusal",
+        "_pause_s", "_proxy", "_refused_at", "_restore_tried_in", "_retry_at", "_run", "_sent_at", "_shard",
+        "_term", "attempts", "in_flight", "is_ready", "link", "refusal",
     )  # fmt: skip
 
     def __init__(self, proxy: Proxy, shard: ProxyShard, owner: BackendOwner) -> None:
@@ -121,6 +127,8 @@ class Backend(Receiver):
         """Leader that may have closed the last link on purpose."""
         self._is_restored = False
         """Whether the link has the connection's state."""
+        self._restore_tried_in = NO_TERMS
+        """Terms in which a leader has got a large request to restore that state, and has not answered."""
         self.refusal = b""
         """Error with which the leader has last refused a request of the proxy; empty once it has accepted."""
         self._refused_at = 0.0
@@ -192,12 +200,18 @@ class Backend(Receiver):
 
     def _restore(self) -> None:
         request = restore_request(self._owner.restoring_requests())
+        if sum(map(len, request)) > HARMLESS_BYTES:
+            if is_exhausted(self._restore_tried_in, self._term, self._shard.leader.transferred_terms()):
+                self._owner.on_restored(NOT_REPEATED.wire)
+                return
+            self._restore_tried_in |= {self._term}
         if needs_login_first(request):
             self._log_in(lambda: self.ask(request, self._on_restored))
         else:
             self.ask(request, self._on_restored)
 
     def _on_restored(self, wire: bytes) -> None:
+        self._restore_tried_in = NO_TERMS
         if wire.startswith(NO_ROOM):
             self.try_again(wire)
             return
@@ -235,6 +249,16 @@ class Backend(Receiver):
 
         self.is_ready = False
         send()
+
+    def ask_for_first(self, request: Args, then: Then) -> None:
+        """Call `ask` with a request that is made from the client's first one, and counts as its attempt."""
+
+        def answered(wire: bytes) -> None:
+            self._excuse_first()
+            then(wire)
+
+        self._count_attempt(1)
+        self.ask(request, answered)
 
     def try_again(self, refusal: bytes) -> None:
         """End the link after a refusal that may pass, and make the next one after a pause."""
@@ -320,6 +344,17 @@ class Backend(Receiver):
             if run.answered >= run.count:
                 self._end_run()
 
+    def _count_attempt(self, count: int) -> None:
+        """Note that the present leader has had the client's first `count` requests without answering."""
+        self.attempts = self.attempts or Attempts()
+        self.attempts.add(count, self._term)
+
+    def _excuse_first(self) -> None:
+        if self.attempts is not None:
+            self.attempts.excuse_first(self._term)
+            if not self.attempts:
+                self.attempts = None
+
     def abandon_run(self) -> None:
         """Report an unknown outcome for each request of the open run that has no reply yet."""
         if self._run is not None:
@@ -353,8 +388,7 @@ class Backend(Receiver):
     def on_reply(self, wire: bytes) -> None:
         if wire == BLOCKED_NOTICE:
             self._is_running = False
-            if self.attempts is not None:
-                self.attempts.excuse_first(self._term)
+            self._excuse_first()
             return
         if self._owner.take_message(wire):
             return
@@ -436,8 +470,7 @@ class Backend(Receiver):
             return
         in_flight_s = self._proxy.now - self._sent_at if self.in_flight else 0.0
         if self.in_flight and self._is_running:
-            self.attempts = self.attempts or Attempts()
-            self.attempts.add(self.in_flight, self._term)
+            self._count_attempt(self.in_flight)
         self._abort_link()
         self._closed_by = None
         self._after = self._shard.leader.doubt()

@@ -317,7 +317,7 @@ class ProxyClient:
             args = [*args[:2], b"ON"]
         elif "blocking" in command.flags:
             if (request := last_entries_request(command, args)) is not None and not self.is_blocked:
-                self._backend.ask(request, self._on_last_entries)
+                self._backend.ask_for_first(request, self._on_last_entries)
                 return False
             now = self._proxy.network.now()
             if self._blocked_at is None:
@@ -558,6 +558,9 @@ class ProxyClient:
             self._reject(wire)
         elif wire.startswith(_NO_TARGET) and self._target() is not None:
             self._backend.try_again(wire)  # until that client has its own link
+        elif wire == NOT_REPEATED.wire:
+            log_refusal(["ironkv|restore"], f"id={self._id} addr={self.address}")
+            self.socket.give_up("two leaders were lost while restoring it", wire * len(self._requests))
         else:
             self.give_up(f"the leader does not restore it: {replies.text_of(wire)}")
 

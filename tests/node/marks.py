@@ -45,7 +45,19 @@ def watch_marks(node: OpenNode, hit: Callable[[bytes, Client, Callable[[], None]
             released.pop(client, None)
         return has_run
 
-    for name in ("GET", "LLEN", "SELECT", "WATCH", "SET", "RPUSH", "BLPOP", "EVAL", "EVAL_RO", "EXEC"):
+    for name in (
+        "GET",
+        "LLEN",
+        "XREAD",
+        "SELECT",
+        "WATCH",
+        "SET",
+        "RPUSH",
+        "BLPOP",
+        "EVAL",
+        "EVAL_RO",
+        "EXEC",
+    ):
         steps[name] = partial(run, steps[name])
 
 

@@ -47,8 +47,9 @@ def _pause_writes(cluster: Cluster, ms: int) -> None:
         (["INCR k", f"EVAL_RO return 0 {MARK}", "INCR k"], [REFUSED] * 3),
         (["MULTI", "INCR k", f"SET k {MARK}", "EXEC"], [b"OK", b"QUEUED", b"QUEUED", ABORTED]),
         ([f"BLPOP {MARK} 0"], [REFUSED]),
+        ([f"XREAD BLOCK 0 STREAMS {MARK} $"], [REFUSED]),
     ],
-    ids=["read", "pipeline", "transaction", "blocking"],
+    ids=["read", "pipeline", "transaction", "blocking", "the request for $"],
 )
 def test_request_costs_two_leaders_at_most(
     marks: Marks, app: Application, requests: list[str], replies: list[Any]
@@ -89,6 +90,24 @@ def test_refused_select_ends_the_connection_after_all_replies(marks: Marks, app:
     app.send(f"SELECT {MARK}", "GET k", "INCR k")
     marks.run(3_000)
     assert (app.take(), app.is_closed) == ([REFUSED] * 3, True)
+
+
+@pytest.mark.parametrize("size", [1, 100_000])
+def test_only_a_large_state_is_not_restored_at_a_third_leader(
+    cluster: Cluster, marks: Marks, app: Application, size: int
+) -> None:
+    app.ask("MULTI", "SET k " + "x" * size)
+    for node in cluster.nodes.values():
+        node.client().ask("CLIENT PAUSE 4000 ALL")
+    for lost in range(3):  # the second and the third leader do not answer the request that restores it
+        name = cluster.leader().id
+        marks.kill(name)
+        cluster.nodes[name].client().ask("CLIENT PAUSE 3000 ALL")
+        if lost == 0:
+            app.send("EXEC")
+        marks.await_leader()
+    cluster.advance(3_000)
+    assert (app.take(), app.is_closed) == (([[b"OK"]], False) if size == 1 else ([REFUSED], True))
 
 
 def test_kept_replies_are_passed_on_and_do_not_renew_the_count(
