@@ -44,6 +44,8 @@ class Description(msgspec.Struct):
     encrypted: bool
     has_entry: int = 0
     """An entry that the archive has, at most a minute behind the newest. It reveals a lost end of the log."""
+    map_id: str = ""
+    """Id of the map of a sharded cluster. It tells whose archive this is while the first shard is down."""
 
 
 class Frame(msgspec.Struct, array_like=True):
@@ -92,9 +94,11 @@ class Archive:
 
     # -- writing
 
-    def describe(self, has_entry: int) -> None:
-        """Write archive.json, if that changes it."""
-        description = Description(FORMAT, self.cluster_id, bool(self.recipients), has_entry)
+    def describe(self, has_entry: int, map_id: str = "") -> None:
+        """Write archive.json, if that changes it. Without `map_id`, the recorded one stays."""
+        if not map_id and self.description is not None:
+            map_id = self.description.map_id
+        description = Description(FORMAT, self.cluster_id, bool(self.recipients), has_entry, map_id)
         if description != self.description:
             self.bucket.put(DESCRIPTION, msgspec.json.encode(description) + b"\n")
             self.description = description

@@ -4,15 +4,20 @@
     URL/shards/NAME/CLUSTER-ID/ each further shard
 
 A shard that was recovered, or removed and added again, has a new log and so a new folder.
+
+No shard's uploads depend on another shard. Any node of any shard can supply the map, and each shard has its
+own thread and connections.
 """
 
 from __future__ import annotations
 
 import logging
 import threading
+import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from dataclasses import replace
+from functools import partial
 from typing import Final, TypeAlias, TypeVar
 
 from ironkv.archive.bucket import Bucket, BucketError
@@ -28,6 +33,8 @@ log = logging.getLogger(__name__)
 
 LOOK_EVERY_S: Final = 1.0
 """Interval in which the map is read, and in which a shard that cannot be archived is tried again."""
+FIRST_SHARD_S: Final = 0.5
+"""Maximum seconds that the other shards wait at the start, until the first has checked the archive."""
 
 MakeSource: TypeAlias = Callable[[Sequence[Access], str], Source]
 """Makes a source from seeds and the name of a shard, which is empty for the first."""
@@ -39,39 +46,66 @@ def folder_of(url: str, shard: str, cluster_id: str) -> str:
     return f"{url}/{SHARDS}{shard}/{cluster_id}"
 
 
-def further_shards(first: Source) -> dict[str, list[Access]]:
-    """Return the nodes of the shards after the first one. Raises NodeError, WrongCluster."""
+class ShardFinder:
+    """Reader of the map. It asks the seeds first, and later any node of any shard that it has learned of."""
 
-    def ask() -> dict[str, list[Access]]:
-        if not first.read(UNLIMITED).is_current:
-            raise NodeError(f"{first.address} does not reach a leader")
-        shards = Status.of(first.call("SHARDS", "STATUS")).shards[1:] if first.is_shard else ()
-        login = first.nodes[0]
-        return {
-            shard.name: [replace(login, host=one.host, port=one.port, name=one.id) for one in shard.members]
-            for shard in shards
-        }
+    def __init__(self, seeds: Sequence[Access], make_source: MakeSource) -> None:
+        self._seeds = seeds
+        self._nodes = [*seeds]
+        self._source = make_source(self._nodes, "")
+        self._version = 0
+        self._shards: dict[str, list[Access]] = {}
 
-    return _from_any_node(first, ask)
+    def close(self) -> None:
+        self._source.close()
+
+    def further_shards(self) -> dict[str, list[Access]]:
+        """Return the nodes of the shards after the first, by the newest map so far. Raises NodeError."""
+        source = self._source
+        status = _from_any_node(source, lambda: Status.of(source.call("SHARDS", "STATUS")))
+        if status.version >= self._version:
+            login = self._seeds[0]
+            nodes = {
+                shard.name: [
+                    replace(login, host=one.host, port=one.port, name=one.id) for one in shard.members
+                ]
+                for shard in status.shards
+            }
+            self._nodes[:] = [*self._seeds, *(one for members in nodes.values() for one in members)]
+            self._version = status.version
+            self._shards = {shard.name: nodes[shard.name] for shard in status.shards[1:]}
+        if status.version < self._version or any(
+            not shard.up or shard.version > status.version for shard in status.shards
+        ):
+            source.switch()  # a node that is cut off would show the same old map for ever
+        return self._shards
 
 
 def log_of(source: Source) -> str:
-    """Return the cluster id of a source's nodes. Raises NodeError."""
+    """Return the cluster id of the nodes of a source that have a leader. Raises NodeError."""
+
+    def ask() -> None:
+        source.cluster_id = ""  # a surviving node of a replaced shard has another one
+        if not source.read(UNLIMITED).is_current:
+            raise NodeError(f"{source.address} does not reach a leader")
+
     with closing(source):
-        _from_any_node(source, lambda: source.read(UNLIMITED))
+        _from_any_node(source, ask)
     return source.cluster_id
 
 
 def _from_any_node(source: Source, ask: Callable[[], T]) -> T:
     tried: set[str] = set()
+    failures: list[NodeError] = []
     while True:
         tried.add(source.address)
         try:
             return ask()
-        except NodeError:
-            source.switch()
-            if source.address in tried:
-                raise
+        except NodeError as error:
+            failures.append(error)
+        source.switch()
+        if source.address in tried:
+            raise max(failures, key=lambda error: error.is_rejected_login)
 
 
 class Uploaders:
@@ -82,7 +116,7 @@ class Uploaders:
     ) -> None:
         self._first = Uploader(archive, lambda: make_source(seeds, ""), policy)
         self._make_source, self._policy = make_source, policy
-        self._map_source = make_source(seeds, "")
+        self._finder = ShardFinder(seeds, make_source)
         self.stopping = self._first.stopping
         self._workers: dict[str, _Worker] = {}
         self._errors: list[BaseException] = []
@@ -92,34 +126,67 @@ class Uploaders:
         watcher = self._thread("shards", lambda: self._watch(interval_s))
         try:
             self._first.run(interval_s)
+        except NodeError as error:  # of its last upload, if another shard has ended it with a better reason
+            self._errors.append(error)
         finally:
             self.stopping.set()
             watcher.join()
-        for error in self._errors:
-            raise error
+        for failure in self._errors:
+            raise failure
 
     def run_once(self) -> None:
-        """Upload what is committed now. A shard that fails does not keep the later ones from it."""
-        self._first.run_once()
-        if self._first.source.is_shard:
-            for error in [*self._failures_of_one_round()]:
-                raise error
+        """Upload what is committed now. A shard that fails or is silent does not delay the others."""
+        others = self._thread("shards", self._run_others_once)
+        try:
+            self._first.run_once()
+        except NodeError as error:
+            self._errors.insert(0, error)
+        except BaseException:
+            self.stopping.set()
+            raise
+        others.join()
+        for failure in self._errors:
+            raise failure
 
-    def _failures_of_one_round(self) -> Iterator[OSError]:
-        for name, seeds in further_shards(self._map_source).items():
+    def _run_others_once(self) -> None:
+        def upload(name: str, seeds: Sequence[Access]) -> None:
             try:
-                if seeds:  # else it was added a moment ago, and has no slots
-                    with closing(self._uploader(name, seeds)) as uploader:
-                        uploader.run_once()
+                with closing(self._uploader(name, seeds)) as uploader:
+                    uploader.run_once()
             except (NodeError, BucketError) as error:
-                yield error
+                self._errors.append(error)
+
+        self._wait_for_first_shard()
+        if self.stopping.is_set() or not self._may_have_shards:
+            return
+        try:
+            shards = self._finder.further_shards()
+        except NodeError as error:
+            if self._first.source.is_shard:
+                self._errors.append(error)
+            return
+        # A shard without nodes was added a moment ago, and has no slots.
+        threads = [
+            self._thread(f"shard {name}", partial(upload, name, seeds))
+            for name, seeds in shards.items()
+            if seeds
+        ]
+        for thread in threads:
+            thread.join()
 
     def close(self) -> None:
         self._first.close()
-        self._map_source.close()
+        self._finder.close()
 
     def _uploader(self, name: str, seeds: Sequence[Access]) -> Uploader:
-        first, cluster_id = self._first.archive, log_of(self._make_source(seeds, name))
+        first, nodes = self._first.archive, self._make_source(seeds, name)
+        cluster_id = log_of(nodes)
+        owner = "" if first.description is None else first.description.map_id
+        if owner and nodes.map_id not in ("", owner):
+            raise WrongCluster(
+                f"{first.bucket.url} is the archive of another sharded cluster than that of {nodes.address}. "
+                "A new or restored cluster needs a new prefix"
+            )
         bucket = Bucket(folder_of(first.bucket.url, name, cluster_id), create=True)
 
         def make_source() -> Source:
@@ -143,13 +210,27 @@ class Uploaders:
         thread.start()
         return thread
 
+    def _wait_for_first_shard(self) -> None:
+        """Let a first shard that works refuse a foreign archive before the others write to it."""
+        until = time.monotonic() + FIRST_SHARD_S
+        while not self._first.has_resumed and time.monotonic() < until:
+            if self.stopping.wait(0.01):
+                return
+
+    @property
+    def _may_have_shards(self) -> bool:
+        """Whether to ask for the map. Without shards, the user need not be allowed to."""
+        source = self._first.source
+        return source.is_shard or not source.cluster_id
+
     def _watch(self, interval_s: float) -> None:
         threads: list[threading.Thread] = []
         try:
-            while not self.stopping.wait(min(interval_s, LOOK_EVERY_S)):
-                # A position proves that the prefix is this cluster's.
-                if self._first.source.is_shard and self._first.position is not None:
+            self._wait_for_first_shard()
+            while not self.stopping.is_set():
+                if self._may_have_shards:
                     threads += self._follow_map(interval_s)
+                self.stopping.wait(min(interval_s, LOOK_EVERY_S))
         finally:
             for worker in self._workers.values():
                 worker.stop()
@@ -159,9 +240,9 @@ class Uploaders:
     def _follow_map(self, interval_s: float) -> Iterator[threading.Thread]:
         """Stop the uploaders of removed shards, and start those of new ones."""
         try:
-            shards = further_shards(self._map_source)
+            shards = self._finder.further_shards()
         except NodeError as error:
-            if error.is_rejected_login:
+            if error.is_rejected_login and self._first.source.is_shard:
                 raise
             return  # the first shard's uploader reports it
         for name in self._workers.keys() - shards.keys():

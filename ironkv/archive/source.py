@@ -1,11 +1,18 @@
-"""Source: the nodes of a cluster, of which the uploader reads one at a time."""
+"""Source: the nodes of a cluster, of which the uploader reads one at a time.
+
+A frozen node accepts connections and never answers, and a slow node may need seconds. A timeout cannot tell
+them apart within the two seconds that an archive promises. So the source greets the next nodes as well when
+one is silent, and uses whichever answers first, as in "Happy Eyeballs" (RFC 8305).
+"""
 
 from __future__ import annotations
 
 import errno
 import ssl
+import threading
 from collections import deque
 from collections.abc import Callable, Sequence
+from concurrent.futures import FIRST_COMPLETED, Future, wait
 from contextlib import suppress
 from dataclasses import replace
 from tempfile import TemporaryFile, gettempdir
@@ -23,6 +30,13 @@ from ironkv.message_pack import Mismatch
 from ironkv.raft.messages import Entry
 
 ANSWER_S: Final = 5.0
+"""Seconds after which a request fails, even if no other node answers."""
+SILENT_S: Final = 0.3
+"""Seconds without a reply after which the source checks that the node still runs."""
+HEAD_START_S: Final = 0.2
+"""Seconds that a node has for a greeting before the next one is greeted, too."""
+SNAPSHOT_HEAD_START_S: Final = 2.0
+"""The same during a snapshot, which another node would have to begin again."""
 
 
 class NodeError(Unreachable):
@@ -47,6 +61,66 @@ class Reading(NamedTuple):
     entries: list[Entry]
 
 
+class _Greeted(NamedTuple):
+    """Node that has answered on a new connection."""
+
+    node: Access
+    client: Client
+    members: list[Access]
+    """Members of its cluster; none if the user may not ask."""
+
+
+def _greet(node: Access, context: ssl.SSLContext | None) -> Future[_Greeted]:
+    """Connect to a node in a thread of its own."""
+    future: Future[_Greeted] = Future()
+
+    def greet() -> None:
+        client = None
+        try:
+            client = replace(node, context=context).connect(timeout=ANSWER_S)
+            members = []
+            with suppress(ErrorReply):  # NOPERM: the seeds must do
+                members = [
+                    replace(node, host=each["host"], port=each["port"], name=each["id"])
+                    for each in maps(client.call("RAFT", "MEMBERS"))
+                ]
+            future.set_result(_Greeted(node, client, members))
+        except Exception as error:
+            if client is not None:
+                client.close()
+            future.set_exception(error)
+
+    threading.Thread(target=greet, name="greeting", daemon=True).start()
+    return future
+
+
+def _hang_up(greeting: Future[_Greeted]) -> None:
+    if greeting.exception() is None:
+        greeting.result().client.close()
+
+
+def _first_to_answer(
+    nodes: Sequence[Access], context: ssl.SSLContext | None, head_start_s: float
+) -> _Greeted:
+    """Greet the first node, and while it is silent also the others. Raises the error of the first node."""
+    waiting = deque(nodes)
+    preferred = _greet(waiting.popleft(), context)
+    greetings = [preferred]
+    try:
+        while True:
+            timeout_s = head_start_s if waiting else None
+            done, _ = wait(greetings, timeout_s, FIRST_COMPLETED)
+            for greeting in [each for each in greetings if each in done]:
+                greetings.remove(greeting)
+                if greeting is preferred or greeting.exception() is None:
+                    return greeting.result()
+            if waiting:
+                greetings.append(_greet(waiting.popleft(), context))
+    finally:
+        for greeting in greetings:
+            greeting.add_done_callback(_hang_up)
+
+
 class Source:
     """Connection to one node, for one thread. Its methods raise NodeError and WrongCluster."""
 
@@ -68,6 +142,8 @@ class Source:
         """Known nodes, the current one first."""
         self.cluster_id = ""
         """Id that the nodes must have; empty until the first reply."""
+        self.map_id = ""
+        """Id of the map of their sharded cluster; empty without shards, and from nodes of 0.3."""
         self.connections = 0
         self._client: Client | None = None
 
@@ -89,21 +165,31 @@ class Source:
 
     def _connected(self) -> Client:
         if self._client is None:
-            current = self.nodes[0]
-            self._client = replace(current, context=self._tls()).connect(timeout=ANSWER_S)
+            current, self._client, members = _first_to_answer(self.nodes, self._tls(), HEAD_START_S)
+            self._watch(self._client, SILENT_S, HEAD_START_S, ANSWER_S)
             self.connections += 1
-            with suppress(ErrorReply):  # NOPERM: the seeds must do
-                members = [
-                    replace(current, host=each["host"], port=each["port"], name=each["id"])
-                    for each in maps(self._client.call("RAFT", "MEMBERS"))
-                ]
-                known = {(each.host, each.port): each for each in (*self._seeds, *members)}
-                here = current.host, current.port
-                order = sorted(
-                    known.keys() - {here}, key=lambda at: (at < here, at)
-                )  # the same ring each time
-                self.nodes = deque([known.get(here, current), *(known[at] for at in order)])
+            known = {(each.host, each.port): each for each in (*self._seeds, *(members or self.nodes))}
+            here = current.host, current.port
+            order = sorted(known.keys() - {here}, key=lambda at: (at < here, at))  # the same ring each time
+            self.nodes = deque([known.get(here, current), *(known[at] for at in order)])
         return self._client
+
+    def _watch(self, client: Client, interval_s: float, head_start_s: float, limit_s: float) -> None:
+        """Let a client wait for replies up to `limit_s`, but not for a node that has stopped running."""
+
+        def keeps_waiting(silent_s: float) -> bool:
+            if silent_s >= limit_s:
+                return False
+            if len(self.nodes) == 1:
+                return True
+            try:
+                greeted = _first_to_answer(self.nodes, self._tls(), head_start_s)
+            except (OSError, ProtocolFault):  # it may only refuse further connections
+                return True
+            greeted.client.close()
+            return greeted.node == self.nodes[0]
+
+        client.wait_while(keeps_waiting, interval_s)
 
     def _failed(self, error: Exception) -> NodeError:
         self.close()
@@ -135,6 +221,8 @@ class Source:
         """Raise NodeError if the node is of another shard. The first shard's nodes are tried next."""
         self.is_shard |= bool(reported)
         if (reported or [b""])[0] == self._shard.encode():
+            if len(reported) > 1 and isinstance(reported[1], bytes):
+                self.map_id = reported[1].hex()
             return
         error = NodeError(f"{self.address} is not a node of {self._shard or 'the first shard'}")
         if not self._shard and (members := Status.of(self.call("SHARDS", "STATUS")).shards[0].members):
@@ -162,9 +250,9 @@ class Source:
         self.read(UNLIMITED)  # this finds the first shard
         try:
             client = self._connected()
-            client.socket.settimeout(backup_file.TIMEOUT_S)
+            self._watch(client, SNAPSHOT_HEAD_START_S, SNAPSHOT_HEAD_START_S, backup_file.TIMEOUT_S)
             manifest, _ = backup_file.fetch(client, file, lambda doing, done: None)
-            client.socket.settimeout(ANSWER_S)
+            self._watch(client, SILENT_S, HEAD_START_S, ANSWER_S)
             file.flush()
         except (OSError, ErrorReply, ProtocolFault) as error:
             if getattr(error, "errno", None) not in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG):

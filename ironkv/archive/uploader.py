@@ -46,6 +46,11 @@ class Uploader:
         self._checked = 0
         """Number of the last connection whose node was found to have the archive's log."""
 
+    @property
+    def has_resumed(self) -> bool:
+        """Whether the archive was found to be empty or that of the nodes."""
+        return self._found is None
+
     def run(self, interval_s: float = INTERVAL_S) -> None:
         """Upload until `stopping` is set. Raises WrongCluster, a rejected login, or any unexpected error."""
         failing_since, complain_at, pause_s = 0.0, 0.0, 0.0
@@ -144,7 +149,7 @@ class Uploader:
         if described is not None and described.encrypted and not archive.recipients:
             raise WrongCluster(f"{url} is encrypted: name a public key with --recipient")
         archive.cluster_id = self.upkeep.source.cluster_id = self.source.cluster_id
-        archive.describe(described.has_entry if described else 0)
+        archive.describe(described.has_entry if described else 0, self.source.map_id)
         for problem in catalog.problems():
             log.error("%s: %s", url, problem)
         self._move_to(catalog.end)
@@ -182,6 +187,11 @@ class Uploader:
         if entries:
             position = self.archive.put_entries(position, self._stamp_ms, entries)
             self._move_to(position, stamp_of(entries[-1]))
+        if (described := self.archive.description) is not None and source.map_id not in (
+            "",
+            described.map_id,
+        ):
+            self.archive.describe(described.has_entry, source.map_id)  # the cluster has become a shard
         self._report(position.entry)
         if not reading.is_current:  # it may be cut off, and would then have nothing new for ever
             raise NodeError(f"{source.address} does not reach a leader")

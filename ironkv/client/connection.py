@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import socket
 import ssl
-from collections.abc import Iterable, Sequence
+import time
+from collections.abc import Callable, Iterable, Sequence
 from types import TracebackType
 from typing import Any, Self
 
@@ -63,6 +64,7 @@ class Client:
             self.socket = context.wrap_socket(self.socket, server_hostname=server_name or host)
         self._buffer = b""
         self._at = 0
+        self._keeps_waiting: Callable[[float], bool] | None = None
 
     def __enter__(self) -> Self:
         return self
@@ -74,6 +76,14 @@ class Client:
 
     def close(self) -> None:
         self.socket.close()
+
+    def wait_while(self, keeps_waiting: Callable[[float], bool], interval_s: float) -> None:
+        """Replace the timeout: while the server is silent, ask `keeps_waiting` at this interval.
+
+        It gets the seconds of silence. If it returns False, the read raises TimeoutError.
+        """
+        self._keeps_waiting = keeps_waiting
+        self.socket.settimeout(interval_s)
 
     def call(self, *arguments: Argument) -> Reply:
         """Send one command and return its reply. Raises ErrorReply."""
@@ -174,12 +184,21 @@ class Client:
         pieces = [self._buffer[self._at :]]
         try:
             while missing > 0:
-                pieces.append(self.socket.recv(max(65536, min(missing, 1 << 20))))
+                pieces.append(self._receive(max(65536, min(missing, 1 << 20))))
                 if not pieces[-1]:
                     raise ConnectionResetError("the server closed the connection")
                 missing -= len(pieces[-1])
         finally:
             self._buffer, self._at = b"".join(pieces), 0
+
+    def _receive(self, maximum: int) -> bytes:
+        began = time.monotonic()
+        while True:
+            try:
+                return self.socket.recv(maximum)
+            except TimeoutError:
+                if self._keeps_waiting is None or not self._keeps_waiting(time.monotonic() - began):
+                    raise
 
 
 def mapped(reply: Any) -> dict[str, Any]:

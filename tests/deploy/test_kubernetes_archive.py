@@ -51,6 +51,13 @@ def test_commands_are_valid_and_only_the_verification_has_the_private_key(archiv
     assert not any(nodes.items() <= pod["metadata"]["labels"].items() for pod in pods)
 
 
+def test_uploader_can_start_from_the_service_of_any_shard() -> None:
+    found = objects({**REQUIRED, "archive": PLAIN, "shards": 2, "onFollowerWrite": "redirect"})
+    (deployment,) = of_kind(found, "Deployment")
+    running = parse(deployment["spec"]["template"]["spec"]["containers"][0]["command"][1:])
+    assert running.node == [("ironkv-shard2.ironkv.svc", 6379)]
+
+
 def test_verification_of_an_encrypted_archive_needs_the_key() -> None:
     with pytest.raises(Exception, match="needs its private key"):
         objects({**REQUIRED, "archive": {**PLAIN, "recipients": ["age1"]}})

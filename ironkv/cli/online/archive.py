@@ -7,7 +7,7 @@ import logging
 import signal
 import ssl
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from dataclasses import replace
 from functools import partial
@@ -21,7 +21,7 @@ from ironkv.archive.bucket import Bucket
 from ironkv.archive.catalog import Catalog, OutOfReach, Point, shown_time
 from ironkv.archive.encryption import Keys
 from ironkv.archive.objects import Archive
-from ironkv.archive.shards import Uploaders, folder_of, further_shards, log_of
+from ironkv.archive.shards import ShardFinder, Uploaders, folder_of, log_of
 from ironkv.archive.source import Source
 from ironkv.archive.upkeep import Policy
 from ironkv.archive.uploader import INTERVAL_S
@@ -71,7 +71,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     defaults = Policy()
     running.add_argument(
         "--node", type=_address, action="append", default=[], metavar="HOST:PORT",
-        help="a further node, in case the first is down at the start; may be repeated",
+        help="a further node of any shard, in case the first is down at the start; may be repeated",
     )  # fmt: skip
     running.add_argument(
         "--keep-days", type=arguments.integer(0, 36_500), default=defaults.keep_days, metavar="DAYS",
@@ -156,12 +156,17 @@ def _marks(way: Access, url: str) -> Iterator[tuple[Access, str]]:
                 return
         except ErrorReply:  # the user may not ask
             return
-    with closing(Source([way], lambda: way.context)) as first:
-        shards = further_shards(first)
+
+    def make_source(seeds: Sequence[Access], shard: str) -> Source:
+        return Source(seeds, lambda: way.context, shard)
+
+    with closing(ShardFinder([way], make_source)) as finder:
+        shards = finder.further_shards()
+    log_of(first := make_source([way], ""))
     yield first.nodes[0], url
     for name, seeds in shards.items():
         if seeds:
-            cluster_id = log_of(source := Source(seeds, lambda: way.context, name))
+            cluster_id = log_of(source := make_source(seeds, name))
             yield source.nodes[0], folder_of(url, name, cluster_id)
 
 

@@ -30,7 +30,8 @@ class Archives(Feature):
         """Return committed entries, about 1 MB at most: IRONKV ENTRIES first.
 
         The reply is [cluster id, whether a majority has confirmed that this node is up to date, first index
-        of its log, applied index, entries as MessagePack]. A shard adds its name, or b"" if it is the first.
+        of its log, applied index, entries as MessagePack]. A shard adds its name, or b"" if it is the first,
+        and the id of its map.
         """
         first, group, future = _index(args[2]), self.group, ReplyFuture()
 
@@ -41,7 +42,9 @@ class Archives(Feature):
             entries = self.marks.packed_entries(first)
             bounds = self.marks.first_index, group.machine.applied
             sharding = self.keyspace.sharding
-            shard = [] if sharding is None else [b"" if sharding.is_first else sharding.name.encode()]
+            shard = []
+            if sharding is not None:
+                shard = [b"" if sharding.is_first else sharding.name.encode(), sharding.map.id]
             future.resolve([b"%016x" % cluster_id, int(is_current), *bounds, entries, *shard])
 
         group.confirm(confirmed)

@@ -27,6 +27,9 @@ spec:
             - archive
             - {{ .Values.archive.url | quote }}
             - --host={{ $name }}.{{ .Release.Namespace }}.svc
+            {{- range include "ironkv.furtherShards" . | fromJsonArray }}
+            - --node={{ . }}.{{ $.Release.Namespace }}.svc:6379
+            {{- end }}
             - --keep-days={{ int64 .Values.archive.keepDays }}
             - --snapshot-every={{ int64 .Values.archive.snapshotEverySeconds }}
             - --json
