@@ -9,5 +9,6 @@ random times would seldom meet one. Clocks, disks and threads are those of `test
     clients    requests that follow MOVED, and their history
     faults     what may fail at a step of a move
     checks     the invariants
+    histories  the end of a run: a shard is set back, or rejoins from a backup
     scale      measurements of a cluster of many shards
 """

@@ -50,6 +50,13 @@ class Checks:
         self._served: dict[Shard, int] = {}
         self._left: dict[int, Left] = {}
         self._digests: dict[tuple[Shard, int], bytes] = {}
+        self._may_lose_logs = False
+        self.later_maps: list[ShardMap] = []
+        """Maps that nodes of the first shard have applied since `allow_lost_logs`."""
+
+    def allow_lost_logs(self) -> None:
+        """Check from now on only what must hold even if the log of a shard goes back."""
+        self._may_lose_logs = True
 
     def watch(self, process: Process) -> None:
         """Check each entry that a process applies."""
@@ -63,6 +70,12 @@ class Checks:
                 f"an effect of entry {index} fails on {machine.name}",
             )
             is_new, after = index > self._applied[machine.shard], keyspace.sharding
+            if before is not None and after is not None and after is not before:
+                _changes_only_slots_of_its_hand_over(before, after)
+            if self._may_lose_logs:
+                if after is not None and after.is_first:
+                    self.later_maps.append(after.map)
+                return replies
             if is_new:
                 self._applied[machine.shard] = index
                 self._cluster.access.check_state(machine, keyspace)
@@ -181,6 +194,7 @@ class Checks:
             process, listed = machine.process, self.map.by_name.get(machine.shard.name)
             if not machine.life:
                 continue
+            must(not machine.stop_reason, f"{machine.name} has stopped serving: {machine.stop_reason}")
             sharding = process and process.keyspace.sharding
             if not process or not sharding or process.state_machine.applied < self._applied[machine.shard]:
                 return f"{machine.name} does not catch up"
@@ -204,6 +218,15 @@ class Checks:
         history = self._cluster.clients.history
         history.check()
         self._cluster.counts["keys not judged"] += history.undecided
+
+
+def _changes_only_slots_of_its_hand_over(before: Sharding, after: Sharding) -> None:
+    if before.owned != after.owned:
+        changed = int.from_bytes(before.owned) ^ int.from_bytes(after.owned)
+        must(
+            not changed & ~int.from_bytes(before.undecided),
+            f"{before.name} gains or loses a slot that it has neither imported nor frozen",
+        )
 
 
 def content_of(keyspace: Keyspace, slot: int) -> Content:

@@ -26,6 +26,7 @@ from tests.sim.shards.access import Access
 from tests.sim.shards.checks import Checks
 from tests.sim.shards.clients import Clients
 from tests.sim.shards.faults import Faults
+from tests.sim.shards.histories import Histories
 from tests.sim.shards.machine import CLUSTER_PORTS, HOST, Machine, Task, Writer
 from tests.sim.shards.operator import Operator
 from tests.sim.whole import threads
@@ -58,6 +59,7 @@ OF_SHARDS: Final[Table] = {
     "features.shards.directory.HEARTBEAT_MS": (100.0, 200.0),
     "features.shards.directory.URGENT_MS": (10.0, 40.0),
     "features.shards.directory.SILENT_ROUNDS": (2, 5),
+    "features.shards.histories.REPEAT_MS": (20.0, 100.0),
     "features.shards.shared.SPREAD_MS": (0.0, 50.0),
     "features.shards.shared.ANSWER_MS": (100.0, 500.0),
     "features.shards.shared.CATCH_UP_MS": (0.0, 80.0),
@@ -190,6 +192,7 @@ class Cluster:
         self.faults = Faults(self)
         self.access = Access(self)
         self.operator = Operator(self)
+        self.histories = Histories(self)
         self.tell(f"{[len(each.machines) for each in self.shards]} {self.raft} {self.limits} {self.knobs}")
 
     def make_plain(self, delay_ms: float) -> None:
@@ -329,6 +332,7 @@ class Cluster:
         with self.applied():
             self.complete(self.operator.found())
             self.complete(self.clients.fill())
+            self.histories.copy_volumes(self.shards[0])
             self.unreliability = self.chance.choice((0.0, 0.02, 0.02, 0.1))
             self.complete(self.operator.storm())
             self.tell("the storm is over")
@@ -343,6 +347,8 @@ class Cluster:
             self.checks.at_last()
             if self.has_setting and self.chance.random() < 0.2:
                 self.complete(self.faults.lose_all_disks(self.chance.choice(self.shards)))
+            elif self.chance.random() < 0.6:
+                self.complete(self.histories.end_run())
 
 
 def run(seed: int, *, trace: bool = False) -> Cluster:

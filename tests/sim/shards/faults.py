@@ -37,6 +37,7 @@ FAULTS: Final = (
     "crash", "crash all", "power cut", "pause", "isolate", "cut shards", "delay", "lost map", "lost disk",
     "snapshot", "transfer", "members", "full disk", "memory", "exception", "clock", "cancel",
     "cancel, again",
+    "freeze", "freeze all", "copy volumes",
 )  # fmt: skip
 OF_THREE: Final = ("isolate", "lost disk", "transfer", "members")
 """Faults that need a shard of several nodes."""
@@ -61,6 +62,8 @@ class Faults:
             self._aimed.append(("imported", "lost map"))
         if self._chance.random() < 0.4:  # a value has arrived in part
             self._aimed.append(("piece", self._chance.choice(FAULTS)))
+        if self._chance.random() < 0.3:  # for `histories`
+            self._aimed.append((self._chance.choice(STEPS), "copy volumes"))
         if self._cluster.evicts and self._chance.random() < 0.4:  # only these evict keys that are copied
             self._aimed.append((self._chance.choice(("copying", "freezing")), "memory"))
 
@@ -142,7 +145,9 @@ class Faults:
             shard.has_changed or any(machine.is_recovering for machine in shard.machines)
         )
 
-    def _for_a_while(self, *heals: Callable[[], Any]) -> None:
+    def _for_a_while(
+        self, *heals: Callable[[], Any], choices_ms: tuple[int, ...] = (5, 40, 150, 300)
+    ) -> None:
         def heal() -> None:
             for each in heals:
                 if each in self._heals:
@@ -150,7 +155,7 @@ class Faults:
                     each()
 
         self._heals += heals
-        self._world.after(self._chance.choice((5, 40, 150, 300)), heal)
+        self._world.after(self._chance.choice(choices_ms), heal)
 
     def _cut(self, pairs: list[tuple[Machine, Machine]]) -> None:
         cuts = self._cluster.cuts
@@ -183,6 +188,12 @@ class Faults:
             case "pause":
                 leader.pause()
                 self._for_a_while(leader.resume)
+            case "freeze" | "freeze all":  # as by SIGSTOP, while leaders and maps change
+                for machine in [victim] if fault == "freeze" else shard.machines:
+                    machine.pause()
+                    self._for_a_while(machine.resume, choices_ms=(400, 700))
+            case "copy volumes":
+                cluster.histories.copy_volumes(shard)
             case "isolate":  # other shards and clients still reach it
                 self._cut([*product(peers, [leader]), *product([leader] * chance.randrange(2), peers)])
             case "cut shards":

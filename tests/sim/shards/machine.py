@@ -68,6 +68,12 @@ class Machine:
         return self.process is not None and self.process.leading
 
     @property
+    def stop_reason(self) -> str:
+        """Why its node has stopped serving; empty if it has not."""
+        node = self.process and self.process.features.shards.node
+        return node.history_check.reason if node else ""
+
+    @property
     def is_recovering(self) -> bool:
         """Whether its disk is new, and does not have the whole log yet."""
         record = self.disk.journal(b"node").values.get(b"hard")
