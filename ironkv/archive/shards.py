@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from dataclasses import replace
 from functools import partial
-from typing import Final, TypeAlias, TypeVar
+from typing import Final, NamedTuple, TypeAlias, TypeVar
 
 from ironkv.archive.bucket import Bucket, BucketError
 from ironkv.archive.catalog import SHARDS, UNLIMITED
@@ -46,6 +46,15 @@ def folder_of(url: str, shard: str, cluster_id: str) -> str:
     return f"{url}/{SHARDS}{shard}/{cluster_id}"
 
 
+class ShardNodes(NamedTuple):
+    """Where the log of a shard is, according to the map."""
+
+    seeds: list[Access]
+    """Its members; none if it was added a moment ago, and has no slots."""
+    history: str
+    """Cluster id that its nodes must have; empty if it was never restored."""
+
+
 class ShardFinder:
     """Reader of the map. It asks the seeds first, and later any node of any shard that it has learned of."""
 
@@ -54,12 +63,12 @@ class ShardFinder:
         self._nodes = [*seeds]
         self._source = make_source(self._nodes, "")
         self._version = 0
-        self._shards: dict[str, list[Access]] = {}
+        self._shards: dict[str, ShardNodes] = {}
 
     def close(self) -> None:
         self._source.close()
 
-    def further_shards(self) -> dict[str, list[Access]]:
+    def further_shards(self) -> dict[str, ShardNodes]:
         """Return the nodes of the shards after the first, by the newest map so far. Raises NodeError."""
         source = self._source
         status = _from_any_node(source, lambda: Status.of(source.call("SHARDS", "STATUS")))
@@ -73,7 +82,9 @@ class ShardFinder:
             }
             self._nodes[:] = [*self._seeds, *(one for members in nodes.values() for one in members)]
             self._version = status.version
-            self._shards = {shard.name: nodes[shard.name] for shard in status.shards[1:]}
+            self._shards = {
+                shard.name: ShardNodes(nodes[shard.name], shard.history) for shard in status.shards[1:]
+            }
         if status.version < self._version or any(
             not shard.up or shard.version > status.version for shard in status.shards
         ):
@@ -81,13 +92,15 @@ class ShardFinder:
         return self._shards
 
 
-def log_of(source: Source) -> str:
-    """Return the cluster id of the nodes of a source that have a leader. Raises NodeError."""
+def log_of(source: Source, history: str = "") -> str:
+    """Return the cluster id of the nodes that have a leader, and `history` if given. Raises NodeError."""
 
     def ask() -> None:
         source.cluster_id = ""  # a surviving node of a replaced shard has another one
         if not source.read(UNLIMITED).is_current:
             raise NodeError(f"{source.address} does not reach a leader")
+        if history not in ("", source.cluster_id):
+            raise NodeError(f"{source.address} has an earlier history than {history}")
 
     with closing(source):
         _from_any_node(source, ask)
@@ -149,9 +162,9 @@ class Uploaders:
             raise failure
 
     def _run_others_once(self) -> None:
-        def upload(name: str, seeds: Sequence[Access]) -> None:
+        def upload(name: str, nodes: ShardNodes) -> None:
             try:
-                with closing(self._uploader(name, seeds)) as uploader:
+                with closing(self._uploader(name, nodes)) as uploader:
                     uploader.run_once()
             except (NodeError, BucketError) as error:
                 self._errors.append(error)
@@ -165,11 +178,10 @@ class Uploaders:
             if self._first.source.is_shard:
                 self._errors.append(error)
             return
-        # A shard without nodes was added a moment ago, and has no slots.
         threads = [
-            self._thread(f"shard {name}", partial(upload, name, seeds))
-            for name, seeds in shards.items()
-            if seeds
+            self._thread(f"shard {name}", partial(upload, name, nodes))
+            for name, nodes in shards.items()
+            if nodes.seeds
         ]
         for thread in threads:
             thread.join()
@@ -178,9 +190,10 @@ class Uploaders:
         self._first.close()
         self._finder.close()
 
-    def _uploader(self, name: str, seeds: Sequence[Access]) -> Uploader:
-        first, nodes = self._first.archive, self._make_source(seeds, name)
-        cluster_id = log_of(nodes)
+    def _uploader(self, name: str, shard: ShardNodes) -> Uploader:
+        first = self._first.archive
+        nodes = self._make_source(shard.seeds, name)
+        cluster_id = log_of(nodes, shard.history)
         owner = "" if first.description is None else first.description.map_id
         if owner and nodes.map_id not in ("", owner):
             raise WrongCluster(
@@ -190,7 +203,7 @@ class Uploaders:
         bucket = Bucket(folder_of(first.bucket.url, name, cluster_id), create=True)
 
         def make_source() -> Source:
-            source = self._make_source(seeds, name)
+            source = self._make_source(shard.seeds, name)
             source.cluster_id = cluster_id
             return source
 
@@ -248,11 +261,11 @@ class Uploaders:
         for name in self._workers.keys() - shards.keys():
             log.info("shard %s was removed: its archive ends here", name)
             self._workers.pop(name).stop(is_removed=True)
-        for name, seeds in shards.items():
-            if seeds and name in self._workers:
-                self._workers[name].seeds[:] = seeds
-            elif seeds:
-                worker = self._workers[name] = _Worker(name, seeds, self._uploader, interval_s)
+        for name, nodes in shards.items():
+            if nodes.seeds and name in self._workers:
+                self._workers[name].follow(nodes)
+            elif nodes.seeds:
+                worker = self._workers[name] = _Worker(name, nodes, self._uploader, interval_s)
                 yield self._thread(f"shard {name}", worker.run)
 
 
@@ -262,16 +275,27 @@ class _Worker:
     def __init__(
         self,
         name: str,
-        seeds: list[Access],
-        make_uploader: Callable[[str, Sequence[Access]], Uploader],
+        nodes: ShardNodes,
+        make_uploader: Callable[[str, ShardNodes], Uploader],
         interval_s: float,
     ) -> None:
         self._name, self._make_uploader, self._interval_s = name, make_uploader, interval_s
-        self.seeds = seeds
-        """Members that the map names. The sources of the uploader share this list."""
+        self._nodes = ShardNodes([*nodes.seeds], nodes.history)
+        """What the map says. The sources of the uploader share its list of seeds."""
         self._stopping = threading.Event()
         self._uploader: Uploader | None = None
         self._is_removed = False
+
+    def follow(self, nodes: ShardNodes) -> None:
+        """Take the members and the history from a newer map."""
+        self._nodes.seeds[:] = nodes.seeds
+        self._nodes = self._nodes._replace(history=nodes.history)
+        # Old nodes that reach no other shard go on answering, and the uploader would never leave them.
+        if (uploader := self._uploader) is not None and self._is_replaced(uploader):
+            uploader.stopping.set()
+
+    def _is_replaced(self, uploader: Uploader) -> bool:
+        return self._nodes.history not in ("", uploader.source.cluster_id)
 
     def stop(self, *, is_removed: bool = False) -> None:
         """Let the uploader end after one more upload."""
@@ -294,14 +318,16 @@ class _Worker:
                 except WrongCluster as error:
                     refusal = error
                 except NodeError:
-                    if not self._is_removed:  # else its nodes may be gone already
+                    if not (
+                        self._is_removed or self._is_replaced(uploader)
+                    ):  # else its nodes may be gone already
                         raise
 
     def _next_uploader(self) -> Uploader | None:
         failures = 0
         while not self._stopping.wait(LOOK_EVERY_S if failures else 0.0):
             try:
-                return self._make_uploader(self._name, self.seeds)
+                return self._make_uploader(self._name, self._nodes)
             except (NodeError, BucketError) as error:
                 if isinstance(error, NodeError) and error.is_rejected_login:
                     raise

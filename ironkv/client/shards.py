@@ -49,6 +49,8 @@ class Shard:
     """Version of the map that its leader has last reported."""
     members: tuple[Member, ...]
     """Its nodes, the last known leader first. A new shard has none until its first heartbeat."""
+    history: str = ""
+    """Name of its history if it was restored; empty for its original log."""
 
     @property
     def slot_count(self) -> int:
@@ -122,7 +124,9 @@ def _shard(fields: dict[str, Any]) -> Shard:
         Member(each["id"], each["host"], each["port"], each["role"] == "leader", bool(each["online"]))
         for each in maps(fields["members"])
     )
-    return Shard(fields["name"], _ranges(fields["slots"]), bool(fields["up"]), fields["version"], members)
+    slots = _ranges(fields["slots"])
+    history = fields.get("history", "")  # nodes of 0.3 have none
+    return Shard(fields["name"], slots, bool(fields["up"]), fields["version"], members, history)
 
 
 def _move(fields: dict[str, Any]) -> Move:

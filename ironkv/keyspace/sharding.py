@@ -62,12 +62,17 @@ class ShardHistory(Struct, frozen=True, array_like=True):
     token: bytes
     """Token of the shard."""
     id: int
-    """Name of the history. It is also the cluster id of its nodes, and so names its folder in an archive."""
+    """Random number. It is also the cluster id of its nodes, and so names its folder in an archive."""
     place: int
     """Version of the map with which it has begun. Only the first shard gives out versions, so two histories
     have different places even if they begin with the same backup."""
     began_ms: int
     """Time of that version, by the clock of the first shard."""
+
+    @property
+    def name(self) -> str:
+        """`id` as operators see it."""
+        return f"{self.id:016x}"
 
 
 class Sharding(Struct, frozen=True, array_like=True, dict=True):

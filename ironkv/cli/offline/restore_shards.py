@@ -298,7 +298,7 @@ def _replaced(found: Mapping[str, Found], at_ms: int) -> list[str]:
         if later:
             newest = max(later, key=lambda each: each.place)
             texts.append(
-                f"{state.name} has had the history {newest.id:016x} since {shown_time(newest.began_ms)}, "
+                f"{state.name} has had the history {newest.name} since {shown_time(newest.began_ms)}, "
                 f"but there is only an earlier one: {found[state.name].log.where}"
             )
     return texts

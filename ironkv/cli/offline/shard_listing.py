@@ -17,8 +17,10 @@ def facts(keyspace: Keyspace) -> dict[str, dict[str, object]]:
         return {}
     db = keyspace.database(0)
     slots = "none: it is not in the map" if sharding.own is None else format_ranges(sharding.own.slots)
+    history = sharding.history_of(sharding.token)
     section = {
         "name": sharding.name,
+        "history": "original" if history is None else f"{history.name}, since map version {history.place}",
         "slots": slots or "none",
         "map version": sharding.map.version,
         "shards": ", ".join(shard.name for shard in sharding.map.shards),

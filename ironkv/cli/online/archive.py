@@ -164,9 +164,9 @@ def _marks(way: Access, url: str) -> Iterator[tuple[Access, str]]:
         shards = finder.further_shards()
     log_of(first := make_source([way], ""))
     yield first.nodes[0], url
-    for name, seeds in shards.items():
+    for name, (seeds, history) in shards.items():
         if seeds:
-            cluster_id = log_of(source := make_source(seeds, name))
+            cluster_id = log_of(source := make_source(seeds, name), history)
             yield source.nodes[0], folder_of(url, name, cluster_id)
 
 

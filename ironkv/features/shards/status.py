@@ -106,6 +106,8 @@ class ShardStatus(Feature):
 
     def _shard(self, view: ShardView) -> Reply:
         heartbeat = self._heartbeat(view.name)
+        sharding = self._node.own.sharding
+        history = sharding.history_of(sharding.map.by_name[view.name].token)
         members: list[Reply] = [
             {
                 b"id": peer.name.encode(),
@@ -123,6 +125,7 @@ class ShardStatus(Feature):
             b"version": 0 if heartbeat is None else heartbeat.version,
             b"members": members,
             b"http_port": 0 if heartbeat is None else heartbeat.http_port,
+            b"history": b"" if history is None else history.name.encode(),
         }
 
     def _move(self, move: Move) -> Reply:
