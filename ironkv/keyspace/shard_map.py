@@ -129,7 +129,7 @@ class ShardMap(Struct, frozen=True, array_like=True, dict=True):
 
     @cached_property
     def digest(self) -> bytes:
-        """Digest of the whole map. Shards compare it, so all versions of IronKV must encode a map alike."""
+        """Digest of the whole map. Shards compare it, so all versions of IronKV must encode it the same."""
         return blake2b(pack_fast(self), digest_size=MAP_DIGEST_BYTES).digest()
 
     @cached_property

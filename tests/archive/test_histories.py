@@ -1,49 +1,22 @@
-"""Real shards that are down, frozen, replaced or set back: what the archive has, and what a restore takes."""
+"""Real shards that are replaced or set back: what the archive has, and what a restore takes."""
 
 from __future__ import annotations
 
 import shutil
-import subprocess
 import time
-from collections.abc import Iterator, Sequence
-from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
 
-from ironkv.archive import source
-from ironkv.archive.bucket import Bucket
-from ironkv.archive.objects import Archive
-from ironkv.archive.source import NodeError, Source
 from ironkv.client.connection import ErrorReply, info
 from ironkv.keyspace.slots import slot_of
-from ironkv.testing import Cluster, Node, ShardedCluster, wait_for
-from tests.archive.helpers import at_owner, ironkv, mark_of, start_uploader
+from ironkv.testing import Node, ShardedCluster, wait_for
+from tests.archive.helpers import at_owner, ironkv
 from tests.archive.test_shards import restore
 from tests.cli.test_shard_directories import state_of
 
 OF_FIRST, OF_SECOND = "b", "a"
 """Keys in the slots of each of two shards."""
-
-
-@contextmanager
-def uploading(url: str, nodes: Sequence[Node], log: Path) -> Iterator[subprocess.Popen[bytes]]:
-    uploader = start_uploader(url, nodes, log, "--interval=0.1")
-    try:
-        yield uploader
-    finally:
-        uploader.kill()
-        uploader.wait()
-
-
-def wait_until_uploaded(node: Node) -> None:
-    def is_uploaded() -> bool:
-        mark = mark_of(node)
-        return mark.get("lag_seconds") == "0.0" and int(mark["uploaded_index"]) >= applied
-
-    with node.connect() as client:
-        applied = client.call("IRONKV", "ENTRIES", 1 << 40)[3]
-    wait_for(is_uploaded, f"the writes of {node.address} are uploaded", 60)
 
 
 def stop_reason(node: Node) -> str:
@@ -166,37 +139,3 @@ def test_first_shard_with_old_volumes_stops_and_is_restored_with_the_others(tmp_
             node.start()
         cluster.wait_until_settled()
         assert at_owner(first.access, "GET", OF_FIRST) == b"acknowledged"
-
-
-def test_uploader_that_starts_without_the_first_shard_uploads_the_others(tmp_path: Path) -> None:
-    url, log = f"file://{tmp_path}/archive", tmp_path / "log"
-    foreign = Archive(Bucket(f"file://{tmp_path}/foreign", create=True))
-    foreign.cluster_id = "0" * 16
-    foreign.describe(0, "another map")
-    with ShardedCluster(2, 1, parent=tmp_path) as cluster:
-        first, second = cluster.nodes
-        for fault in (first.pause, first.kill):
-            fault()
-            at_owner(second.access, "INCR", OF_SECOND)
-            with uploading(url, [first, second], log):
-                wait_until_uploaded(second)
-        with uploading(foreign.bucket.url, [second], log) as uploader:
-            assert uploader.wait(60)
-    assert "another sharded cluster" in log.read_text()
-    assert foreign.catalog().shards == []
-
-
-def test_source_does_not_wait_for_the_timeout_of_a_frozen_node(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(source, "ANSWER_S", 60.0)
-    with Cluster() as cluster:
-        leader = cluster.wait_for_leader()
-        frozen = next(node for node in cluster.nodes if node is not leader)
-        with closing(Source([frozen.access])) as nodes:
-            wait_for(lambda: nodes.call("PING") == "PONG", "the node serves")
-            frozen.pause()
-            began = time.monotonic()
-            with pytest.raises(NodeError):
-                nodes.read(1)
-            nodes.read(1)  # the new connection begins with the frozen node, too
-            assert nodes.address != frozen.address
-            assert time.monotonic() - began < 30

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from ironkv.archive import backup_file
+from ironkv.archive import backup_file, histories
 from ironkv.archive.bucket import Bucket
 from ironkv.archive.catalog import Point
 from ironkv.archive.objects import Archive
@@ -127,11 +127,11 @@ def state_of(path: Path) -> Keyspace:
         return node.state().keyspace
 
 
-def backup_of(log: Log, entry: int, scratch: Path) -> bytes:
+def backup_of(log: Log, entry: int, scratch: Path, made_ms: int = 0) -> bytes:
     with OfflineNode(log.path) as node:
         manifest = write_snapshot(scratch / f"{log.path.name}{entry}", node.state(entry), 1, lambda *_: None)
     store, out = SnapshotStore(scratch / f"{log.path.name}{entry}", readonly=True), io.BytesIO()
-    writer = backup_file.Writer(out, backup_file.Header(manifest, log.path.name, "0", 0))
+    writer = backup_file.Writer(out, backup_file.Header(manifest, log.path.name, "0", made_ms))
     writer.add([word for each in store.plan(manifest) for record in store.records(*each) for word in record])
     writer.finish()
     store.close()
@@ -260,3 +260,23 @@ def test_shard_rejoins_only_with_the_slots_that_the_cluster_expects(pair: Pair) 
 @pytest.mark.parametrize("key", [b"plain", b"{tag}key", b"{}", b"a}b", b""])
 def test_large_key_of_an_import_is_built_in_its_own_slot(key: bytes) -> None:
     assert slot_of(temporary_name(key)) == slot_of(key)
+
+
+@pytest.mark.parametrize("is_trimmed", [False, True])
+def test_logs_that_version_0_3_has_archived_are_ordered_by_their_uploads(
+    pair: Pair, tmp_path: Path, is_trimmed: bool
+) -> None:
+    """They have no record of their histories, and the later one has the earlier last write."""
+    two, entry = pair.until("served").two, pair.entries["served"]
+    folders = []
+    for name, written_ms, made_ms in (("later", 10, 50), ("dead", 20, 30)):
+        archive = Archive(Bucket(f"file://{tmp_path}/{name}", create=True))
+        (tmp_path / "scratch" / name).mkdir(parents=True)
+        backup = io.BytesIO(backup_of(two, entry, tmp_path / "scratch" / name, made_ms))
+        for write in archive.snapshot_parts(Point(entry, 1, written_ms), backup, is_start=not is_trimmed):
+            write()
+        folders.append(histories.Folder(archive, archive.catalog()))
+    later, dead = folders
+    assert histories.in_use(folders, 50) is later
+    assert histories.in_use(folders, 20) is dead
+    assert histories.in_use(folders, 40) is (later if is_trimmed else dead)

@@ -28,6 +28,9 @@ TRANSFER: Final = (
 MEMBERS: Final = (WHOLE,)
 COMPARISON: Final = ("tests/replication/test_comparison.py",)
 ORDERS: Final = ("tests/replication/test_membership.py",)
+HISTORIES: Final = ("tests/features/shards/test_histories.py", SHARDS)
+RESTORES: Final = ("tests/archive/test_histories.py",)
+UPLOADS: Final = ("tests/archive/test_absent_nodes.py",)
 WIRE: Final = ("tests/peers/test_wire.py",)
 COSTS: Final = ("tests/commands/test_costs.py", "tests/server/test_admission.py")
 SHORTCUT: Final = ("tests/server/test_shortcut.py",)
@@ -1315,6 +1318,77 @@ PLANTS: Final = (
         "if entry.index != index or not",
         "if not",
         WIRE,
+    ),
+    # -- shards: histories (docs/decisions/0042-histories.md), and the archive
+    Plant(
+        "V4: a restore orders the logs of a shard by the time of their last writes",
+        "archive/histories.py",
+        "key=lambda each: (each.place, each.seen_ms))",
+        "key=lambda each: each.folder.catalog.ranges[0].begin.time_ms)",
+        RESTORES,
+    ),
+    Plant(
+        "V4: --at takes a history from the time of its last write on",
+        "archive/histories.py",
+        "        return at_ms < later.seen_ms\n",
+        "        return at_ms < later.folder.catalog.ranges[0].begin.time_ms\n",
+        RESTORES,
+    ),
+    Plant(
+        "V6: the first shard ignores a map that it never had",
+        "features/shards/histories.py",
+        "self.examine(ShownMap(envelope.shard, heartbeat.version, heartbeat.map_digest))",
+        "pass",
+        HISTORIES,
+    ),
+    Plant(
+        "V6: the first shard compares only the versions of maps",
+        "keyspace/sharding.py",
+        "return digests[start : start + MAP_DIGEST_BYTES] == digest",
+        "return True",
+        HISTORIES,
+    ),
+    Plant(
+        "V6: a shard gives up slots that it has not frozen",
+        "keyspace/sharding.py",
+        "return changed & ~self._moving_bits if self.is_undecided else changed",
+        "return 0",
+        HISTORIES,
+    ),
+    Plant(
+        "V6: a node stops although it only lags",
+        "features/shards/histories.py",
+        "self._group.confirm(confirmed)",
+        "confirmed(True)",
+        HISTORIES,
+    ),
+    Plant(
+        "V6: a restart ends the stop",
+        "features/shards/histories.py",
+        "self._record = self._load()",
+        "self._record = None",
+        HISTORIES,
+    ),
+    Plant(
+        "V6: other shards accept the history before a rejoin",
+        "features/shards/directory.py",
+        "history is not None and envelope.place < history.place",
+        "False",
+        HISTORIES,
+    ),
+    Plant(
+        "V9: further shards are uploaded only once the first shard is",
+        "archive/shards.py",
+        "return source.is_shard or not source.cluster_id",
+        "return source.is_shard and self._first.position is not None",
+        UPLOADS,
+    ),
+    Plant(
+        "V9: the uploader waits for a frozen node",
+        "archive/source.py",
+        "return greeted.node == self.nodes[0]",
+        "return True",
+        UPLOADS,
     ),
     # -- shards: the traps of docs/decisions/0036-shards.md
     Plant(
