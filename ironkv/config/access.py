@@ -1,4 +1,4 @@
-"""Access settings: the settings that decide who may use a node, and what such a client may do.
+"""Access settings: the settings that decide which clients may use a node, and what they may do.
 
 An administrator of any shard can change the users of all shards, and slots move between them. So a cluster is
 only as closed as its most open shard, and `ironkv shards add` demands equal access settings.

@@ -496,7 +496,7 @@ class Link(asyncio.Protocol):
     """Connection that must begin with a hello, within a time limit.
 
     Members and nodes of other shards have the same handshake. They differ only in `_check_member` or
-    `_check_shard`, which say who is welcome, and in the nodes that `_check_tls` knows.
+    `_check_shard`, which say which nodes may call, and in the nodes that `_check_tls` knows.
     """
 
     transport: asyncio.Transport
@@ -628,7 +628,7 @@ class Link(asyncio.Protocol):
             raise wire.WireError("it is a node of a shard, and only reserved file descriptors are left")
 
     def _check_tls(self, hello: wire.Hello) -> None:
-        """Raise WireError if the certificate is not that of the node, or if its proof could be relayed."""
+        """Raise WireError if the certificate is not that of the node, or if its proof lacks a binding."""
         links = self.links
         proves_secret = bool(links.secret) and not links.allow_insecure
         shards = links.shards if self._is_of_shard(hello) else None
@@ -638,8 +638,8 @@ class Link(asyncio.Protocol):
                 f"it supports feature level {hello.feature_level}, the cluster uses {level}: upgrade it"
             )
         if shards is not None and not self.dialled and proves_secret and self._binding:
-            # The id does not tell which shard calls, and nobody knows the hosts of a shard that is just
-            # joining. Its messages name its host, and `_check_sender` compares that with the certificate.
+            # The id does not tell which shard calls, and the hosts of a shard that is just joining are
+            # unknown. Its messages name its host, and `_check_sender` compares that with the certificate.
             return
         certificate = self.transport.get_extra_info("peercert")
         check_certificate(certificate, hello.node, self._hosts(shards), proves_secret=proves_secret)

@@ -11,10 +11,10 @@ Both proofs cover both numbers, so a proof cannot be replayed. They also cover t
 sent back to its author. All later frames are neither encrypted nor signed. Use TLS on a network that others
 can write to.
 
-With TLS, the proofs also cover the TLS session (channel binding). Otherwise somebody with an accepted
+With TLS, the proofs also cover the TLS session (channel binding). Otherwise an attacker with an accepted
 certificate could pass the four messages between two nodes, each in a TLS session of its own, and then use a
-connection without knowing the secret. Nodes below `BINDING_LEVEL` cannot do this. Nobody can make two newer
-nodes leave it out, because the levels are part of the hellos, and so of the proofs.
+connection without knowing the secret. Nodes below `BINDING_LEVEL` cannot do this. No attacker can make two
+newer nodes leave it out, because the levels are part of the hellos, and so of the proofs.
 """
 
 from __future__ import annotations

@@ -29,10 +29,11 @@ from ironkv.server.states import Step
 class FutureReceiver(ReplyReceiver):
     """Receiver of one reply for a client that waits for it with `future`."""
 
-    __slots__ = ("client", "future")
+    __slots__ = ("_on_delivery", "client", "future")
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: Client, on_delivery: Callable[[], None] | None = None) -> None:
         super().__init__()
+        self._on_delivery = on_delivery
         self.client = client
         self.future = ReplyFuture()
 
@@ -44,6 +45,40 @@ class FutureReceiver(ReplyReceiver):
         self.pending -= len(replies)
         self.client.note_write(self.batch)
         self.future.resolve(replies[0])
+        if self._on_delivery is not None:
+            self._on_delivery()
+
+
+class UserChanges:
+    """Changes of users in flight, and the clients whose own change waits for them.
+
+    Permissions are checked against the applied users. Without this wait, a user could stay by repeating ACL
+    SETUSER: a request that is checked while the user's deletion is in flight would follow it in the log.
+    """
+
+    def __init__(self) -> None:
+        self._in_flight: list[FutureReceiver] = []
+        self._waiting: list[Client] = []
+
+    def holds(self, client: Client) -> bool:
+        """Suspend a client if a change is in flight. Its request passes the gates again after that change."""
+        self._in_flight = [each for each in self._in_flight if each.pending]
+        if self._in_flight:
+            client.suspend(self)
+            self._waiting.append(client)
+        return bool(self._in_flight)
+
+    def receiver(self, client: Client) -> FutureReceiver:
+        """Return the receiver for a change that is about to be submitted."""
+        receiver = FutureReceiver(client, self._resume)
+        self._in_flight = [*(each for each in self._in_flight if each.pending), receiver]
+        return receiver
+
+    def _resume(self) -> None:
+        waiting, self._waiting = self._waiting, []
+        for client in waiting:
+            if client.waits_for is self:
+                client.resume()
 
 
 class Writes:
@@ -57,6 +92,7 @@ class Writes:
         self._stats = clients.command_stats
         self.admission = admission
         self._barriers = barriers
+        self.user_changes = UserChanges()
         self.to_leader: Step = self._redirect
         """Step for a request that only the leader can run, if this node does not lead."""
 
@@ -78,7 +114,7 @@ class Writes:
         if instead is not None and instead(client, command, args):
             return True
         if command.changes_users:
-            if client.pending:
+            if client.pending or self.user_changes.holds(client):
                 return False
             client.written_name = args[0]
             client.wait_for(self.submit_everywhere(client, [command.wire_name, *args[1:]]))
@@ -128,7 +164,7 @@ class Writes:
         """Log a write, and reply once all connected nodes have applied it. Raises NotAvailable."""
         if not self._group.leading:
             raise self._group.redirects.not_leader()
-        owner = FutureReceiver(client)
+        owner = self.user_changes.receiver(client)
         self._group.submit(owner, [args], cost_of_size(replies.size_of(args)), client.db_index)
         return self._barriers.everywhere(owner.future)
 

@@ -1447,7 +1447,7 @@ PLANTS: Final = (
         "        elif not (self._is_member(envelope) and self._has_current_users(envelope, request)):\n",
         "        elif False:\n",
         (SHARDS,),
-        (("features/shards/shared.py", "        if request.user is None:\n", "        if True:\n"),),
+        (("features/shards/shared.py", "        if client.acts_for is not None:\n", "        if False:\n"),),
     ),
     Plant(
         "V3: a node with old users changes the shared state",
@@ -1459,16 +1459,16 @@ PLANTS: Final = (
     Plant(
         "V3: the first shard does not check the user's permissions",
         "features/shards/shared.py",
-        "        if request.user is None:\n",
-        "        if True:\n",
+        "        if client.acts_for is not None:\n",
+        "        if False:\n",
         ACCESS,
     ),
     Plant(
         "V3: a user creates itself behind its deletion",
-        "features/shards/shared.py",
-        "                if find(request.args).changes_users:\n",
-        "                if False:\n",
-        (SHARDS, *ACCESS),
+        "server/writes.py",
+        "            if client.pending or self.user_changes.holds(client):\n",
+        "            if client.pending:\n",
+        (SHARDS, *ACCESS, "tests/features/acl/test_authorization.py"),
     ),
     Plant(
         "V3: every kind of message is accepted from every shard",

@@ -207,7 +207,7 @@ SENDERS: Final[dict[type, Sender]] = {
     Share: Sender.FIRST_SHARD,
     Response: Sender.FIRST_SHARD,
 }
-"""Who may send each kind of message. For all other kinds, the sender must be in the map."""
+"""Accepted senders of each kind of message. For all other kinds, the sender must be in the map."""
 
 
 class Envelope(Struct, array_like=True):

@@ -11,7 +11,6 @@ refuses a sender that is not in the map or has other users, and then checks the 
 from __future__ import annotations
 
 import random
-from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
@@ -60,13 +59,15 @@ TOO_LONG: Final = CommandError(f"ERR a change of users or functions may have {RE
 
 
 class _ForAllShards(ConsoleClient):
-    """Client with which the leader of the first shard runs a request, after checking its user."""
+    """Client with which the leader of the first shard runs a request."""
 
     def __init__(
-        self, server: Server, envelope: Envelope, user: bytes, done: Callable[[bytes, int], None]
+        self, server: Server, envelope: Envelope, user: bytes | None, done: Callable[[bytes, int], None]
     ) -> None:
         super().__init__(server, f"{envelope.node.host}:{envelope.node.port}", 0, done)
-        self.user = user  # for the audit log
+        self.acts_for = user
+        """`Request.user`."""
+        self.user = user or DEFAULT_NAME  # for the audit log
 
 
 @dataclass(slots=True)
@@ -99,7 +100,7 @@ class SharedCommands:
     def run(self, here: Step, client: Client, command: Command, args: Args) -> bool:
         """Send a command to the first shard, or run the step `here` for it. This is a `Step`."""
         if isinstance(client, _ForAllShards):
-            return here(client, command, args)
+            return self._run_here(here, client, command, args)
         if client.pending:
             return False
         if sum(map(len, args)) > REQUEST_MAX:
@@ -111,6 +112,19 @@ class SharedCommands:
         else:
             client.wait_for(self.submit(client, args))
         return True
+
+    def _run_here(self, here: Step, client: _ForAllShards, command: Command, args: Args) -> bool:
+        """Run a request at the first shard, if its user may send it now.
+
+        A request that waits behind a change of users (`server.writes.UserChanges`) passes here again.
+        """
+        if client.acts_for is not None:
+            permissions = permissions_of(self._accounts.user(client.acts_for) or User(client.acts_for))
+            refusal = permissions.refusal(command, args)
+            if refusal is not None and not may_pass_on(permissions, args):
+                client.refuse(command, args, refusal[0])
+                return True
+        return here(client, command, args)
 
     def submit(self, client: Client, args: Args) -> ReplyFuture:
         """Send a valid command to the first shard, and return its future reply."""
@@ -162,6 +176,7 @@ class SharedCommands:
 
     def _resolve(self, number: int, reply: Reply) -> None:
         if (asked := self._asked.pop(number, None)) is not None:
+            asked.request = replace(asked.request, args=[])  # its timer would keep a library for `ANSWER_MS`
             asked.future.resolve(reply)
 
 
@@ -189,9 +204,6 @@ class FirstShardCommands:
         self._accounts = accounts
         self._distribution = distribution
         self._scheduler = server.group.scheduler
-        self._queue: deque[tuple[Envelope, Request]] = deque()
-        self._changing: tuple[Request, bytes] | None = None
-        """Change of users that has begun, and the digest of the users before it."""
         self._unsent: list[_Unsent] = []
         self._loaded: set[tuple[str, bytes]] = set()
         """Name of a shard, and text of a library that its clients have loaded under this leader."""
@@ -213,8 +225,8 @@ class FirstShardCommands:
         elif not self._asks_for_same_password(request):
             self._answer(envelope, request, OTHER_PASSWORD.wire)
         else:
-            self._queue.append((envelope, request))
-            self._run_queue()
+            done = partial(self._on_reply, envelope, request)
+            _ForAllShards(self._server, envelope, request.user, done).run(request.args)
 
     def _is_member(self, envelope: Envelope) -> bool:
         """Return whether the sender belongs to its shard. A node may not know that it was removed."""
@@ -241,40 +253,7 @@ class FirstShardCommands:
             return True
         return not set(default.passwords).isdisjoint(request.passwords)
 
-    def _run_queue(self) -> None:
-        """Run the waiting requests, but none behind a change of users that is not applied yet.
-
-        Otherwise a user could stay by repeating ACL SETUSER: a request that passes the check while the user's
-        deletion is in flight would follow that deletion in the log.
-        """
-        while self._queue:
-            if self._changing is not None and self._changing[1] == self._own.shared.users_digest:
-                return
-            self._changing = None
-            envelope, request = self._queue.popleft()
-            if not self._own.leads:
-                self._answer(envelope, request, None)
-            elif (error := self._refusal(request)) is not None:
-                self._answer(envelope, request, error.wire)
-            else:
-                if find(request.args).changes_users:
-                    self._changing = request, self._own.shared.users_digest
-                done = partial(self._on_reply, envelope, request)
-                _ForAllShards(self._server, envelope, request.user or DEFAULT_NAME, done).run(request.args)
-
-    def _refusal(self, request: Request) -> CommandError | None:
-        """Return the error for a request that its user may not send, or None."""
-        if request.user is None:
-            return None
-        permissions = permissions_of(self._accounts.user(request.user) or User(request.user))
-        refusal = permissions.refusal(find(request.args), request.args)
-        if refusal is None or may_pass_on(permissions, request.args):
-            return None
-        return refusal[0]
-
     def _on_reply(self, envelope: Envelope, request: Request, reply: bytes, database: int) -> None:
-        if self._changing is not None and self._changing[0] is request:
-            self._changing = None
         reply = self._second_load(envelope.shard, request.args, reply) or reply
         send = partial(self._answer, envelope, request, reply)
         self._unsent.append(_Unsent(send, self._scheduler.steady_ms() + SPREAD_MS))
@@ -295,13 +274,12 @@ class FirstShardCommands:
         return None
 
     def poll(self) -> None:
-        """Send the replies that no shard delays any longer, and run the requests whose turn has come."""
+        """Send the replies that no shard delays any longer."""
         if self._unsent:
             is_spread = not self._distribution.lagging()
             now = self._scheduler.steady_ms()
             while self._unsent and (is_spread or now >= self._unsent[0].until_ms):
                 self._unsent.pop(0).send()
-        self._run_queue()
 
 
 def _is_shared(args: Args) -> bool:

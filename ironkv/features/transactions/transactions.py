@@ -174,6 +174,8 @@ class Transactions(Feature):
             return self._read(client, queue)
         if not leading:
             return self._abort(client, self.group.redirects.not_leader())
+        if queue.changes_users and self.server.writes.user_changes.holds(client):
+            return False
         self._submit(client, queue)
         return True
 
@@ -256,10 +258,12 @@ class Transactions(Feature):
         """Return the receiver of a later reply to EXEC. Suspend a client whose session it changes."""
         if not _concerns_session(queue):
             return client
-        receiver = FutureReceiver(client)
-        client.wait_for(
-            self.server.barriers.everywhere(receiver.future) if queue.changes_users else receiver.future
-        )
+        if queue.changes_users:
+            receiver = self.server.writes.user_changes.receiver(client)
+            client.wait_for(self.server.barriers.everywhere(receiver.future))
+        else:
+            receiver = FutureReceiver(client)
+            client.wait_for(receiver.future)
         return receiver
 
     def _decide(self, watch: Watch, item: Transaction) -> Reply:

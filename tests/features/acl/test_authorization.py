@@ -415,3 +415,25 @@ def test_the_next_blocked_client_is_served_after_a_transaction(leader: VirtualNo
     admin.ask("MULTI", "LPUSH q 1", "EXEC")
     assert bob.take() == ["-NOPERM No permissions to access a key"]
     assert other.take() == [[b"q", b"1"]]
+
+
+@pytest.mark.parametrize("in_transaction", [False, True])
+@pytest.mark.parametrize("is_forwarded", [False, True])
+def test_user_cannot_create_itself_behind_its_deletion(
+    make_cluster: Maker, in_transaction: bool, is_forwarded: bool
+) -> None:
+    cluster = make_cluster(on_follower_write="forward").boot()
+    leader = cluster.elect()
+    make(leader, "bob", "~* &* +@all")
+    bob = (cluster.advance(100).followers()[0] if is_forwarded else leader).client()
+    assert bob.ask("AUTH bob pw", "SET session open") == [b"OK", b"OK"]
+    cluster.automatic_disk = False
+    administrator = leader.client().send("ACL DELUSER bob")
+    cluster.settle()
+    again = "ACL SETUSER bob on nopass +@all"
+    bob.ask(*(["MULTI", again, "EXEC"] if in_transaction else [again]))
+    other = leader.client().send("ACL SETUSER eve")
+    cluster.automatic_disk = True
+    cluster.advance(300)
+    assert (administrator.take(), other.take()) == ([1], [b"OK"])
+    assert leader.client().ask("ACL USERS") == [[b"default", b"eve"]]
