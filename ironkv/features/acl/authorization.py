@@ -72,18 +72,23 @@ class Guard(Gate):
             or (refusal := permissions.refusal(command, args)) is None
         ):
             return command
-        if client.origin_node and may_pass_on(permissions, args):
+        if client.origin_node and (refusal := refusal_from_node(permissions, command, args)) is None:
             return command
         error, denial = refusal
         return error if denial is None else Denied(error, denial)
 
 
-def may_pass_on(permissions: Permissions, args: Args) -> bool:
-    """Return whether a request from another node stands for a CONFIG SET that these permissions allow.
+def refusal_from_node(
+    permissions: Permissions, command: Command, args: Args
+) -> tuple[CommandError, Denial | None] | None:
+    """Return `Permissions.refusal` for a request that another node has checked and passed on.
 
-    That node has checked the client's own request, and sends what the CONFIG SET logs in its place.
+    For a CONFIG SET, that node sends what the command logs. So the right to CONFIG SET is enough for that.
     """
-    return is_logged_item(args) and permissions.refusal(find(_CONFIG_SET), _CONFIG_SET) is None
+    refusal = permissions.refusal(command, args)
+    if refusal is not None and is_logged_item(args):
+        return permissions.refusal(find(_CONFIG_SET), _CONFIG_SET)
+    return refusal
 
 
 class _GavePassword(State):

@@ -24,7 +24,7 @@ from ironkv.commands.reply_future import ReplyFuture
 from ironkv.commands.scripting.function_libraries import library_exists, parse_load
 from ironkv.commands.table import Args, Command, find
 from ironkv.errors import CommandError, NotAvailable, OutcomeUnknown
-from ironkv.features.acl.authorization import may_pass_on
+from ironkv.features.acl.authorization import refusal_from_node
 from ironkv.features.shards.directory import Directory
 from ironkv.features.shards.distribution import Distribution
 from ironkv.features.shards.messages import Envelope, Request, Response
@@ -120,8 +120,7 @@ class SharedCommands:
         """
         if client.acts_for is not None:
             permissions = permissions_of(self._accounts.user(client.acts_for) or User(client.acts_for))
-            refusal = permissions.refusal(command, args)
-            if refusal is not None and not may_pass_on(permissions, args):
+            if (refusal := refusal_from_node(permissions, command, args)) is not None:
                 client.refuse(command, args, refusal[0])
                 return True
         return here(client, command, args)
