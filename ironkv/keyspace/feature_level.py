@@ -42,6 +42,8 @@ MOVES_IN_PIECES: Final = 4
 """Level from which a shard takes a large value in pieces (`shards.pieces`)."""
 FAIR_SESSIONS: Final = 4
 """Level from which the user that holds most sessions or kept replies loses first (`keyspace.sessions`)."""
+SLOW_CLOCK: Final = 4
+"""Level from which a cluster clock may run slowly. An older node would undo that when it is elected."""
 LEVEL = 4
 """The highest level that this version supports. CONTRIBUTING.md says when to raise it."""
 

@@ -155,6 +155,11 @@ class RaftCore:
         return self._log.durable
 
     @property
+    def other_voters(self) -> frozenset[str]:
+        """The nodes beside this one that vote in the newest configuration."""
+        return self.configuration.electors - {self._me}
+
+    @property
     def configuration(self) -> Configuration:
         """Configuration in force. It may not be committed yet."""
         return self._members.current

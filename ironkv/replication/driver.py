@@ -13,6 +13,7 @@ from math import inf
 from typing import Final
 
 from ironkv.errors import Fault, NotAvailable
+from ironkv.keyspace.feature_level import SLOW_CLOCK
 from ironkv.peers.probes import LEADER_LIMIT_S
 from ironkv.raft.config import NotLeader
 from ironkv.raft.configuration import Configuration
@@ -23,7 +24,7 @@ from ironkv.replication.proposals import Proposals
 from ironkv.replication.read_index import ReadIndexQueue
 from ironkv.replication.state_machine import StateMachine
 from ironkv.replication.transfer import Transfer
-from ironkv.system.clock import ClusterClock
+from ironkv.system.clock import SLOW_RATE, ClusterClock, seconds_to_lose
 
 log = logging.getLogger(__name__)
 
@@ -239,6 +240,7 @@ class Driver:
         self._transfer.log_progress(is_writing=self._writing)
         if now >= self._tick_at - TICK_LEEWAY_MS:
             self._tick_at = now + TICK_EVERY_MS
+            self._pace_clock(now)
             self._tick(now)
         self._propose(now)
         self._process_ready(now)
@@ -246,6 +248,21 @@ class Driver:
             return max(1.0, min(self.core.next_wakeup() - now, TICK_EVERY_MS))
         tick_at = self._tick_at + TICK_LEEWAY_MS
         return max(1.0, min(self.core.next_wakeup() - now, TICK_EVERY_MS / 2, tick_at - now))
+
+    def _pace_clock(self, now: float) -> None:
+        """Let a leader's clock run slowly while it is ahead of most voters."""
+        if not self.leading or self.machine.keyspace.feature_level < SLOW_CLOCK:
+            return
+        clock = self.clock
+        before = clock.rate
+        clock.pace(now, self._env.wall_ms(), self.core.other_voters)
+        if clock.rate < before:
+            log.warning(
+                "the cluster's time is %.1f s ahead of most machines: it runs at %d %% for about %d s",
+                clock.ahead_ms / 1000, 100 * SLOW_RATE, seconds_to_lose(clock.ahead_ms),
+            )  # fmt: skip
+        elif clock.rate > before:
+            log.info("the cluster's time agrees with the machines again")
 
     def _tick(self, now: float) -> None:
         """Propose a tick if keys may have expired and no write is about to advance the state's time."""
@@ -458,6 +475,7 @@ class Driver:
         led, leads = before[0] is LEADER, core.role is LEADER
         if led and (not leads or before[1] != core.term):
             self.clock.note_shown(before[1], self.clock.now_ms(now))  # for reads that it has granted itself
+            self.clock.step_down(now)
             self.proposals.in_flight.orphan(now + self._unknown_after_ms)
         if leads and (not led or before[1] != core.term):
             self._advance_clock(now)

@@ -194,7 +194,7 @@ class Group:
         """
         now = clock.boot_s() * 1000.0  # every read passes here, so calls of functions are avoided
         if now < self.driver.readable_until:
-            keyspace, now_ms = self.keyspace, int(now + self.time.offset_ms)
+            keyspace, now_ms = self.keyspace, int(self.time.rate * now + self.time.offset_ms)
             keyspace.now_ms = now_ms if now_ms > keyspace.stamp_ms else keyspace.stamp_ms
             return True
         if (accepts_stale or self.read_mode == "stale") and not self.address_book.is_removed:

@@ -44,8 +44,7 @@ class ReadTimer:
     @property
     def applies(self) -> bool:
         """Whether this node leads, and another voter could replace it."""
-        group = self._group
-        return group.leading and bool(group.driver.core.configuration.electors - {group.settings.node.id})
+        return self._group.leading and bool(self._group.driver.core.other_voters)
 
     @property
     def is_overrun(self) -> bool:

@@ -7,13 +7,25 @@ a lease that it takes for valid. `ClusterClock` gives a leader the time for expi
 from __future__ import annotations
 
 import time
+from collections.abc import Collection
 from functools import partial
+from math import inf
 from pathlib import Path
 from typing import Final
 
 _SOURCE: Final = Path("/sys/devices/system/clocksource/clocksource0/current_clocksource")
 STOPPABLE: Final = ("kvm-clock", "hyperv", "xen")
 """Prefixes of Linux clock sources that stop while a hypervisor pauses the machine."""
+
+SLOW_RATE: Final = 0.9
+"""Rate of a cluster clock that is ahead of most of its machines."""
+AHEAD_MIN_MS: Final = 500.0
+AHEAD_FOR_MS: Final = 1_000.0
+"""The clock slows down once it has been ahead by more than the first time for as long as the second."""
+PAUSE_MS: Final = 300.0
+"""Time between two comparisons of the clocks above which the second one is not trusted."""
+_ROUNDING_MS: Final = 0.001
+"""More than the rounding error of a change of the rate, which must not set the clock back."""
 
 _BOOTTIME: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 
@@ -53,13 +65,30 @@ class ClusterClock:
     reported. It never takes less than the time of an earlier leader. After that, only the steady clock
     advances it.
     So one clock of three that is a year ahead expires nothing, and a time to live never rises at a failover.
+
+    If most machines were ahead and have been corrected, the cluster time is ahead of them. Setting it back
+    would revive expired keys, and stopping it would keep locks from expiring. So it runs at `SLOW_RATE` until
+    the machines have caught up.
+
+    All times are in ms. `now` is the time of the steady clock, and `wall` that of the system clock.
     """
 
     def __init__(self, now: float, wall: float) -> None:
+        self.rate = 1.0
         self.offset_ms = wall - now
+        """The cluster time is `rate` times the steady clock, plus this."""
+        self.ahead_ms = 0.0
+        """Time that the leader's clock has yet to lose by running slowly; 0 at its normal rate."""
         self._peers: dict[str, float] = {}
-        self._floor = float("-inf")
-        self._anchored = False
+        """The system clock of each peer minus the steady clock."""
+        self._floor = -inf
+        """The clock of the last leader minus the steady clock, if that leader has not slowed down since."""
+        self._newest_ms = -inf
+        """Highest time of a leader that `_floor` accounts for."""
+        self._leads = False
+        self._paced_at = -inf
+        self._ahead_since = inf
+        """Steady time since which each call of `pace` has found the clock ahead."""
         self.last_shown = (0, 0.0)
         """Term and cluster time in ms of the latest reading of a leader's clock that this node knows."""
 
@@ -68,10 +97,21 @@ class ClusterClock:
         self._peers[peer] = wall - now
 
     def heard_leader(self, cluster_ms: float, now: float) -> None:
-        """Record the leader's cluster time, which is the minimum from now on."""
-        self._floor = max(self._floor, cluster_ms - now)
+        """Record a leader's cluster time, which is the minimum from now on."""
+        if self._leads:
+            behind_ms = cluster_ms - (self.rate * now + self.offset_ms)
+            if behind_ms > 0:
+                self.offset_ms += behind_ms
+            return
+        if cluster_ms > self._newest_ms:
+            # A late message and a slow leader look alike. The floor gives way by as much as the leader can
+            # have lost since its last message. Otherwise the next election would undo all that it has lost.
+            self._floor -= (cluster_ms - self._newest_ms) * (1 / SLOW_RATE - 1)
+            self._newest_ms = cluster_ms
+        if cluster_ms - now > self._floor:
+            self._floor = cluster_ms - now
         # Until it is elected, a node follows the leader's time, because its own clock may be ahead.
-        self.offset_ms = max(self.offset_ms, self._floor) if self._anchored else self._floor
+        self.offset_ms = self._floor
 
     def note_shown(self, term: int, cluster_ms: float) -> None:
         """Record that the clock of the leader of `term` has shown this time."""
@@ -84,13 +124,45 @@ class ClusterClock:
         """
         offsets = sorted([*self._peers.values(), wall - now])
         self.offset_ms = max(offsets[(len(offsets) - 1) // 2], self._floor)
-        self._anchored = True
+        self._leads = True
         return wall - now - self.offset_ms
+
+    def step_down(self, now: float) -> None:
+        """End the leadership. The time that the clock shows now is the minimum for a later one."""
+        self._set_rate(1.0, now)
+        self._leads = False
+        self._floor = self.offset_ms
+        self._newest_ms = now + self.offset_ms
+        self.ahead_ms = 0.0
+
+    def pace(self, now: float, wall: float, others: Collection[str]) -> None:
+        """Choose the rate of a leader's clock. `others` are the other voters. Call it ten times a second."""
+        offsets = sorted([wall - now, *(self._peers.get(peer, inf) for peer in others)])
+        ahead_ms = self.rate * now + self.offset_ms - (now + offsets[len(offsets) // 2])
+        # After a pause of this node, the reports of its peers are old, and their clocks only seem behind.
+        if ahead_ms <= AHEAD_MIN_MS or now - self._paced_at > PAUSE_MS:
+            self._ahead_since = inf
+        elif self._ahead_since == inf:
+            self._ahead_since = now
+        self._paced_at = now
+        is_slow = ahead_ms > 0 and (self.rate < 1 or now - self._ahead_since >= AHEAD_FOR_MS)
+        self._set_rate(SLOW_RATE if is_slow else 1.0, now)
+        self.ahead_ms = ahead_ms if is_slow else 0.0
+
+    def _set_rate(self, rate: float, now: float) -> None:
+        if rate != self.rate:
+            self.offset_ms += (self.rate - rate) * now + _ROUNDING_MS
+            self.rate = rate
 
     def now_ms(self, now: float) -> int:
         """Return the cluster time in whole milliseconds since the epoch."""
-        return int(now + self.offset_ms)
+        return int(self.rate * now + self.offset_ms)
 
     def now_us(self, now: float) -> int:
         """Return the cluster time in whole microseconds since the epoch."""
-        return int((now + self.offset_ms) * 1000)
+        return int((self.rate * now + self.offset_ms) * 1000)
+
+
+def seconds_to_lose(ms: float) -> int:
+    """Return the whole seconds that a cluster clock needs to lose `ms` by running slowly."""
+    return max(1, round(ms / (1 - SLOW_RATE) / 1000))

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from ironkv.keyspace.feature_level import SLOW_CLOCK
+from ironkv.system.clock import SLOW_RATE
 from tests.node.virtual import STARTED_MS, WALL_MS, Cluster, Maker, VirtualNode
 
 HOUR = 3600 * 1000.0
@@ -35,6 +37,24 @@ def test_new_leader_with_a_fast_clock_does_not_shift_cluster_time(make_cluster: 
     leader = cluster.elect()
     assert leader.client().ask("SET a 1 PX 60000", "PTTL a") == [b"OK", 60_000]
     assert abs(leader.keyspace.stamp_ms - right_now(cluster)) < 10
+
+
+@pytest.mark.parametrize("level", [SLOW_CLOCK - 1, SLOW_CLOCK])
+def test_cluster_time_that_is_ahead_runs_slowly_across_elections(make_cluster: Maker, level: int) -> None:
+    cluster = make_cluster(walls=dict.fromkeys(["node1", "node2", "node3"], 2_000.0))
+    cluster.levels["node3"] = level
+    cluster.boot().elect("node1").client().ask("SET a 1 PX 100000")
+    for node in cluster.nodes.values():
+        node.wall_off_ms = 0.0
+    left_ms = 100_000
+    for name in ("node1", "node2", "node3"):
+        leader = cluster.elect(name)
+        for _ in range(12):
+            cluster.advance(500)
+            before_ms = left_ms
+            (left_ms,) = leader.client().ask("PTTL a")
+            assert left_ms <= before_ms - 449
+    assert off_by(cluster.elect("node1")) == pytest.approx(500 if level == SLOW_CLOCK else 2_000, abs=100)
 
 
 def test_ttl_never_rises_at_a_failover(make_cluster: Maker) -> None:
@@ -233,10 +253,10 @@ def test_cluster_time_advances_after_all_clocks_were_set_back(
     assert client.ask("SET lock me NX PX 2000") == [b"OK"]
     cluster.advance(1_900)
     assert client.ask("SET lock you NX PX 2000") == [None]
-    cluster.advance(200)
+    cluster.advance(2_000 / SLOW_RATE - 1_850)
     assert client.ask("SET lock you NX PX 2000") == [b"OK"]
     assert 0 < client.ask("PTTL a")[0] <= left - 2_000
-    cluster.advance(60_000)
+    cluster.advance(60_000 / SLOW_RATE)
     assert [len(node.keyspace.database(0)) for node in cluster.nodes.values()] == [0] * size
 
 

@@ -15,6 +15,7 @@ from ironkv.system.clock import ClusterClock
 WALL = 1_800_000_000_000.0
 YEAR = 365 * 24 * 3600 * 1000.0
 offsets = st.floats(-50, 50)
+HAPPENINGS = ("heard", "leader", "anchor", "pace")
 bad = st.sampled_from([-YEAR, -3_600_000.0, 3_600_000.0, YEAR])
 
 
@@ -90,18 +91,23 @@ def test_new_leader_is_not_behind_the_previous_leader(first: float, second: floa
     assert new.now_ms(100.0) >= said
 
 
-@given(st.lists(st.tuples(st.sampled_from(["heard", "leader", "anchor"]), st.floats(-1e6, 1e6)), max_size=30))
+@given(st.lists(st.tuples(st.sampled_from(HAPPENINGS), st.floats(-1e6, 1e6)), max_size=30))
 def test_time_of_a_leader_never_goes_back(happenings: list[tuple[str, float]]) -> None:
     mine = ClusterClock(0.0, WALL)
     mine.anchor(0.0, WALL)
     said = 0
-    for now, (what, by) in enumerate(happenings):
+    for number, (what, by) in enumerate(happenings, 1):
+        now = 1_001 * number
         if what == "heard":
             mine.heard("a", WALL + by, now)
+        elif what == "pace":
+            for at in range(11):  # long enough to slow down
+                mine.pace(now - 1_000 + 100 * at, WALL + by, ["a"])
+                assert mine.now_ms(now - 1_000 + 100 * at) >= said
         elif what == "leader":
             mine.heard_leader(WALL + by, now)
         else:
-            mine.heard_leader(mine.now_ms(now), now)  # it followed a leader that was not behind
+            mine.step_down(now)
             mine.anchor(now, WALL + by)
         assert mine.now_ms(now) >= said
         said = mine.now_ms(now)
@@ -111,3 +117,41 @@ def test_follower_uses_the_time_of_its_leader() -> None:
     follower = ClusterClock(0.0, WALL + YEAR)
     follower.heard_leader(WALL + 20, 20.0)
     assert follower.now_ms(30.0) == WALL + 30
+
+
+def paced(walls: list[float], until_ms: int, step_ms: int = 100) -> ClusterClock:
+    """Return a leader's clock after it has compared itself with machines that are off by `walls`."""
+    leader = ClusterClock(0.0, WALL)
+    leader.anchor(0.0, WALL)
+    others = [str(number) for number in range(1, len(walls))]
+    for now in range(0, until_ms + 1, step_ms):
+        for peer in others:
+            leader.heard(peer, WALL + now + walls[int(peer)], now)
+        leader.pace(now, WALL + now + walls[0], others)
+    return leader
+
+
+@pytest.mark.parametrize(
+    ("walls", "lost_ms"),
+    [
+        ([-6e3], 6e3), ([-6e3, -6e3, -6e3], 6e3), ([0, -6e3, -9e3], 6e3), ([-6e3, -6e3, YEAR], 6e3),
+        ([-6e3, 0, 0], 0), ([-6e3, 0], 0), ([-6e3, -6e3, 0, 0], 0), ([-400, -400, -400], 0), ([6e3] * 3, 0),
+    ],
+)  # fmt: skip
+def test_clock_runs_slowly_until_it_agrees_with_most_machines(walls: list[float], lost_ms: float) -> None:
+    halfway = paced(walls, 31_000)
+    assert halfway.now_ms(31_000) == pytest.approx(WALL + 31_000 - lost_ms / 2, abs=20)
+    assert clock.seconds_to_lose(halfway.ahead_ms) == max(1, lost_ms / 200)
+    assert paced(walls, 100_000).now_ms(200_000) == pytest.approx(WALL + 200_000 - lost_ms, abs=20)
+
+
+def test_old_reports_after_pauses_do_not_slow_the_clock() -> None:
+    assert paced([0, -2e3, -2e3], 60_000, step_ms=2_000).now_ms(60_000) == WALL + 60_000
+
+
+def test_late_messages_hardly_lower_the_time_of_the_next_leader() -> None:
+    follower = ClusterClock(0.0, WALL - YEAR)
+    follower.heard_leader(WALL, 0.0)
+    follower.heard_leader(WALL + 45, 3_000.0)
+    follower.anchor(3_000.0, WALL - YEAR)
+    assert follower.now_ms(3_000.0) >= WALL + 2_994

@@ -31,6 +31,7 @@ from ironkv.replication.items import commands_of
 from ironkv.server.admission import Need
 from ironkv.shards import parts
 from ironkv.shards.effects import Freeze, Part, PartWithPiece, attempt_after, size_of_part
+from ironkv.system.clock import seconds_to_lose
 
 log = logging.getLogger(__name__)
 
@@ -80,6 +81,8 @@ class _Transfer:
         """Value of `room` when the first keys were copied."""
         self.skew_ms = 0
         """Time by which the target's clock was ahead at its last receipt."""
+        self.target_ahead_ms = 0
+        """Time that the target's clock had yet to lose then."""
         self.obstacle = ""
         self.sent_to: Member | None = None
         self.resend_at_ms, self.resend_ms = 0.0, RESEND_MS
@@ -280,7 +283,7 @@ class Export:
             if name != transfer.move.source and self._directory.fresh(name) is None:
                 return f"{name} has no leader, or cannot be reached"
         if abs(transfer.skew_ms) > SKEW_MAX_MS:
-            return f"the clocks of source and target differ by {abs(transfer.skew_ms) // 1000} s"
+            return _clock_obstacle(transfer.skew_ms, self._group.time.ahead_ms, transfer.target_ahead_ms)
         return ""
 
     def _copy_next(self, transfer: _Transfer, to: Member | None) -> None:
@@ -317,6 +320,7 @@ class Export:
             return
         transfer.target_level = max(transfer.target_level, receipt.level)
         transfer.room = receipt.room
+        transfer.target_ahead_ms = receipt.ahead_ms
         transfer.obstacle, transfer.skew_ms = receipt.obstacle, receipt.time_ms - self._group.leader_time_ms()
         if imported is not None and imported.is_complete:
             transfer.is_complete = True
@@ -327,3 +331,21 @@ class Export:
         ):
             transfer.is_confirmed, transfer.resend_ms = True, RESEND_MS
         self._own.wake()
+
+
+def _clock_obstacle(skew_ms: int, source_ahead_ms: float, target_ahead_ms: float) -> str:
+    """Describe clocks that differ by `skew_ms`, and whether they will agree. The target's is ahead above 0.
+
+    The other arguments are the times that the two clocks have yet to lose by running slowly.
+    """
+    text = f"the clocks of source and target differ by {abs(skew_ms) // 1000} s"
+    ahead_ms = {"source": source_ahead_ms, "target": target_ahead_ms}
+    later = "target" if skew_ms > 0 else "source"
+    later_ms = ahead_ms.pop(later)
+    (earlier_ms,) = ahead_ms.values()
+    # The difference shrinks only once the earlier clock runs at its normal rate.
+    needed_ms = abs(skew_ms) - SKEW_MAX_MS + earlier_ms
+    if needed_ms > later_ms:
+        return text
+    wait_s = seconds_to_lose(needed_ms)
+    return f"{text}: the {later}'s clock runs slowly, and the move continues in about {wait_s} s"

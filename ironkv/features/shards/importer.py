@@ -130,7 +130,10 @@ class Importer:
         group, sharding = self._group, self._own.sharding
         if self._source is not None and sharding.move is not None:
             time_ms, level = group.leader_time_ms(), group.keyspace.feature_level
-            receipt = Receipt(sharding.move.id, sharding.imported, time_ms, obstacle, level, self._room)
+            ahead_ms = int(group.time.ahead_ms)
+            receipt = Receipt(
+                sharding.move.id, sharding.imported, time_ms, obstacle, level, self._room, ahead_ms
+            )
             self._directory.send([self._source], receipt)
 
     def poll(self) -> None:

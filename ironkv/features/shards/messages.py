@@ -125,6 +125,8 @@ class Receipt(Struct, tag=14, array_like=True):
     """Feature level of the target. Nodes of 0.3 send none."""
     room: int | None = None
     """Bytes that the target could still import at the last offer. Nodes of 0.3 send none."""
+    ahead_ms: int = 0
+    """Time that the target's clock has yet to lose by running slowly (`ClusterClock.ahead_ms`)."""
 
 
 def needs_level(needed: int, level: int) -> str:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
 from ironkv.commands.costs.model import FREE
@@ -68,6 +70,26 @@ def test_move_goes_on_when_the_clocks_agree_again(shards: Shards, first: Shard) 
     shards.advance(200)
     second.elect(second.followers()[0].id)
     shards.wait_for_moves()
+
+
+@pytest.mark.parametrize("later", ["source", "target"])
+def test_move_says_when_a_clock_that_was_ahead_will_agree(shards: Shards, first: Shard, later: str) -> None:
+    second = shards.add()
+    ahead = first if later == "source" else second
+    for wall_off_ms in (3_200.0, 0.0):
+        for node in ahead.nodes.values():
+            node.wall_off_ms = wall_off_ms
+        shards.advance(200)
+        ahead.elect(ahead.followers()[0].id)
+    shards.advance(1_500)
+    begin(shards, second, lambda envelope, to: True)
+    obstacle = first.ask("SHARDS STATUS")[0][-1][0][-1].decode()
+    found = re.search(rf"the {later}'s clock runs slowly, and the move continues in about (\d+) s", obstacle)
+    assert found, obstacle
+    shards.advance(1_000 * int(found[1]) - 1_500)
+    assert first.sharding.map.moves
+    shards.advance(3_000)
+    assert not first.sharding.map.moves
 
 
 def test_changes_do_not_pile_up_for_the_pause_while_a_move_waits(

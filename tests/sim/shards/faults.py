@@ -8,6 +8,7 @@ from itertools import product
 from typing import TYPE_CHECKING, Any, Final
 from unittest import mock
 
+from ironkv.features.shards.export import SKEW_MAX_MS
 from ironkv.features.shards.own_log import OwnLog
 from ironkv.keyspace.shard_map import Move, slots_in
 from ironkv.shards.effects import Finish, Freeze, Part, PartWithPiece, Step, Sweep
@@ -53,6 +54,9 @@ class Faults:
         """Exceptions that a source meets when it takes its next parts."""
         self._move: Move | None = None
         """Move that has taken the last step."""
+        # A drawn limit is smaller than the lead from which a clock slows down.
+        has_real_limit = "features.shards.export.SKEW_MAX_MS" not in cluster.knobs.constants
+        self._runs_ahead = has_real_limit and cluster.knobs.chance("clock ahead").random() < 0.3
 
     def aim(self) -> None:
         """Choose the faults for the next move."""
@@ -64,6 +68,9 @@ class Faults:
             self._aimed.append(("piece", self._chance.choice(FAULTS)))
         if self._chance.random() < 0.3:  # for `histories`
             self._aimed.append((self._chance.choice(STEPS), "copy volumes"))
+        if self._runs_ahead:  # once in a run, because moves then wait for many seconds
+            self._runs_ahead = False
+            self._aimed.append(("opening", "clock ahead"))
         if self._cluster.evicts and self._chance.random() < 0.4:  # only these evict keys that are copied
             self._aimed.append((self._chance.choice(("copying", "freezing")), "memory"))
 
@@ -239,10 +246,28 @@ class Faults:
                 for machine in shard.machines:
                     machine.wall_off_ms = wall_off_ms
                 self._crash(leader)
+            case "clock ahead":
+                yield from self._run_ahead(shard)
             case _:
                 yield from cluster.operator.cancel(again=fault != "cancel")
                 if fault != "cancel":  # the target still has these keys
                     yield from cluster.clients.delete_some(move.slots[0][0], cluster.by_name[move.source])
+
+    def _run_ahead(self, shard: Shard) -> Task[None]:
+        """Elect a leader while the clocks of a shard are too far ahead for a move, and then correct them."""
+        for machine in shard.machines:
+            machine.wall_off_ms = 1.4 * SKEW_MAX_MS
+
+        def correct() -> None:
+            for machine in shard.machines:
+                machine.wall_off_ms = 0.0
+
+        self._heals.append(correct)
+        yield 60.0  # the nodes report their clocks
+        if self._cluster.clients.is_active:
+            self._crash(shard.leader())
+        yield 700.0
+        correct()
 
     def lose_all_disks(self, shard: Shard) -> Task[None]:
         """Start a shard with empty disks. From then on it must refuse all keys."""

@@ -375,6 +375,8 @@ class Process(OpenNode):
     def __init__(self, computer: Computer, settings: Settings) -> None:
         self.computer = computer
         self._released = False
+        self._sent_ms = 0.0
+        """Last cluster time that the node has sent in this term as its leader."""
         self.late_reads: list[Callable[[], None]] | None = None
         """Reads of sockets that the event loop does directly after the end of a script's thread, if any."""
         self.guests: dict[str, int] = {}
@@ -460,6 +462,12 @@ class Process(OpenNode):
     def send(self, messages: Iterable[Message], cluster_ms: float) -> None:
         by_peer: dict[str, list[Message]] = {}
         checks = self.computer.cluster.checks
+        if cluster_ms:
+            if cluster_ms < self._sent_ms:
+                raise Broken(
+                    f"the clock of {self.computer.name} goes back by {self._sent_ms - cluster_ms} ms"
+                )
+            self._sent_ms = cluster_ms
         for message in messages:
             checks.leaving(self.computer, message)
             by_peer.setdefault(message.to, []).append(message)
@@ -533,6 +541,7 @@ class Process(OpenNode):
             cluster.part(computer, cluster.computers[peer])
 
     def role_changed(self) -> None:
+        self._sent_ms = 0.0
         Environment.role_changed(self.group.environment)
         core = self.driver.core
         self.computer.cluster.tell(
