@@ -15,6 +15,7 @@ WRITES: Final = (
     WHOLE,
 )
 CLOCK: Final = ("tests/system/test_clock.py", WHOLE)
+LONG_READS: Final = ("tests/server/test_long_reads.py", WHOLE)
 STATE: Final = ("tests/replication/test_state_machine.py", WHOLE, "tests/snapshots/test_capture.py")
 LARGE_VALUES: Final = ("tests/features/shards/test_large_values.py",)
 JOURNAL: Final = ("tests/storage/test_journal.py", WHOLE)
@@ -931,7 +932,67 @@ PLANTS: Final = (
         "self.closed[:0] = [batch, batch]  # this is not an error",
         WRITES,
     ),
+    # -- long reads
+    Plant(
+        "U2: a leader lets a read go on when its time is up",
+        "node/busy_signal.py",
+        "            interrupt(frame, ReadInterrupted)",
+        "            pass",
+        LONG_READS,
+    ),
+    Plant(
+        "U2: a pipeline of medium reads does not wait for the Raft timer",
+        "server/reads.py",
+        " or budget.is_held) and self.waits_for_budget(client)",
+        ") and self.waits_for_budget(client)",
+        LONG_READS[:1],
+    ),
+    Plant(
+        "U2: a read is interrupted amid a change",
+        "interruption.py",
+        "    if unfinished is None:\n        raise error",
+        "    if unfinished is not reader and (unfinished is None or unfinished.f_back is not reader):\n"
+        "        raise error",
+        (
+            "tests/server/test_interruption.py::test_an_interrupted_read_changes_no_digest_snapshot_or_later_reply",
+        ),
+    ),
+    Plant(
+        "U6: a read within an entry is taken for a write",
+        "node/busy_signal.py",
+        "        reader = reader_of(frame)",
+        "        reader = None if self._group.keyspace.applying else reader_of(frame)",
+        LONG_READS,
+    ),
+    Plant(
+        "U6: a long read of a forwarded transaction stays in the script thread",
+        "features/scripts/runner.py",
+        "run_on_loop(read) if is_long else read()",
+        "run_on_loop(read) if False else read()",
+        LONG_READS[:1],
+    ),
     # -- time
+    Plant(
+        "V7: a cluster clock that is ahead stays ahead",
+        "replication/driver.py",
+        "            self._pace_clock(now)\n",
+        "",
+        ("tests/replication/test_time.py", SHARDS),
+    ),
+    Plant(
+        "V7: an election undoes what a slow clock has lost",
+        "system/clock.py",
+        "self._floor -= (cluster_ms - self._newest_ms) * (1 / SLOW_RATE - 1)",
+        "pass",
+        ("tests/replication/test_time.py",),
+    ),
+    Plant(
+        "V7: the cluster clock goes back when it slows down",
+        "system/clock.py",
+        "            self.offset_ms += (self.rate - rate) * now + _ROUNDING_MS\n",
+        "",
+        CLOCK,
+    ),
     Plant(
         "a leader takes its own clock for the cluster's",
         "system/clock.py",

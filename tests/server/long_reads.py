@@ -56,12 +56,13 @@ def slow_down(monkeypatch: pytest.MonkeyPatch, node: OpenNode, key: bytes, secon
         monkeypatch.setattr(kind, "find", slow)
 
 
-def signal(node: OpenNode, frame: FrameType, seconds: float) -> None:
-    """Deliver the signal, unless the script thread would run this frame. Here all is one thread."""
+def signal(node: OpenNode, frame: FrameType, seconds: float) -> bool:
+    """Deliver the signal. Return False instead if the script thread would run this frame on a real node."""
     if node.features.scripts.running is not None:
         caller: FrameType | None = frame
         while caller is not None and caller.f_code.co_name != "run_on_loop":
             caller = caller.f_back
         if caller is None:
-            return
+            return False
     node.busy_signal.on_blocked(frame, seconds, seconds)
+    return True

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from ironkv.server import connection
 from tests.node.virtual import Error
+from tests.server.long_reads import is_ended
 from tests.sim.checks import must
 from tests.sim.whole import scenes
 from tests.sim.whole.caches import Cache
@@ -211,6 +212,8 @@ class Client(Caller):
             self._watched = [(op.key, reply)]
         if op.kind == "append and get" and isinstance(reply, list) and str(reply[0]).startswith("MISCONF"):
             op.kind, reply = "get", reply[1]  # the disk became full between EXEC and the run of its scripts
+        if op.kind == "append and get" and isinstance(reply, list) and is_ended(reply[1]):
+            op.kind, reply = "append", reply[0]  # the write takes effect without the read
         if op.kind == "pop" and isinstance(reply, list):
             reply = reply[1]  # BLPOP names the key, too
         if op.kind == "lock field" and not isinstance(reply, Error):

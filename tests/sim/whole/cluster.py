@@ -45,6 +45,7 @@ from tests.sim.whole.computer import Broken, Computer, Process
 from tests.sim.whole.exceptions import Exceptions
 from tests.sim.whole.knobs import Knobs
 from tests.sim.whole.lmdb import Disk, Lmdb
+from tests.sim.whole.long_reads import LongReads
 from tests.sim.whole.membership import Operator, added
 from tests.sim.whole.proxies import Proxies
 from tests.sim.whole.script_time import ScriptTime
@@ -542,6 +543,7 @@ class Cluster:
             self.world.applied(Lmdb(self.disk_of), writer, worker, self.statvfs, memory),
             self.knobs.applied(),
             self.script_time.applied(),
+            LongReads(self).applied(),
             source.applied(self),
             lifecycle.applied(),
             mock.patch("ironkv.system.clock.may_stop", return_value=self.reads == "read_index"),

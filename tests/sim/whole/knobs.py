@@ -58,6 +58,16 @@ CONSTANTS: Final[Table] = {
     "commands.costs.stream_estimates.FEW": (0, 2),
     "commands.scripting.redis_call.LONG_WRITE_NS": (0,),
     "commands.scripting.redis_call.SMALL_BYTES": (0,),
+    # long reads
+    "server.read_timer.READ_LIMIT_S": (0.0, 30.0),
+    "server.read_timer.BLAMED_SHARE": (0.5,),
+    "server.reads.ENCODED_FROM": (0, 2),
+    "commands.costs.meter.READS_ESTIMATED_NS": (0, 20_000),
+    "commands.scripting.redis_call.LONG_READ_NS": (-1,),
+    "features.transactions.parts.LONG_READ_WORDS": (1,),
+    # the cluster clock
+    "system.clock.AHEAD_MIN_MS": (20.0,),
+    "system.clock.AHEAD_FOR_MS": (0.0, 200.0),
     # connections and their buffers
     "server.backpressure.SOLE_WRITER_BYTES": (1, 200),
     "server.backpressure.SHARED_WRITER_BYTES": (1, 100),

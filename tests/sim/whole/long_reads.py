@@ -1,0 +1,78 @@
+"""Long reads: the signal of a blocked event loop arrives while a read looks up a key.
+
+No time passes meanwhile. Most signals only make further reads wait for the Raft timer. In runs with scenes,
+some also say that the read has taken a part of the leader's limit, or all of it. Then the read must end.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+from collections.abc import Callable, Iterator
+from types import FrameType
+from typing import TYPE_CHECKING, Any
+from unittest import mock
+
+from ironkv.interruption import reader_of
+from ironkv.keyspace.draft import DraftDatabase
+from ironkv.keyspace.keyspace import Database
+from ironkv.resp.replies import Reply
+from ironkv.server.reads import Reads
+from tests.server.long_reads import is_ended, signal
+from tests.sim.whole import seeds
+from tests.sim.whole.computer import Broken
+
+if TYPE_CHECKING:
+    from tests.sim.whole.cluster import Cluster
+
+
+class LongReads:
+    """Signals of all nodes of one run."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._chance = cluster.knobs.chance("long reads")
+        self._share = 0.0 if cluster.seed in seeds.UNMARKED else self._chance.choice((0.0, 0.02, 0.1))
+        """Share of the lookups that get a signal."""
+        self._must_end = False
+        """Whether the running read has used up the whole time of a leader."""
+
+    def _on_lookup(self, frame: FrameType) -> None:
+        cluster = self._cluster
+        process = cluster.world.turn_of and cluster.world.turn_of.process
+        if not (cluster.stormy and process and self._chance.random() < self._share and reader_of(frame)):
+            return
+        timer = process.server.reads.timer
+        runner = process.features.scripts.runner
+        # The serial oracle and the proxy's clients expect a value from each read.
+        part = self._chance.choice((0.0, 0.4, 1.0)) if cluster.has_scenes else 0.0
+        is_script_on_loop = runner.context is not None and runner.running is None
+        is_delivered = signal(process, frame, part * timer.limit_s)
+        if is_delivered and part == 1.0 and timer.applies and not is_script_on_loop:
+            self._must_end = True
+
+    def _signalled(self, find: Callable[..., Any]) -> Callable[..., Any]:
+        def signalled(*args: Any, **named: Any) -> Any:
+            self._on_lookup(sys._getframe())
+            return find(*args, **named)
+
+        return signalled
+
+    @contextlib.contextmanager
+    def applied(self) -> Iterator[None]:
+        """Deliver signals during the block."""
+        execute = Reads.execute
+
+        def checked(*args: Any) -> Reply:
+            self._must_end = False
+            reply = execute(*args)
+            if self._must_end and not is_ended(reply):
+                raise Broken(f"a leader lets {args[2].name} go on after its time is up")
+            return reply
+
+        with contextlib.ExitStack() as stack:
+            if self._share:
+                stack.enter_context(mock.patch.object(Reads, "execute", checked))
+                for kind in (Database, DraftDatabase):
+                    stack.enter_context(mock.patch.object(kind, "find", self._signalled(kind.find)))
+            yield
