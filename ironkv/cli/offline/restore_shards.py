@@ -201,7 +201,9 @@ def _of_archives(url: str, keys: Keys, at_ms: int) -> list[Log]:
     for folders in by_name.values():
         if any(each.catalog.ranges[0].begin.time_ms <= at_ms for each in folders):
             chosen.append(histories.in_use(folders, at_ms))
-    end_ms = max(catalog.end.time_ms if catalog.end else 0 for _, catalog in chosen)
+    # A later history also proves that the uploader has outlived this time.
+    catalogs = [listing, *(each.catalog for folders in by_name.values() for each in folders)]
+    end_ms = max(catalog.end.time_ms if catalog.end else 0 for catalog in catalogs)
     if end_ms < at_ms < UNLIMITED and end_ms:
         raise OutOfReach(f"--at is after the archive, which ends at {shown_time(end_ms)}: omit it for that")
     return [_of_archive(archive, catalog, at_ms) for archive, catalog in chosen]
