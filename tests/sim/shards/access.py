@@ -43,7 +43,7 @@ class Access:
             return
         cuts = self._stale_cuts(machine)
         cluster.cuts += cuts
-        cluster.operator.beside(cluster.operator.insist(first, "ACL", "DELUSER", name))
+        cluster.operator.beside(self._delete(name))
         for _ in range(3):
             yield chance.choice((0.0, 1.0, 1.0, 30.0)) * cluster.delay()
             replies = yield line.ask([b"ACL", b"SETUSER", name, b"on", b">forged", b"+@all"])
@@ -53,6 +53,19 @@ class Access:
         line.close()
         for pair in cuts:
             cluster.cuts.remove(pair)
+
+    def _delete(self, name: bytes) -> Task[None]:
+        """Delete a user until the first shard has applied that.
+
+        The reply may always be UNKNOWN: a drawn `ANSWER_MS` can be shorter than the wait for the followers.
+        """
+        first = self._cluster.shards[0]
+        while True:
+            yield from self._cluster.operator.order(first, "ACL", "DELUSER", name)
+            process = first.leader().process
+            if process is not None and process.leading and name not in process.keyspace.users:
+                return
+            yield 15.0
 
     def _stale_cuts(self, machine: Machine) -> list[tuple[Machine, Machine]]:
         """Return the cuts that keep new users from a machine, while its requests reach the first shard."""

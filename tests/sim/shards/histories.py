@@ -193,9 +193,8 @@ class Histories:
         assert process is not None
         assert process.keyspace.sharding is not None
         must(process.keyspace.sharding.place == place, "a restored shard has another history")
-        must(
-            process.keyspace.database(0).find(key) is None, "a restored shard has a write of its old history"
-        )
+        has_old_write = any(db.find(key) is not None for db in process.keyspace.used())
+        must(not has_old_write, "a restored shard has a write of its old history")
         yield QUIET_MS
         _must_serve(machines)
 
