@@ -8,6 +8,7 @@ STORIES, CORE, WHOLE, SHARDS = "stories", "core", "whole", "shards"
 RAFT: Final = (STORIES, CORE, WHOLE)
 SESSIONS = ("tests/features/sessions", "tests/features/forwarding/test_failover.py")
 REPETITION: Final = ("tests/features/forwarding/test_repetition.py", "tests/proxy/test_repetition.py")
+SESSION_LIMITS: Final = ("tests/features/sessions/test_limits.py",)
 READS: Final = ("tests/replication/test_linearizable_reads.py", WHOLE, "tests/server/test_pipelines.py")
 WRITES: Final = (
     "tests/replication/test_step_down_and_trimming.py",
@@ -739,56 +740,56 @@ PLANTS: Final = (
         "features/transactions/transactions.py",
         "not item.parts or any(",
         "any(",
-        SESSIONS,
+        SESSION_LIMITS,
     ),
     Plant(
         "U5: a run without a write has a receipt in the entry of others",
         "replication/receipts.py",
         "return items[:end]",
         "return items",
-        SESSIONS,
+        SESSION_LIMITS,
     ),
     Plant(
         "U5: a receipt is not charged",
         "replication/proposals.py",
         "size += recorder.take_charge()",
         "pass",
-        SESSIONS,
+        SESSION_LIMITS,
     ),
     Plant(
         "U5: the rest of a divided run happens without a receipt",
         "features/sessions/sessions.py",
         "if count > RUN_MAX:",
         "if False:",
-        SESSIONS,
+        SESSION_LIMITS,
     ),
     Plant(
         "U5: the oldest kept replies are dropped, whoever holds most",
         "replication/state_machine.py",
         "trim(stamp_ms, is_fair=is_fair)",
         "trim(stamp_ms, is_fair=False)",
-        SESSIONS,
+        SESSION_LIMITS,
     ),
     Plant(
         "U5: a forgotten run counts as one that has not happened",
         "features/sessions/sessions.py",
         "if sessions.may_be_forgotten(ticket, user)",
         "if False",
-        SESSIONS,
+        SESSION_LIMITS,
     ),
     Plant(
         "U5: one user fills the table of sessions",
         "features/sessions/sessions.py",
         "if held_by(largest) > held_by(user) + 1 and",
         "if False and",
-        SESSIONS,
+        SESSION_LIMITS,
     ),
     Plant(
         "U5: a session that others use ends for its opener",
         "features/sessions/sessions.py",
         " and not is_shared:",
         ":",
-        SESSIONS,
+        SESSION_LIMITS,
     ),
     Plant(
         "U5: an item of the leader itself has no size",
