@@ -20,7 +20,7 @@ from __future__ import annotations
 
 from collections import Counter, OrderedDict
 from collections.abc import Collection, Sequence
-from heapq import heapify, heapreplace
+from heapq import heapify, heappop, heapreplace
 from itertools import chain
 from math import inf
 from typing import Any, Final, NamedTuple, TypeAlias
@@ -205,7 +205,10 @@ class Sessions:
                 self._forget(next(iter(held.dropped)))
             else:
                 self._drop_replies(next(iter(held.recent)))
-            heapreplace(largest, (-held.bytes, user))
+            if user in self._by_user:  # this is not `held` if the user had only one run
+                heapreplace(largest, (-self._by_user[user].bytes, user))
+            else:
+                heappop(largest)
 
     def _drop_replies(self, place: Place) -> None:
         run = self._remove(place)

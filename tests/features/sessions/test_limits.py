@@ -209,6 +209,16 @@ def test_no_run_that_has_happened_is_taken_for_lost(runs: list[tuple[int, int, s
         )
 
 
+def test_user_whose_only_reply_was_dropped_still_holds_its_run(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(table, "KEPT_BYTES", 0)
+    kept = Sessions()
+    kept.open(b"s", 1_000)
+    for slot, user in enumerate((b"a", b"b", b"c")):
+        kept.keep(Ticket(b"s", slot, 1), user, 0, [b":1"], 1)
+    kept.trim(1)
+    assert (kept.bytes, kept.may_be_forgotten(Ticket(b"s", 2, 1), b"c")) == (0, True)
+
+
 def test_level_3_logs_and_keeps_no_user_of_a_session(make_cluster: Maker) -> None:
     cluster = boot(make_cluster, 3)
     run(cluster, "app", open_session(cluster, "greedy"), 1, "INCR n")
