@@ -104,7 +104,7 @@ class ClusterClock:
                 self.offset_ms += behind_ms
             return
         if cluster_ms > self._newest_ms:
-            # A late message and a slow leader look alike. The floor gives way by as much as the leader can
+            # A late message looks like a slow leader. So the floor gives way by as much as the leader can
             # have lost since its last message. Otherwise the next election would undo all that it has lost.
             self._floor -= (cluster_ms - self._newest_ms) * (1 / SLOW_RATE - 1)
             self._newest_ms = cluster_ms

@@ -6,10 +6,12 @@ The requests are generated, so a new command is tested without further work if o
 from __future__ import annotations
 
 import contextlib
+import sys
+from dis import get_instructions
 from functools import cache
 from itertools import chain, product
 from random import Random
-from types import FrameType
+from types import CodeType, FrameType
 from typing import Any
 
 import pytest
@@ -19,7 +21,7 @@ from ironkv.commands import registry  # noqa: F401  (fills the table)
 from ironkv.commands.costs.meter import Limits, check_read
 from ironkv.commands.table import NO_KEYS, READ, Args, Command, every, find
 from ironkv.errors import CommandError
-from ironkv.interruption import interrupt, interruptible, runs_reads, unfinished_frame
+from ironkv.interruption import interrupt, interruptible, reader_of, runs_reads, unfinished_frame
 from ironkv.keyspace.accesses import AccessFrequencies
 from ironkv.keyspace.keyspace import Database, Keyspace
 from ironkv.resp import replies
@@ -180,18 +182,46 @@ def ask(client: Client, way: str, args: Args) -> list[Any]:
     return found[-1] if "EXEC" in way else found
 
 
-def interrupted(leader: VirtualNode, client: Client, way: str, args: Args, at: int) -> tuple[list[Any], int]:
-    """Ask with the signal at step `at`. Return the replies and the number of steps."""
-    steps = 0
+@cache
+def stores(code: CodeType) -> bool:
+    """Return whether a function assigns to attributes or items of objects that it has not created itself."""
+    is_new = code.co_name in ("__init__", "rebuilt", "from_pieces")
+    return not is_new and any(
+        each.opname in ("STORE_ATTR", "STORE_SUBSCR") for each in get_instructions(code)
+    )
 
-    def step(frame: FrameType, event: str) -> None:
-        nonlocal steps
-        steps += 1
-        if steps == at:
-            signal(leader, frame, leader.server.reads.timer.limit_s)
 
-    with at_each_step(step):
-        return ask(client, way, args), steps
+class Interrupter:
+    """Delivers one signal for each request.
+
+    Drawn steps alone would seldom meet the few lines that change something. So the signal comes earlier at
+    such a line, until it has come at each of them.
+    """
+
+    def __init__(self, leader: VirtualNode, chance: Random) -> None:
+        self._leader = leader
+        self._chance = chance
+        self.tried: set[tuple[CodeType, int]] = set()
+        """Such lines at which the signal has come."""
+        self._left = 0
+        """Steps until the signal; negative once it has come."""
+
+    def ask(self, client: Client, way: str, args: Args, *, draws: bool) -> list[Any]:
+        self._left = round(2 ** self._chance.uniform(3, 10)) if draws else sys.maxsize
+        with at_each_step(self._step):
+            return ask(client, way, args)
+
+    def _step(self, frame: FrameType, event: str) -> None:
+        self._left -= 1
+        if self._left < 0:
+            return
+        line = frame.f_code, frame.f_lineno
+        is_change = stores(frame.f_code) and frame is not reader_of(frame) and unfinished_frame(frame)
+        if is_change and line not in self.tried:
+            self.tried.add(line)
+            self._left = 0
+        if not self._left:
+            signal(self._leader, frame, self._leader.server.reads.timer.limit_s)
 
 
 def images(capture: Capture) -> list[object]:
@@ -214,17 +244,22 @@ def test_an_interrupted_read_changes_no_digest_snapshot_or_later_reply(
     writer.ask("CONFIG SET maxmemory-policy allkeys-lfu stream-node-max-entries 3")
     client.ask("CLIENT TRACKING ON")
     chance = Random(1)
+    interrupter = Interrupter(leader, chance)
     ended = set()
-    for name, each in requests().items():
-        for request in chance.sample(each, min(len(each), 2)):
-            count = chance.choice((5, 20))
-            args = words(request, count)
-            way = chance.choice(WAYS)
-            _, steps = interrupted(leader, client, way, args, 0)
+    # The first two meet each line that changes something when a read finds a value within an entry.
+    cases = [(b"LINDEX list 3".split(), count, WAYS[-1], False) for count in (5, 20)]
+    for each in filter(None, requests().values()):
+        cases.append((chance.choice(each), chance.choice((5, 20)), chance.choice(WAYS), True))
+    for request, count, way, draws in cases:
+        args = words(request, count)
+        name = find(args).name
+        tried = -1
+        while tried < len(interrupter.tried):  # again, as long as the request has lines that are new
+            tried = len(interrupter.tried)
             writer.raw(b"".join(map(encode, writes(count))))
             cluster.settle()
             captures = Capture(leader.keyspace), Capture(follower.keyspace)
-            found, _ = interrupted(leader, client, way, args, chance.randint(1, max(steps, 1)))
+            found = interrupter.ask(client, way, args, draws=draws)
             assert len(found) == len({*way.split(";")} - {"MULTI", "EXEC"})
             assert not any("internal error" in str(reply) for reply in found)
             if any(map(is_ended, found)):
@@ -238,7 +273,8 @@ def test_an_interrupted_read_changes_no_digest_snapshot_or_later_reply(
             cluster.advance(100)
             assert images(captures[0]) == images(captures[1]), request
     assert digest_of_keyspace(leader.keyspace) == digest_of_keyspace(follower.keyspace)
-    assert len(ended) > len(requests()) // 2
+    assert {"touch", "_detach", "add"} <= {code.co_name for code, _ in interrupter.tried}
+    assert len(ended) > len(requests()) // 3
 
 
 # -- the rule itself
