@@ -33,13 +33,14 @@ PLAIN_FLOAT_MAX: Final = 300
 """Maximum bytes of a float without sign and exponent that can neither overflow nor underflow."""
 SMALL_INTEGERS: Final = {b"%d" % number: number for number in range(-1, 33)}
 """Most counts, increments and indexes, by their text."""
-_is_decimal = re.compile(rb"[+-]?(?:\d+\.?\d*|\.\d+)(?:[eE][+-]?\d+)?\Z").match
+# The quantifiers are possessive. Otherwise a long run of digits with a wrong end takes most of a second.
+_is_decimal = re.compile(rb"[+-]?(?:[0-9]++\.?+[0-9]*+|\.[0-9]++)(?:[eE][+-]?[0-9]++)?\Z").match
 _is_hexadecimal = re.compile(
-    rb"[+-]?0[xX](?:[0-9a-fA-F]+\.?[0-9a-fA-F]*|\.[0-9a-fA-F]+)(?:[pP][+-]?\d+)?\Z"
+    rb"[+-]?0[xX](?:[0-9a-fA-F]++\.?+[0-9a-fA-F]*+|\.[0-9a-fA-F]++)(?:[pP][+-]?\d++)?\Z"
 ).match
 _is_infinity = re.compile(rb"[+-]?inf(?:inity)?\Z", re.I).match
-_has_digit_but_zero = re.compile(rb"[+-]?(?:0[xX][0.]*[1-9a-fA-F]|[0.]*[1-9])").match
-_is_cursor = re.compile(rb"\s*([+-]?)0*(\d{1,20})\Z").match
+_has_digit_but_zero = re.compile(rb"[+-]?(?:0[xX][0.]*+[1-9a-fA-F]|[0.]*+[1-9])").match
+_is_cursor = re.compile(rb"\s*+([+-]?)(?=[0-9])0*+([0-9]{0,20})\Z").match
 
 
 def integer(text: bytes) -> int:
@@ -152,7 +153,7 @@ def cursor(text: bytes) -> int:
     """
     text = text.partition(b"\0")[0]
     match = _is_cursor(text)
-    number = int(match[2]) if match else -1
+    number = int(match[2] or b"0") if match else -1
     if match is None or number > UINT64_MAX or (0 < number <= -INT64_MIN and text == b"-%d" % number):
         raise CommandError("ERR invalid cursor")
     return -number & UINT64_MAX if match[1] == b"-" else number

@@ -155,6 +155,8 @@ class Sparse:
 
     def __init__(self, body: bytes) -> None:
         self._body = body
+        self._seen: dict[int, int] = {}
+        """Registers that were found high enough. Finding one takes up to 40 µs, and elements may repeat."""
 
     def raise_to(self, index: int, value: int, sparse_max: int) -> bool | None:
         """Raise a register to at least `value`, and return whether it was lower.
@@ -164,10 +166,13 @@ class Sparse:
         """
         if value > _VALUE_MAX:
             return None
+        if self._seen.get(index, 0) >= value:
+            return False
         body = self._body
         start, stop, before, after = _locate(body, index)
         old = _VALUES[body[start]]
         if old >= value:
+            self._seen[index] = old
             return False
         cut = _run(old, before) + _run(value, 1) + _run(old, after)
         growth = len(cut) - (stop - start)

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from decimal import Decimal
 from fractions import Fraction
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import assume, example, given, settings
 from hypothesis import strategies as st
 
 from ironkv.commands.arguments import INT64_MAX, INT64_MIN, cursor, int32, integer, real
@@ -148,3 +149,19 @@ def test_cursors_are_parsed_as_in_redis(oracle: Oracle, text: bytes) -> None:
             cursor(text)
     else:
         assert cursor(text) == int(text or 0) % 2**64
+
+
+@given(st.integers(2**63, 2**64 - 1), st.integers(-4_900, 16_320), st.sampled_from([-1, 0, 1]))
+@example(2**64 - 1, 16_320, -1)
+def test_long_text_near_the_middle_of_two_numbers_is_rounded_exactly(
+    mantissa: int, exponent: int, off: int
+) -> None:
+    """The last of thousands of digits decides here."""
+    assume(off < 0 or mantissa < 2**64 - 1)
+    halfway = (2 * mantissa + 1) * Fraction(2) ** (exponent - 1)
+    decimals = max(0, 1 - exponent) + 50
+    text = f"{Decimal(int(halfway * 10**decimals) + off)}e-{decimals}".encode()
+    rounded = mantissa + (off > 0 or (off == 0 and mantissa % 2))
+    parsed = long_double.parse(text)
+    assert not isinstance(parsed, long_double.Infinite)
+    assert parsed[0] * Fraction(2) ** parsed[1] == rounded * Fraction(2) ** exponent

@@ -4,11 +4,17 @@ Redis adds in the 80-bit format (64 bits of mantissa) and prints `%.17Lf` withou
 3.0 + 1.1 gives 4.1, and clients expect the same here. No Python type has that precision on every platform,
 and replicas must agree to the last digit. Hence mantissa and exponent are integers. They are rounded to
 nearest, ties to even, as the x87 unit and glibc do.
+
+A number can have 5,000 digits, also if the request is short: `1e4900`. Python converts between int and text
+in quadratic time, which would be half a millisecond. So a long text is read only as far as needed, and a long
+result is written with `decimal`, whose conversions take linear time.
 """
 
 from __future__ import annotations
 
 import re
+from decimal import Context, Decimal
+from functools import cache
 from typing import Final, TypeAlias
 
 from ironkv.commands.arguments import FLOAT_TEXT_MAX
@@ -35,12 +41,15 @@ SMALLEST_EXPONENT: Final = -16_445
 DECIMALS: Final = 17
 _SCALE: Final = int(10**DECIMALS)
 
-_DIGITS_AT_ONCE: Final = 4_000
-"""Digits converted at once. Python refuses to convert more than 4,300 digits between int and text."""
-_TEN_AT_ONCE: Final = int(10**_DIGITS_AT_ONCE)
+_LEADING_DIGITS: Final = 40
+"""Digits of a text that decide how it is rounded, unless it is almost halfway between two numbers."""
+_STEP: Final = 128
+"""Distance between the exponents of the powers that are cached."""
+_EXACT: Final = Context(prec=20_000, Emin=-99_999, Emax=99_999)
+"""Decimal arithmetic that rounds no `long double`: the smallest one has 11,500 digits."""
 
-_decimal = re.compile(rb"([+-]?)(\d*)(?:\.(\d*))?(?:[eE]([+-]?\d+))?\Z").match
-_hexadecimal = re.compile(rb"([+-]?)0[xX]([0-9a-fA-F]*)(?:\.([0-9a-fA-F]*))?(?:[pP]([+-]?\d+))?\Z").match
+_decimal = re.compile(rb"([+-]?)([0-9]*+)(?:\.([0-9]*+))?(?:[eE]([+-]?[0-9]++))?\Z").match
+_hexadecimal = re.compile(rb"([+-]?)0[xX]([0-9a-fA-F]*+)(?:\.([0-9a-fA-F]*+))?(?:[pP]([+-]?\d++))?\Z").match
 _infinity = re.compile(rb"[+-]?inf(?:inity)?\Z", re.I).match
 
 
@@ -70,8 +79,10 @@ def _from_parts(sign: bytes, whole: bytes, part: bytes, power: bytes, base: int)
         # Far outside the range: reject it before numbers with a million digits are computed.
         if not -6_000 < exponent + len(digits) < 6_000:
             return None
-        number = _to_int(digits)
-        value = _rounded(number * 10**exponent, 1) if exponent >= 0 else _rounded(number, 10**-exponent)
+        if len(digits) <= _LEADING_DIGITS:
+            value = _scaled(int(digits), exponent)
+        else:
+            value = _from_many_digits(digits, exponent)
     else:
         exponent -= 4 * len(part)
         if not -40_000 < exponent + 4 * len(digits) < 40_000:
@@ -81,6 +92,48 @@ def _from_parts(sign: bytes, whole: bytes, part: bytes, power: bytes, base: int)
     if value is None or not value[0]:
         return None
     return (-value[0], value[1]) if sign == b"-" else value
+
+
+def _scaled(number: int, exponent: int) -> tuple[int, int] | None:
+    """Return number * 10**exponent, rounded to nearest, or None if it is too large."""
+    steps, rest = divmod(abs(exponent), _STEP)
+    power = 10**rest
+    if steps:
+        power *= _power_of_ten(steps)
+    return _rounded(number * power, 1) if exponent >= 0 else _rounded(number, power)
+
+
+def _from_many_digits(digits: bytes, exponent: int) -> tuple[int, int] | None:
+    """Do the same for a number with more than `_LEADING_DIGITS` digits."""
+    leading = int(digits[:_LEADING_DIGITS])
+    scale = exponent + len(digits) - _LEADING_DIGITS
+    below = _scaled(leading, scale)
+    above = _scaled(leading + 1, scale)
+    if below is None or below == above:
+        return below
+    halfway = 2 * below[0] + 1, below[1] - 1
+    order = _EXACT.compare(Decimal(f"{digits.decode()}e{exponent}"), _as_decimal(*halfway))
+    if not order:
+        return _rounded_sum(*halfway)
+    return below if order.is_signed() else above
+
+
+def _as_decimal(mantissa: int, exponent: int) -> Decimal:
+    """Return mantissa * 2**exponent, exactly."""
+    steps, rest = divmod(exponent, _STEP)
+    return _EXACT.multiply(mantissa << rest, _power_of_two(steps))
+
+
+@cache
+def _power_of_ten(steps: int) -> int:
+    return int(10 ** (steps * _STEP))
+
+
+@cache
+def _power_of_two(steps: int) -> Decimal:
+    if steps >= 0:
+        return _EXACT.power(2, steps * _STEP)
+    return _EXACT.scaleb(_EXACT.power(5, -steps * _STEP), steps * _STEP)
 
 
 def _bounded(power: bytes) -> int:
@@ -158,19 +211,8 @@ def human(value: tuple[int, int]) -> bytes:
     mantissa, exponent = value
     size = abs(mantissa)
     if exponent >= 0:
-        text = _to_text(size << exponent)
+        text = str(_as_decimal(size, exponent)).encode()
     else:
-        scaled = _to_text(_divide_half_even(size * _SCALE, 1 << -exponent)).rjust(DECIMALS + 1, b"0")
+        scaled = b"%0*d" % (DECIMALS + 1, _divide_half_even(size * _SCALE, 1 << -exponent))
         text = (scaled[:-DECIMALS] + b"." + scaled[-DECIMALS:]).rstrip(b"0").rstrip(b".")
     return b"-" + text if mantissa < 0 and text != b"0" else text
-
-
-def _to_int(digits: bytes) -> int:
-    if len(digits) <= _DIGITS_AT_ONCE:
-        return int(digits)
-    return int(digits[:-_DIGITS_AT_ONCE]) * _TEN_AT_ONCE + int(digits[-_DIGITS_AT_ONCE:])
-
-
-def _to_text(number: int) -> bytes:
-    high, low = divmod(number, _TEN_AT_ONCE)
-    return b"%d%0*d" % (high, _DIGITS_AT_ONCE, low) if high else b"%d" % low

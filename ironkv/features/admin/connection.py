@@ -26,6 +26,7 @@ _HELLO_FIRST: Final = (
     "<user> <pass> option can be used to authenticate the client and select the RESP protocol version at the "
     "same time"
 )
+_PRINTABLE: Final = bytes(range(33, 127))
 _NAME_REFUSED: Final = "cannot contain spaces, newlines or special characters."
 
 
@@ -211,7 +212,7 @@ class ConnectionCommands(Feature):
 
 def _is_printable(text: bytes) -> bool:
     """Return whether a name is printable ASCII without blanks, so that CLIENT LIST stays readable."""
-    return all(33 <= byte <= 126 for byte in text)
+    return not text.translate(None, _PRINTABLE)
 
 
 def _checked_name(name: bytes) -> bytes:
