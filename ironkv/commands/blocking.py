@@ -79,8 +79,8 @@ def same_request(command: Command, args: Args, other_command: Command, other_arg
         mine, other = (each[3 + len(command.key_args(each)) :] for each in (args, other_args))
     else:  # compare the destination and the sides
         mine, other = args[2:-1], other_args[2:-1]
-    return [word.upper() for word in mine[1:]] == [word.upper() for word in other[1:]] and (
-        mine[0] == other[0] or mine[0].upper() == other[0].upper() in (b"LEFT", b"RIGHT", b"MIN", b"MAX")
+    return [word.upper() for word in mine] == [word.upper() for word in other] and (
+        mine[:1] == other[:1] or mine[0].upper() in (b"LEFT", b"RIGHT", b"MIN", b"MAX")
     )
 
 
@@ -96,7 +96,7 @@ def check_pop(args: Args) -> None:
     "BLPOP",
     -3,
     Route.WRITE,
-    "write blocking @list +heavy",
+    "write blocking @list +deletes +heavy",
     keys=BUT_LAST,
     key_flags="RW access delete",
     check=check_pop,
@@ -110,7 +110,7 @@ def blpop(db: Database, args: Args, now_ms: int) -> Reply:
     "BRPOP",
     -3,
     Route.WRITE,
-    "write blocking @list +heavy",
+    "write blocking @list +deletes +heavy",
     keys=BUT_LAST,
     key_flags="RW access delete",
     check=check_pop,
@@ -185,7 +185,7 @@ def parse_blmpop(args: Args) -> tuple[list[bytes], bool, int]:
     "BLMPOP",
     -5,
     Route.WRITE,
-    "write blocking movablekeys @list +heavy +timeout_first",
+    "write blocking movablekeys @list +deletes +heavy +timeout_first",
     key_specs="2 keynum 0 1 1: RW access delete",
     check=parse_blmpop,
     find_keys=lambda args: numbered_keys(1)(args[1:]),
@@ -202,7 +202,7 @@ def blmpop(db: Database, args: Args, now_ms: int) -> Reply:
     "BZPOPMIN",
     -3,
     Route.WRITE,
-    "write fast blocking @sortedset",
+    "write fast blocking @sortedset +deletes",
     keys=BUT_LAST,
     key_flags="RW access delete",
     check=check_pop,
@@ -216,7 +216,7 @@ def bzpopmin(db: Database, args: Args, now_ms: int) -> Reply:
     "BZPOPMAX",
     -3,
     Route.WRITE,
-    "write fast blocking @sortedset",
+    "write fast blocking @sortedset +deletes",
     keys=BUT_LAST,
     key_flags="RW access delete",
     check=check_pop,
@@ -243,7 +243,7 @@ def parse_bzmpop(args: Args) -> tuple[list[bytes], bool, int]:
     "BZMPOP",
     -5,
     Route.WRITE,
-    "write blocking movablekeys @sortedset +heavy +timeout_first",
+    "write blocking movablekeys @sortedset +deletes +heavy +timeout_first",
     key_specs="2 keynum 0 1 1: RW access delete",
     check=parse_bzmpop,
     find_keys=lambda args: numbered_keys(1)(args[1:]),

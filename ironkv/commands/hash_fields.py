@@ -289,25 +289,25 @@ def _seconds(milliseconds: int) -> int:
     return (milliseconds + 999) // 1000
 
 
-@command("HTTL", -5, Route.READ, "readonly fast @hash +heavy", keys=ONE_KEY)
+@command("HTTL", -5, Route.READ, "readonly fast @hash", keys=ONE_KEY)
 def httl(db: Database, args: Args, now_ms: int) -> Reply:
     """HTTL key FIELDS numfields field [field ...]: the seconds that each field has left."""
     return _about_deadlines(db, args, lambda deadline_ms: _seconds(deadline_ms - now_ms))
 
 
-@command("HPTTL", -5, Route.READ, "readonly fast @hash +heavy", keys=ONE_KEY)
+@command("HPTTL", -5, Route.READ, "readonly fast @hash", keys=ONE_KEY)
 def hpttl(db: Database, args: Args, now_ms: int) -> Reply:
     """HPTTL key FIELDS numfields field [field ...]: the milliseconds that each field has left."""
     return _about_deadlines(db, args, lambda deadline_ms: deadline_ms - now_ms)
 
 
-@command("HEXPIRETIME", -5, Route.READ, "readonly fast @hash +heavy", keys=ONE_KEY)
+@command("HEXPIRETIME", -5, Route.READ, "readonly fast @hash", keys=ONE_KEY)
 def hexpiretime(db: Database, args: Args, now_ms: int) -> Reply:
     """HEXPIRETIME key FIELDS numfields field [field ...]: the deadlines as Unix times in seconds."""
     return _about_deadlines(db, args, _seconds)
 
 
-@command("HPEXPIRETIME", -5, Route.READ, "readonly fast @hash +heavy", keys=ONE_KEY)
+@command("HPEXPIRETIME", -5, Route.READ, "readonly fast @hash", keys=ONE_KEY)
 def hpexpiretime(db: Database, args: Args, now_ms: int) -> Reply:
     """HPEXPIRETIME key FIELDS numfields field [field ...]: the deadlines as Unix times in milliseconds."""
     return _about_deadlines(db, args, lambda deadline_ms: deadline_ms)
@@ -510,7 +510,7 @@ def parse_hgetdel(args: Args) -> Args:
     "HGETDEL",
     -5,
     Route.WRITE,
-    "write fast @hash +heavy +counts_changes",
+    "write fast @hash +deletes +heavy +counts_changes",
     keys=ONE_KEY,
     key_flags="RW access delete",
     check=parse_hgetdel,

@@ -107,7 +107,12 @@ def hsetnx(db: Database, args: Args, now_ms: int) -> Reply:
 
 
 @command(
-    "HDEL", -3, Route.WRITE, "write fast @hash +heavy +counts_changes", keys=ONE_KEY, key_flags="RW delete"
+    "HDEL",
+    -3,
+    Route.WRITE,
+    "write fast @hash +deletes +heavy +counts_changes",
+    keys=ONE_KEY,
+    key_flags="RW delete",
 )
 def hdel(db: Database, args: Args, now_ms: int) -> Reply:
     """HDEL key field [field ...]: reply with the number of fields that existed."""
@@ -185,28 +190,28 @@ def hget(db: Database, args: Args, now_ms: int) -> Reply:
     return None if hash_ is None else hash_.get(args[2])
 
 
-@command("HMGET", -3, Route.READ, "readonly fast @hash +heavy", keys=ONE_KEY)
+@command("HMGET", -3, Route.READ, "readonly fast @hash", keys=ONE_KEY)
 def hmget(db: Database, args: Args, now_ms: int) -> Reply:
     """HMGET key field [field ...]."""
     hash_ = find_hash(db, args[1])
     return [None] * (len(args) - 2) if hash_ is None else hash_.get_all(args[2:])
 
 
-@command("HGETALL", 2, Route.READ, "readonly @hash +heavy", keys=ONE_KEY)
+@command("HGETALL", 2, Route.READ, "readonly @hash", keys=ONE_KEY)
 def hgetall(db: Database, args: Args, now_ms: int) -> Reply:
     """HGETALL key."""
     hash_ = find_hash(db, args[1])
     return {} if hash_ is None else hash_.pairs()
 
 
-@command("HKEYS", 2, Route.READ, "readonly @hash +heavy", keys=ONE_KEY)
+@command("HKEYS", 2, Route.READ, "readonly @hash", keys=ONE_KEY)
 def hkeys(db: Database, args: Args, now_ms: int) -> Reply:
     """HKEYS key."""
     hash_ = find_hash(db, args[1])
     return [] if hash_ is None else hash_.fields()
 
 
-@command("HVALS", 2, Route.READ, "readonly @hash +heavy", keys=ONE_KEY)
+@command("HVALS", 2, Route.READ, "readonly @hash", keys=ONE_KEY)
 def hvals(db: Database, args: Args, now_ms: int) -> Reply:
     """HVALS key."""
     hash_ = find_hash(db, args[1])
@@ -234,7 +239,7 @@ def hstrlen(db: Database, args: Args, now_ms: int) -> Reply:
     return 0 if hash_ is None else len(hash_.get(args[2]) or b"")
 
 
-@command("HRANDFIELD", -2, Route.READ, "readonly @hash +heavy", keys=ONE_KEY)
+@command("HRANDFIELD", -2, Route.READ, "readonly @hash", keys=ONE_KEY)
 def hrandfield(db: Database, args: Args, now_ms: int) -> Reply:
     """HRANDFIELD key [count [WITHVALUES]]: with a negative count, fields may repeat."""
     if len(args) == 2:
@@ -254,7 +259,7 @@ def hrandfield(db: Database, args: Args, now_ms: int) -> Reply:
     return Pairs(pairs) if len(args) == 4 else [field for field, _ in pairs]
 
 
-@command("HSCAN", -3, Route.READ, "readonly @hash +heavy", keys=ONE_KEY)
+@command("HSCAN", -3, Route.READ, "readonly @hash", keys=ONE_KEY)
 def hscan(db: Database, args: Args, now_ms: int) -> Reply:
     """HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]."""
     start = cursor(args[2])

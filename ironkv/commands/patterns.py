@@ -25,7 +25,8 @@ STARS_MAX: Final = 1_000
 
 MATCHES_NOTHING: Final = b"(?!)"
 SHORT: Final = 16
-"""Bytes behind the first star of a pattern up to which the lengths of the names do not count as work."""
+"""Bytes behind the first star of a pattern up to which the work for a name of `NAME_BYTES` is constant."""
+NAME_BYTES: Final = 64
 
 
 @recent(256)
@@ -36,14 +37,19 @@ def matcher(pattern: bytes) -> Callable[[bytes], object]:
 
 def compile_ns(pattern: bytes) -> int:
     """Estimate the nanoseconds that `matcher` takes."""
-    return 3_000 * len(pattern) + 60_000 * pattern.count(b"[")
+    return 50_000 * bool(pattern) + 3_000 * len(pattern) + 60_000 * pattern.count(b"[")
 
 
 def match_ns(pattern: bytes, count: int, names: Callable[[], Iterable[bytes]]) -> int:
     """Estimate the nanoseconds for `count` names. What follows a star may be tried at each of their bytes."""
     tried = len(pattern.partition(b"*")[2])
     work = compile_ns(pattern) + count * (250 + 20 * min(tried, SHORT))
-    return work + 2 * tried * sum(map(len, names())) if tried > SHORT else work
+    if not tried:
+        return work
+    size = sum(map(len, names()))
+    if tried <= SHORT:
+        size = max(0, size - NAME_BYTES * count)
+    return work + (10 + 2 * tried) * size
 
 
 def beginning(pattern: bytes) -> bytes | None:

@@ -24,7 +24,7 @@ from ironkv.commands.strings import bitfields, bitmaps, hyperloglog, increments,
 from ironkv.commands.table import TABLE, Handler, Route
 
 # isort: split
-from ironkv.commands.costs import estimates  # noqa: F401  (it adds to the rows above)
+from ironkv.commands.costs import estimates, local_estimates  # noqa: F401  (they add to the rows above)
 
 WRITE_HANDLERS: Final[dict[bytes, Handler]] = {
     name: command.handler

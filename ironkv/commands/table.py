@@ -9,6 +9,13 @@ The fields are those of https://redis.io/docs/latest/commands/command/ : `arity`
 negative one is a minimum. `keys` is (first, last, step), and a negative `last` counts from the end.
 Every fact about a command is a field of its row, or one of its `traits`. No other module lists names.
 The documentation of the commands is in `command_docs.json`, which `command_info` reads.
+
+The functions in a row are its hooks: `check`, `level`, `find_keys`, `key_flags_of`, `fills`, `cost`,
+`costs_when` and `grows`. A hook must handle every request that has the right number of arguments, whether or
+not `check` has seen the request. Gates look for keys before any check, and scripts and migrations have checks
+of their own. For a malformed request, `fills`, `costs_when` and `key_flags_of` return any value of their
+type, and the other hooks may raise CommandError. `tests/rows` holds every row to this rule and to its
+estimate.
 """
 
 from __future__ import annotations
@@ -122,6 +129,15 @@ ALL_KEYS: Final = (1, -1, 1)
 SECOND: Final = (2, 2, 1)
 """The argument after the name of a subcommand."""
 
+NEVER: Final = 1 << 62
+"""Number of arguments that no request reaches."""
+WORD_NS: Final = 1_000
+"""Default of `Command.word_ns`."""
+SHORT_REQUEST: Final = 16
+"""Number of arguments up to which an estimate may be replaced by a constant."""
+LONG_REQUEST: Final = 256
+"""Number of arguments from which every request is estimated, also if its row has no `cost`."""
+
 
 class Command(Traits):
     """Row of the command table."""
@@ -132,8 +148,9 @@ class Command(Traits):
         "blocks",
         "check",
         "cost",
+        "cost_bytes_max",
         "costs_when",
-        "deletes",
+        "estimated_from",
         "fills",
         "find_keys",
         "flags",
@@ -162,6 +179,7 @@ class Command(Traits):
         "unchecked_size",
         "usage",
         "wire_name",
+        "word_ns",
     )
 
     is_cached: ClassVar[bool] = False
@@ -194,7 +212,7 @@ class Command(Traits):
         """Canonical first argument. It is one object, so its hash is computed once."""
         self.arity = arity
         self.minimum = abs(arity)
-        self.maximum = arity if arity > 0 else 1 << 62
+        self.maximum = arity if arity > 0 else NEVER
         self.route = route
         self.flags = frozenset(word for word in words if word[0] not in "@+")
         """Flags of COMMAND INFO."""
@@ -237,13 +255,28 @@ class Command(Traits):
         if level and not callable(level):
             unchecked_size = 0
         self.unchecked_size = unchecked_size or (arity if arity > 0 and not self.is_checked else 0)
-        """WRITE: number of arguments of a request that needs no check, 0 if there is none."""
+        """WRITE: number of arguments of a request that is logged without a check, 0 if there is none.
+
+        This only saves time. If such a request is malformed, the handler raises the error of the check.
+        `tests/rows` verifies that no such request needs a feature level.
+        """
         self.cost: Estimate | None = None
         """Estimates the cost that the size of a request does not bound (`commands.costs`)."""
+        self.word_ns = WORD_NS
+        """Work for each argument, in nanoseconds."""
+        self.estimated_from = NEVER if self.adds_data else LONG_REQUEST
+        """Number of arguments from which a request has an estimate (`costs.model.cost_of_state`).
+
+        A write that adds data is charged with the size of its request in any case.
+        """
         self.costs_when: Callable[[Args], bool] | None = None
-        """Returns whether a request needs `cost`, which one of `unchecked_size` must not. None if all do."""
-        self.deletes = False
-        """WRITE: whether `cost` is that of a search for data to delete, which alone is never refused."""
+        """Returns whether such a request needs the estimate. None if all do."""
+        self.cost_bytes_max = 0
+        """WRITE: upper bound of the memory in `cost` for a `SHORT_REQUEST`, 0 if there is no such bound.
+
+        While there is room, admission charges this bound instead of asking `cost`, which takes longer. The
+        bound also stands for the work, at 10 ns a byte.
+        """
         self.grows: Grows | None = None
         """WRITE: returns what it may add to its keys. None if that is at most its arguments."""
         self.grown_keys = slice(None)
@@ -252,7 +285,7 @@ class Command(Traits):
         """WRITE: memory in bytes of a key that it creates, without the arguments."""
         self.noop_check: NoopCheck | None = None
         """WRITE: finds no-op writes (`server.writes`)."""
-        self.noop_args_min = 1 << 62
+        self.noop_args_min = NEVER
         """Minimum number of arguments of a no-op write, with the name."""
 
     def wrong_arity(self) -> WrongArity:
@@ -264,6 +297,10 @@ class Command(Traits):
     def is_refused_for(self, no_room: NotAvailable | None) -> bool:
         """Return whether a full disk or memory refuses it. A script is judged by its commands instead."""
         return no_room is not None and self.adds_data and not (self.runs_lua and no_room is OUT_OF_MEMORY)
+
+    def has_estimate(self, args: Args) -> bool:
+        """Return whether `cost_of_state` must be asked for a request."""
+        return len(args) >= self.estimated_from and (self.costs_when is None or self.costs_when(args))
 
     def verify(self, args: Args, keyspace: Keyspace) -> None:
         """Check a write before it is logged. Raises CommandError."""
@@ -393,16 +430,29 @@ def noop_when(name: str, reply: Reply, *, minimum: int) -> Callable[[F], F]:
 
 
 def cost_of(
-    *names: str, when: Callable[[Args], bool] | None = None, deletes: bool = False
+    *names: str, minimum: int = 0, when: Callable[[Args], bool] | None = None, bytes_max: int = 0
 ) -> Callable[[Estimate], Estimate]:
-    """Add the estimate for these commands. `when` and `deletes` are `Command.costs_when` and `deletes`."""
+    """Add the estimate for these commands.
+
+    `minimum`, `when` and `bytes_max` are `Command.estimated_from`, `costs_when` and `cost_bytes_max`.
+    """
 
     def enter(estimate: Estimate) -> Estimate:
         for command in map(_named, names):
-            command.cost, command.costs_when, command.deletes = estimate, when, deletes
+            command.cost = estimate
+            command.estimated_from = minimum
+            command.costs_when = when
+            command.cost_bytes_max = bytes_max
         return estimate
 
     return enter
+
+
+def cost_of_arguments(word_ns: int, *names: str) -> None:
+    """Declare that each argument of these commands takes more work than `WORD_NS`."""
+    for command in map(_named, names):
+        command.word_ns = word_ns
+        command.estimated_from = min(command.estimated_from, LONG_REQUEST * WORD_NS // word_ns)
 
 
 def growth_of(*names: str, keys: slice = slice(None)) -> Callable[[Grows], Grows]:

@@ -15,9 +15,11 @@ class Traits:
 
     # -- execution
     heavy: bool = False
-    """Whether its run time grows with the arguments or the data, so that each call is timed."""
+    """WRITE: whether each call is timed for the slow log, instead of its batch. No limit depends on this."""
     adds_data: bool = False
     """Whether a full disk rejects it. `denyoom` implies this. Scripts have it: their writes are not known."""
+    deletes: bool = False
+    """WRITE: whether it only frees data. Its estimate is that of the search, and alone never refuses it."""
     ends_entry: bool = False
     """WRITE: whether it changes rules that hold for a whole entry, so no item may follow it there."""
     during_migration: bool = False

@@ -357,6 +357,15 @@ class Entries:
         return fresh + sum(block.size + len(block) * sum(map(len, block.fields)) for block in self._blocks)
 
     @interruptible
+    def words(self) -> int:
+        """Estimate the number of fields and values in all entries, without decoding them."""
+        total = sum(len(words) for _, words in self._fresh)
+        for block in self._blocks:
+            # An entry may have more fields than the first one of its block. These are part of `size`.
+            total += min(len(block) * self.words_max, len(block) * 2 * len(block.fields) + block.size // 8)
+        return total
+
+    @interruptible
     def footprint(self, samples: int) -> int:
         """Estimate the memory in bytes from about `samples` blocks, evenly spread; 0 takes all."""
         blocks, fresh = self._blocks, self._fresh

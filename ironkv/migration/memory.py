@@ -74,4 +74,4 @@ class Writes:
 
 
 def _has_estimate(row: Command, args: Args) -> bool:
-    return row.cost is not None and not row.deletes and (row.costs_when is None or row.costs_when(args))
+    return row.cost is not None and not row.deletes and row.has_estimate(args)

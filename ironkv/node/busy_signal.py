@@ -21,6 +21,7 @@ class BusySignal:
     def __init__(self, server: Server, runner: Runner) -> None:
         self._group = server.group
         self._reads = server.reads
+        self._admission = server.admission
         self._runner = runner
         self._handled_s = 0.0
         """Monotonic time of the last signal in seconds."""
@@ -45,10 +46,10 @@ class BusySignal:
         if reader is not None and (script is None or self._runner.running is not None):
             self._on_read(frame, reader, elapsed_s)
             return
-        # Every other leader would have to do the same write, so an election would only do harm. Other work,
-        # such as parsing a huge request, gets as much time as a read.
+        # Every other leader would have to check and apply the same write, so an election would only do
+        # harm. Other work, such as parsing a huge request, gets as much time as a read.
         is_writing = self._group.keyspace.applying or (script is not None and script.has_written)
-        if is_writing or blocked_s < timer.limit_s:
+        if is_writing or self._admission.is_checking or blocked_s < timer.limit_s:
             self._group.links.send_busy_heartbeat()
         if reader is not None and self._runner.is_overdue:
             interrupt(frame, TakesLong)  # the script begins again in its thread

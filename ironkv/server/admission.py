@@ -16,7 +16,7 @@ So every refusal happens before the log, and applying an entry depends on no lim
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from enum import Enum
 from itertools import chain
 from typing import Final, NamedTuple, Protocol
@@ -24,7 +24,7 @@ from typing import Final, NamedTuple, Protocol
 from ironkv.commands.costs.meter import DELETING_NS, READS_ESTIMATED_NS, Limits, TooCostly
 from ironkv.commands.costs.model import FREE, WORD_BYTES, Cost, Growths, Sizes, cost_of_request, cost_of_state
 from ironkv.commands.scripting.effects import EVICTIONS
-from ironkv.commands.table import WRITE, Args, Command, command_named, find
+from ironkv.commands.table import LONG_REQUEST, SHORT_REQUEST, WRITE, Args, Command, command_named, find
 from ironkv.errors import (
     MACHINE_IS_FULL,
     OUT_OF_MEMORY,
@@ -133,6 +133,8 @@ class Admission:
         self.no_room: NotAvailable | None = None
         """Error for commands that add data while the disk or the leader's memory is full, otherwise None."""
         self.limits = Limits()
+        self.is_checking = False
+        """Whether the arguments of a write are being checked. That may take as long as the write."""
         self._granted = 0
         """Value of `Proposals.credit` at the last measurement."""
         self._is_fresh = False
@@ -184,9 +186,12 @@ class Admission:
                 return error
         count, words = len(requests), requests[0]
         if count == 1:
-            has_options = len(words) != command.unchecked_size
+            longest = len(words)
+            has_options = longest != command.unchecked_size
         else:
-            has_options = [*map(len, requests)].count(command.unchecked_size) != count
+            lengths = [*map(len, requests)]
+            longest = max(lengths)
+            has_options = lengths.count(command.unchecked_size) != count
             words = [*chain.from_iterable(requests)]
         if has_options and command.is_checked:
             for args in requests:
@@ -194,11 +199,16 @@ class Admission:
                     return Invalid(complaint)
         if command.runs_on_leader:
             return Undecided.ON_DRAFT
-        costs_when = command.costs_when  # only options can make it true
-        if command.cost is None or (costs_when and not (has_options and any(map(costs_when, requests)))):
-            if not command.adds_data:
+        costs_when = command.costs_when
+        if (
+            longest < command.estimated_from
+            or (command.cost_bytes_max and longest <= SHORT_REQUEST)
+            or (costs_when and not any(map(costs_when, requests)))
+        ):
+            if not (command.adds_data or command.cost_bytes_max):
                 return FREE
-            memory = sum(map(len, words)) + WORD_BYTES * len(words) + command.key_bytes * count
+            memory = sum(map(len, words)) + WORD_BYTES * len(words)
+            memory += (command.key_bytes + command.cost_bytes_max) * count
             if memory > self._proposals.credit and (
                 self._proposals.credit < self._granted or not self._is_fresh
             ):
@@ -225,12 +235,27 @@ class Admission:
 
     def complaint(self, command: Command, args: Args) -> CommandError | None:
         """Return the error in the arguments of a write, or None."""
+        if len(args) >= LONG_REQUEST and (refusal := self.refusal_for_length([(command, args)])) is not None:
+            return refusal
+        self.is_checking = True
         try:
             command.verify(args, self._keyspace)
         except CommandError as error:
             return error.with_traceback(None)
         except Exception as error:
             return internal_error(command.lower_name, error)
+        finally:
+            self.is_checking = False
+        return None
+
+    def refusal_for_length(self, requests: Iterable[tuple[Command, Args]]) -> TooCostly | None:
+        """Return the error if writes have too many arguments to be worth a check, or None."""
+        work = 0
+        for command, args in requests:
+            if command.route is WRITE and not (command.deletes or command.runs_lua):
+                work += command.word_ns * len(args)
+        if work > self.limits.write_ns:
+            return TooCostly("write", work, self.limits.write_ns)
         return None
 
     def estimate(self, commands: Commands) -> Cost | TooCostly | None:
@@ -248,7 +273,9 @@ class Admission:
             if command.adds_data:
                 cost = cost_of_request(command, args)
                 work, memory, scratch = work + cost.work, memory + cost.memory, max(scratch, cost.scratch)
-            if command.cost is not None and (command.costs_when is None or command.costs_when(args)):
+            elif command.route is WRITE and not command.deletes:
+                work += command.word_ns * min(len(args), command.estimated_from)  # the estimate counts more
+            if len(args) >= command.estimated_from and command.has_estimate(args):
                 is_read = command.route is not WRITE
                 if is_read and reads_ns > READS_ESTIMATED_NS:
                     continue
@@ -293,7 +320,7 @@ class Admission:
 
     def work_of_deferred(self, command: Command, args: Args, index: int) -> int:
         """Return the nanoseconds that a read may take behind the writes in flight."""
-        if command.cost is None or (command.costs_when is not None and not command.costs_when(args)):
+        if not command.has_estimate(args):
             return 0
         sizes = Sizes(self._keyspace.database(index), ENTRY_WORK_NS, self._in_flight())
         cost = cost_of_state(command, sizes, args)

@@ -15,12 +15,14 @@ from collections.abc import Callable
 from time import perf_counter_ns
 from typing import TypeAlias
 
+from ironkv.commands.costs.meter import check_read
 from ironkv.commands.reply_future import ReplyFuture
 from ironkv.commands.table import LOCAL, READ, WRITE, Args, Command, command_named, every, find
 from ironkv.errors import CommandError, ReplyError, internal_error, reply_for
 from ironkv.interruption import is_interruptible, runs_reads
 from ironkv.resp.replies import COLLECTIONS, PreEncoded, Reply
 from ironkv.server.backpressure import CHUNK_MAX, Backpressure
+from ironkv.server.budget import Budget
 from ironkv.server.client import Client
 from ironkv.server.clients import Clients
 from ironkv.server.read_timer import ReadInterrupted
@@ -44,6 +46,10 @@ class RequestLoop:
         self._statistics, self._command_stats = clients.statistics, clients.command_stats
         self._backpressure = backpressure
         self._reads = reads
+        self._keyspace = clients.group.keyspace
+        self._limits = writes.admission.limits
+        self._budget = Budget(clients.group)
+        """Budget of the LOCAL commands that have an estimate."""
         by_route: dict[object, Step] = {LOCAL: self.run_local, READ: reads.run, WRITE: writes.run}
         self.steps = {command.name: by_route[command.route] for command in every()}
         """Step of each command, by `Command.name`."""
@@ -151,6 +157,10 @@ class RequestLoop:
         if self._reads.budget.is_held:
             self._reads.wait_for_raft_timer(client)
             return False
+        if self._budget.is_spent and len(args) >= command.estimated_from:
+            client.suspend(self._budget)
+            self._budget.waiting.append(client.resume)
+            return False
         reply = self.call(client, command, args)
         if isinstance(reply, ReplyFuture):
             client.wait_for(reply)
@@ -169,6 +179,9 @@ class RequestLoop:
         try:
             if self._reads.timer.is_up and self._is_refused(client, command):
                 raise ReadInterrupted
+            if len(args) >= command.estimated_from:
+                database = self._keyspace.database(client.db_index)
+                self._budget.spend(check_read(self._limits, command, database, args))
             handler = self.handlers[command.name]
             reply = handler(client, args)
             if type(reply) in COLLECTIONS and len(reply) >= ENCODED_FROM and is_interruptible(handler):

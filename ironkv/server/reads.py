@@ -70,7 +70,8 @@ class Reads:
                 return False
             client.is_current = True
         budget = self.budget
-        if budget.is_spent and (command.cost is not None or budget.is_held) and self.waits_for_budget(client):
+        must_wait = budget.is_spent and (len(args) >= command.estimated_from or budget.is_held)
+        if must_wait and self.waits_for_budget(client):
             return False
         keyspace = self._keyspace
         database = keyspace.databases[client.db_index]
@@ -107,7 +108,7 @@ class Reads:
         try:
             if self.timer.is_up and self.timer.refuses(client.id, command):
                 raise ReadInterrupted
-            if command.cost is not None:
+            if len(args) >= command.estimated_from:
                 work = check_read(self._admission.limits, command, database, args)
                 if budget is not None:
                     budget.spend(work)
@@ -262,7 +263,9 @@ class Reads:
 
     def _run_behind_writes(self, client: Client, command: Command, args: Args) -> bool:
         index = client.db_index
-        work = 0 if command.cost is None else self._admission.work_of_deferred(command, args, index)
+        work = 0
+        if len(args) >= command.estimated_from:
+            work = self._admission.work_of_deferred(command, args, index)
         if client.pending >= WEIGHED_FROM and command.name == "GET":
             value = self._keyspace.database(index).values[slot_of(args[1])].get(args[1])
             work = REPLY_BYTE_NS * len(value) if type(value) is bytes and len(value) > LARGE else 0

@@ -86,12 +86,12 @@ def request(rng: Random, known: list[Syntax]) -> list[bytes]:
     return words
 
 
-_tokens = re.compile(r"\.\.\.|[\[\]()|]|(?:(?!\.\.\.)[^\s\[\]()|])+").findall
+tokens_of = re.compile(r"\.\.\.|[\[\]()|]|(?:(?!\.\.\.)[^\s\[\]()|])+").findall
 
 
 def _whole(row: Command) -> Write:
     names = [name.encode() for name in row.name.split("|")]
-    rest = _choice(iter(_tokens(documentation()[row.name].get("syntax", ""))))
+    rest = _choice(iter(tokens_of(documentation()[row.name].get("syntax", ""))))
 
     def write(rng: Random, words: list[bytes]) -> None:
         words += names

@@ -130,7 +130,7 @@ def samples(db: Database) -> list[Args]:
 def estimate(db: Database, args: Args, earlier: Growths | None = None) -> Cost:
     row = find(args)
     cost = cost_of_request(row, args)
-    if row.costs_when is None or row.costs_when(args):
+    if row.has_estimate(args):
         cost += cost_of_state(row, Sizes(db, 1 << 60, [earlier] if earlier else []), args)
     return cost
 

@@ -35,6 +35,7 @@ RESTORES: Final = ("tests/archive/test_histories.py",)
 UPLOADS: Final = ("tests/archive/test_absent_nodes.py",)
 WIRE: Final = ("tests/peers/test_wire.py",)
 COSTS: Final = ("tests/commands/test_costs.py", "tests/server/test_admission.py")
+ROWS: Final = ("tests/rows/test_rows.py",)
 SHORTCUT: Final = ("tests/server/test_shortcut.py",)
 EXCEPTIONS: Final = ("tests/server/test_exceptions.py", WHOLE)
 STRANGERS: Final = ("tests/peers/test_strangers.py",)
@@ -1331,6 +1332,34 @@ PLANTS: Final = (
         COMPARISON,
     ),
     # -- costs
+    Plant(
+        "U1: the filled keys of a ZADD without members are read past its end",
+        "commands/sorted_sets/sorted_sets.py",
+        "while first < len(args) and args[first].upper() in ADD_OPTIONS:",
+        "while args[first].upper() in ADD_OPTIONS:",
+        ROWS,
+    ),
+    Plant(
+        "U4: INCRBYFLOAT has no estimate",
+        "commands/costs/estimates.py",
+        '@cost_of("INCRBYFLOAT", "INCREX", bytes_max=FLOAT_TEXT_MAX)',
+        '@cost_of("INCREX", bytes_max=FLOAT_TEXT_MAX)',
+        (*ROWS, *COSTS),
+    ),
+    Plant(
+        "U4: a long number with a wrong end is matched in quadratic time",
+        "commands/arguments.py",
+        r'rb"[+-]?(?:[0-9]++\.?+[0-9]*+|',
+        r'rb"[+-]?(?:[0-9]+\.?[0-9]*|',
+        ROWS,
+    ),
+    Plant(
+        "U4: the values of a field that HGETEX repeats are not counted",
+        "commands/costs/estimates.py",
+        "return _field_deadlines(sizes, args) + _repeated_fields(sizes, args)",
+        "return _field_deadlines(sizes, args)",
+        (*ROWS, *COSTS),
+    ),
     Plant(
         "the padding of a string needs no memory",
         "commands/costs/estimates.py",

@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import random
+import sys
 from typing import Any
 
 import pytest
 
 from ironkv.client.connection import encode
 from ironkv.commands.scripting import redis_call
+from ironkv.commands.table import TABLE
 from ironkv.features.blocking import blocking
 from ironkv.features.memory import buffers, counted_memory, machine_memory, room
 from ironkv.server import admission
 from ironkv.snapshots import slot_codec
 from tests.node.virtual import Client, Cluster, VirtualNode
+from tests.server.long_reads import signal
 
 MB = 1 << 20
 LIMIT, MARGIN = 10 * MB, 3 * MB
@@ -295,3 +298,75 @@ def test_write_in_flight_does_not_pay_for_the_next_one(leader: VirtualNode, gaug
     assert [str(reply)[:4] for reply in ask(client, *[f"SETRANGE k {20 * MB} x"] * 2)] == ["-OOM"] * 2
     ask(client, *(line for index in range(16) for line in (f"SELECT {index}", f"SETRANGE k {4 * MB} x")))
     assert gauge.bytes() <= LIMIT + MARGIN
+
+
+# -- short requests with a large result, and long lists of arguments
+
+
+@pytest.mark.parametrize("write", ["INCRBYFLOAT {} 1e4900", "INCREX {} BYFLOAT 0x1p16000"])
+def test_numbers_with_thousands_of_digits_count_as_memory(
+    leader: VirtualNode, gauge: Gauge, write: str
+) -> None:
+    client = leader.client()
+    writes = [write.format(number) for number in range(4_000)]
+    assert "OOM" in str(ask(client, "MULTI", *writes, "EXEC")[-1])
+    assert gauge.bytes() == 0
+    assert str(ask(client, *writes)[-1]).startswith("-OOM")
+    assert gauge.bytes() <= LIMIT + MARGIN
+
+
+@pytest.mark.parametrize("write", ["INCRBYFLOAT {} 1.5e-05", "HINCRBYFLOAT h {} 0.25"])
+def test_ordinary_numbers_are_not_charged_as_long_ones(leader: VirtualNode, gauge: Gauge, write: str) -> None:
+    replies = ask(leader.client(), "MULTI", *(write.format(number) for number in range(4_000)), "EXEC")
+    assert {type(reply) for reply in replies[-1]} == {bytes}
+
+
+@pytest.mark.parametrize("start", ["GEOPOS g", "EXISTS", "SUBSCRIBE"])
+def test_long_request_is_estimated_without_a_function_in_its_row(leader: VirtualNode, start: str) -> None:
+    client = leader.client()
+    ask(client, "CONFIG SET limits.max_read_work_ms 10")
+    assert "limits.max_read_work_ms" in ask(client, start + " a" * 20_000)[0]
+
+
+def test_long_delete_is_never_refused(leader: VirtualNode) -> None:
+    client = leader.client()
+    ask(client, "CONFIG SET limits.max_write_work_ms 1", "SET a 1", "HSET h a 1")
+    assert ask(client, "DEL" + " a" * 5_000) == [1]
+    assert "limits.max_write_work_ms" in ask(client, "HPERSIST h FIELDS 5000" + " a" * 5_000)[0]
+
+
+def test_slow_local_commands_are_limited_as_reads_are(leader: VirtualNode) -> None:
+    client = leader.client()
+    client.send(*["COMMAND INFO" + " get" * 40] * 10)
+    first = client.take()
+    assert len(first) < 10
+    assert len(first + client.ask("PING")) == 11
+    ask(client, "CONFIG SET limits.max_read_work_ms 1")
+    replies = ask(client, "MULTI", *["COMMAND INFO" + " get" * 40] * 10, "EXEC")[-1]
+    assert type(replies[0]) is list
+    assert "limits.max_read_work_ms" in str(replies[-1])
+    assert ask(client, "CONFIG SET limits.max_read_work_ms 0") == [b"OK"]
+
+
+@pytest.mark.parametrize(
+    "commands", [["GEOADD g" + " 1 1 a" * 1_000], ["MULTI", *[f"GEOADD g 1 1 {'a' * 2_000}"] * 600, "EXEC"]]
+)
+def test_write_with_too_many_arguments_is_refused_before_they_are_parsed(
+    leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, commands: list[str]
+) -> None:
+    checked: list[Any] = []
+    monkeypatch.setattr(TABLE[b"GEOADD"], "check", checked.append)
+    client = leader.client()
+    ask(client, "CONFIG SET limits.max_write_work_ms 5")
+    assert "limits.max_write_work_ms" in ask(client, *commands)[-1]
+    assert not checked
+
+
+def test_leader_sends_busy_heartbeats_while_it_checks_a_long_write(
+    leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    heartbeats: list[bool] = []
+    monkeypatch.setattr(leader.links, "send_busy_heartbeat", lambda: heartbeats.append(True))
+    monkeypatch.setattr(TABLE[b"GEOADD"], "check", lambda args: signal(leader, sys._getframe(), 5.0))
+    assert ask(leader.client(), "GEOADD g 1 1 a") == [1]
+    assert heartbeats

@@ -129,7 +129,7 @@ def test_failing_estimate_of_a_blocked_command_is_its_reply(
     blocked = leader.client()
     blocked.ask("BLMPOP 0 1 list LEFT COUNT 1000")
     monkeypatch.setattr(TABLE[b"BLMPOP"], "cost", failing(Planted()))
-    monkeypatch.setattr(TABLE[b"BLMPOP"], "costs_when", None)
+    monkeypatch.setattr(TABLE[b"BLMPOP"], "estimated_from", 0)
     assert ask(leader.client(), "RPUSH list a") == [1]
     assert (blocked.take(), ask(blocked, "LLEN list")) == ([INTERNAL], [1])
 

@@ -118,7 +118,7 @@ def check_deluser(args: Args) -> None:
     "ACL|DELUSER",
     -3,
     Route.WRITE,
-    "admin noscript loading stale +changes_users +for_all_shards +audited +audits_arguments",
+    "admin noscript loading stale +deletes +changes_users +for_all_shards +audited +audits_arguments",
     check=check_deluser,
 )
 def acl_deluser(db: Database, args: Args, now_ms: int) -> Reply:

@@ -62,7 +62,7 @@ def parse_usage(args: Args) -> int:
     return samples
 
 
-@command("MEMORY|USAGE", -3, Route.READ, "readonly +heavy", keys=SECOND, key_flags="RO")
+@command("MEMORY|USAGE", -3, Route.READ, "readonly", keys=SECOND, key_flags="RO")
 def memory_usage(db: Database, args: Args, now_ms: int) -> Reply:
     """Estimate the bytes of a key from its first `count` elements: MEMORY USAGE key [SAMPLES count]."""
     samples = parse_usage(args)

@@ -6,18 +6,20 @@ are nanoseconds and bytes for each element. `tests/commands/test_costs.py` compa
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from itertools import chain
 from typing import Final
 
-from ironkv.commands.arguments import RANDOM_MAX, STRING_MAX, integer
+from ironkv.commands.arguments import FLOAT_TEXT_MAX, RANDOM_MAX, STRING_MAX, cursor, integer
 from ironkv.commands.costs.model import (
     FREE,
     REPLACED,
     UNCHANGED,
     UNKNOWN,
+    UNPACKING_NS,
     WORD_BYTES,
     Cost,
     Estimate,
@@ -37,14 +39,16 @@ from ironkv.commands.sorted_sets import ranges
 from ironkv.commands.strings.bitfields import parse_bitfield
 from ironkv.commands.strings.bitmaps import parse_setbit
 from ironkv.commands.strings.strings import parse_setrange
-from ironkv.commands.table import Args, cost_of, find, growth_of
+from ironkv.commands.table import SHORT_REQUEST, Args, cost_of, cost_of_arguments, find, growth_of
+from ironkv.keyspace.field_expiry import ExpiringHash
 from ironkv.keyspace.geohash import covering, point_of
 from ironkv.keyspace.hashes import Hash
 from ironkv.keyspace.hyperloglog import DENSE_SIZE, REGISTERS
 from ironkv.keyspace.lists import List
+from ironkv.keyspace.packing import ELEMENTS_MAX
 from ironkv.keyspace.sets import Set
 from ironkv.keyspace.streams import Stream
-from ironkv.keyspace.values import encoding
+from ironkv.keyspace.values import Value, encoding
 from ironkv.keyspace.zsets import SortedSet
 from ironkv.rdb.extent import extent
 
@@ -60,6 +64,15 @@ CACHED_BYTES: Final = 2 << 20
 """Bytes of a string that the processor's caches hold."""
 ZSET_BYTES: Final = 200
 """Memory for a member of a sorted set."""
+FIELD_NS: Final = 2_000
+"""Work for the deadline of a field."""
+UNPACKED_HASH_BYTES: Final = WORD_BYTES * (ELEMENTS_MAX + SHORT_REQUEST)
+"""Memory for the structure of the largest packed hash, and for the deadlines of a short request."""
+FLOAT_NS: Final = 10_000
+LONG_FLOAT_NS: Final = 80_000
+"""Work for a sum of floating-point numbers with few digits, and with thousands of digits."""
+
+_has_few_digits: Final = re.compile(rb"[-+.0-9]{0,40}(?:[eE][-+]?[0-9]{1,2})?").fullmatch
 
 
 def _named(sizes: Sizes, keys: Sequence[bytes], size: Callable[[Sizes, bytes], int]) -> int:
@@ -109,6 +122,32 @@ def _append(sizes: Sizes, args: Args) -> Cost:
     return Cost(_copying(length), 0, length)
 
 
+def _sum_of_floats(sizes: Sizes, key: bytes, texts: Iterable[bytes]) -> Cost:
+    """Return the cost of adding numbers. A short text can stand for thousands of digits: `1e4900`."""
+    if sizes.growth(key) is UNCHANGED and all(map(_has_few_digits, texts)):
+        return Cost(FLOAT_NS)
+    return Cost(LONG_FLOAT_NS, FLOAT_TEXT_MAX, FLOAT_TEXT_MAX)
+
+
+@cost_of("INCRBYFLOAT", "INCREX", bytes_max=FLOAT_TEXT_MAX)
+def _add_to_string(sizes: Sizes, args: Args) -> Cost:
+    value = sizes.stored(args[1])
+    numbers = [word for word in args[2:] if not word.isalpha()]  # the others are options
+    return _sum_of_floats(sizes, args[1], [value, *numbers] if type(value) is bytes else numbers)
+
+
+@cost_of("HINCRBYFLOAT", bytes_max=FLOAT_TEXT_MAX)
+def _add_to_field(sizes: Sizes, args: Args) -> Cost:
+    value = sizes.value(args[1])
+    stored = value.get(args[2]) if isinstance(value, Hash) else None
+    return _sum_of_floats(sizes, args[1], (stored or b"", args[3]))
+
+
+growth_of("INCRBYFLOAT", "INCREX", "HINCRBYFLOAT")(
+    lambda args: Growth(1, sum(map(len, args)) + FLOAT_TEXT_MAX)
+)
+
+
 @cost_of("BITCOUNT", "BITPOS")
 def _scan_bits(sizes: Sizes, args: Args) -> Cost:
     length = sizes.length(args[1])
@@ -139,19 +178,19 @@ def _set_has_digest(args: Args) -> bool:
     return len(args) > 4 and (len(args) > 5 or len(args[3]) == 5) and _has_digest(args)
 
 
-@cost_of("SET", when=_set_has_digest)
-@cost_of("DELEX", when=_has_digest, deletes=True)
+@cost_of("SET", minimum=5, when=_set_has_digest)
+@cost_of("DELEX", minimum=4, when=_has_digest)
 @cost_of("DIGEST")
 def _digest(sizes: Sizes, args: Args) -> Cost:
     return Cost(sizes.length(args[1]) // 4)
 
 
-@cost_of("MGET", when=lambda args: len(args) > 16)
+@cost_of("MGET", minimum=SHORT_REQUEST + 1)
 def _mget(sizes: Sizes, args: Args) -> Cost:
     """Count the repeated keys. The others cost no more than their GETs."""
     if len({*args}) == len(args):
-        return Cost(1_000 * len(args))
-    return Cost(1_000 * len(args) + _named(sizes, args[1:], Sizes.length))
+        return FREE
+    return Cost(_named(sizes, args[1:], Sizes.length))
 
 
 @cost_of("BITOP")
@@ -179,6 +218,8 @@ def _sparse_bytes(sizes: Sizes, key: bytes) -> int:
 def _pfadd(sizes: Sizes, args: Args) -> Cost:
     sparse = _sparse_bytes(sizes, args[1])
     work = 300 * sparse + 4_000 * len(args) + 50 * sum(map(len, args))
+    if sparse or not sizes.length(args[1]):  # each register is searched, until the value is dense
+        work += 25_000 * min(len(args) - 2, 25_000)
     return Cost(work, 0, 100 * sparse)
 
 
@@ -189,7 +230,8 @@ def _registers(sizes: Sizes, args: Args) -> Cost:
     sparse = _named(sizes, keys, _sparse_bytes)
     merged = len(keys) if len(keys) > 1 or command.adds_data else 0
     work = 600 * sparse + REGISTERS * (20 + 120 * merged + 1_000 * command.adds_data)
-    return Cost(work, DENSE_SIZE * command.adds_data, 100 * max(_sparse_bytes(sizes, key) for key in {*keys}))
+    scratch = 8 * REGISTERS + 100 * max(_sparse_bytes(sizes, key) for key in {*keys})
+    return Cost(work, DENSE_SIZE * command.adds_data, scratch)
 
 
 growth_of("PFADD")(lambda args: Growth(bytes=3 * len(args)))
@@ -208,9 +250,10 @@ growth_of("LMOVE", "BLMOVE", "RPOPLPUSH", "BRPOPLPUSH")(lambda args: Growth(1, U
 growth_of("SMOVE")(lambda args: Growth(1, len(args[3])))
 growth_of("SWAPDB")(lambda args: None)
 
-cost_of("FLUSHDB", deletes=True)(lambda sizes, args: Cost(3 * SLOTS_NS))
-cost_of("FLUSHALL", deletes=True)(lambda sizes, args: Cost(48 * SLOTS_NS))
-cost_of("SWAPDB", "RANDOMKEY", "DBSIZE")(lambda sizes, args: Cost(SLOTS_NS))
+cost_of("FLUSHDB")(lambda sizes, args: Cost(3 * SLOTS_NS))
+cost_of("FLUSHALL")(lambda sizes, args: Cost(48 * SLOTS_NS))
+cost_of("SWAPDB")(lambda sizes, args: Cost(4 * SLOTS_NS))
+cost_of("RANDOMKEY", "DBSIZE")(lambda sizes, args: Cost(SLOTS_NS))
 
 
 @cost_of("COPY")
@@ -241,7 +284,8 @@ def _restore(sizes: Sizes, args: Args) -> Cost:
 
 @cost_of("MEMORY|USAGE")
 def _memory_usage(sizes: Sizes, args: Args) -> Cost:
-    return Cost(500 * min(sizes.count(args[2]), max(0, integer(args[4])) or UNKNOWN)) if args[4:] else FREE
+    samples = (max(0, integer(args[4])) or UNKNOWN) if args[4:] else 0
+    return Cost(50_000 + 500 * min(sizes.count(args[2]), samples))
 
 
 # -- patterns
@@ -290,7 +334,19 @@ def _scan_elements(sizes: Sizes, args: Args) -> Cost:
         count += FEW  # a small collection returns all its elements at once
     count = min(count, size)
     each = SCORE_NS if type(value) is SortedSet else 2 * REPLY_NS
-    return Cost(each * count) + others + _matching(pattern, count, lambda: words_of(value))
+    matching = _matching(pattern, count, lambda: _scanned(value, cursor(args[2]), count))
+    return Cost(each * count) + others + matching
+
+
+def _scanned(value: Value | None, start: int, count: int) -> Iterable[bytes]:
+    """Return the names that a step of a scan compares with its pattern."""
+    if isinstance(value, Set):
+        return value.scan(start, count)[1]
+    if isinstance(value, Hash):
+        return [field for field, _ in value.scan(start, count)[1]]
+    if isinstance(value, SortedSet):
+        return [member for member, _ in value.scan(start, count)[1]]
+    return ()
 
 
 cost_of("ACL|SETUSER")(lambda sizes, args: Cost(sum(map(compile_ns, args))))
@@ -308,17 +364,39 @@ cost_of("SMEMBERS", "HKEYS", "HVALS")(lambda sizes, args: Cost(REPLY_NS * sizes.
 cost_of("HGETALL")(lambda sizes, args: Cost(3 * REPLY_NS * sizes.count(args[1])))
 
 
-@cost_of("HMGET", when=lambda args: len(args) > 16)
-def _hmget(sizes: Sizes, args: Args) -> Cost:
-    """Count the repeated fields. The others cost no more than their HGETs."""
-    value, size = sizes.value(args[1]), 0
-    if len({*args}) < len(args):
-        size = len(args) * sizes.growth(args[1]).bytes
-        size += sum(len(value.get(field) or b"") for field in args[2:]) if isinstance(value, Hash) else 0
-    return Cost(500 * len(args) + size)
+@cost_of("HMGET", minimum=SHORT_REQUEST + 1)
+def _repeated_fields(sizes: Sizes, args: Args) -> Cost:
+    """Count the values in a reply if fields are repeated. Otherwise they cost no more than their HGETs."""
+    if len({*args}) == len(args):
+        return FREE
+    value = sizes.value(args[1])
+    size = len(args) * sizes.growth(args[1]).bytes
+    if isinstance(value, Hash):
+        size += sum(len(value.get(field) or b"") for field in args[2:])
+    return Cost(size, 0, size)
 
 
-@cost_of("SRANDMEMBER", "HRANDFIELD", "ZRANDMEMBER", when=lambda args: len(args) > 2)
+@cost_of("HEXPIRE", "HEXPIREAT", "HPEXPIRE", "HPEXPIREAT", "HSETEX", bytes_max=UNPACKED_HASH_BYTES)
+def _field_deadlines(sizes: Sizes, args: Args) -> Cost:
+    """Count the deadlines, and the structure of a small hash, which is no longer packed once it has one."""
+    value = sizes.stored(args[1])
+    if sizes.growth(args[1]) is not UNCHANGED:
+        structure = ELEMENTS_MAX
+    elif value is None or type(value) in (bytes, ExpiringHash) or len(value) > ELEMENTS_MAX:
+        structure = 0
+    else:
+        structure = len(value)
+    return Cost(FIELD_NS * len(args) + UNPACKING_NS * structure, WORD_BYTES * (structure + len(args)))
+
+
+@cost_of("HGETEX", bytes_max=UNPACKED_HASH_BYTES)
+def _hgetex(sizes: Sizes, args: Args) -> Cost:
+    if len(args) <= SHORT_REQUEST:
+        return _field_deadlines(sizes, args)
+    return _field_deadlines(sizes, args) + _repeated_fields(sizes, args)
+
+
+@cost_of("SRANDMEMBER", "HRANDFIELD", "ZRANDMEMBER", minimum=3)
 def _random_elements(sizes: Sizes, args: Args) -> Cost:
     wanted, count = integer(args[2]), sizes.count(args[1])
     each = 1_000 + SCORE_NS * (len(args) > 3)
@@ -336,8 +414,7 @@ def _lrange(sizes: Sizes, args: Args) -> Cost:
     return Cost(REPLY_NS * count)
 
 
-@cost_of("LREM", deletes=True)
-@cost_of("LINSERT", "LPOS")
+@cost_of("LREM", "LINSERT", "LPOS")
 def _search_list(sizes: Sizes, args: Args) -> Cost:
     element = args[2] if find(args).name == "LPOS" else args[3]
     return Cost(sizes.count(args[1]) * (40 + len(element) // 16))
@@ -368,8 +445,7 @@ def _lex_search(sizes: Sizes, key: bytes) -> int:
     return 0 if is_level else 300 * sizes.count(key)
 
 
-@cost_of("ZREMRANGEBYLEX", deletes=True)
-@cost_of("ZLEXCOUNT")
+@cost_of("ZREMRANGEBYLEX", "ZLEXCOUNT")
 def _lex_range(sizes: Sizes, args: Args) -> Cost:
     return Cost(_lex_search(sizes, args[1]))
 
@@ -433,6 +509,8 @@ def _geo(parse: Callable[[Args], geo_search.Search], source: int) -> Estimate:
     return estimate
 
 
+cost_of_arguments(8_000, "GEOPOS", "GEOHASH")
+cost_of_arguments(4_000, "GEOADD")
 cost_of("GEOSEARCH")(_geo(geo_search.parse_geosearch, 1))
 cost_of("GEOSEARCHSTORE")(_geo(geo_search.parse_geosearchstore, 2))
 cost_of("GEORADIUS", "GEORADIUS_RO")(_geo(geo_search.parse_georadius, 1))

@@ -10,8 +10,17 @@ from typing import Final
 
 from msgspec import Struct, field
 
-from ironkv.commands.costs.model import REPLACED, UNKNOWN, WORD_BYTES, WORD_NS, Cost, Sizes, cost_of_state
-from ironkv.commands.table import Args, Command
+from ironkv.commands.costs.model import (
+    BYTE_NS,
+    REPLACED,
+    UNKNOWN,
+    WORD_BYTES,
+    Cost,
+    Sizes,
+    cost_of_state,
+)
+from ironkv.commands.named_keys import keys_of
+from ironkv.commands.table import LOCAL, Args, Command
 from ironkv.errors import CommandError
 from ironkv.keyspace.keyspace import Database
 from ironkv.resp.replies import SHORT, Reply, size_of
@@ -23,6 +32,8 @@ READS_ESTIMATED_NS: Final = 3_000_000_000
 
 An estimate may take a good part of that time itself, and not everywhere can it be interrupted.
 """
+LOCAL_NS: Final = 100_000_000
+"""Work that a LOCAL command may always take, so that no limit refuses the CONFIG SET that raises it."""
 HELD_FREE: Final = 8 << 20
 """Bytes that the replies of a transaction may always hold."""
 
@@ -54,13 +65,16 @@ class LacksMemory(BaseException):
 
 
 def check_read(limits: Limits, command: Command, db: Database, args: Args, spent_ns: int = 0) -> int:
-    """Return the work of a read in ns. Raises TooCostly if it exceeds the limit, together with `spent_ns`."""
-    if command.cost is None or (command.costs_when is not None and not command.costs_when(args)):
+    """Return the work of a read or a LOCAL command in ns.
+
+    Raises TooCostly if the work exceeds the limit, together with `spent_ns`.
+    """
+    if len(args) < command.estimated_from or (command.costs_when and not command.costs_when(args)):
         return 0
     # Without a limit, an exact estimate has no use, and may take as long as the read.
     work_max = READS_ESTIMATED_NS if limits.read_ns == UNKNOWN else limits.read_ns
     work = cost_of_state(command, Sizes(db, work_max), args).work
-    if spent_ns + work > limits.read_ns:
+    if spent_ns + work > limits.read_ns and (command.route is not LOCAL or spent_ns + work > LOCAL_NS):
         raise TooCostly("read", spent_ns + work, limits.read_ns)
     return work
 
@@ -142,7 +156,7 @@ class WriteMeter(Struct):
 
     def store(self, command: Command, db: Database, args: Args, now_ms: int, memory: int) -> Reply:
         """Run a write that was charged `memory` bytes, and record them for its destination."""
-        keys = command.key_args(args)[command.grown_keys]
+        keys = keys_of(command, args)[command.grown_keys]
         if command.grows is None or len(keys) != 1:
             return command.handler(db, args, now_ms)
         value, index = Sizes(db, 0).stored, (db.index, keys[0])
@@ -159,7 +173,7 @@ class WriteMeter(Struct):
         """Give credit for the keys in `stored` that a write has deleted, unless their data may live on."""
         if not self.stored:
             return
-        keys = command.key_args(args)
+        keys = keys_of(command, args)
         if not keys:  # SWAPDB moves values, and FLUSHDB frees them later
             self.stored.clear()
         for key in keys:
@@ -171,13 +185,16 @@ class WriteMeter(Struct):
     def add_requests(self, requests: list[tuple[Command, Args]], size: int) -> None:
         """Add what follows from the `size` bytes of writes that add data. Raises TooCostly or LacksMemory."""
         keys = self.keys = self.keys or set()
+        work = BYTE_NS * size
         words = memory = 0
         for command, args in requests:
             words += len(args)
+            work += command.word_ns * len(args)
             if args[1] not in keys:
                 keys.add(args[1])
                 memory += command.key_bytes + WORD_BYTES
-        self.add(Cost(size + WORD_NS * words, memory + size + WORD_BYTES * (words - 2 * len(requests)), size))
+        memory += size + WORD_BYTES * (words - 2 * len(requests))
+        self.add(Cost(work, memory, size))
 
     def hold(self, reply: Reply) -> None:
         """Add a reply, whose strings stay in memory until the transaction ends. Raises LacksMemory."""

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from msgspec import Struct
 
+from ironkv.commands.table import SHORT_REQUEST, Args, Command
 from ironkv.errors import CommandError
 from ironkv.keyspace.packing import ELEMENTS_MAX, readable
 from ironkv.keyspace.slots import BRACE, slot_of
@@ -20,14 +21,14 @@ from ironkv.keyspace.value_types import type_of
 from ironkv.keyspace.values import Value
 
 if TYPE_CHECKING:
-    from ironkv.commands.table import Args, Command
     from ironkv.keyspace.keyspace import Database
 
 UNKNOWN: Final = 1 << 60
 """Size of something about which nothing is known. Any estimate that depends on it exceeds every limit."""
-WORD_NS: Final = 1_000
+BYTE_NS: Final = 4
+"""Work for each byte of a request, which may be copied, hashed, or parsed as a number."""
 WORD_BYTES: Final = 130
-"""Work and memory for each argument of a write, or for each element of a new collection."""
+"""Memory for each argument of a write, or for each element of a new collection."""
 UNPACKING_NS: Final = 300
 """Work for each element of a packed value, to unpack it and to pack it again."""
 STRUCTURE_ELEMENTS: Final = 10
@@ -68,9 +69,9 @@ class Growth(Struct, frozen=True, gc=False):
 UNCHANGED: Final = Growth()
 REPLACED: Final = Growth(UNKNOWN, UNKNOWN)
 
-Estimate: TypeAlias = Callable[["Sizes", "Args"], Cost]
+Estimate: TypeAlias = Callable[["Sizes", Args], Cost]
 """Returns what a request costs in addition to `cost_of_request`. Raises CommandError if it is invalid."""
-Grows: TypeAlias = Callable[["Args"], Growth | None]
+Grows: TypeAlias = Callable[[Args], Growth | None]
 """Returns what a write may add to each of its keys. None means that it may change any key."""
 
 
@@ -85,16 +86,20 @@ class Growths:
         """Whether any key may get any value."""
 
     def add(self, command: Command, args: Args) -> None:
-        """Add a valid write."""
+        """Add a write. A malformed one adds nothing."""
         if command.runs_lua:
             self.is_unknown = True
         elif command.grows is not None or command.adds_data:
-            growth = Growth(len(args), sum(map(len, args))) if command.grows is None else command.grows(args)
+            try:
+                growth = command.grows(args) if command.grows else Growth(len(args), sum(map(len, args)))
+                keys = (args[1],) if command.has_one_key else command.key_args(args)[command.grown_keys]
+            except CommandError:
+                return
             if growth is None:
                 self.is_unknown = True
                 return
             by_key = self.by_key
-            for key in (args[1],) if command.has_one_key else command.key_args(args)[command.grown_keys]:
+            for key in keys:
                 by_key[key] = by_key[key] + growth if key in by_key else growth
 
 
@@ -157,18 +162,20 @@ def words_of(value: Value | None) -> Iterable[bytes]:
 
 
 def cost_of_request(command: Command, args: Args) -> Cost:
-    """Return the part of a write's cost that follows from the size of its request."""
+    """Return the cost that follows from the size of a write that adds data. It is FREE for other commands."""
     if not command.adds_data:
         return FREE
     size, words = sum(map(len, args)), len(args)
-    return Cost(size + WORD_NS * words, size + WORD_BYTES * words + command.key_bytes, 3 * size)
+    work = BYTE_NS * size + command.word_ns * words
+    return Cost(work, size + WORD_BYTES * words + command.key_bytes, 3 * size)
 
 
 def cost_of_state(command: Command, sizes: Sizes, args: Args) -> Cost:
-    """Return the part of a command's cost that its request does not bound."""
-    if command.cost is None:
-        return FREE
+    """Return what a request that `has_estimate` costs in addition to `cost_of_request`."""
     try:
-        return command.cost(sizes, args)
+        cost = FREE if command.cost is None else command.cost(sizes, args)
     except CommandError:  # the handler fails in the same way
-        return FREE
+        cost = FREE
+    if len(args) > SHORT_REQUEST and not command.adds_data:
+        return cost + Cost(BYTE_NS * sum(map(len, args)) + command.word_ns * len(args))
+    return cost

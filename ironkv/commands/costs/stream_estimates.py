@@ -14,7 +14,7 @@ from ironkv.commands.costs.model import FREE, UNCHANGED, UNKNOWN, Cost, Growth, 
 from ironkv.commands.streams.stream_claims import ATTEMPTS, parse_xautoclaim
 from ironkv.commands.streams.stream_ids import parse_id, parse_start, parse_stop
 from ironkv.commands.streams.stream_reads import parse_read
-from ironkv.commands.table import Args, cost_of, find, growth_of
+from ironkv.commands.table import SHORT_REQUEST, WORD_NS, Args, cost_of, cost_of_arguments, find, growth_of
 from ironkv.keyspace.stream_blocks import ACKNOWLEDGED, DELETE_REFERENCES, ID_MAX, Id
 from ironkv.keyspace.stream_groups import GROUP_BYTES, PENDING_BYTES
 from ironkv.keyspace.streams import Stream
@@ -64,13 +64,18 @@ def _pending(sizes: Sizes, key: bytes, name: bytes) -> int:
 
 
 def copy_of_stream(sizes: Sizes, key: bytes) -> Cost:
-    """Return the cost of copying the groups of a stream."""
-    groups = sizes.value(key).groups.values()  # type: ignore[union-attr]
+    """Return the cost of copying the groups of a stream, and of handling each field and each value."""
+    stream = sizes.value(key)
+    assert type(stream) is Stream
+    groups = stream.groups.values()
+    words = stream.entries.words() + sizes.growth(key).elements
     holders = sum(1 + len(group.consumers) for group in groups) + sizes.growth(key).elements
     pending = sum(len(group.pending) for group in groups)
     if sizes.growth(key) is not UNCHANGED:
         pending += _groups(sizes, key) * sizes.count(key)
-    return Cost(PENDING_NS * (pending + 4 * holders), PENDING_BYTES * pending + GROUP_BYTES * holders)
+    work = PENDING_NS * (pending + 4 * holders) + WORD_NS * words
+    memory = PENDING_BYTES * pending + GROUP_BYTES * holders + 10 * words
+    return Cost(work, memory, 50 * words)
 
 
 @cost_of("XRANGE", "XREVRANGE")
@@ -162,12 +167,14 @@ def _asks_groups(args: Args) -> bool:
     return False
 
 
-@cost_of("XTRIM", when=_asks_groups, deletes=True)
-@cost_of("XADD", when=_asks_groups)
+@cost_of("XTRIM", "XADD", minimum=5, when=_asks_groups)
 def _trimming(sizes: Sizes, args: Args) -> Cost:
     return Cost(sizes.count(args[1]) * (1_500 + 200 * _groups(sizes, args[1])))
 
 
-@cost_of("XDELEX", "XACKDEL", when=_asks_groups, deletes=True)
+@cost_of("XDELEX", "XACKDEL", when=lambda args: len(args) > SHORT_REQUEST or _asks_groups(args))
 def _deleting(sizes: Sizes, args: Args) -> Cost:
-    return Cost(200 * len(args) * _groups(sizes, args[1]))
+    return Cost(200 * len(args) * _groups(sizes, args[1])) if _asks_groups(args) else FREE
+
+
+cost_of_arguments(5_000, "XACK", "XDEL", "XDELEX", "XACKDEL")

@@ -272,7 +272,7 @@ def _described(found: Found, search: Search) -> Reply:
 # -- commands
 
 
-@command("GEOSEARCH", -7, Route.READ, "readonly @geo +heavy", keys=ONE_KEY)
+@command("GEOSEARCH", -7, Route.READ, "readonly @geo", keys=ONE_KEY)
 def geosearch(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the places within an area.
 
@@ -323,7 +323,7 @@ def georadius(db: Database, args: Args, now_ms: int) -> Reply:
     return _run(db, zset_at(db, args[1]), parse_georadius(args), b"georadiusstore")
 
 
-@command("GEORADIUS_RO", -6, Route.READ, "readonly @geo +heavy", keys=ONE_KEY)
+@command("GEORADIUS_RO", -6, Route.READ, "readonly @geo", keys=ONE_KEY)
 def georadius_ro(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the places within a radius.
 
@@ -353,7 +353,7 @@ def georadiusbymember(db: Database, args: Args, now_ms: int) -> Reply:
     return _run(db, zset_at(db, args[1]), parse_georadiusbymember(args), b"georadiusstore")
 
 
-@command("GEORADIUSBYMEMBER_RO", -5, Route.READ, "readonly @geo +heavy", keys=ONE_KEY)
+@command("GEORADIUSBYMEMBER_RO", -5, Route.READ, "readonly @geo", keys=ONE_KEY)
 def georadiusbymember_ro(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the places within a radius around a member.
 

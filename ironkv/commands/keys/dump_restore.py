@@ -17,7 +17,7 @@ from ironkv.rdb.corrupt import Corrupt
 from ironkv.resp.replies import OK, Reply
 
 
-@command("DUMP", 2, Route.READ, "readonly @keyspace +heavy", keys=ONE_KEY)
+@command("DUMP", 2, Route.READ, "readonly @keyspace", keys=ONE_KEY)
 def dump(db: Database, args: Args, now_ms: int) -> Reply:
     """Return a value in RDB version 10, which Redis 7.0 and later can restore: DUMP key.
 

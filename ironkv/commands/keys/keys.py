@@ -26,7 +26,12 @@ _TYPE_REPLIES: Final = {name: Status(name) for name in (b"none", *VALUE_TYPES)}
 
 
 @command(
-    "DEL", -2, Route.WRITE, "write @keyspace +heavy +counts_changes", keys=ALL_KEYS, key_flags="RM delete"
+    "DEL",
+    -2,
+    Route.WRITE,
+    "write @keyspace +deletes +heavy +counts_changes",
+    keys=ALL_KEYS,
+    key_flags="RM delete",
 )
 def del_(db: Database, args: Args, now_ms: int) -> Reply:
     """Delete keys and return how many existed: DEL key [key ...]."""
@@ -36,14 +41,19 @@ def del_(db: Database, args: Args, now_ms: int) -> Reply:
 
 
 @command(
-    "UNLINK", -2, Route.WRITE, "write fast @keyspace +counts_changes", keys=ALL_KEYS, key_flags="RM delete"
+    "UNLINK",
+    -2,
+    Route.WRITE,
+    "write fast @keyspace +deletes +counts_changes",
+    keys=ALL_KEYS,
+    key_flags="RM delete",
 )
 def unlink(db: Database, args: Args, now_ms: int) -> Reply:
     """Delete keys: UNLINK key [key ...]. This is DEL, because no other thread frees memory here."""
     return del_(db, args, now_ms)
 
 
-@command("EXISTS", -2, Route.READ, "readonly fast @keyspace +heavy", keys=ALL_KEYS, key_flags="RO")
+@command("EXISTS", -2, Route.READ, "readonly fast @keyspace", keys=ALL_KEYS, key_flags="RO")
 def exists(db: Database, args: Args, now_ms: int) -> Reply:
     """Count the keys that exist: EXISTS key [key ...]. A key that is given twice counts twice."""
     if len(args) == 2:
@@ -51,7 +61,7 @@ def exists(db: Database, args: Args, now_ms: int) -> Reply:
     return len(args) - 1 - [db.peek(key) for key in args[1:]].count(None)
 
 
-@command("TOUCH", -2, Route.READ, "readonly fast @keyspace +heavy", keys=ALL_KEYS, key_flags="RO")
+@command("TOUCH", -2, Route.READ, "readonly fast @keyspace", keys=ALL_KEYS, key_flags="RO")
 def touch(db: Database, args: Args, now_ms: int) -> Reply:
     """Record a use of keys, and count those that exist: TOUCH key [key ...].
 
@@ -229,7 +239,9 @@ def check_flush(args: Args) -> None:
         raise SyntaxFault
 
 
-@command("FLUSHALL", -1, Route.WRITE, "write @keyspace @dangerous +heavy +audited", check=check_flush)
+@command(
+    "FLUSHALL", -1, Route.WRITE, "write @keyspace @dangerous +deletes +heavy +audited", check=check_flush
+)
 def flushall(db: Database, args: Args, now_ms: int) -> Reply:
     """Delete all keys of all databases: FLUSHALL [ASYNC | SYNC]. Both options do the same here."""
     check_flush(args)
@@ -238,7 +250,7 @@ def flushall(db: Database, args: Args, now_ms: int) -> Reply:
     return OK
 
 
-@command("FLUSHDB", -1, Route.WRITE, "write @keyspace @dangerous +heavy +audited", check=check_flush)
+@command("FLUSHDB", -1, Route.WRITE, "write @keyspace @dangerous +deletes +heavy +audited", check=check_flush)
 def flushdb(db: Database, args: Args, now_ms: int) -> Reply:
     """Delete all keys of the database: FLUSHDB [ASYNC | SYNC]. Both options do the same here."""
     check_flush(args)

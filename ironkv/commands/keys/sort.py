@@ -258,7 +258,7 @@ def sort(db: Database, args: Args, now_ms: int) -> Reply:
     "SORT_RO",
     -2,
     Route.READ,
-    "readonly movablekeys @set @sortedset @list @dangerous +heavy +reads_by_pattern",
+    "readonly movablekeys @set @sortedset @list @dangerous +reads_by_pattern",
     keys=ONE_KEY,
     key_specs="1 range 0 1 0: RO access; ? ?: RO access",
 )

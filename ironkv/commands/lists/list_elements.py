@@ -25,7 +25,7 @@ def llen(db: Database, args: Args, now_ms: int) -> Reply:
     return 0 if items is None else len(items)
 
 
-@command("LINDEX", 3, Route.READ, "readonly @list +heavy", keys=ONE_KEY)
+@command("LINDEX", 3, Route.READ, "readonly @list", keys=ONE_KEY)
 def lindex(db: Database, args: Args, now_ms: int) -> Reply:
     """Return an element: LINDEX key index."""
     items = list_at(db, args[1])
@@ -55,7 +55,7 @@ def span(start: int, end: int, size: int) -> tuple[int, int]:
     return (start, stop) if start < stop else (0, 0)
 
 
-@command("LRANGE", 4, Route.READ, "readonly @list +heavy", keys=ONE_KEY)
+@command("LRANGE", 4, Route.READ, "readonly @list", keys=ONE_KEY)
 def lrange(db: Database, args: Args, now_ms: int) -> Reply:
     """Return a range of elements: LRANGE key start stop."""
     start, end = integer(args[2]), integer(args[3])
@@ -100,7 +100,7 @@ def parse_lpos(args: Args) -> PositionOptions:
     return PositionOptions(rank, count, maximum)
 
 
-@command("LPOS", -3, Route.READ, "readonly @list +heavy", keys=ONE_KEY)
+@command("LPOS", -3, Route.READ, "readonly @list", keys=ONE_KEY)
 def lpos(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the index of an element: LPOS key element [RANK rank] [COUNT num-matches] [MAXLEN len]."""
     rank, count, maximum = parse_lpos(args)
@@ -178,7 +178,7 @@ def parse_lrem(args: Args) -> int:
     "LREM",
     4,
     Route.WRITE,
-    "write @list +heavy +counts_changes +checks_first",
+    "write @list +deletes +heavy +counts_changes +checks_first",
     keys=ONE_KEY,
     key_flags="RW delete",
     check=parse_lrem,
@@ -207,7 +207,7 @@ def parse_ltrim(args: Args) -> tuple[int, int]:
     "LTRIM",
     4,
     Route.WRITE,
-    "write @list +heavy +counts_changes",
+    "write @list +deletes +heavy +counts_changes",
     keys=ONE_KEY,
     key_flags="RW delete",
     check=parse_ltrim,

@@ -308,13 +308,13 @@ def script_load(db: Database, args: Args, now_ms: int, context: Context) -> Repl
     return script.sha
 
 
-@command("SCRIPT|EXISTS", -3, Route.READ, "noscript @scripting +heavy")
+@command("SCRIPT|EXISTS", -3, Route.READ, "noscript @scripting")
 def script_exists(db: Database, args: Args, now_ms: int) -> Reply:
     """SCRIPT EXISTS sha1 [sha1 ...]."""
     return [1 if sha.lower() in db.keyspace.scripts else 0 for sha in args[2:]]
 
 
-@command("SCRIPT|SHOW", 3, Route.READ, "noscript @keyspace @read @scripting +heavy")
+@command("SCRIPT|SHOW", 3, Route.READ, "noscript @keyspace @read @scripting")
 def script_show(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the text of a cached script: SCRIPT SHOW sha1."""
     return _cached(db, args[2])
@@ -326,7 +326,9 @@ def check_script_flush(args: Args) -> None:
         raise CommandError("ERR SCRIPT FLUSH only support SYNC|ASYNC option")
 
 
-@command("SCRIPT|FLUSH", -2, Route.WRITE, "noscript @scripting +heavy +audited", check=check_script_flush)
+@command(
+    "SCRIPT|FLUSH", -2, Route.WRITE, "noscript @scripting +deletes +heavy +audited", check=check_script_flush
+)
 def script_flush(db: Database, args: Args, now_ms: int) -> Reply:
     """SCRIPT FLUSH [ASYNC | SYNC]: both modes do the same."""
     db.keyspace.clear_scripts()

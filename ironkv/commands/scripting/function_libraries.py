@@ -213,7 +213,10 @@ def function_load(db: Database, args: Args, now_ms: int, context: Context) -> Re
 
 
 @command(
-    "FUNCTION|DELETE", 3, Route.WRITE, "write noscript @scripting +audited +audits_arguments +for_all_shards"
+    "FUNCTION|DELETE",
+    3,
+    Route.WRITE,
+    "write noscript @scripting +deletes +audited +audits_arguments +for_all_shards",
 )
 def function_delete(db: Database, args: Args, now_ms: int) -> Reply:
     """Delete a library: FUNCTION DELETE library-name."""
@@ -234,7 +237,7 @@ def check_flush(args: Args) -> None:
     "FUNCTION|FLUSH",
     -2,
     Route.WRITE,
-    "write noscript @scripting +heavy +audited +for_all_shards",
+    "write noscript @scripting +deletes +heavy +audited +for_all_shards",
     check=check_flush,
 )
 def function_flush(db: Database, args: Args, now_ms: int) -> Reply:
@@ -266,7 +269,7 @@ def parse_list(args: Args) -> ListOptions:
     return ListOptions(pattern, with_code)
 
 
-@command("FUNCTION|LIST", -2, Route.READ, "noscript @scripting +heavy")
+@command("FUNCTION|LIST", -2, Route.READ, "noscript @scripting")
 def function_list(db: Database, args: Args, now_ms: int) -> Reply:
     """List libraries: FUNCTION LIST [LIBRARYNAME library-name-pattern] [WITHCODE]."""
     pattern, with_code = parse_list(args)
@@ -285,7 +288,7 @@ def _described(function: Function) -> Reply:
     return {b"name": function.name, b"description": function.description, b"flags": flags}
 
 
-@command("FUNCTION|DUMP", 2, Route.READ, "noscript @scripting +heavy")
+@command("FUNCTION|DUMP", 2, Route.READ, "noscript @scripting")
 def function_dump(db: Database, args: Args, now_ms: int) -> Reply:
     """Dump all libraries in RDB version 10, which Redis 7.0 and later versions can restore."""
     return payload.dump_libraries(library.text for library in db.keyspace.libraries)

@@ -321,7 +321,7 @@ class ScriptCalls:
                 if command.audited:
                     return self._write_audited(command, args)
             if command.route is READ:
-                if command.cost is not None:
+                if len(args) >= command.estimated_from:
                     return self._read(command, args)
                 handler = command.handler  # Python 3.11 would look for a method of this name at every call
                 return handler(self.db, args, self.now_ms)
@@ -452,11 +452,7 @@ def carry_out_write(run: Context, command: Command, db: Database, args: Args, no
         raise CommandError(str(refusal))
     handler, before = command.handler, draft.changes
     meter = run.meter
-    if (
-        meter is not None
-        and command.cost is not None
-        and (command.costs_when is None or command.costs_when(args))
-    ):
+    if meter is not None and len(args) >= command.estimated_from and command.has_estimate(args):
         handler, meter = partial(_metered, run, meter, command), None
     run.has_written = True
     draft.applying, draft.logged_form = True, None

@@ -105,20 +105,20 @@ def _filled(members: Iterable[bytes], encoding: bytes = INTSET) -> Set:
 # -- returning the result
 
 
-@command("SINTER", -2, Route.READ, "readonly @set +heavy", keys=ALL_KEYS)
+@command("SINTER", -2, Route.READ, "readonly @set", keys=ALL_KEYS)
 def sinter(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the intersection: SINTER key [key ...]."""
     return Members(_common(_find_sets(db, args[1:])))
 
 
-@command("SUNION", -2, Route.READ, "readonly @set +heavy", keys=ALL_KEYS)
+@command("SUNION", -2, Route.READ, "readonly @set", keys=ALL_KEYS)
 def sunion(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the union: SUNION key [key ...]."""
     sets = _find_sets(db, args[1:])
     return _shown(sets, _all(sets))
 
 
-@command("SDIFF", -2, Route.READ, "readonly @set +heavy", keys=ALL_KEYS)
+@command("SDIFF", -2, Route.READ, "readonly @set", keys=ALL_KEYS)
 def sdiff(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the difference between the first set and the others: SDIFF key [key ...]."""
     sets = _find_sets(db, args[1:])
@@ -148,7 +148,7 @@ def _keys_of_sintercard(args: Args) -> Sequence[bytes]:
     "SINTERCARD",
     -3,
     Route.READ,
-    "readonly movablekeys @set +heavy",
+    "readonly movablekeys @set",
     key_specs="1 keynum 0 1 1: RO access",
     find_keys=_keys_of_sintercard,
 )
@@ -174,7 +174,7 @@ def sintercard(db: Database, args: Args, now_ms: int) -> Reply:
     "SDIFFCARD",
     -3,
     Route.READ,
-    "readonly movablekeys @set +heavy",
+    "readonly movablekeys @set",
     key_specs="1 keynum 0 1 1: RO access",
     find_keys=_keys_of_sintercard,
 )
@@ -203,7 +203,7 @@ def _keys_of_sunioncard(args: Args) -> Sequence[bytes]:
     "SUNIONCARD",
     -3,
     Route.READ,
-    "readonly movablekeys @set +heavy",
+    "readonly movablekeys @set",
     key_specs="1 keynum 0 1 1: RO access",
     find_keys=_keys_of_sunioncard,
 )

@@ -65,7 +65,12 @@ def adding_members(db: Database, requests: Sequence[Args]) -> int:
 
 
 @command(
-    "SREM", -3, Route.WRITE, "write fast @set +heavy +counts_changes", keys=ONE_KEY, key_flags="RW delete"
+    "SREM",
+    -3,
+    Route.WRITE,
+    "write fast @set +deletes +heavy +counts_changes",
+    keys=ONE_KEY,
+    key_flags="RW delete",
 )
 def srem(db: Database, args: Args, now_ms: int) -> Reply:
     """Remove members and return how many existed: SREM key member [member ...]."""
@@ -121,7 +126,7 @@ def parse_spop(args: Args) -> int | None:
     "SPOP",
     -2,
     Route.WRITE,
-    "write fast @set +heavy +counts_changes",
+    "write fast @set +deletes +heavy +counts_changes",
     keys=ONE_KEY,
     key_flags="RW access delete",
     check=parse_spop,
@@ -157,7 +162,7 @@ def spop(db: Database, args: Args, now_ms: int) -> Reply:
     return popped[0] if count is None else Members(popped)
 
 
-@command("SMEMBERS", 2, Route.READ, "readonly @set +heavy", keys=ONE_KEY)
+@command("SMEMBERS", 2, Route.READ, "readonly @set", keys=ONE_KEY)
 def smembers(db: Database, args: Args, now_ms: int) -> Reply:
     """Return all members: SMEMBERS key."""
     set_ = find_set(db, args[1])
@@ -171,7 +176,7 @@ def sismember(db: Database, args: Args, now_ms: int) -> Reply:
     return 1 if set_ is not None and args[2] in set_ else 0
 
 
-@command("SMISMEMBER", -3, Route.READ, "readonly fast @set +heavy", keys=ONE_KEY)
+@command("SMISMEMBER", -3, Route.READ, "readonly fast @set", keys=ONE_KEY)
 def smismember(db: Database, args: Args, now_ms: int) -> Reply:
     """Return 1 or 0 for each member: SMISMEMBER key member [member ...]."""
     set_ = find_set(db, args[1])
@@ -185,7 +190,7 @@ def scard(db: Database, args: Args, now_ms: int) -> Reply:
     return 0 if set_ is None else len(set_)
 
 
-@command("SRANDMEMBER", -2, Route.READ, "readonly @set +heavy", keys=ONE_KEY)
+@command("SRANDMEMBER", -2, Route.READ, "readonly @set", keys=ONE_KEY)
 def srandmember(db: Database, args: Args, now_ms: int) -> Reply:
     """Return random members: SRANDMEMBER key [count]. With a negative count, members may repeat."""
     if len(args) > 3:
@@ -204,7 +209,7 @@ def srandmember(db: Database, args: Args, now_ms: int) -> Reply:
     )
 
 
-@command("SSCAN", -3, Route.READ, "readonly @set +heavy", keys=ONE_KEY)
+@command("SSCAN", -3, Route.READ, "readonly @set", keys=ONE_KEY)
 def sscan(db: Database, args: Args, now_ms: int) -> Reply:
     """Return some members and the next cursor: SSCAN key cursor [MATCH pattern] [COUNT count]."""
     start = cursor(args[2])

@@ -29,10 +29,10 @@ NOT_A_LEX_BOUND: Final = "ERR min or max not valid string range item"
 LIMIT_BY_RANK: Final = "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX"
 SCORES_BY_LEX: Final = "ERR syntax error, WITHSCORES not supported in combination with BYLEX"
 
+# The quantifiers are possessive. Otherwise a long run of digits with a wrong end takes quadratic time.
 _number = re.compile(
-    rb"[ \t\n\v\f\r]*([+-]?)(?:(\d+\.?\d*(?:[eE][+-]?\d+)?|\.\d+(?:[eE][+-]?\d+)?|inf(?:inity)?)"
-    rb"|(0x(?:[0-9a-f]+\.?[0-9a-f]*|\.[0-9a-f]+)(?:p[+-]?\d+)?))\Z",
-    re.I,
+    rb"[ \t\n\v\f\r]*+([+-]?)(?:((?:[0-9]++\.?+[0-9]*+|\.[0-9]++)(?:[eE][+-]?[0-9]++)?|(?i:inf(?:inity)?))"
+    rb"|(0[xX](?:[0-9a-fA-F]++\.?+[0-9a-fA-F]*+|\.[0-9a-fA-F]++)(?:[pP][+-]?[0-9]++)?))\Z"
 ).match
 
 RANKS_BYTES: Final = 8
@@ -229,7 +229,7 @@ def _reply(db: Database, key: bytes, query: RangeQuery) -> Reply:
     return found
 
 
-@command("ZRANGE", -4, Route.READ, "readonly @sortedset +heavy", keys=ONE_KEY)
+@command("ZRANGE", -4, Route.READ, "readonly @sortedset", keys=ONE_KEY)
 def zrange(db: Database, args: Args, now_ms: int) -> Reply:
     """Return a range of members.
 
@@ -238,19 +238,19 @@ def zrange(db: Database, args: Args, now_ms: int) -> Reply:
     return _reply(db, args[1], parse_range(args[2:]))
 
 
-@command("ZREVRANGE", -4, Route.READ, "readonly @sortedset +heavy", keys=ONE_KEY)
+@command("ZREVRANGE", -4, Route.READ, "readonly @sortedset", keys=ONE_KEY)
 def zrevrange(db: Database, args: Args, now_ms: int) -> Reply:
     """Return a range of ranks, highest score first: ZREVRANGE key start stop [WITHSCORES]."""
     return _reply(db, args[1], parse_range(args[2:], RANK, True))
 
 
-@command("ZRANGEBYSCORE", -4, Route.READ, "readonly @sortedset +heavy", keys=ONE_KEY)
+@command("ZRANGEBYSCORE", -4, Route.READ, "readonly @sortedset", keys=ONE_KEY)
 def zrangebyscore(db: Database, args: Args, now_ms: int) -> Reply:
     """Return a range of scores: ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]."""
     return _reply(db, args[1], parse_range(args[2:], SCORE, False))
 
 
-@command("ZREVRANGEBYSCORE", -4, Route.READ, "readonly @sortedset +heavy", keys=ONE_KEY)
+@command("ZREVRANGEBYSCORE", -4, Route.READ, "readonly @sortedset", keys=ONE_KEY)
 def zrevrangebyscore(db: Database, args: Args, now_ms: int) -> Reply:
     """Return a range of scores, highest first.
 
@@ -259,13 +259,13 @@ def zrevrangebyscore(db: Database, args: Args, now_ms: int) -> Reply:
     return _reply(db, args[1], parse_range(args[2:], SCORE, True))
 
 
-@command("ZRANGEBYLEX", -4, Route.READ, "readonly @sortedset +heavy", keys=ONE_KEY)
+@command("ZRANGEBYLEX", -4, Route.READ, "readonly @sortedset", keys=ONE_KEY)
 def zrangebylex(db: Database, args: Args, now_ms: int) -> Reply:
     """Return a range of members by their bytes: ZRANGEBYLEX key min max [LIMIT offset count]."""
     return _reply(db, args[1], parse_range(args[2:], LEX, False))
 
 
-@command("ZREVRANGEBYLEX", -4, Route.READ, "readonly @sortedset +heavy", keys=ONE_KEY)
+@command("ZREVRANGEBYLEX", -4, Route.READ, "readonly @sortedset", keys=ONE_KEY)
 def zrevrangebylex(db: Database, args: Args, now_ms: int) -> Reply:
     """Return a range of members by their bytes, last first.
 
@@ -323,7 +323,7 @@ def parse_zremrangebyrank(args: Args) -> Find:
     "ZREMRANGEBYRANK",
     4,
     Route.WRITE,
-    "write @sortedset +heavy +counts_changes",
+    "write @sortedset +deletes +heavy +counts_changes",
     keys=ONE_KEY,
     key_flags="RW delete",
     check=parse_zremrangebyrank,
@@ -342,7 +342,7 @@ def parse_zremrangebyscore(args: Args) -> Find:
     "ZREMRANGEBYSCORE",
     4,
     Route.WRITE,
-    "write @sortedset +heavy +counts_changes",
+    "write @sortedset +deletes +heavy +counts_changes",
     keys=ONE_KEY,
     key_flags="RW delete",
     check=parse_zremrangebyscore,
@@ -361,7 +361,7 @@ def parse_zremrangebylex(args: Args) -> Find:
     "ZREMRANGEBYLEX",
     4,
     Route.WRITE,
-    "write @sortedset +heavy +counts_changes",
+    "write @sortedset +deletes +heavy +counts_changes",
     keys=ONE_KEY,
     key_flags="RW delete",
     check=parse_zremrangebylex,

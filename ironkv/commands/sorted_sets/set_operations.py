@@ -231,7 +231,7 @@ def _store(db: Database, args: Args, combine: Combine, allowed: frozenset[bytes]
     "ZUNION",
     -3,
     Route.READ,
-    "readonly movablekeys @sortedset +heavy",
+    "readonly movablekeys @sortedset",
     key_specs="1 keynum 0 1 1: RO access",
     find_keys=numbered_keys(1),
 )
@@ -248,7 +248,7 @@ def zunion(db: Database, args: Args, now_ms: int) -> Reply:
     "ZINTER",
     -3,
     Route.READ,
-    "readonly movablekeys @sortedset +heavy",
+    "readonly movablekeys @sortedset",
     key_specs="1 keynum 0 1 1: RO access",
     find_keys=numbered_keys(1),
 )
@@ -265,7 +265,7 @@ def zinter(db: Database, args: Args, now_ms: int) -> Reply:
     "ZDIFF",
     -3,
     Route.READ,
-    "readonly movablekeys @sortedset +heavy",
+    "readonly movablekeys @sortedset",
     key_specs="1 keynum 0 1 1: RO access",
     find_keys=numbered_keys(1),
 )
@@ -278,7 +278,7 @@ def zdiff(db: Database, args: Args, now_ms: int) -> Reply:
     "ZINTERCARD",
     -3,
     Route.READ,
-    "readonly movablekeys @sortedset +heavy",
+    "readonly movablekeys @sortedset",
     key_specs="1 keynum 0 1 1: RO access",
     find_keys=numbered_keys(1),
 )

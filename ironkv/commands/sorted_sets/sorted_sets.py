@@ -204,7 +204,7 @@ def zincrby(db: Database, args: Args, now_ms: int) -> Reply:
     "ZREM",
     -3,
     Route.WRITE,
-    "write fast @sortedset +heavy +counts_changes",
+    "write fast @sortedset +deletes +heavy +counts_changes",
     keys=ONE_KEY,
     key_flags="RW delete",
 )
@@ -250,7 +250,7 @@ def parse_zpop(args: Args) -> int | None:
     "ZPOPMIN",
     -2,
     Route.WRITE,
-    "write fast @sortedset +heavy +counts_changes",
+    "write fast @sortedset +deletes +heavy +counts_changes",
     keys=ONE_KEY,
     key_flags="RW access delete",
     check=parse_zpop,
@@ -265,7 +265,7 @@ def zpopmin(db: Database, args: Args, now_ms: int) -> Reply:
     "ZPOPMAX",
     -2,
     Route.WRITE,
-    "write fast @sortedset +heavy +counts_changes",
+    "write fast @sortedset +deletes +heavy +counts_changes",
     keys=ONE_KEY,
     key_flags="RW access delete",
     check=parse_zpop,
@@ -295,7 +295,7 @@ def parse_zmpop(args: Args) -> tuple[list[bytes], bool, int]:
     "ZMPOP",
     -4,
     Route.WRITE,
-    "write movablekeys @sortedset +heavy +counts_changes",
+    "write movablekeys @sortedset +deletes +heavy +counts_changes",
     key_specs="1 keynum 0 1 1: RW access delete",
     check=parse_zmpop,
     find_keys=numbered_keys(1),
@@ -330,7 +330,7 @@ def zscore(db: Database, args: Args, now_ms: int) -> Reply:
     return None if zset is None else zset.score(args[2])
 
 
-@command("ZMSCORE", -3, Route.READ, "readonly fast @sortedset +heavy", keys=ONE_KEY)
+@command("ZMSCORE", -3, Route.READ, "readonly fast @sortedset", keys=ONE_KEY)
 def zmscore(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the scores of several members: ZMSCORE key member [member ...]."""
     zset = zset_at(db, args[1])
@@ -375,7 +375,7 @@ def parse_zrandmember(args: Args) -> tuple[int, bool]:
     return count, len(args) == 4
 
 
-@command("ZRANDMEMBER", -2, Route.READ, "readonly @sortedset +heavy", keys=ONE_KEY)
+@command("ZRANDMEMBER", -2, Route.READ, "readonly @sortedset", keys=ONE_KEY)
 def zrandmember(db: Database, args: Args, now_ms: int) -> Reply:
     """Return random members: ZRANDMEMBER key [count [WITHSCORES]]."""
     if len(args) == 2:
@@ -391,7 +391,7 @@ def zrandmember(db: Database, args: Args, now_ms: int) -> Reply:
     return Pairs(chosen) if with_scores else [member for member, _ in chosen]
 
 
-@command("ZSCAN", -3, Route.READ, "readonly @sortedset +heavy", keys=ONE_KEY)
+@command("ZSCAN", -3, Route.READ, "readonly @sortedset", keys=ONE_KEY)
 def zscan(db: Database, args: Args, now_ms: int) -> Reply:
     """Return some members and the next cursor: ZSCAN key cursor [MATCH pattern] [COUNT count]."""
     start = cursor(args[2])

@@ -152,7 +152,9 @@ def xgroup_setid(db: Database, args: Args, now_ms: int) -> Reply:
     return OK
 
 
-@command("XGROUP|DESTROY", 4, Route.WRITE, "write @stream +heavy", keys=SECOND, key_flags="RW delete")
+@command(
+    "XGROUP|DESTROY", 4, Route.WRITE, "write @stream +deletes +heavy", keys=SECOND, key_flags="RW delete"
+)
 def xgroup_destroy(db: Database, args: Args, now_ms: int) -> Reply:
     """Remove a group: XGROUP DESTROY key group. Returns 1 if it existed, otherwise 0."""
     if _stream_of(db, args[2]).groups.pop(args[3], None) is None:
@@ -175,7 +177,7 @@ def xgroup_createconsumer(db: Database, args: Args, now_ms: int) -> Reply:
     return 1
 
 
-@command("XGROUP|DELCONSUMER", 5, Route.WRITE, "write @stream", keys=SECOND, key_flags="RW delete")
+@command("XGROUP|DELCONSUMER", 5, Route.WRITE, "write @stream +deletes", keys=SECOND, key_flags="RW delete")
 def xgroup_delconsumer(db: Database, args: Args, now_ms: int) -> Reply:
     """Remove a consumer: XGROUP DELCONSUMER key group consumer. Returns the number of its pending entries."""
     _, group = _group_of(db, args[2], args[3])
@@ -193,7 +195,7 @@ def xgroup_delconsumer(db: Database, args: Args, now_ms: int) -> Reply:
     "XACK",
     -4,
     Route.WRITE,
-    "write fast @stream",
+    "write fast @stream +deletes",
     keys=ONE_KEY,
     key_flags="RW update",
     check=lambda args: parse_ids(args[3:]),
@@ -215,7 +217,7 @@ def parse_xackdel(args: Args) -> Deletion:
     "XACKDEL",
     -6,
     Route.WRITE,
-    "write fast @stream",
+    "write fast @stream +deletes",
     keys=ONE_KEY,
     key_flags="RW update delete",
     check=parse_xackdel,
@@ -278,7 +280,7 @@ def _parse_pending(args: Args) -> Wanted | None:
     return Wanted(first, last, max(0, count), idle_ms, args[index + 3] if index + 3 < len(args) else None)
 
 
-@command("XPENDING", -3, Route.READ, "readonly @stream +heavy", keys=ONE_KEY)
+@command("XPENDING", -3, Route.READ, "readonly @stream", keys=ONE_KEY)
 def xpending(db: Database, args: Args, now_ms: int) -> Reply:
     """Return a summary or a list of the pending entries.
 

@@ -87,7 +87,7 @@ def _progress(stream: Stream, group: Group) -> dict[bytes, Any]:
 # -- XINFO STREAM
 
 
-@command("XINFO|STREAM", -3, Route.READ, "readonly @stream +heavy", keys=SECOND)
+@command("XINFO|STREAM", -3, Route.READ, "readonly @stream", keys=SECOND)
 def xinfo_stream(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the state of a stream: XINFO STREAM key [FULL [COUNT count]]."""
     stream = _stream_of(db, args[2])

@@ -43,13 +43,13 @@ def xlen(db: Database, args: Args, now_ms: int) -> Reply:
 # -- ranges
 
 
-@command("XRANGE", -4, Route.READ, "readonly @stream +heavy", keys=ONE_KEY)
+@command("XRANGE", -4, Route.READ, "readonly @stream", keys=ONE_KEY)
 def xrange(db: Database, args: Args, now_ms: int) -> Reply:
     """Return a range of entries: XRANGE key start end [COUNT count]."""
     return _range(db, args, parse_start(args[2]), parse_stop(args[3]), backwards=False)
 
 
-@command("XREVRANGE", -4, Route.READ, "readonly @stream +heavy", keys=ONE_KEY)
+@command("XREVRANGE", -4, Route.READ, "readonly @stream", keys=ONE_KEY)
 def xrevrange(db: Database, args: Args, now_ms: int) -> Reply:
     """Return a range of entries, newest first: XREVRANGE key end start [COUNT count]."""
     return _range(db, args, parse_start(args[3]), parse_stop(args[2]), backwards=True)
@@ -197,7 +197,7 @@ def check_timeout(request: ReadRequest, now_ms: int) -> None:
     "XREAD",
     -4,
     Route.READ,
-    "readonly blocking movablekeys @stream +heavy",
+    "readonly blocking movablekeys @stream",
     key_specs="STREAMS@1 range -1 1 2: RO access",
     find_keys=find_keys,
 )

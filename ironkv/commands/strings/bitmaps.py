@@ -92,7 +92,7 @@ def _bits_within(size: int, start: int, end: int, in_bits: bool) -> tuple[int, i
     return (first, last) if in_bits else (8 * first, 8 * last + 7)
 
 
-@command("BITCOUNT", -2, Route.READ, "readonly @bitmap +heavy", keys=ONE_KEY)
+@command("BITCOUNT", -2, Route.READ, "readonly @bitmap", keys=ONE_KEY)
 def bitcount(db: Database, args: Args, now_ms: int) -> Reply:
     """Count the bits that are 1: BITCOUNT key [start end [BYTE | BIT]]."""
     if len(args) not in (2, 4, 5):
@@ -107,7 +107,7 @@ def bitcount(db: Database, args: Args, now_ms: int) -> Reply:
     return bits.count(value, first, last) if first <= last else 0
 
 
-@command("BITPOS", -3, Route.READ, "readonly @bitmap +heavy", keys=ONE_KEY)
+@command("BITPOS", -3, Route.READ, "readonly @bitmap", keys=ONE_KEY)
 def bitpos(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the position of the first 0 or 1, or -1: BITPOS key bit [start [end [BYTE | BIT]]].
 

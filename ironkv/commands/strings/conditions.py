@@ -44,7 +44,7 @@ def holds(option: bytes, operand: bytes, value: bytes) -> bool:
     return (operand == value) is (option in EQUAL)
 
 
-@command("DIGEST", 2, Route.READ, "readonly fast @string +heavy", keys=ONE_KEY)
+@command("DIGEST", 2, Route.READ, "readonly fast @string", keys=ONE_KEY)
 def digest(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the digest of a string in hexadecimal: DIGEST key."""
     value = db.string(args[1])
@@ -89,7 +89,7 @@ def _key_flags_of_delex(args: Args) -> str:
     "DELEX",
     -2,
     Route.WRITE,
-    "write fast @string +counts_changes",
+    "write fast @string +deletes +counts_changes",
     keys=ONE_KEY,
     key_flags="RW delete variable_flags",
     key_flags_of=_key_flags_of_delex,
@@ -113,7 +113,7 @@ def deleting_nothing(db: Database, requests: Sequence[Args]) -> int:
     "DELIFEQ",
     3,
     Route.WRITE,
-    "write fast @string +counts_changes",
+    "write fast @string +deletes +counts_changes",
     keys=ONE_KEY,
     key_flags="RM access delete",
 )

@@ -42,7 +42,7 @@ def pfadd(db: Database, args: Args, now_ms: int) -> Reply:
     "PFCOUNT",
     -2,
     Route.READ,
-    "readonly @hyperloglog +heavy +may_replicate",
+    "readonly @hyperloglog +may_replicate",
     keys=ALL_KEYS,
     key_flags="RW access",
 )

@@ -58,7 +58,7 @@ def parse_lcs(args: Args) -> LcsOptions:
     return LcsOptions(length, ranges, range_min, range_lengths)
 
 
-@command("LCS", -3, Route.READ, "readonly @string +heavy", keys=TWO_KEYS)
+@command("LCS", -3, Route.READ, "readonly @string", keys=TWO_KEYS)
 def lcs(db: Database, args: Args, now_ms: int) -> Reply:
     """Find the longest common subsequence.
 

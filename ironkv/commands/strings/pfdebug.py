@@ -62,7 +62,7 @@ def _make_dense(db: Database, key: bytes, value: bytes) -> None:
 
 @command("PFSELFTEST", 1, Route.LOCAL, "admin @hyperloglog")
 def pfselftest(client: object, args: Args) -> Reply:
-    """Check the estimates of known counts, sparse and dense. Takes a quarter of a second."""
+    """Check the estimates of known counts, sparse and dense."""
     sparse = HyperLogLog(hyperloglog.EMPTY, encoding_limits.NO_BOUND)
     dense = HyperLogLog(hyperloglog.EMPTY, 0)
     done = 0

@@ -305,7 +305,12 @@ def getset(db: Database, args: Args, now_ms: int) -> Reply:
 
 
 @command(
-    "GETDEL", 2, Route.WRITE, "write fast @string +counts_changes", keys=ONE_KEY, key_flags="RW access delete"
+    "GETDEL",
+    2,
+    Route.WRITE,
+    "write fast @string +deletes +counts_changes",
+    keys=ONE_KEY,
+    key_flags="RW access delete",
 )
 def getdel(db: Database, args: Args, now_ms: int) -> Reply:
     """Return a string and delete its key: GETDEL key."""
@@ -333,7 +338,7 @@ def getex(db: Database, args: Args, now_ms: int) -> Reply:
     return value
 
 
-@command("MGET", -2, Route.READ, "readonly fast @string +heavy", keys=ALL_KEYS)
+@command("MGET", -2, Route.READ, "readonly fast @string", keys=ALL_KEYS)
 def mget(db: Database, args: Args, now_ms: int) -> Reply:
     """Return several strings: MGET key [key ...]. A key of another type counts as missing."""
     find = db.find
@@ -507,8 +512,8 @@ def strlen(db: Database, args: Args, now_ms: int) -> Reply:
     return len(db.string(args[1]) or b"")
 
 
-@command("SUBSTR", 4, Route.READ, "readonly @string +heavy", keys=ONE_KEY)
-@command("GETRANGE", 4, Route.READ, "readonly @string +heavy", keys=ONE_KEY)
+@command("SUBSTR", 4, Route.READ, "readonly @string", keys=ONE_KEY)
+@command("GETRANGE", 4, Route.READ, "readonly @string", keys=ONE_KEY)
 def getrange(db: Database, args: Args, now_ms: int) -> Reply:
     """Return a part of a string: GETRANGE key start end.
 

@@ -8,11 +8,8 @@ from collections.abc import Callable
 from ironkv.commands.acl.users import Accounts
 from ironkv.commands.admin.config import Wanted, changes_of, logged_item, parameters_named, parse_set
 from ironkv.commands.admin.config_parameters import Password, Threshold
-from ironkv.commands.costs.meter import check_local
-from ironkv.commands.patterns import match_ns
 from ironkv.commands.reply_future import ReplyFuture
 from ironkv.commands.table import Args, every
-from ironkv.config.parameters import PARAMETERS
 from ironkv.errors import CommandError, IronKVError
 from ironkv.interruption import interruptible
 from ironkv.resp.replies import OK, Reply
@@ -40,9 +37,6 @@ class ConfigCommands(Feature):
     def config_get(self, client: Client, args: Args) -> Reply:
         """Return settings by name or pattern: CONFIG GET parameter [parameter ...]."""
         settings = self.settings
-        names = [name.encode() for name in PARAMETERS]
-        work_ns = sum(match_ns(pattern, len(names), lambda: names) for pattern in args[2:])
-        check_local(work_ns, settings.limits.max_read_work_ms)
         found: dict[bytes, bytes] = {}
         for pattern in args[2:]:
             for name, parameter in parameters_named(pattern):

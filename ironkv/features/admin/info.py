@@ -16,8 +16,6 @@ from ironkv import version
 from ironkv.commands.arguments import integer
 from ironkv.commands.client.connection import REDIS_VERSION
 from ironkv.commands.command_info import listed
-from ironkv.commands.costs.meter import check_local
-from ironkv.commands.patterns import compile_ns
 from ironkv.commands.table import Args, every
 from ironkv.config.validation import PREVIOUS_SECRETS
 from ironkv.features.admin.host_info import fingerprint, host_info
@@ -68,7 +66,6 @@ class Info(Feature):
     @interruptible
     def command_list(self, client: Client, args: Args) -> Reply:
         """COMMAND LIST [FILTERBY MODULE module-name | ACLCAT category | PATTERN pattern]."""
-        check_local(compile_ns(args[-1]), self.settings.limits.max_read_work_ms)
         return listed(args)
 
     @serves("INFO")

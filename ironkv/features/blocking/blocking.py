@@ -128,7 +128,7 @@ class Blocking(Feature):
             return
         args = list(waiter.args)
         cost: Cost | TooCostly | None = FREE
-        if waiter.command.cost:
+        if len(args) >= waiter.command.estimated_from:
             try:
                 cost = admission.estimate([(waiter.command, args, waiter.database)])
             except Exception as error:

@@ -18,6 +18,7 @@ from typing import Final
 
 from ironkv.commands.acl.acl import check_setuser
 from ironkv.commands.admin.config import password_and_rule, sets_shared
+from ironkv.commands.costs.meter import ReadMeter
 from ironkv.commands.reply_future import ReplyFuture
 from ironkv.commands.table import LOCAL, TABLE, WRITE, Args, Command, every, find
 from ironkv.commands.transactions import Unlogged
@@ -116,6 +117,7 @@ class Forwarding(Feature):
     def _own(self, client: Client, queue: TransactionQueue) -> dict[int, Unlogged]:
         """Return the commands of a transaction that this node answers, by position. The leader gets PING."""
         own: dict[int, Unlogged] = {}
+        meter = ReadMeter(self.server.admission.limits)
         for position, (command, args) in enumerate(queue.commands):
             refusal = self._authorizer.refusal_at_exec(client, command, args)
             if refusal is None and command.name == SETUSER:  # the check replaces passwords by their hashes
@@ -123,7 +125,7 @@ class Forwarding(Feature):
             if refusal is not None:
                 own[position] = Refusal(refusal)
             elif command.route is LOCAL and not (command.any_node or command.needs_leader):
-                own[position] = LocalCommand(self.server, client, command, args)
+                own[position] = LocalCommand(self.server, client, command, args, meter)
         return own
 
     def _without_password(self, command: Command, args: Args) -> tuple[Command, Args]:

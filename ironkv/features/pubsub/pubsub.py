@@ -19,7 +19,7 @@ from typing import Final, TypeAlias
 
 from ironkv.commands.containers import wrong_subcommand
 from ironkv.commands.costs.meter import check_local
-from ironkv.commands.patterns import compile_ns, match_ns, matcher
+from ironkv.commands.patterns import match_ns, matcher
 from ironkv.commands.table import Args, Command
 from ironkv.features.pubsub.census import Census
 from ironkv.features.pubsub.exchange import Exchange
@@ -88,8 +88,6 @@ class PubSub(Feature):
         """(P|S)SUBSCRIBE name [name ...]: a repetition has no effect."""
         word = args[0].lower()
         kind, heard = Kind(word.removesuffix(b"subscribe")), self.heard
-        if kind is Kind.PATTERN:
-            check_local(sum(map(compile_ns, args[1:])), self.settings.limits.max_read_work_ms)
         subscriptions = client.state(Subscriptions) or client.enter(Subscriptions(self._remove))
         names, confirmations = subscriptions.names[kind], Pushes()
         is_feed, is_served = client.state(Feed) is not None, client.state(ServedByFeeds) is not None

@@ -38,9 +38,12 @@ class Refusal(Unlogged):
 class LocalCommand(Unlogged):
     """Command that does not need the state, such as PING or CONFIG SET."""
 
-    __slots__ = ("_args", "_client", "_command", "_reply", "_server")
+    __slots__ = ("_args", "_client", "_command", "_meter", "_reply", "_server")
 
-    def __init__(self, server: Server, client: Client, command: Command, args: Args) -> None:
+    def __init__(
+        self, server: Server, client: Client, command: Command, args: Args, meter: ReadMeter
+    ) -> None:
+        self._meter = meter
         self._server, self._client, self._command, self._args = server, client, command, args
         self._reply: tuple[Reply] | None = None
         """Its reply. It must not run twice when a read makes the transaction begin again."""
@@ -61,6 +64,11 @@ class LocalCommand(Unlogged):
         return CommandError(f"UNKNOWN the leader changed before {self._command.lower_name} was answered")
 
     def answer(self, db: Database, now_ms: int, context: Context | None = None) -> Reply:
+        if self._reply is None and len(self._args) >= self._command.estimated_from:
+            try:
+                self._meter.add(self, self._command, db, self._args)
+            except CommandError as error:
+                self._reply = (error.with_traceback(None),)
         if self._reply is None:
             self._client.in_exec = True
             reply = self._server.loop.call(self._client, self._command, self._args)
@@ -85,7 +93,7 @@ class Read(Unlogged):
     def answer(self, db: Database, now_ms: int, context: Context | None = None) -> Reply:
         command, reads, sharding = self.command, self._server.reads, db.keyspace.sharding
         # The reply to any other read is short, or a part of the data.
-        is_metered = command.cost is not None or command.runs_lua
+        is_metered = len(self.args) >= command.estimated_from or command.runs_lua
         work_ns = 0
         try:
             if sharding is not None and (refusal := refusal_of_request(sharding, command, self.args)):

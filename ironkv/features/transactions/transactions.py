@@ -40,6 +40,9 @@ from ironkv.server.writes import FutureReceiver
 
 QUEUED: Final = Status(b"QUEUED")
 
+LONG_TRANSACTION: Final = 1 << 20
+"""Bytes of a transaction from which its length is judged before the arguments of its writes are checked."""
+
 
 class Transactions(Feature):
     """Transactions of all clients."""
@@ -176,6 +179,8 @@ class Transactions(Feature):
             return self._abort(client, self.group.redirects.not_leader())
         if queue.changes_users and self.server.writes.user_changes.holds(client):
             return False
+        if queue.bytes > LONG_TRANSACTION and (refusal := self._admission.refusal_for_length(queue.commands)):
+            return self._abort(client, refusal)
         self._submit(client, queue)
         return True
 
@@ -203,7 +208,7 @@ class Transactions(Feature):
             elif command.route is READ:
                 parts.append(Read(server, client, command, args, meter))
             else:
-                parts.append(LocalCommand(server, client, command, args))
+                parts.append(LocalCommand(server, client, command, args, meter))
                 if command.name == "SELECT" and not self.settings.redirects:
                     with contextlib.suppress(CommandError):
                         parts.append(database_index(args[1]))
@@ -282,7 +287,7 @@ class Transactions(Feature):
     def _read(self, client: Client, queue: TransactionQueue) -> bool:
         """Run a transaction as a single read. Return False if it must wait."""
         reads, index, watching = self.server.reads, client.db_index, client.state(Watching)
-        costly = [(command, args) for command, args in queue.commands if command.cost is not None]
+        costly = [(command, args) for command, args in queue.commands if len(args) >= command.estimated_from]
         work = 0
         for command, args in costly:
             work += self._admission.work_of_deferred(command, args, index)

@@ -1,0 +1,72 @@
+"""Every row handles any request, and no request costs much more than its estimate. The seeds are fixed."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+
+import pytest
+
+from ironkv.commands import registry  # noqa: F401  (fills the table)
+from ironkv.commands.table import Command, Route, every
+from tests.profiles import scaled
+from tests.rows import direct, search
+from tests.rows.data import LARGE, SMALL, Data
+from tests.rows.requests import Requests
+from tests.rows.served import WAYS, Served, serving
+
+SEED = 0
+PARTS = 4
+"""Tests into which the rows are divided, so that they can run side by side."""
+
+
+def rows_of(part: int) -> list[Command]:
+    return every()[part::PARTS]
+
+
+@pytest.fixture(scope="module")
+def small() -> Data:
+    return Data(SMALL)
+
+
+@pytest.fixture(scope="module")
+def large() -> Data:
+    return Data(LARGE)
+
+
+@pytest.fixture
+def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
+    with serving(tmp_path_factory.mktemp("node")) as node:
+        yield node
+
+
+@pytest.mark.parametrize("route", Route, ids=lambda route: route.value)
+def test_hooks_handle_any_request(small: Data, route: Route) -> None:
+    for row in every():
+        if row.route is route:
+            requests = Requests(row, small, SEED)
+            count = scaled(20, in_ci=10)
+            direct.call_hooks(row, small, [*requests.drawn(count), *requests.shortest()])
+
+
+@pytest.mark.parametrize("part", range(PARTS))
+def test_no_handler_exceeds_its_estimate(large: Data, part: int) -> None:
+    found = []
+    for row in filter(direct.runs_alone, rows_of(part)):
+        large.restore_all()
+        requests = Requests(row, large, SEED)
+        chosen = [*requests.ordinary(), *requests.extreme(), *requests.drawn(scaled(10, in_ci=5))]
+        found.append(search.worst_confirmed(row, chosen, partial(direct.excess, row, large)))
+    assert not [str(excess) for excess in found if excess.ratio > 1]
+
+
+@pytest.mark.parametrize("part", range(PARTS))
+def test_node_serves_any_request_within_its_estimate(small: Data, served: Served, part: int) -> None:
+    found = []
+    for row in rows_of(part):
+        requests = Requests(row, small, SEED)
+        chosen = [requests.well_formed(), *requests.drawn(scaled(2, in_ci=1) * len(WAYS))]
+        served.prepare(row)
+        found.append(search.worst_confirmed(row, chosen, partial(served.excess, row)))
+        served.finish(row)
+    assert not [str(excess) for excess in found if excess.ratio > 1]
