@@ -25,6 +25,7 @@ from ironkv.errors import NO_PROXY, CommandError, ReplyError
 from ironkv.features.acl.authorization import Authorizer, Denied, Guard
 from ironkv.features.audit.audit import Audit
 from ironkv.features.limits.rate_limits import LIMITED, Allowance, RateLimits
+from ironkv.features.transactions.parts import NOT_INSIDE
 from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.features.transactions.transactions import Transactions
 from ironkv.resp.parser import UNAUTHENTICATED_BULK, Parser
@@ -86,6 +87,9 @@ class Restoration(Feature):
             return False
         restoring = client.state(Restoring)
         if restoring is None or restoring.args is not args:
+            if client.state(TransactionQueue) is not None:  # its commands would pass by the rate limits
+                client.refuse(command, args, CommandError(NOT_INSIDE))
+                return True
             limits = self.settings.limits
             parser = Parser(limits.proto_max_bulk_len, limits.client_query_buffer_limit)
             restoring = client.enter(Restoring(args, parser))

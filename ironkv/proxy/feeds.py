@@ -278,6 +278,6 @@ class Feeds:
 def one_by_one(word: bytes, names: Collection[Name]) -> list[Args]:
     """Return a form of SUBSCRIBE or UNSUBSCRIBE for each of these subscriptions.
 
-    One request for all of them could exceed a limit, or the rights of each user who has made some of them.
+    One request for all of them could exceed a limit, or the rights of each of the users that made them.
     """
     return [[prefix + word, name] for prefix, name in names]

@@ -52,7 +52,7 @@ class Statistics:
 
 
 class ServedClient(Protocol):
-    """What the proxy and other clients need of a client (`client.ProxyClient`)."""
+    """What the proxy and other clients need of a client (`proxy.client.ProxyClient`)."""
 
     @property
     def address(self) -> str: ...

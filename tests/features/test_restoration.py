@@ -80,7 +80,10 @@ def test_queued_commands_do_not_evade_a_rate_limit(leader: VirtualNode, clock: l
     assert restore(leader.client(), *transaction).startswith(b"OK ")
     clock[0] += 3
     assert restore(leader.client(), *transaction).startswith("-LIMITED")
-    assert restore(leader.client(), "AUTH ann secret").startswith(b"OK ")
+    client = leader.client()
+    assert restore(client, "AUTH ann secret").startswith(b"OK ")
+    client.ask("MULTI")
+    assert restore(client, "GET a") == "-ERR Command not allowed inside a transaction"
     clock[0] += 2
     assert restore(leader.client(), *transaction).startswith(b"OK ")
 

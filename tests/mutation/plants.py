@@ -884,6 +884,51 @@ PLANTS: Final = (
         REPETITION,
     ),
     Plant(
+        "U3: the queued commands of a restoration run behind a refused MULTI",
+        "features/restoration.py",
+        '        elif command.name == "WATCH":',
+        '        elif command.name == "MULTI":\n'
+        "            client.put_back(*[*restoring.requests][1:])\n"
+        "            restoring.requests = deque([args])\n"
+        '        elif command.name == "WATCH":',
+        ("tests/proxy/test_failover.py", WHOLE),
+    ),
+    Plant(
+        "U3: a rate limit refuses MULTI",
+        "commands/local.py",
+        '"+restores_connection +always_admitted"',
+        '"+restores_connection"',
+        ("tests/features/test_restoration.py",),
+    ),
+    Plant(
+        "U3: the queued commands of an old proxy run behind a refused MULTI",
+        "features/attachment.py",
+        "client.enter(_ResumedByPipeline())",
+        "pass",
+        ("tests/features/test_restoration.py",),
+    ),
+    Plant(
+        "U3: the proxy takes a full leader for a final refusal",
+        "proxy/restoring.py",
+        'b"-ERR internal error", NODE_IS_FULL)',
+        'b"-ERR internal error")',
+        ("tests/proxy/test_restoring.py", WHOLE),
+    ),
+    Plant(
+        "U3: the proxy's own requests use up the rate limit of its clients",
+        "features/limits/rate_limits.py",
+        'if requests[0][0] == b"IRONKV" and _is_of_proxy(requests[0]):',
+        "if False:",
+        ("tests/proxy/test_restoring.py",),
+    ),
+    Plant(
+        "U7: the deadline of a first request begins when its client connects",
+        "proxy/client.py",
+        "if self._stuck_at is None and (self._requests or (self.socket.has_input and not self._id)):",
+        "if self._stuck_at is None and (self._requests or not self._id):",
+        ("tests/proxy/test_restoring.py",),
+    ),
+    Plant(
         "the proxy publishes a message again although its reply was kept",
         "proxy/client.py",
         "for wire in kept:",

@@ -189,10 +189,7 @@ class Actor(Caller):
         if word == "<snapshot>":
             return [b"%d" % self.computer.process.persistence.status().newest_index]
         if word == "<setting>":
-            # The clients beside scenes cannot handle BUSY or LIMITED as the reply to a SELECT or a MULTI.
-            harmless = [each for each in SETTINGS if not re.search("busy|limit_user", each)]
-            usable = harmless if self.cluster.has_scenes else SETTINGS
-            return [each.encode() for each in shlex.split(self._chance.choice(usable))]
+            return [each.encode() for each in shlex.split(self._chance.choice(SETTINGS))]
         if word == "<large>":
             is_cheap = not {"server.client.OUT_SLICE", "replication.channel.FRAME_BYTES"} & {
                 *self.cluster.knobs.constants

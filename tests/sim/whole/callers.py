@@ -171,7 +171,7 @@ class Caller:
         if transport is not self._transport:
             return
         self._reader.feed(data)
-        while (reply := self._reader.gets()) is not False:
+        while transport is self._transport and (reply := self._reader.gets()) is not False:
             if isinstance(reply, hiredis.PushNotification):
                 self.pushed(reply)
                 continue

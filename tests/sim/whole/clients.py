@@ -198,10 +198,13 @@ class Client(Caller):
             shown = f"-{reply}" if isinstance(reply, Error) else repr(reply)
             self.cluster.tell(f"{self.name} ← {op.kind if op else ''} {shown}")
         if op is None:
-            must(not isinstance(reply, Error), f"{self.name} is told {reply}")
+            self._take_setup(request)
             return
         history = self.cluster.checks.history
         if request.commands[0][0] == b"MULTI":
+            has_begun = not isinstance(request.replies[0], Error)
+            has_run = any(not isinstance(each, Error) for each in request.replies[1:])
+            must(has_begun or not has_run, f"{self.name} runs commands outside their transaction")
             self._watched = []
             if reply is None and self.cluster.watching:  # a watched key has changed
                 history.did_not_happen(op)
@@ -230,6 +233,14 @@ class Client(Caller):
                 f"{self.name} is told {reply}",
             )
             history.did_not_happen(op)
+
+    def _take_setup(self, request: Request) -> None:
+        """Leave a connection that lacks its database or its tracking. Its open requests stay unknown."""
+        is_refused = any(str(each).startswith(("BUSY", "LIMITED")) for each in request.replies)
+        if is_refused and self.cluster.has_scenes:
+            self.hang_up()
+        else:
+            must(not isinstance(request.replies[-1], Error), f"{self.name} is told {request.replies[-1]}")
 
     def gave_up(self, computer: Computer, asked_at: float) -> None:
         settled = asked_at > self.cluster.calm_from + SETTLED_MS and computer.leads

@@ -15,7 +15,10 @@ if TYPE_CHECKING:
     from tests.sim.whole.cluster import Cluster
     from tests.sim.whole.computer import Computer
 
-REFUSALS = ("ERR", "NOTLEADER", "CLUSTERDOWN", "LOADING", "UNKNOWN", "TRYAGAIN", "MOVED", "BUSY", "READONLY")
+REFUSALS = (
+    "ERR", "NOTLEADER", "CLUSTERDOWN", "LOADING", "UNKNOWN", "TRYAGAIN", "MOVED", "BUSY", "LIMITED",
+    "READONLY",
+)  # fmt: skip
 
 
 class Operator(Caller):

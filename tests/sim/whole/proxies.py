@@ -28,6 +28,7 @@ from tests.proxy.sockets import End, joined
 from tests.sim.checks import must
 from tests.sim.whole.callers import FIRST_PORT, encode
 from tests.sim.whole.intruder import Intruder
+from tests.sim.whole.obstacles import DISCARDED, Obstacles
 from tests.sim.whole.refusals import check_refusal, is_refusal
 from tests.sim.whole.subscribers import Listener, Publisher
 
@@ -63,6 +64,7 @@ class Proxies:
         self.applications = [Application(self, number) for number in range(APPLICATIONS)]
         self.listener = Listener(self)
         self.publisher = Publisher(self, self.listener)
+        self.obstacles = Obstacles(self)
         self.queued: dict[bytes, bool] = {}
         """Values for the shared queue -> whether their push was acknowledged."""
         self.popped: list[bytes] = []
@@ -93,6 +95,8 @@ class Proxies:
         self.publisher.go_on()
         if self.cluster.knobs.chance("has intruder").random() < 0.5:
             Intruder(self.cluster).go_on()
+        for client in self.obstacles.clients:
+            client.go_on()
         self._trouble()
 
     # -- the proxy's network
@@ -134,6 +138,7 @@ class Proxies:
         mine.is_cut = computer in self._muted
         self._ends = [(each, end) for each, end in self._ends if end.is_open] + [(computer, mine)]
         computer.do(lambda: theirs.protocol.connection_made(theirs))
+        computer.do(lambda: self.obstacles.meet(computer, theirs.protocol))
         protocol.connection_made(mine)
 
     # -- its faults
@@ -175,6 +180,8 @@ class Proxies:
         self.listener.is_stopped = self.publisher.is_stopped = True
         for each in self.applications:
             each.is_stopped = True
+        for client in self.obstacles.clients:
+            client.is_stopped = True
 
     def check(self, leader: Computer) -> None:
         """Compare the replies with the final state."""
@@ -188,6 +195,8 @@ class Proxies:
 
         for each in self.applications:
             each.check(values(each.key))
+        is_written = TABLE[b"EXISTS"].handler(keyspace.database(0), [b"EXISTS", DISCARDED], keyspace.stamp_ms)
+        must(not is_written, "a command of a discarded transaction has run")
         self.cluster.checks.messages.check()
         self.listener.check()
         if self.cluster.marked is not None:
@@ -225,6 +234,8 @@ class Application(asyncio.Protocol):
         proxies.world.after(chance.expovariate(1 / 40), self.go_on)
         if self._end is None:
             self._connect()
+        elif not self._end.is_open:
+            pass  # it has hung up
         elif not self._waiting or (chance.random() < 0.1 and self._waiting[0][0] != "greet"):
             self._send([each for _ in range(chance.choice((1, 1, 2, 5))) for each in self._operation()])
 
@@ -270,7 +281,7 @@ class Application(asyncio.Protocol):
         for reply in iter(self._reader.gets, ...):
             must(bool(self._waiting), f"{self.name} gets a reply to nothing: {reply!r}")
             kind, value, before = self._waiting.popleft()
-            if before:
+            if before and not (kind == "greet" and "max number of clients" in str(reply)):
                 self._waiting.appendleft((kind, value, before - 1))
             elif kind in ("push", "watch") and isinstance(reply, list):
                 self._take(kind, value, reply[-1])
@@ -286,10 +297,15 @@ class Application(asyncio.Protocol):
             text = str(reply)
             # Without a session, the proxy cannot repeat a refused write in front of others in flight.
             is_passed_on = proxies.cluster.checks.has_refused_session and is_not_served(f"-{text}\r".encode())
-            if not (is_passed_on or any(word in text for word in (*NO_ROOM, "previous errors"))):
-                must(
-                    text.startswith("UNKNOWN") or "the proxy finds no leader" in text, f"{self.name}: {text}"
-                )
+            is_timeout = "the proxy finds no leader" in text or "the leader refuses the proxy" in text
+            if not is_timeout and proxies.obstacles.are_on and ("BUSY" in text or "max number" in text):
+                must(kind == "greet" or "BUSY" in text, f"{self.name} is told {text}")
+                if kind == "greet":  # it is in the wrong database, or was never accepted
+                    self._is_turned_away = True
+                    assert self._end is not None
+                    self._end.close()
+            elif not (is_passed_on or any(word in text for word in (*NO_ROOM, "previous errors"))):
+                must(text.startswith("UNKNOWN") or is_timeout, f"{self.name}: {text}")
                 must(proxies.may_be_unknown, f"{self.name} is told {text}")
             if text.startswith("UNKNOWN"):
                 self._is_unknown(kind, value)

@@ -82,7 +82,7 @@ class Messages:
             must(len(positions) == 1, f"the message {text!r} is published twice: at {positions}")
 
 
-class _Client(asyncio.Protocol):
+class SequentialClient(asyncio.Protocol):
     """A client of the proxy with one request at a time. It reconnects when it is closed."""
 
     def __init__(self, proxies: Proxies, pause_ms: float) -> None:
@@ -140,7 +140,7 @@ class _Subscription:
         """First such number."""
 
 
-class Listener(_Client):
+class Listener(SequentialClient):
     def __init__(self, proxies: Proxies) -> None:
         super().__init__(proxies, 300)
         self.subscriptions: dict[tuple[bytes, bytes], _Subscription] = {}
@@ -189,7 +189,7 @@ class Listener(_Client):
             must(not lost, f"the listener's subscription {key} lacks {lost}, and is not closed")
 
 
-class Publisher(_Client):
+class Publisher(SequentialClient):
     """A publisher behind the proxy. After any doubt about a message, it begins a new series."""
 
     def __init__(self, proxies: Proxies, listener: Listener) -> None:
