@@ -197,21 +197,29 @@ class Links:
         The crash reporter needs this, while `_Dialled` does the same in the event loop. Raises OSError or
         WireError.
         """
-        session = None
-        if self.dialling_tls is not None:
-            sock = session = self.dialling_tls.wrap_socket(sock)
-            check_certificate(sock.getpeercert(), peer, self.hosts.items())
+        if self.dialling_tls is None:
+            self._greet_blocking(sock, None)
+            return sock
+        session = self.dialling_tls.wrap_socket(sock)
+        try:
+            check_certificate(session.getpeercert(), peer, self.hosts.items())
+            self._greet_blocking(session, session)
+        except BaseException:
+            session.close()  # it has taken the descriptor from the caller's socket
+            raise
+        return session
+
+    def _greet_blocking(self, sock: socket.socket, session: ssl.SSLSocket | None) -> None:
         mine = self.own_hello()
         sock.sendall(wire.hello(*mine[1:]))
         if self.secret:
             theirs = receive_hello(sock)
             if self.allow_insecure and not theirs.nonce:
-                return sock
+                return
             check_nonce(self.secret, mine, theirs)
             binding = channel_binding(session, mine, theirs)
             digest = proof(self.secrets, dialled=True, dialler=mine, acceptor=theirs, binding=binding)
             sock.sendall(wire.proof(digest))
-        return sock
 
     def dial(self) -> None:
         """Start to connect to every peer, and to reconnect while this node runs."""
