@@ -1582,7 +1582,7 @@ PLANTS: Final = (
         "features/shards/shared.py",
         "        elif not (self._is_member(envelope) and self._has_current_users(envelope, request)):\n",
         "        elif False:\n",
-        (SHARDS,),
+        (SHARDS, *ACCESS),
         (("features/shards/shared.py", "        if client.acts_for is not None:\n", "        if False:\n"),),
     ),
     Plant(
