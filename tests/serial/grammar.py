@@ -185,15 +185,50 @@ def _can_be_replayed(seconds: bytes) -> bool:
     return not seconds.isdigit() or seconds in ODD or LONG_S <= int(seconds) < 100 * LONG_S
 
 
+class Scale:
+    """Sizes of the values and the argument lists of one run. Long lists also make collections large.
+
+    It has its own random numbers, so a run with the smallest sizes does not depend on it.
+    """
+
+    BUDGET_BYTES: Final = 150_000
+    WORD_BYTES: Final = 50
+    """Bytes that a run may add to its requests, and what an argument counts as. This bounds its time."""
+
+    def __init__(self, chance: Random, value_bytes: int = 0, list_length: int = 0) -> None:
+        self._chance = chance
+        self._value_bytes = value_bytes
+        self._list_length = list_length
+        self._left_bytes = self.BUDGET_BYTES
+
+    def padded(self, value: bytes) -> bytes:
+        """Return the value, or sometimes a longer one that begins with it."""
+        return value.ljust(self._draw(self._value_bytes, 1), b"_")
+
+    def length(self) -> int:
+        """Return 0, or sometimes the length of a long list of arguments."""
+        return self._draw(self._list_length, self.WORD_BYTES)
+
+    def _draw(self, maximum: int, bytes_each: int) -> int:
+        if not maximum or self._left_bytes <= 0 or self._chance.random() > 0.1:
+            return 0
+        size = self._chance.randint(maximum // 2, maximum)
+        self._left_bytes -= size * bytes_each
+        return size
+
+
 class Grammar:
     """Generator of commands for one run."""
 
-    def __init__(self, chance: Random) -> None:
+    def __init__(self, chance: Random, scale: Scale | None = None) -> None:
         self._chance = chance
+        self._scale = scale or Scale(chance)
+        self._members = 0
+        """Number of different members in the long list that is being filled, 0 outside of one."""
         self._numbers = count(1)
         self._stream_id = 0
         self._made: dict[str, Callable[[], bytes]] = {
-            "v": lambda: b"v%d" % next(self._numbers),
+            "v": lambda: self._scale.padded(b"v%d" % next(self._numbers)),
             "s": lambda: b"%d" % self._long_s(),
             "ms": lambda: b"%d" % (1000 * self._long_s()),
             "soon": lambda: Soon(b"%d" % chance.randrange(1, chance.choice((10, 100, 600)))),
@@ -248,6 +283,11 @@ class Grammar:
         times = {"(": (1,), "{": (1, 1, 2, 4), "[": (0, 1, 2, 2) if odd else (0, 0, 1)}[group.bracket]
         words: Args = []
         way = chance.choice(group.ways)
+        if group.bracket == "{" and (length := self._scale.length()):
+            self._members = 2 * length
+            words = self._fill(way * length, odd=odd)
+            self._members = 0
+            return words
         for left in reversed(range(chance.choice(times))):
             words += self._fill(way, odd=odd)
             if odd and group.bracket == "[" and left and len(way) > 1 and chance.random() < 0.4:
@@ -260,6 +300,8 @@ class Grammar:
         chance = self._chance
         if token in TYPED_KEYS:
             return chance.choice(TYPED_KEYS[token] if chance.random() < 0.95 else KEYS)
+        if self._members and token in ("m", "f"):
+            return b"%d" % chance.randrange(self._members)
         if token in SLOTS:
             return chance.choice(SLOTS[token])
         if token in self._made:

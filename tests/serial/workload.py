@@ -15,7 +15,7 @@ from typing import Any, Final
 from ironkv.commands import registry  # noqa: F401  (fills the table)
 from ironkv.commands.table import TABLE, WRITE, Command
 from tests.serial import grammar
-from tests.serial.grammar import DATABASES, FIELDS, KEYS, Args, Grammar, Template, templates
+from tests.serial.grammar import DATABASES, FIELDS, KEYS, Args, Grammar, Scale, Template, templates
 from tests.serial.operations import (
     LIBRARY,
     MARK_KEY,
@@ -82,9 +82,9 @@ def may_be_noop(args: Args) -> bool:
 class Workload:
     """Operations of all clients of one run. Each run has its own mixture."""
 
-    def __init__(self, chance: Random, source: tuple[str, int]) -> None:
+    def __init__(self, chance: Random, source: tuple[str, int], scale: Scale | None = None) -> None:
         """`source` is the address for IRONKV FOLLOW. No server with keys may listen there."""
-        self._chance, self._grammar = chance, Grammar(chance)
+        self._chance, self._grammar = chance, Grammar(chance, scale)
         self._source = source[0].encode(), b"%d" % source[1]
         self._ticks, self._marks = count(1), count(1)
         self.operations: list[Operation] = []

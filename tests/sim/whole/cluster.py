@@ -84,7 +84,7 @@ class Cluster:
         self._depth = len(path.parts)
         self.world = World(seed)
         self.chance = chance = self.world.chance
-        self.knobs = Knobs(seed, drawn=seed not in seeds.PLAIN)
+        self.knobs = Knobs(seed, drawn=seed not in seeds.PLAIN, sized=seed not in seeds.UNSIZED)
         self.script_time = ScriptTime(self.knobs.chance("scripts"))
         self.weather = self.storm = troubles.draw(chance)
         self.is_serial = seed not in seeds.PLAIN and self.knobs.chance("workload").random() < 0.5

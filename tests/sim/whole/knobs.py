@@ -4,7 +4,7 @@ With the real values, a run of a few seconds never fills a batch, a frame or a b
 code behind each threshold runs in most seeds. No value may change a reply or the state.
 
 To add a threshold, add a line to `CONSTANTS`, `SETTINGS` or `ENCODINGS`. Each line has its own random
-numbers, so a new one does not change what a seed draws for the others.
+numbers, so a new one does not change what a seed draws for the others. A seed also draws `SIZES`.
 """
 
 from __future__ import annotations
@@ -51,6 +51,7 @@ CONSTANTS: Final[Table] = {
     "server.admission.ENTRY_WORK_NS": (1, 20_000),
     "server.admission.TRIALS_MAX": (1, 2),
     "server.admission.CREDIT_MAX": (0, 2_000),
+    "commands.table.SHORT_REQUEST": (0, 4),
     "commands.costs.meter.HELD_FREE": (0,),
     "server.admission.RESERVED_MIN": (0,),
     "features.memory.eviction.AHEAD_KEYS_MAX": (1, 2),
@@ -199,17 +200,28 @@ ENCODINGS: Final[Table] = {
 }
 """Limits of encodings. They are part of the state, so a client sets them with CONFIG SET."""
 
+SIZES: Final = {"value_bytes": (100, 1_000, 12_000), "list_length": (24, 160, 600)}
+"""Sizes that some values and argument lists reach (`tests.serial.grammar.Scale`).
+
+They lie beyond the real thresholds of encodings, packed values, stream blocks and estimates.
+"""
+
 
 class Knobs:
     """The thresholds of one seed that differ from the real ones."""
 
-    def __init__(self, seed: int, *, drawn: bool = True) -> None:
+    def __init__(self, seed: int, *, drawn: bool = True, sized: bool = True) -> None:
         self._seed = seed
         # If all were tiny, one would hide the other: a batch of one command never reaches a limit of bytes.
         self._share = self.chance("share").choice((0.05, 0.2, 0.2, 0.5)) if drawn else 0.0
         self.constants = self._draw(CONSTANTS)
         self.settings = self._draw(SETTINGS)
         self.encodings = self._draw(ENCODINGS)
+        self.sizes: dict[str, int] = {}
+        for name, sizes in SIZES.items():
+            chance = self.chance(name)
+            if drawn and sized and chance.random() < 0.5:
+                self.sizes[name] = chance.choice(sizes)
 
     def chance(self, purpose: str) -> random.Random:
         """Return random numbers that depend only on the seed and their purpose."""
@@ -229,7 +241,7 @@ class Knobs:
         }
 
     def __str__(self) -> str:
-        drawn = self.constants | self.settings | self.encodings
+        drawn = self.constants | self.settings | self.encodings | self.sizes
         return " ".join(f"{name}={value}" for name, value in drawn.items()) or "the real thresholds"
 
     @contextlib.contextmanager

@@ -17,3 +17,5 @@ UNATTENDED: Final = frozenset(FAILED[: FAILED.index(1030) + 1])
 """Seeds that failed before runs had an administrator, or visitors of loading nodes."""
 UNMARKED: Final = frozenset(FAILED[: FAILED.index(391127299528) + 1])
 """Seeds that failed before runs had marked requests."""
+UNSIZED: Final = frozenset(FAILED[: FAILED.index(391127299528) + 1])
+"""Seeds that failed before runs drew the sizes of values and of argument lists."""

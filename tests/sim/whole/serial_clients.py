@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from ironkv.keyspace.feature_level import LEVEL
 from tests.node.virtual import Error
 from tests.serial import replay
+from tests.serial.grammar import Scale
 from tests.serial.operations import Operation, Outcome, Session
 from tests.serial.workload import Workload
 from tests.sim.checks import must
@@ -108,7 +109,8 @@ class SerialClients:
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster, self.chance = cluster, cluster.knobs.chance("serial clients")
-        self.workload = Workload(self.chance, ("source", 6379))
+        scale = Scale(cluster.knobs.chance("scale"), **cluster.knobs.sizes)
+        self.workload = Workload(self.chance, ("source", 6379), scale)
         self.clients = [SerialClient(self, f"client {number}") for number in range(CLIENTS)]
         self.compared = 0
         """Number of replies that Redis has confirmed."""
