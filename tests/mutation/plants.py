@@ -990,8 +990,8 @@ PLANTS: Final = (
     Plant(
         "U2: a pipeline of medium reads does not wait for the Raft timer",
         "server/reads.py",
-        " or budget.is_held) and self.waits_for_budget(client)",
-        ") and self.waits_for_budget(client)",
+        " or budget.is_held)",
+        ")",
         LONG_READS[:1],
     ),
     Plant(
