@@ -117,6 +117,10 @@ class Reads:
             # Encoding may take much longer than reading. Later, it could not end with an error any more.
             if type(reply) in COLLECTIONS and (len(reply) >= ENCODED_FROM or self.budget.is_held):
                 reply = PreEncoded(reply, client.proto)
+            elif command.cost is not None and type(reply) is bytes:
+                is_too_long = len(reply) > self._admission.limits.reply_bytes
+                if is_too_long and not client.no_evict:  # the client would be disconnected
+                    raise CommandError("OOM this reply exceeds maxmemory-clients: raise the setting")
         except ReadInterrupted:
             command.usage.failed += 1
             reply = self.timer.error()

@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct
 
+from ironkv.commands.admin.memory import SAMPLES, footprint
 from ironkv.keyspace.feature_level import MOVES_IN_PIECES, SHARDS
 from ironkv.keyspace.keyspace import Database
 from ironkv.keyspace.packing import PackedValue
@@ -112,6 +113,12 @@ class Backlog:
         """Return whether a key of `changed` has a large value."""
         values = self._db.values
         return any(pieces.is_large(values[slot_of(key)].get(key, b"")) for key in self.changed)
+
+    def changed_bytes(self) -> int:
+        """Estimate the memory of the values of `changed`, from at most `PART_KEYS` of them."""
+        values, sample = self._db.values, [*islice(self.changed, PART_KEYS)]
+        size = sum(footprint(values[slot_of(key)].get(key, b""), SAMPLES) for key in sample)
+        return size * len(self.changed) // max(len(sample), 1)
 
     def note_writes(self, keys: Iterable[bytes]) -> None:
         """Note keys that an applied entry may have changed. They may be of any slot."""

@@ -5,13 +5,14 @@ command sees it, because its slot is still importing. Snapshots, digests and the
 and no step has to build the whole value. Keeping the pieces until the last one would need twice the memory,
 and sorting the members of a large sorted set in one step takes a second.
 
-A long string cannot grow in this way, whether it is a value or an element: each step would copy all of it.
-So its *fragments* go ahead, and wait as a list under the same key in `FRAGMENTS_DB`.
+A long string is no element before it is complete. So its *fragments* go ahead, and are joined to a string
+under the same key in `FRAGMENTS_DB`. The piece that names it takes it from there.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from io import SEEK_END, BytesIO
 from typing import Any, Final
 
 from msgspec import Struct
@@ -19,7 +20,6 @@ from msgspec import Struct
 from ironkv.keyspace.field_expiry import ExpiringHash
 from ironkv.keyspace.hashes import Hash
 from ironkv.keyspace.keyspace import Database
-from ironkv.keyspace.lists import List
 from ironkv.keyspace.packing import PackedValue
 from ironkv.keyspace.slots import slot_of
 from ironkv.keyspace.streams import Stream
@@ -138,10 +138,17 @@ def store(db: Database, piece: Piece) -> None:
     """Add a piece to the value that has arrived so far. Raises various exceptions if it is not valid."""
     key = piece.key
     if piece.fragment:
-        _extend(db.keyspace.database(FRAGMENTS_DB), key, List.type_name, b"quicklist", [piece.fragment])
+        _add_fragment(db.keyspace.database(FRAGMENTS_DB), key, piece.fragment)
     items = unpack(piece.items)
-    for position, length in piece.long_items:
-        items[position] = _joined_fragments(db, key, length)
+    if piece.long_items:
+        fragments = waiting_fragments(db, key)
+        drop_fragments(db, key)
+        start = 0
+        for position, length in piece.long_items:
+            items[position] = fragments[start : start + length]  # a slice of all bytes is no copy
+            start += length
+        if start != len(fragments):
+            raise ValueError(f"a piece needs {start} bytes of fragments, and {len(fragments)} have arrived")
     if items:
         _extend(db, key, piece.kind, piece.encoding, items)
     if piece.deadline_ms is not None and key in db.values[slot_of(key)]:
@@ -166,18 +173,26 @@ def _extend(db: Database, key: bytes, kind: bytes, encoding: bytes, items: list[
         value.extend(items)
 
 
-def _joined_fragments(db: Database, key: bytes, length: int) -> bytes:
-    """Remove the fragments of the next long string, and return the string."""
-    waiting, slot = db.keyspace.database(FRAGMENTS_DB), slot_of(key)
-    fragments: List = waiting.own(slot, key, waiting.values[slot][key])
-    taken: list[bytes] = []
-    while length > 0:
-        (fragment,) = fragments.take_left(1)
-        taken.append(fragment)
-        length -= len(fragment)
-    if not fragments:
-        waiting.remove(key)
-    return b"".join(taken)
+def _add_fragment(waiting: Database, key: bytes, fragment: bytes) -> None:
+    """Append a fragment to those that have arrived.
+
+    `+` would copy all of them each time, and a list of them would need twice the memory when it is joined.
+    BytesIO resizes a string in place if nothing else refers to it, and copies it if a snapshot still does.
+    """
+    slot = slot_of(key)
+    if not waiting.write_seen[slot]:
+        waiting.touch(slot)
+    joined = BytesIO(waiting.values[slot].pop(key, b""))
+    joined.seek(0, SEEK_END)
+    joined.write(fragment)
+    waiting.restore(key, joined.getvalue(), None)
+
+
+def waiting_fragments(db: Database, key: bytes) -> bytes:
+    """Return the joined fragments that wait for a key; empty if there are none."""
+    waiting = db.keyspace.databases[FRAGMENTS_DB]
+    fragments: bytes = b"" if waiting is None else waiting.values[slot_of(key)].get(key, b"")
+    return fragments
 
 
 def drop_fragments(db: Database, key: bytes) -> None:

@@ -36,7 +36,7 @@ from ironkv.keyspace.sharding import Sharding
 from ironkv.keyspace.slots import SLOTS
 from ironkv.keyspace.streams import Stream
 from ironkv.keyspace.users import User
-from ironkv.keyspace.value_types import STRUCTURES, stored_name
+from ironkv.keyspace.value_types import STRUCTURES, VALUE_TYPES, stored_name
 from ironkv.keyspace.values import Structure, Value
 from ironkv.message_pack import Mismatch, Packed, ReusablePacker, UnpackError, unpack, unpacker_of
 
@@ -273,34 +273,41 @@ def _rebuilt(kind: bytes, encoding: bytes, items: list[Any]) -> Structure:
 class _Unfinished:
     """Large value of which only some pieces have been read.
 
-    A string or a stream grows with each piece, because its pieces would take as much memory again. The items
-    of other types become the elements themselves.
+    The value grows with each piece. Building it at the end would be one long step, and the pieces of a string
+    or a stream would take as much memory again. Only a hash with deadlines is built at the end, because its
+    last item tells where its fields end.
     """
 
     def __init__(self, key: bytes, kind: bytes, encoding: bytes, deadline_ms: int | None) -> None:
         self._key, self._kind, self._encoding, self._deadline_ms = key, kind, encoding, deadline_ms
         self._string = BytesIO()
-        self._stream: Stream | None = None
+        self._structure: Structure | None = None
         self._items: list[Any] = []
+        """Items that are not in `_structure` yet. A part may end within an element."""
 
     def add(self, piece: Any) -> None:
         if self._kind == b"string":
             self._string.write(piece)
-        elif self._kind != Stream.type_name:
-            self._items += piece
-        elif self._stream is None:
-            self._stream = Stream.from_pieces(self._encoding, piece)
-        else:
-            self._stream.extend(piece)
+            return
+        self._items += piece
+        if (value_type := VALUE_TYPES.get(self._kind)) is not None:
+            self._build(len(self._items) - len(self._items) % value_type.items_each)
+
+    def _build(self, count: int) -> None:
+        """Add the first `count` items to the structure."""
+        items = self._items[:count]
+        del self._items[:count]
+        if self._structure is None:
+            self._structure = _rebuilt(self._kind, self._encoding, items)
+        elif items:
+            self._structure.extend(items)
 
     def item(self) -> tuple[bytes, Value, int | None]:
         """Return the key, its value and its deadline."""
-        value: Value = self._stream
         if self._kind == b"string":
-            value = self._string.getvalue()  # it hands its buffer over without a copy
-        elif value is None:
-            value = _rebuilt(self._kind, self._encoding, self._items)
-        return self._key, value, self._deadline_ms
+            return self._key, self._string.getvalue(), self._deadline_ms  # this is no copy
+        self._build(len(self._items))
+        return self._key, self._structure, self._deadline_ms
 
 
 class ItemReader:

@@ -40,6 +40,8 @@ RESEND_MAX_MS: Final = 5_000.0
 """Time without a receipt after which a part is sent again. It doubles, because a large part takes long."""
 LEFT_KEYS: Final = 400
 """Number of changed keys that may be left when the slots are frozen."""
+LEFT_BYTES: Final = 4 << 20
+"""Memory of changed keys that any target takes while the slots are frozen."""
 CATCH_UP_MIN: Final = 20_000
 """Changed keys that are copied in any case. After so many, or as many as the slots have, they are frozen.
 
@@ -204,7 +206,8 @@ class Export:
                 return True
             if reason := self._lack_of_room(transfer.move, transfer.room):
                 setback.reason = reason
-                setback.retry_at_ms = now + RETRY_MS
+                setback.wait_ms = min(2 * setback.wait_ms, RETRY_MAX_MS)  # the estimate looks at every key
+                setback.retry_at_ms = now + setback.wait_ms
                 return True
         setback.reason = ""
         return False
@@ -254,13 +257,15 @@ class Export:
 
     def _freeze(self, transfer: _Transfer) -> None:
         """Log the freeze, unless the target may refuse what is left. No timeout thaws frozen slots."""
-        if transfer.backlog.has_large_changes():
-            if transfer.target_level < MOVES_IN_PIECES:
-                self._fail(transfer, needs_level(MOVES_IN_PIECES, transfer.target_level))
-                return
-            if reason := self._lack_of_room(transfer.move, transfer.first_room):
-                self._fail(transfer, reason)
-                return
+        has_large = transfer.backlog.has_large_changes()
+        if has_large and transfer.target_level < MOVES_IN_PIECES:
+            self._fail(transfer, needs_level(MOVES_IN_PIECES, transfer.target_level))
+            return
+        # New copies replace old ones of unknown size. So the slots as a whole must fit into the first room.
+        may_not_fit = has_large or transfer.backlog.changed_bytes() > max(transfer.room or 0, LEFT_BYTES)
+        if may_not_fit and (reason := self._lack_of_room(transfer.move, transfer.first_room)):
+            self._fail(transfer, reason)
+            return
         self._own.submit(Freeze, Freeze(transfer.move.id), need=Need.NOTHING)
         if Freeze in self._own.in_flight:
             self.freezing = transfer.move
@@ -272,7 +277,8 @@ class Export:
         if not (backlog.has_copied_all and (len(backlog.changed) <= LEFT_KEYS or has_given_up)):
             return False
         may_retry = backlog.large_copied_again < backlog.large_copied + LARGE_RETRIES and not has_given_up
-        return not (may_retry and backlog.has_large_changes())
+        # While the move waits, a large value would probably change again before the freeze.
+        return not (may_retry and not self._obstacle(transfer) and backlog.has_large_changes())
 
     def _obstacle(self, transfer: _Transfer) -> str:
         """Return why the slots must not be frozen now, or an empty string."""

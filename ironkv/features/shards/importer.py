@@ -15,10 +15,12 @@ from ironkv.features.memory.memory import human
 from ironkv.features.shards.directory import Directory
 from ironkv.features.shards.messages import Envelope, Offer, Receipt, needs_level
 from ironkv.features.shards.own_log import OwnLog
+from ironkv.keyspace.keyspace import Database
 from ironkv.keyspace.shard_map import Member, Move
 from ironkv.keyspace.sharding import Attempt, Import
 from ironkv.replication.group import ITEM_MAX
 from ironkv.server.admission import Admission, Need
+from ironkv.shards import pieces
 from ironkv.shards.effects import (
     Part,
     PartWithPiece,
@@ -110,7 +112,7 @@ class Importer:
 
     def _submit(self, part: Part, room: int) -> str:
         """Log a part if it fits into `room` bytes. Return why it does not, or an empty string."""
-        cost = _cost_of(part)
+        cost = _cost_of(part, self._group.keyspace.database(0))
         if not cost.memory:  # the opening part even frees the memory of an earlier attempt
             need = Need.NOTHING
         elif cost.memory > room:
@@ -187,9 +189,10 @@ class Importer:
         return keys
 
 
-def _cost_of(part: Part) -> Cost:
+def _cost_of(part: Part, db: Database) -> Cost:
     """Return an upper bound of what storing a part costs."""
-    size, joined = size_of_part(part), 0
+    size = size_of_part(part)
+    scratch = COPIES * size
     if isinstance(part, PartWithPiece) and part.piece is not None:
-        joined = sum(length for _, length in part.piece.long_items)
-    return Cost(BYTE_NS * size, GROWTH * size, COPIES * size + joined)
+        scratch += len(pieces.waiting_fragments(db, part.piece.key))  # they may have to be copied
+    return Cost(BYTE_NS * size, GROWTH * size, scratch)

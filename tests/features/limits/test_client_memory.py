@@ -47,6 +47,13 @@ def read_slowly(cluster: Cluster, clients: list[Client], count: int) -> list[obj
     return replies
 
 
+def test_dump_that_exceeds_the_limit_alone_is_refused(cluster: Cluster) -> None:
+    client = cluster.leader().client()
+    assert client.ask(f"SETRANGE big {21 * MB} x") == [21 * MB + 1]
+    assert client.ask("DUMP big") == ["-OOM this reply exceeds maxmemory-clients: raise the setting"]
+    assert not client.transport.aborted
+
+
 def largest_delivery(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """Return a list whose only element is the most replies that one entry has had for one client."""
     most, deliver = [0], ServerClient.deliver

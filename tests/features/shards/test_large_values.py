@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import tracemalloc
 from collections.abc import Callable
 from typing import Any
 
@@ -10,8 +11,9 @@ from msgspec.structs import replace
 
 from ironkv.commands.admin.memory import slot_bytes
 from ironkv.features.shards import export, importer
-from ironkv.features.shards.messages import Envelope, Offer, Receipt
+from ironkv.features.shards.messages import Envelope, Offer
 from ironkv.keyspace import feature_level, value_types
+from ironkv.keyspace.keyspace import Keyspace
 from ironkv.keyspace.slots import slot_of
 from ironkv.shards import parts, pieces
 from ironkv.shards.effects import PartWithPiece, size_of_part
@@ -317,23 +319,43 @@ def test_target_discards_the_copy_of_a_silent_source_when_it_needs_the_room(
     assert image(second) == []
 
 
-def test_slots_are_not_frozen_for_a_changing_value_that_would_not_fit(
-    shards: Shards, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("count", [1, 250], ids=["one large value", "many others"])
+def test_slots_are_not_frozen_for_changes_that_would_not_fit(
+    shards: Shards, monkeypatch: pytest.MonkeyPatch, count: int
 ) -> None:
+    monkeypatch.setattr(export, "LEFT_BYTES", VALUE)
     first, second = shards.add(2), shards.add(2)
-    first.ask(f"SETRANGE a {5 * VALUE} x")
     limit_memory(second, 4 * VALUE, monkeypatch)
+    first.ask("SET a 1")
+    begin(shards, second, up_to_part(0))
+    writes = [f"SETRANGE {{a}}{n} {5 * VALUE // count} x" for n in range(count)]
     writer = first.client()
 
     def write_on(envelope: Envelope, to: Shard) -> bool:
-        if type(envelope.body) is Receipt:
-            writer.send("APPEND a x")
+        if type(envelope.body) is Offer and envelope.body.part.number:
+            writer.send(*writes)
         return True
 
-    begin(shards, second, write_on)
+    shards.passes = write_on
     shards.advance(3_000)
     assert obstacle(first).startswith("the target has no room: the slots need")
     assert not first.sharding.is_frozen
+
+
+def test_fragments_are_joined_without_a_copy() -> None:
+    size, db = 1_000 * PIECE_BYTES, Keyspace().database(0)
+    cut = [*pieces.cut(b"a", bytes(size), None)]
+    tracemalloc.start()
+    try:
+        db.keyspace.database(pieces.FRAGMENTS_DB)
+        before = tracemalloc.get_traced_memory()[0]
+        for piece in cut:
+            pieces.store(db, piece)
+        peak = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert db.find(b"a") == bytes(size)
+    assert peak - before < 1.5 * size
 
 
 def test_sizes_show_one_large_key_among_many(shards: Shards) -> None:

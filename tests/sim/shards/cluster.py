@@ -45,7 +45,6 @@ OF_SHARDS: Final[Table] = {
     "shards.pieces.BATCH_ELEMENTS": (1, 3),
     "features.shards.export.LARGE_RETRIES": (0, 1),
     "features.shards.export.RETRY_MS": (5.0, 50.0),
-    "features.shards.export.RETRY_MAX_MS": (100.0,),
     "features.shards.importer.DISCARD_MS": (3.0, 30.0),
     "features.shards.importer.SWEEP_ELEMENTS": (1, 10),
     "features.shards.export.LEFT_KEYS": (0, 2),
@@ -98,6 +97,7 @@ class Thresholds(Knobs):
         self.constants |= self._draw(OF_SHARDS)
         # Otherwise no journal would be trimmed, and no snapshot sent, while a move lasts.
         self.constants |= {"snapshots.policy.MARK_BYTES": 1, "replication.group.STORAGE_INTERVAL_S": 0.03}
+        self.constants["features.shards.export.RETRY_MAX_MS"] = 1_000.0  # a run does not last a minute
         self.settings, self.encodings = {}, {}
 
 
