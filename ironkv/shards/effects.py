@@ -159,7 +159,7 @@ def _import(db: Database, sharding: Sharding, part: Part) -> None:
 
 
 def _store(db: Database, part: Part) -> bool:
-    """Store the keys of a part. Return False if it is not valid, which every replica finds alike.
+    """Store the keys of a part. Return False if it is not valid, which every replica finds equally.
 
     The part was made by another shard. If it stopped this node, it would stop all others and each restart.
     """

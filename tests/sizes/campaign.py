@@ -55,7 +55,7 @@ class Figures(NamedTuple):
     turn_s: float
     """Most processor time that one turn of an event loop took during the move."""
     other_turn_s: float
-    """The same during the snapshots, their transfer, the comparison and the archive."""
+    """The same during the transfer of a snapshot, the comparison and the archive."""
     peak: int
     """Most bytes that a node had at any time."""
     copies: str
@@ -123,20 +123,17 @@ class Campaign:
         self._replies: list[Any] = []
 
     def run(self, size: int) -> Figures:
-        with _repeating(self._sample_memory, 0.003):
+        with _repeating(self._sample_memory, 0.01):
             data = self._fill(size)
             self._replies = self._read(self._source)
-            with self._stage("snapshot") as other_turns:
-                self._snapshot(self._source)
             peak = max(self._peaks.values())
             self._peaks = dict.fromkeys(self._peaks, 0)
             with self._stage("move") as turns:
                 move_s, pause_s = self._move(data)
             above_data = max(self._peaks[node] - self._empty[node] - data for node in self._peaks)
-            with self._stage("transfer to a follower, and comparison") as more_turns:
+            with self._stage("transfer to a follower, and comparison") as other_turns:
                 self._transfer()
                 self._compare()
-            other_turns += more_turns
             with self._stage("archive") as more_turns:
                 self._archive()
             other_turns += more_turns
@@ -227,12 +224,10 @@ class Campaign:
 
         def is_taken() -> bool:
             _call(node, "INCR", NEIGHBOUR)
-            if _field(node, "ironkv_snapshot_index") != before:
-                return True
-            with node.connect(TIMEOUT_S) as client:
-                client.pipeline([("BGSAVE",), ("INCR", NEIGHBOUR)])
-            return False
+            return _field(node, "ironkv_snapshot_index") != before
 
+        with node.connect(TIMEOUT_S) as client:
+            client.pipeline([("INCR", NEIGHBOUR), ("BGSAVE", "SCHEDULE")])
         self._wait(is_taken, "a snapshot")
 
     def _move(self, data: int) -> tuple[float, float]:

@@ -113,7 +113,8 @@ class Importer:
     def _submit(self, part: Part, room: int) -> str:
         """Log a part if it fits into `room` bytes. Return why it does not, or an empty string."""
         cost = _cost_of(part, self._group.keyspace.database(0))
-        if not cost.memory:  # the opening part even frees the memory of an earlier attempt
+        # The opening frees the memory of an earlier attempt, and an empty last part only ends the pause.
+        if part.number == 0 or (part.frozen_at_ms and not cost.memory):
             need = Need.NOTHING
         elif cost.memory > room:
             self._lacks_room = True
