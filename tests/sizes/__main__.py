@@ -23,7 +23,9 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.sizes", description=__doc__)
     parser.add_argument("kinds", nargs="*", metavar="KIND", help=f"{', '.join(KINDS)} (all)")
     parser.add_argument("--mb", type=int, default=100, help="memory of each key (100)")
-    parser.add_argument("--busy", action="store_true", help="judge pauses by processor time only")
+    parser.add_argument(
+        "--busy", action="store_true", help="judge by processor time, not by pauses or elections"
+    )
     parser.add_argument("-v", "--verbose", action="store_true", help="report each stage")
     options = parser.parse_args()
     if unknown := [name for name in options.kinds if name not in KINDS]:
@@ -60,6 +62,8 @@ def main() -> int:
         f"processor time of the longest turn during a move: {turn_s:.2f} s": turn_s <= PAUSE_MAX_S,
     }
     if not options.busy:
+        elections = sum(each.elections for each in found)
+        verdicts[f"elections without a restart: {elections}"] = not elections
         verdicts[f"longest pause of other slots during a move: {pause_s:.2f} s"] = pause_s <= PAUSE_MAX_S
     for text, is_reached in verdicts.items():
         print(f"{'ok   ' if is_reached else 'SHORT'} {text}")

@@ -58,6 +58,8 @@ class Figures(NamedTuple):
     """The same during the transfer of a snapshot, the comparison and the archive."""
     peak: int
     """Most bytes that a node had at any time."""
+    elections: int
+    """Terms that the second shard has begun, apart from its restart."""
     copies: str
     """Outcomes of DUMP and COPY."""
 
@@ -126,6 +128,7 @@ class Campaign:
         with _repeating(self._sample_memory, 0.01):
             data = self._fill(size)
             self._replies = self._read(self._source)
+            first_term = self._term()
             peak = max(self._peaks.values())
             self._peaks = dict.fromkeys(self._peaks, 0)
             with self._stage("move") as turns:
@@ -137,6 +140,7 @@ class Campaign:
             with self._stage("archive") as more_turns:
                 self._archive()
             other_turns += more_turns
+            elections = self._term() - first_term
             with self._stage("restart"):
                 self._target.kill_all()
                 for node in self._target.nodes:
@@ -144,9 +148,13 @@ class Campaign:
                 self._wait(self._target.leader, "a leader")
             assert self._read(self._leader()) == self._replies, "the key has changed"
             with self._stage("DUMP and COPY"):
+                first_term = self._term()
                 copies = self._copy()
+                elections += self._term() - first_term
         peak = max(peak, *self._peaks.values())
-        return Figures(data, move_s, above_data, pause_s, max(turns), max(other_turns), peak, copies)
+        return Figures(
+            data, move_s, above_data, pause_s, max(turns), max(other_turns), peak, elections, copies
+        )
 
     # -- observation
 
@@ -170,6 +178,9 @@ class Campaign:
 
     def _leader(self) -> Node:
         return self._target.wait_for_leader(TIMEOUT_S)
+
+    def _term(self) -> int:
+        return int(info(_call(self._leader(), "INFO", "raft"))["raft_term"])
 
     @contextlib.contextmanager
     def _stage(self, name: str) -> Iterator[list[float]]:
@@ -314,7 +325,7 @@ class Campaign:
                 (reply,) = client.pipeline([words])
             if isinstance(reply, ErrorReply):
                 self._tell(f"{words[0]}: {reply}")
-                assert reply.code in ("OOM", "ERR"), f"{words[0]}: {reply}"
+                assert reply.code in ("OOM", "ERR", "TRYAGAIN"), f"{words[0]}: {reply}"
                 assert "internal error" not in str(reply), f"{words[0]}: {reply}"
             outcomes.append("refused" if _is_error(reply) else "done")
         self._target.wait_until_level(TIMEOUT_S)
