@@ -48,6 +48,8 @@ CREDIT_MAX: Final = 32 << 20
 """Maximum bytes that are admitted between two measurements of the memory."""
 RESERVED_MIN: Final = 8 << 20
 """Minimum bytes that are evicted ahead for a run, beyond its present need. So it seldom begins again."""
+LARGE_BYTES: Final = 1 << 20
+"""Bytes of a request above which it needs free memory even if it adds no data."""
 EFFECTS_MAX: Final = 16 << 20
 """Maximum bytes of effects that the leader logs by itself, unless their submitter has another bound."""
 
@@ -184,6 +186,9 @@ class Admission:
                 return Undecided.WAIT
             if (error := self.refusal_for_room(command)) is not None:
                 return error
+        is_large = not command.adds_data and sum(map(len, requests[0])) > LARGE_BYTES
+        if is_large and not self.holds_copies([(command, requests[0])]):
+            return MACHINE_IS_FULL
         count, words = len(requests), requests[0]
         if count == 1:
             longest = len(words)
@@ -221,6 +226,19 @@ class Admission:
             return Undecided.WAIT
         cost = self.estimate([(command, words, index)])
         return Undecided.ON_DRAFT if cost is None else cost
+
+    def holds_copies(self, requests: Sequence[tuple[Command, Args]]) -> bool:
+        """Return whether the machine has room for the copies that logging makes of writes that add no data.
+
+        No estimate covers these, but each node needs them for an EXPIRE of a huge name, too. Deletes do not
+        count, because they must work on a full node.
+        """
+        size = sum(
+            sum(map(len, args))
+            for command, args in requests
+            if command.route is WRITE and not (command.adds_data or command.deletes)
+        )
+        return size <= LARGE_BYTES or self.machine_holds(Cost(0, 0, cost_of_size(size).scratch))
 
     def refusal_for_room(self, command: Command) -> NotAvailable | None:
         """Return the error for a command while the disk or the memory is full, or None."""

@@ -191,8 +191,9 @@ class Context(Struct):
         """Record the message of a PUBLISH or SPUBLISH, and return the number of its receivers."""
         sharded = args[0].upper() == b"SPUBLISH"
         if self.logs_messages:
-            if self.meter is not None:  # every node holds copies of the entry
-                self.meter.add(Cost(0, 0, 3 * (len(args[1]) + len(args[2]))))
+            size = len(args[1]) + len(args[2])
+            if self.meter is not None and size > SMALL_BYTES:  # every node holds copies of the entry
+                self.meter.add(Cost(0, 0, 3 * size))
             self.has_logged_message = True
             self.changed(database, [MESSAGE, int(sharded), args[1], args[2]])
         else:

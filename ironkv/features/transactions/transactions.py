@@ -19,7 +19,7 @@ from ironkv.commands.costs.model import FREE
 from ironkv.commands.scripting.eval import asks_to_debug
 from ironkv.commands.table import LOCAL, READ, TABLE, WRITE, Args, Command, find
 from ironkv.commands.transactions import ABORTED, EXEC, Part, Unlogged, aborted, apply_part, execute
-from ironkv.errors import OUT_OF_MEMORY, CommandError, ReplyError
+from ironkv.errors import MACHINE_IS_FULL, OUT_OF_MEMORY, CommandError, ReplyError
 from ironkv.features.acl.authorization import Authorizer, Guard
 from ironkv.features.pubsub.subscriptions import Subscriptions
 from ironkv.features.scripts.scripts import Scripts
@@ -33,6 +33,7 @@ from ironkv.replication.events import Event
 from ironkv.replication.item_keys import may_touch
 from ironkv.replication.items import Transaction
 from ironkv.resp.replies import NULL_ARRAY, OK, Reply, Status
+from ironkv.server.admission import LARGE_BYTES
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
@@ -181,6 +182,8 @@ class Transactions(Feature):
             return False
         if queue.bytes > LONG_TRANSACTION and (refusal := self._admission.refusal_for_length(queue.commands)):
             return self._abort(client, refusal)
+        if queue.bytes > LARGE_BYTES and not self._admission.holds_copies(queue.commands):
+            return self._abort(client, MACHINE_IS_FULL)
         self._submit(client, queue)
         return True
 

@@ -50,6 +50,7 @@ CONSTANTS: Final[Table] = {
     # costs
     "server.admission.ENTRY_WORK_NS": (1, 20_000),
     "server.admission.TRIALS_MAX": (1, 2),
+    "server.admission.LARGE_BYTES": (0, 20),
     "server.admission.CREDIT_MAX": (0, 2_000),
     "commands.table.SHORT_REQUEST": (0, 4),
     "commands.costs.meter.HELD_FREE": (0,),
