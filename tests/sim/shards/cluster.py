@@ -98,7 +98,9 @@ class Thresholds(Knobs):
         # Otherwise no journal would be trimmed, and no snapshot sent, while a move lasts.
         self.constants |= {"snapshots.policy.MARK_BYTES": 1, "replication.group.STORAGE_INTERVAL_S": 0.03}
         self.constants["features.shards.export.RETRY_MAX_MS"] = 1_000.0  # a run does not last a minute
-        self.settings, self.encodings = {}, {}
+        self.settings = {}
+        self.encodings = {}
+        self.sizes = {}
 
 
 class Shard:
