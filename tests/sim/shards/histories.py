@@ -148,6 +148,8 @@ class Histories:
             if is_replaced:
                 new = [each for each in shard.machines if each not in survivors]
                 yield from self._must_be_restored(new, places[-1], key)
+                # A node that has applied nothing belongs to no history, and takes the new leader's snapshot.
+                survivors = [each for each in survivors if _newest_place(each) != places[-1]]
             if survivors:
                 cluster.counts["old histories stopped"] += 1
                 yield from self._must_stop(shard, survivors)
