@@ -39,7 +39,8 @@ class Obstacles:
 
     def meet(self, computer: Computer, connection: Connection) -> None:
         """Perhaps put an obstacle in the way of a new connection of the proxy. This runs on its node."""
-        if not (self.are_on and self._cluster.stormy) or connection.closing:
+        # Also after the storm, during which a harsh run restores few connections.
+        if all(client.is_stopped for client in self.clients) or connection.closing:
             return
         assert computer.process is not None
         obstacle = self._chance.choice(("limit", "busy", "maxclients", None, None, None))
@@ -113,3 +114,5 @@ class Revoker(SequentialClient):
 
     def take(self, reply: Any) -> None:
         self.is_waiting = False
+        if not self.is_stopped:  # by chance alone, a restoration would seldom meet the new rights
+            self.proxies.break_links_of(b"hesitator")

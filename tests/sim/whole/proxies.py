@@ -168,6 +168,12 @@ class Proxies:
                 end.reset(TimeoutError())  # the node does not notice
         self._mute(computer, is_muted=False)
 
+    def break_links_of(self, user: bytes) -> None:
+        """Break the connections that are logged in as this user. The nodes do not notice."""
+        for _, end in self._ends:
+            if end.peer.protocol.user == user:
+                end.reset(TimeoutError())
+
     def _mute(self, computer: Computer, *, is_muted: bool) -> None:
         (self._muted.add if is_muted else self._muted.discard)(computer)
         for end in self._ends_to(computer):
