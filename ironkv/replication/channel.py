@@ -8,7 +8,7 @@ clients' requests, and the replies that sessions may send ahead of their clients
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from itertools import count
 from typing import Any, Final, Protocol
 
@@ -59,23 +59,39 @@ class Channel:
             self._handlers[kind] = handler
 
     def send(self, peer: str, message: Message) -> None:
-        """Send a message at the end of this loop turn. All messages to one node stay in order."""
+        """Send a message at the end of this loop turn. All messages to one node stay in order.
+
+        After an exception, such as a MemoryError, no part of the message is sent.
+        """
+        data = pack(message)
         outgoing = self.outgoing.get(peer)
         if outgoing is None:
-            outgoing = self.outgoing[peer] = deque()
             self._wake()
-        outgoing.append(pack(message))
+            outgoing = self.outgoing[peer] = deque()
+        if len(data) <= FRAME_BYTES or peer == self._me:
+            outgoing.append(data)
+            return
+        # The pieces are another copy of the message. If the memory does not suffice for it, the sender must
+        # learn that, and `flush` could not tell it.
+        has_positions = self._transport.feature_levels.get(peer, 0) >= wire.POSITION_LEVEL
+        pieces = _pieces(data, next(self._numbers) if has_positions else None)
+        self._close_frames(peer)
+        self.frames[peer] += pieces
+
+    def _close_frames(self, peer: str) -> None:
+        """Put the waiting messages for a peer into frames. After an exception, they still wait."""
+        frames = _frames(self.outgoing[peer])
+        self.frames.setdefault(peer, deque()).extend(frames)
+        del self.outgoing[peer]
 
     def flush(self) -> None:
         """Send as much as the links take."""
         while self.outgoing:
-            peer, messages = self.outgoing.popitem()
+            peer = next(reversed(self.outgoing))
             if peer == self._me:
-                self._dispatch(peer, [*map(_unpacked, messages)])
-                continue
-            has_positions = self._transport.feature_levels.get(peer, 0) >= wire.POSITION_LEVEL
-            numbers = self._numbers if has_positions else None
-            self.frames.setdefault(peer, deque()).extend(_frames(messages, numbers))
+                self._dispatch(peer, [*map(_unpacked, self.outgoing.pop(peer))])
+            else:
+                self._close_frames(peer)
         for peer, frames in [*self.frames.items()]:
             while frames and self._transport.forward(peer, frames[0]):
                 frames.popleft()
@@ -144,18 +160,12 @@ def _unpacked(data: bytes) -> Any:
         raise wire.WireError(f"malformed forwarded message: {error}") from error
 
 
-def _frames(messages: deque[bytes], numbers: Iterator[int] | None) -> list[bytes]:
-    """Return frames that hold these messages, in order. Without `numbers`, fragments have no position."""
+def _frames(messages: deque[bytes]) -> list[bytes]:
+    """Return frames that hold these messages, in order."""
     frames: list[bytes] = []
     some: list[bytes] = []
     size = 0
     for message in messages:
-        if len(message) > FRAME_BYTES:
-            if some:
-                frames.append(wire.forwarded(some))
-                some, size = [], 0
-            frames += _pieces(message, None if numbers is None else next(numbers))
-            continue
         some.append(message)
         size += len(message)
         if size >= FRAME_BYTES:
@@ -167,6 +177,7 @@ def _frames(messages: deque[bytes], numbers: Iterator[int] | None) -> list[bytes
 
 
 def _pieces(message: bytes, number: int | None) -> list[bytes]:
+    """Return the fragments of a large message. Without a `number`, they have no position."""
     return [
         wire.fragment(
             low + FRAME_BYTES >= len(message),

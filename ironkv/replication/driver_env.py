@@ -46,7 +46,7 @@ class DriverEnv(Protocol):
         """Return whether the state may change. It must not while another thread reads it."""
 
     def guard(self, work: Callable[[float], None], now: float) -> None:
-        """Run work whose failure must stop the node, whoever has called the driver."""
+        """Run work whose failure must stop the node, also if a command has called the driver."""
 
     def flush(self) -> None:
         """Send the replies that are ready."""

@@ -339,7 +339,10 @@ class Group:
             except Exception as error:
                 self.scheduler.report(callback, error)
         if self.channel.outgoing or self.channel.frames:
-            self.channel.flush()
+            try:
+                self.channel.flush()
+            except Exception as error:
+                self.scheduler.report(self.channel.flush, error)
 
     def _run_raft_timer(self, paused_ms: float) -> float:
         """Do what is due, and return the time in ms to the next call.

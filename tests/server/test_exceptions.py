@@ -14,7 +14,7 @@ import pytest
 import ironkv
 from ironkv.commands.table import TABLE
 from ironkv.errors import Fault
-from ironkv.replication import entry_codec
+from ironkv.replication import channel, entry_codec
 from ironkv.replication.obstacles import CURRENT_S
 from ironkv.resp import replies
 from tests.node.exceptions import (
@@ -157,6 +157,16 @@ def test_script_that_cannot_be_prepared_is_refused(cluster: Cluster, monkeypatch
         patch.setattr(leader.server.admission, "before_run", failing(PlantedMemoryError()))
         assert ask(client, "EVAL return(redis.call('incr','k')) 0") == [NO_MEMORY]
     assert ask(client, "EVAL return(redis.call('incr','k')) 0") == [1]
+
+
+@pytest.mark.parametrize("requests", ["SET k {}", "MULTI; SET k {}; EXEC"])
+def test_request_that_a_follower_cannot_copy_is_refused(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, requests: str
+) -> None:
+    client = cluster.nodes["node2"].client()
+    monkeypatch.setattr(channel, "_pieces", failing(PlantedMemoryError()))
+    assert ask(client, *requests.format("v" * channel.FRAME_BYTES).split("; "))[-1] == NO_MEMORY
+    assert ask(client, "APPEND k v") == [1]
 
 
 def test_reply_that_cannot_be_encoded(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:

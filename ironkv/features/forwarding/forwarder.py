@@ -24,7 +24,7 @@ from typing import Final
 
 from ironkv.commands.arguments import database_index
 from ironkv.commands.blocking import with_less_time
-from ironkv.errors import UNKNOWN, CommandError, OutcomeUnknown
+from ironkv.errors import UNKNOWN, CommandError, OutcomeUnknown, reply_for
 from ironkv.features.forwarding.forwarded_client import ForwardedClient, Run
 from ironkv.features.forwarding.own_session import OwnSession
 from ironkv.features.forwarding.runs import without_refusals, writes
@@ -135,7 +135,14 @@ class Forwarder:
         head = [messages.RUN, forwarded.number, forwarded.serial, flags, run.database, client.proto]
         run.ticket = self._session.take() if recorded else None
         record = [] if run.ticket is None else [[run.ticket, run.term, recorded]]
-        self._send(leader, [*head, about, requests, *record])
+        try:
+            self._send(leader, [*head, about, requests, *record])
+        except Exception as error:  # a large run may lack the memory for its copies. Nothing was sent
+            group.scheduler.report(self._ask, error)
+            self._settle(run)
+            self._close(forwarded)
+            self._answer(forwarded, run, *[reply_for(error)] * run.count)
+            return
         if client.ending:
             forwarded.on_end_of_input(client)
 
