@@ -113,6 +113,7 @@ class Trial:
         self._has_deleted = False
         data.restore(args)
         self._runs = 0
+        self._reply = NO_EXCESS
         self._cost: Cost = limits.estimate(row, data.db, args)
         packed = [key for key in dict.fromkeys(args[1:3]) if type(data.stored(key)) is PackedValue]
         self._cost += Sizes(data.db, 0).unpacking(packed)
@@ -125,7 +126,7 @@ class Trial:
         if self._is_valid:
             running = confirmed(self._run, "it", self._args, above)
             if not self._has_deleted:
-                found.append(running)
+                found += [running, self._reply]
                 if self._row.route is WRITE:
                     found.append(self._memory(above))
         return max(found)
@@ -167,7 +168,10 @@ class Trial:
         if self._has_deleted:
             return 0, 1
         output = min(size, COPIES_MAX * _longest_string(reply))
-        return took_ns, allowed_ns(self._cost.work + output + WORD_NS * removed)
+        limit_ns = allowed_ns(self._cost.work + output + WORD_NS * removed)
+        # Sending a byte takes at least a nanosecond. Unlike a time, this size is the same on every machine.
+        self._reply = Excess(size / limit_ns, f"its reply had {size:,} bytes of {limit_ns:,}", self._args)
+        return took_ns, limit_ns
 
     def _elements(self) -> int:
         """Return the length of the collection at the first key. XADD, for example, may also delete."""

@@ -22,7 +22,7 @@ BYTES_MAX: Final = 300_000
 WORDS_MAX: Final = 5_000
 """Size of the largest request. A cost that is quadratic in the size shows well below it."""
 REPETITIONS: Final = (1, 1, 1, 2, 5, 14, 40, LONG_REQUEST // 2 - 8, LONG_REQUEST, 1_000)
-LISTS: Final = ((1, "same"), (10, "same"), (120, "present"), (600, "same"), (600, "present"))
+LISTS: Final = ((1, "same"), (10, "same"), (120, "present"), (1_000, "same"), (600, "present"))
 """Lengths of the lists in ordinary requests, and which elements they have."""
 
 NUMBERS: Final = [
@@ -53,7 +53,7 @@ VALUES: Final[list[tuple[str, list[bytes]]]] = [
     ("timeout", _split("0 0.05 100")),
     ("min-idle-time|cursor", _split("0 0 1")),
     ("unix-time|ttl", _split("0 1900000000 1900000000000")),
-    ("seconds|^s$|^ms$", _split("1 100 100000")),
+    ("seconds|^s$|^ms$", _split("1900000000 1 100 100000")),
     ("longitude|latitude", _split("1 1.05 -80.123456789")),
     ("radius|width|height", _split("99 1 20000")),
     ("increment|decrement|score|weight|bound", [*_split("1 1 1 1 2 2 -3 -3 0.1"), *NUMBERS]),
@@ -129,6 +129,7 @@ class Requests:
         described = documentation()[row.name]
         tokens = tokens_of(described.get("syntax", ""))
         self._syntax = _parse(iter(tokens))
+        self._has_list = "..." in tokens
         self._group = described["group"]
         self._keys = [key.encode() for key in KEYS.get(self._group, ALL_KEYS)]
         self._options = [token.encode() for token in tokens if token.isupper()] or [b"NX"]
@@ -152,7 +153,7 @@ class Requests:
     def ordinary(self) -> Iterator[Args]:
         """Yield requests with the first value of each argument, for each key of the group and each list."""
         for key in dict.fromkeys(self._keys):
-            for times, order in LISTS:
+            for times, order in LISTS if self._has_list else LISTS[:2]:
                 self._key = key
                 args = self._from_syntax(times, order)
                 self._key = None
@@ -236,12 +237,20 @@ class Requests:
             named.append((part, self._in_list(part, turn) or drawn[part]))
             return
         is_list = any(isinstance(each, Choice) and each.repeats for way in part.ways for each in way)
-        if part.is_optional and (self._times == 1 if is_list else self._rng.random() < 0.6):
+        if part.is_optional and self._omits(is_list=is_list):
             return
         way = self._rng.choice(part.ways)
         for its_turn in range(1, max(2, self._times)) if part.repeats else (turn,):
             for each in way:
                 self._write(each, named, its_turn, drawn)
+
+    def _omits(self, *, is_list: bool) -> bool:
+        """Return whether to leave an optional part out."""
+        if is_list:
+            return self._times == 1
+        if self._key is not None and self._times > LONG_REQUEST:
+            return True  # an option could keep the handler from reaching the long list
+        return self._rng.random() < 0.6
 
     def _value(self, name: str) -> bytes:
         rng = self._rng
