@@ -111,6 +111,7 @@ def copied(value: Value) -> Value:
     """Return an equal value that can be stored at a second key. It shares no strings (see `unshared`)."""
     if type(value) is bytes:
         return bytes(memoryview(value))
-    new = value.copy()
+    # A copy of a large hash with deadlines would take nearly as much memory as the result.
+    new = value if type(value) is ExpiringHash else value.copy()
     items = [item for piece in new.pieces(4096) for item in unshared(piece)]
     return STRUCTURES[stored_name(new)].from_pieces(new.encoding(), items)

@@ -79,8 +79,8 @@ class Memory(Protocol):
     def room(self, admitted: int) -> Room:
         """Measure the memory, and renew `no_room`. Writes of `admitted` bytes came since the last call."""
 
-    def room_for_import(self, *, is_frozen: bool) -> int:
-        """Return the bytes that the keys of a move may add. `is_frozen`: clients wait for its slots."""
+    def room_for_import(self, *, is_frozen: bool, transient: int = 0) -> int:
+        """Return the bytes that the keys of a move may add (`RoomForWrites.room_for_import`)."""
 
     def make_room(self, size: int, spared: set[bytes]) -> int:
         """Evict about `size` bytes, but none of these keys, ahead of a run. Return the bytes, 0 if none."""

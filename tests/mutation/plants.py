@@ -1775,7 +1775,7 @@ PLANTS: Final = (
         "shards/parts.py",
         "            self._large = None  # its further",
         "            del changed[self._large[0]]  # its further",
-        (SHARDS,),
+        (*LARGE_VALUES, SHARDS),
     ),
     Plant(
         "V1: a lack of memory at the source is no obstacle of the move",

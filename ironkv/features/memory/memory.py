@@ -109,8 +109,8 @@ class Memory(Feature):
         self.renew_refusal()
         return room
 
-    def room_for_import(self, *, is_frozen: bool) -> int:
-        return self.for_writes.room_for_import(is_frozen=is_frozen)
+    def room_for_import(self, *, is_frozen: bool, transient: int = 0) -> int:
+        return self.for_writes.room_for_import(is_frozen=is_frozen, transient=transient)
 
     def make_room(self, size: int, spared: set[bytes]) -> int:
         return self.eviction.make_room(size, spared)

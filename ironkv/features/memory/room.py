@@ -72,10 +72,11 @@ class RoomForWrites:
             return Room(data, machine, data, max(0, used - memory.empty))
         return Room(data, machine, max(limit - used, UNNOTICED_MIN), 0)
 
-    def room_for_import(self, *, is_frozen: bool) -> int:
+    def room_for_import(self, *, is_frozen: bool, transient: int = 0) -> int:
         """Return the bytes that the keys of a move may add, which may be negative. Nothing is evicted for it.
 
-        Clients wait for frozen slots, so the last keys of these may also take half of the margin.
+        Clients wait for frozen slots, so the last keys of these may also take half of the margin. The process
+        may hold `transient` bytes only until a snapshot ends.
         """
         limit, memory = self._settings.limits.maxmemory, self._memory
         machine = machine_memory.available_bytes(process_memory.unused)
@@ -83,7 +84,7 @@ class RoomForWrites:
             return machine
         memory.notice_clears()
         # The size of the process also shows what the estimate for a few large keys misses.
-        used = max(memory.bytes(IMPORTING), memory.of_process(IMPORTING))
+        used = max(memory.bytes(IMPORTING), memory.of_process(IMPORTING) - transient)
         highest = limit + MARGIN_MIN // 2 if is_frozen else import_limit(limit, memory.empty)
         return min(highest - used, machine)
 

@@ -86,7 +86,7 @@ class Importer:
             imported.is_complete or (part.attempt, part.number) < (imported.attempt, imported.parts)
         )
         try:
-            self._room = self._admission.memory.room_for_import(is_frozen=part.frozen_at_ms > 0)
+            self._room = self._room_for(part)
             obstacle = self._obstacle(offer)
             if not (is_old or obstacle):
                 obstacle = self._submit(part, self._room)
@@ -97,6 +97,12 @@ class Importer:
             obstacle = f"the target has failed to log a part: {error!r}"
         if is_old or obstacle:
             self._send_receipt(obstacle)
+
+    def _room_for(self, part: Part) -> int:
+        """Return the bytes that may still be imported. A snapshot may hold an older copy of the fragments."""
+        keyspace = self._group.keyspace
+        transient = 0 if keyspace.before_write is None else _waiting_bytes(part, keyspace.database(0))
+        return self._admission.memory.room_for_import(is_frozen=part.frozen_at_ms > 0, transient=transient)
 
     def _obstacle(self, offer: Offer) -> str:
         """Return why a part is not logged now, whatever its size, or an empty string."""
@@ -171,6 +177,8 @@ class Importer:
         """End an attempt that does not advance, if its keys take memory that this shard's clients need."""
         if imported.is_complete or not imported.parts or not self._source_begins_again:
             return
+        if self._group.keyspace.before_write is not None:
+            return  # the snapshot would keep these keys in memory, and its end may make room
         is_full = self._lacks_room or self._admission.memory.room_for_import(is_frozen=False) <= 0
         if is_full and has_keys(self._group.keyspace, move.slots):
             log.warning("move %d: discarding the keys that have arrived, for lack of room", move.id)
@@ -193,7 +201,11 @@ class Importer:
 def _cost_of(part: Part, db: Database) -> Cost:
     """Return an upper bound of what storing a part costs."""
     size = size_of_part(part)
-    scratch = COPIES * size
+    return Cost(BYTE_NS * size, GROWTH * size, COPIES * size + _waiting_bytes(part, db))
+
+
+def _waiting_bytes(part: Part, db: Database) -> int:
+    """Return the bytes of the fragments that a part continues. They are copied if a snapshot holds them."""
     if isinstance(part, PartWithPiece) and part.piece is not None:
-        scratch += len(pieces.waiting_fragments(db, part.piece.key))  # they may have to be copied
-    return Cost(BYTE_NS * size, GROWTH * size, scratch)
+        return len(pieces.waiting_fragments(db, part.piece.key))
+    return 0

@@ -342,6 +342,19 @@ def test_slots_are_not_frozen_for_changes_that_would_not_fit(
     assert not first.sharding.is_frozen
 
 
+def test_snapshot_that_holds_older_fragments_does_not_stop_the_move(
+    shards: Shards, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first, second = shards.add(2), shards.add(2)
+    first.ask(f"SETRANGE a {2 * VALUE} x")
+    limit_memory(second, 4 * VALUE, monkeypatch)
+    counted = second.leader().features.memory.counted
+    monkeypatch.setattr(counted, "of_process", lambda share: EMPTY + 2 * (counted.bytes() - EMPTY))
+    second.leader().keyspace.before_write = lambda values: None  # as during a long snapshot
+    shards.move(str(A), second)
+    assert second.ask("STRLEN a") == [2 * VALUE + 1]
+
+
 def test_fragments_are_joined_without_a_copy() -> None:
     size, db = 1_000 * PIECE_BYTES, Keyspace().database(0)
     cut = [*pieces.cut(b"a", bytes(size), None)]
