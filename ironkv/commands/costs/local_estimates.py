@@ -33,6 +33,7 @@ cost_of(*(row.name for row in every() if row.route is LOCAL and "admin" in row.f
 cost_of(*(row.name for row in TABLE[b"SENTINEL"].subcommands.values()))(_linear(REPORT_NS))
 cost_of("AUTH", "HELLO", "COMMAND|COUNT", "LASTSAVE", "ROLE", "IRONKV|SESSION-OPEN")(_linear(REPORT_NS))
 cost_of("CONFIG|RESETSTAT", "MEMORY|STATS", "MEMORY|DOCTOR", "MEMORY|PURGE")(_linear(10 * REPORT_NS))
+cost_of("SLOWLOG|GET", "COMMANDLOG|GET", "ACL|LOG")(_linear(10 * REPORT_NS))  # a log of 128 entries
 cost_of("CONFIG|SET")(_linear(5 * REPORT_NS, REPORT_NS // 4))
 cost_of("LATENCY|HISTOGRAM")(_linear(25 * REPORT_NS, 5_000))
 cost_of("PFSELFTEST")(_linear(1_500_000_000))
