@@ -186,8 +186,11 @@ def _length(text: bytes) -> int | None:
 _MORE: Final = object()
 # A long count, or an array that begins with an array: hiredis allocates memory for both before it reads on.
 _long_array = re.compile(rb"\*\d(?:\d{4}|\d*\r\n\*)").search
-_long_push = re.compile(rb">\d{4}").search
+# It does the same for a push, a set and an attribute of RESP3, and takes seconds to free a list of billions.
+_long_resp3 = re.compile(rb"[>~|]\d{4,}\r\n").search
 _PUSH: Final = ord(">")
+_SET: Final = ord("~")
+_ATTRIBUTE: Final = ord("|")
 _NONCE: Final = secrets.randbits(62)
 # A number that clients cannot know, fed after each chunk. hiredis returns it as a separate reply only if the
 # chunk ended at a request boundary.
@@ -250,7 +253,9 @@ class Parser:
         if not (self._common_form and self.trusted):
             return self._continue(data)
         # hiredis allocates what a header announces, so it must not get long or nested counts.
-        if data[0] != 0x2A or _long_array(data) or (_PUSH in data and _long_push(data)):
+        if data[0] != 0x2A or _long_array(data):
+            return self._exactly(data)
+        if (_PUSH in data or _SET in data or _ATTRIBUTE in data) and _long_resp3(data):
             return self._exactly(data)
         fast = self._fast
         fast.feed(data)
@@ -311,7 +316,7 @@ class Parser:
         if (
             data.rfind(b"*") == 0
             and data[2:3] == b"\r"
-            and _PUSH not in data
+            and not (_PUSH in data or _SET in data or _ATTRIBUTE in data)
             and self._common_form
             and self.trusted
         ):

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ironkv.resp.parser import GETS, Exact, Parser, Request
+from ironkv.resp.parser import GETS, SINGLE, Exact, Parser, Request
 
 
 def wire(*args: bytes) -> bytes:
@@ -148,6 +148,10 @@ def test_limits_are_configurable() -> None:
         b"*1\r\n>9999999\r\n",
         b"*1\r\n>9999999\r\n" + b"x" * 300,
         b"*1\r\n" + b">9999\r\n" * 9,
+        b"*1\r\n~9999999\r\n",
+        b"*1\r\n|9999999\r\n",
+        b"*1\r\n$4\r\nPING\r\n~9999999\r\n",
+        b"*2\r\n$1\r\nxxx~9999999\r\n",  # hiredis does not check the two bytes behind a string
     ],
 )
 def test_announced_lengths_allocate_no_memory(stream: bytes) -> None:
@@ -155,6 +159,8 @@ def test_announced_lengths_allocate_no_memory(stream: bytes) -> None:
     parsers = [Parser() for _ in range(20)]
     before = tracemalloc.get_traced_memory()[0]
     for parser in parsers:
+        if len(stream) < SINGLE:
+            assert parser.single(stream) is None
         parser.feed(stream)
     after, peak = tracemalloc.get_traced_memory()
     tracemalloc.stop()
