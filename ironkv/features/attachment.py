@@ -39,6 +39,8 @@ FIRST_ID: Final = 1 << 52
 """Lowest id of an attached client. No counter reaches it, and a float still holds twice as much exactly."""
 SEARCHED_BYTES: Final = 1 << 20
 """Maximum bytes of entries to search for watched keys. Among more, the keys count as changed."""
+WATCHED_MAX: Final = 256
+"""Number of keys above which a watch does not move. Each reply to WATCH needs a look at all of them."""
 
 
 class Attached(State):
@@ -109,7 +111,7 @@ class Attachment(Feature):
             client.close_after_replies()
 
     def _position(self, client: Client, watch: Watch) -> Reply:
-        if client.state(Attached) is None or watch.dirty:
+        if client.state(Attached) is None or watch.dirty or len(watch.keys) > WATCHED_MAX:
             return OK
         group, expires_at_ms = self.group, self._transactions.watches.expires_at_ms(watch)
         return Status(b"OK %d %d %d" % (group.driver.applied_term, group.machine.applied, expires_at_ms))
@@ -118,12 +120,14 @@ class Attachment(Feature):
     def watched_since(self, client: Client, args: Args) -> Reply:
         """IRONKV WATCHED-SINCE term index expires-at: fail the watch if a key may have changed since."""
         term, index, expires_at_ms = map(integer, args[2:])
-        if (watching := client.state(Watching)) is None:  # this node has lost the lead, and forwarded WATCH
+        watching = client.state(Watching)
+        # Without a watch, this node has lost the lead, and has forwarded WATCH.
+        if watching is None or len(watching.watch.keys) > WATCHED_MAX:
             self._transactions.fail_watch(client)
-        else:
+        elif not watching.watch.dirty:  # so a client that may not send WATCH starts no search
             watch, now_ms = watching.watch, max(self.keyspace.stamp_ms, self.group.leader_time_ms())
             entries = None if 0 < expires_at_ms <= now_ms else self._entries_after(term, index)
-            watch.dirty |= entries is None or may_have_touched(entries, {name for _, name in watch.keys})
+            watch.dirty = entries is None or may_have_touched(entries, {name for _, name in watch.keys})
         return OK
 
     def _entries_after(self, term: int, index: int) -> list[Entry] | None:

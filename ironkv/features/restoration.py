@@ -28,7 +28,7 @@ from ironkv.features.limits.rate_limits import LIMITED, Allowance, RateLimits
 from ironkv.features.transactions.parts import NOT_INSIDE
 from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.features.transactions.transactions import Transactions
-from ironkv.resp.parser import UNAUTHENTICATED_BULK, Parser
+from ironkv.resp.parser import UNAUTHENTICATED_BULK, Exact, ProtocolError
 from ironkv.resp.replies import Status
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature
@@ -47,9 +47,10 @@ _INVALID: Final = "ERR this is not the state of a connection"
 class Restoring(State):
     """Progress of a client's IRONKV RESTORE. The request stays first in the client's queue until it ends."""
 
-    def __init__(self, args: Args, parser: Parser) -> None:
+    def __init__(self, args: Args, parser: Exact) -> None:
         self.args = args
         self.parser = parser
+        """Not the fast parser, which allocates what a header announces: the client may not be logged in."""
         self.next_piece = 2
         """Position of the first argument that is not parsed yet."""
         self.requests: deque[Args] = deque()
@@ -91,7 +92,7 @@ class Restoration(Feature):
                 client.refuse(command, args, CommandError(NOT_INSIDE))
                 return True
             limits = self.settings.limits
-            parser = Parser(limits.proto_max_bulk_len, limits.client_query_buffer_limit)
+            parser = Exact(limits.proto_max_bulk_len, limits.client_query_buffer_limit)
             restoring = client.enter(Restoring(args, parser))
         try:
             if not self._continue(client, restoring, args):
@@ -128,9 +129,11 @@ class Restoration(Feature):
             if not 0 < len(piece) <= UNAUTHENTICATED_BULK:
                 raise CommandError(_INVALID)
             restoring.next_piece += 1
-            restoring.requests += restoring.parser.feed(piece)
-            if restoring.parser.error is not None:
-                raise CommandError(_INVALID)
+            restoring.parser.feed(piece)
+            try:
+                restoring.requests += iter(restoring.parser.next, None)
+            except ProtocolError:
+                raise CommandError(_INVALID) from None
         client.suspend(restoring)
         self.group.scheduler.call_later(0, client.resume)
         return False
@@ -161,6 +164,8 @@ class Restoration(Feature):
         verdict = _obstacle(client, command, args)
         if isinstance(verdict, Gate):
             client.suspend(verdict)
+            return False
+        if len(args) >= command.estimated_from and self.server.loop.waits_for_budget(client):
             return False
         if command.name == "CLIENT|CACHING":
             # The proxy sends this in case the client has. A client that may not send it has not.

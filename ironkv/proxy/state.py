@@ -16,9 +16,8 @@ from ironkv.resp.spans import items_of
 
 _HARMLESS_IN_MULTI: Final = (b"-ERR MULTI calls can not be nested", b"-ERR WATCH inside MULTI")
 """The only errors that do not fail a transaction."""
-WATCHED_MAX: Final = 256
 WATCHED_KEY_BYTES: Final = 1024
-"""Number of watched keys, and bytes of one, above which a watch fails at the next leader."""
+"""Bytes of a watched key above which a watch fails at the next leader."""
 FORMER_USERS_MAX: Final = 4
 """Number of a connection's earlier users whose passwords are kept, as IRONKV RESTORE accepts."""
 
@@ -69,7 +68,7 @@ class Watch:
         self.position: list[bytes] = reply.split()[1:] if before is None or before.position else []
         """Arguments of IRONKV WATCHED-SINCE; empty if the watch must fail at the next leader."""
         self.keys.update(dict.fromkeys(args[1:]))
-        if len(self.keys) > WATCHED_MAX or max(map(len, args)) > WATCHED_KEY_BYTES:
+        if not self.position or max(map(len, args)) > WATCHED_KEY_BYTES:
             self.keys, self.position = {}, []
 
 

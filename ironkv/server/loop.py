@@ -157,9 +157,7 @@ class RequestLoop:
         if self._reads.budget.is_held:
             self._reads.wait_for_raft_timer(client)
             return False
-        if self._budget.is_spent and len(args) >= command.estimated_from:
-            client.suspend(self._budget)
-            self._budget.waiting.append(client.resume)
+        if len(args) >= command.estimated_from and self.waits_for_budget(client):
             return False
         reply = self.call(client, command, args)
         if isinstance(reply, ReplyFuture):
@@ -167,6 +165,14 @@ class RequestLoop:
         else:
             client.reply(reply)
             client.push_own()
+        return True
+
+    def waits_for_budget(self, client: Client) -> bool:
+        """Return whether a LOCAL command with an estimate must wait for a turn. If so, suspend its client."""
+        if not self._budget.is_spent:
+            return False
+        client.suspend(self._budget)
+        self._budget.waiting.append(client.resume)
         return True
 
     @runs_reads

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import tracemalloc
 from types import SimpleNamespace
 from typing import Any
 
@@ -9,7 +10,7 @@ import pytest
 
 from ironkv.commands.table import every
 from ironkv.errors import CommandError
-from ironkv.features import restoration
+from ironkv.features import attachment, restoration
 from ironkv.features.limits import rate_limits
 from ironkv.proxy.restoring import restore_request
 from ironkv.server.loading import Loading
@@ -72,6 +73,49 @@ def test_other_clients_are_served_during_a_long_one(
     leader.cluster.advance(10)
     assert client.take()[0].startswith(b"OK ")
     assert client.ask("EXEC")[0][-1] == 2000
+
+
+def test_a_stranger_cannot_make_it_allocate_memory(leader: VirtualNode) -> None:
+    leader.client().ask("CONFIG SET requirepass other")
+    stranger = leader.client()
+    tracemalloc.start()
+    reply = stranger.call(b"IRONKV", b"RESTORE", b"*9999\r\n$0\r\n\r\n" * 1000)
+    peak = tracemalloc.get_traced_memory()[1]
+    tracemalloc.stop()
+    assert reply == "-ERR this is not the state of a connection"
+    assert peak < 5_000_000
+
+
+@pytest.mark.parametrize("is_restored", [False, True])
+def test_other_clients_are_served_between_searches_of_the_log(leader: VirtualNode, is_restored: bool) -> None:
+    client = leader.client()
+    client.ask("WATCH a")
+    search = [b"IRONKV", b"WATCHED-SINCE", b"%d" % leader.core.term, b"%d" % leader.core.last_index, b"0"]
+    requests = [restore_request([search]) if is_restored else search] * 100
+    leader.do(lambda: leader.server.loop.receive(client.connection, requests, 10_000))
+    first = client.take()
+    assert len(first) < 50
+    leader.cluster.advance(50)
+    assert len(first + client.take()) == 100
+
+
+def test_a_stranger_cannot_have_the_log_searched(
+    leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    searches: list[object] = []
+    monkeypatch.setattr(attachment, "may_have_touched", lambda entries, keys: searches.append(keys))
+    leader.client().ask("CONFIG SET requirepass other")
+    leader.client().ask(*[f"IRONKV WATCHED-SINCE {leader.core.term} {leader.core.last_index} 0"] * 3)
+    assert searches == []
+
+
+def test_a_large_watch_has_no_position(leader: VirtualNode) -> None:
+    """A position needs a look at all keys, so a pipeline of WATCH would take quadratic time."""
+    client = leader.client()
+    client.ask("IRONKV ATTACH token")
+    replies = client.ask(*[f"WATCH key{number}" for number in range(257)])
+    assert replies[-2].startswith(b"OK ")
+    assert replies[-1] == b"OK"
 
 
 def test_queued_commands_do_not_evade_a_rate_limit(leader: VirtualNode, clock: list[float]) -> None:

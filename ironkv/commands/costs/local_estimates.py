@@ -36,6 +36,7 @@ cost_of("CONFIG|RESETSTAT", "MEMORY|STATS", "MEMORY|DOCTOR", "MEMORY|PURGE")(_li
 cost_of("SLOWLOG|GET", "COMMANDLOG|GET", "ACL|LOG")(_linear(10 * REPORT_NS))  # a log of 128 entries
 cost_of("CONFIG|SET")(_linear(5 * REPORT_NS, REPORT_NS // 4))
 cost_of("LATENCY|HISTOGRAM")(_linear(25 * REPORT_NS, 5_000))
+cost_of("IRONKV|WATCHED-SINCE")(_linear(50 * REPORT_NS))  # it decodes up to 1 MB of the log
 cost_of("PFSELFTEST")(_linear(1_500_000_000))
 cost_of("COMMAND")(_linear(ALL_COMMANDS_NS))
 

@@ -101,6 +101,7 @@ CONSTANTS: Final[Table] = {
     "resp.replies._PIECE": (1, 3),
     # sessions
     "features.attachment.SEARCHED_BYTES": (1, 300),
+    "features.attachment.WATCHED_MAX": (0,),
     "keyspace.sessions.KEPT_BYTES": (1_500, 4_000),
     "keyspace.sessions.KEPT_MS": (1, 300),
     "keyspace.sessions.RUN_MAX": (
@@ -116,7 +117,6 @@ CONSTANTS: Final[Table] = {
     "features.sessions.sessions.SESSIONS_MAX": (0, 1, 2, 5),
     "features.forwarding.own_session.WITHOUT_MS": (1.0, 100.0),
     # the proxy
-    "proxy.state.WATCHED_MAX": (0,),
     "proxy.proxy.SUBSCRIBING_MAX_S": (0.0, 0.02),
     "proxy.feeds.UNSENT_MAX": (0, 100),
     "proxy.feeds.CHECK_S": (0.05,),
