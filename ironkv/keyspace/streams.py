@@ -29,7 +29,7 @@ from ironkv.keyspace.stream_blocks import (
     signed,
 )
 from ironkv.keyspace.stream_groups import UNKNOWN, Group, Held
-from ironkv.message_pack import pack, pack_fast, unpack
+from ironkv.message_pack import pack, unpack
 
 _BLOCK, _GROUP, _CONSUMER, _PENDING = range(4)
 
@@ -229,8 +229,8 @@ def _pieces(
     yield [pack(counters)]
     step = max(1, maximum // 100)
     for at in range(0, len(blocks), step):
-        # `pack` would need three times the size of a long entry.
-        yield (pack_fast([_BLOCK, *block.parts()]) for block in blocks[at : at + step])
+        # `pack_fast` needs less memory, but crashes instead of raising MemoryError.
+        yield (pack([_BLOCK, *block.parts()]) for block in blocks[at : at + step])
     for group in groups:
         yield map(pack, group.rows)
         held = group.held()

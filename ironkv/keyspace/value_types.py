@@ -111,6 +111,13 @@ def copied(value: Value) -> Value:
     """Return an equal value that can be stored at a second key. It shares no strings (see `unshared`)."""
     if type(value) is bytes:
         return bytes(memoryview(value))
+    if type(value) is Stream:
+        # Its pieces are new strings of its whole size. With all of them at once, COPY could end a node.
+        pieces = value.pieces(100)
+        stream = Stream.from_pieces(value.encoding(), next(pieces))
+        for piece in pieces:
+            stream.extend(piece)
+        return stream
     # A copy of a large hash with deadlines would take nearly as much memory as the result.
     new = value if type(value) is ExpiringHash else value.copy()
     items = [item for piece in new.pieces(4096) for item in unshared(piece)]

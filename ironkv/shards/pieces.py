@@ -25,7 +25,7 @@ from ironkv.keyspace.slots import slot_of
 from ironkv.keyspace.streams import Stream
 from ironkv.keyspace.value_types import EXPIRING, STRING, STRUCTURES, stored_name, type_of
 from ironkv.keyspace.values import Value
-from ironkv.message_pack import pack_fast, unpack
+from ironkv.message_pack import pack, unpack
 
 PIECE_BYTES: Final = 256 << 10
 """Bytes at which a piece is closed, and above which a value moves in pieces."""
@@ -114,7 +114,7 @@ def cut(key: bytes, value: Value, deadline_ms: int | None) -> Iterator[Piece]:
             continue
         for at in range(0, len(batch), width):
             if size >= maximum:
-                yield Piece(key, kind, encoding, pack_fast(items), long_items=long_items)
+                yield Piece(key, kind, encoding, pack(items), long_items=long_items)
                 items = []
                 long_items = []
                 size = 0
@@ -123,12 +123,12 @@ def cut(key: bytes, value: Value, deadline_ms: int | None) -> Iterator[Piece]:
             for item in element:
                 if type(item) is bytes and len(item) > maximum:
                     for start in range(0, len(item), maximum):
-                        yield Piece(key, kind, encoding, pack_fast([]), item[start : start + maximum])
+                        yield Piece(key, kind, encoding, pack([]), item[start : start + maximum])
                     long_items.append((len(items), len(item)))
                     items.append(None)
                 else:
                     items.append(item)
-    yield Piece(key, kind, encoding, pack_fast(items), b"", long_items, True, deadline_ms)
+    yield Piece(key, kind, encoding, pack(items), b"", long_items, True, deadline_ms)
 
 
 # -- at the target

@@ -6,7 +6,7 @@ import pytest
 
 from ironkv.cli.offline import key_listing
 from ironkv.commands.table import find
-from ironkv.keyspace.value_types import VALUE_TYPES, type_of
+from ironkv.keyspace.value_types import VALUE_TYPES, copied, type_of
 from ironkv.resp.replies import OK
 from ironkv.shards import pieces
 from ironkv.snapshots import slot_codec
@@ -54,6 +54,12 @@ def test_a_copy_is_equal(local: Local) -> None:
     before = digest(local)
     assert local.do("COPY key other") == 1
     assert local.do("RENAME other key") == OK
+    assert digest(local) == before
+
+
+def test_a_copy_of_a_fork_is_equal(local: Local) -> None:
+    value, before = local.db.find(b"key"), digest(local)
+    local.db.restore(b"key", copied(value if isinstance(value, bytes | None) else value.fork()), None)
     assert digest(local) == before
 
 
