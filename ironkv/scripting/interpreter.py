@@ -36,12 +36,14 @@ SCRIPT_BYTES: Final = 4 << 20
 """Maximum bytes of a script or library. The caller checks it."""
 MEMORY_BYTES: Final = 512 << 20
 """Memory of the Lua state in bytes, garbage included, above which a run cannot continue."""
+MEMORY_MIN: Final = 24 << 20
+"""Lowest limit that `Interpreter.fit_into` sets in place of `MEMORY_BYTES`."""
 SPARE_BYTES: Final = 128 << 20
 """Bytes kept free for lupa, where a failed allocation hangs the process. The table of strings may double."""
 LONG_BYTES: Final = 64 << 10
 """Bytes of a reply after which Lua measures its memory at once."""
-CLEAN_BYTES: Final = 256 << 20
-"""Maximum bytes that runs may leave behind. Above it, the state drops all scripts and libraries."""
+VALUE_BYTES: Final = 80
+"""Memory of a string in a table, beside its contents."""
 CACHED: Final = 2_000
 """Maximum number of scripts, and of libraries, that stay compiled."""
 LOG_LINES: Final = 1_000
@@ -50,6 +52,8 @@ SHORT: Final = 64
 """Maximum number of keys and arguments that are passed one by one, which is faster than two tables."""
 PIECE: Final = 4_096
 """Values that are passed between two polls."""
+
+_NO_MEMORY: Final = "ERR script ended: not enough memory"
 
 LUA_DIRECTORY: Final = Path(__file__).parent
 LUA_FILES: Final = (
@@ -107,6 +111,8 @@ class Interpreter:
         """Compiled scripts, by digest."""
         self._libraries: dict[bytes, dict[bytes, Any]] = {}
         """Functions of loaded libraries, by digest and name."""
+        self._limit = MEMORY_BYTES
+        """Present limit in bytes. If runs leave more than half of it behind, the state drops all scripts."""
         self._lua = lua51.LuaRuntime(
             encoding=None,
             source_encoding="latin-1",
@@ -121,6 +127,18 @@ class Interpreter:
         self._sandbox = self._build(version)
         self._run, self._run_short = self._sandbox[b"run"], self._sandbox[b"run_short"]
         self._to_lua = ToLua(self._table, self._sandbox[b"keyed"]).value
+
+    def fit_into(self, free: int) -> None:
+        """Limit the memory of the next runs, because the process can get only `free` further bytes.
+
+        No run may be in progress. Half of the bytes are left for lupa and for the allocator.
+        """
+        limit = max(MEMORY_MIN, min(MEMORY_BYTES, (self._used() + free) // 2))
+        if limit != self._limit:
+            self._limit = limit
+            self._tidy()  # first, because lupa must never be without memory
+            self._lua.set_max_memory(limit + min(SPARE_BYTES, limit // 2))
+            self._sandbox[b"limit_kb"] = limit >> 10
 
     def compile(self, sha: bytes, source: bytes, caller: Caller) -> None:
         """Check that the script compiles. Raises CommandError, and what `caller.poll` raises."""
@@ -185,13 +203,17 @@ class Interpreter:
 
     def _execute(self, function: Any, name: bytes, keys: list[bytes], argv: list[bytes]) -> Reply:
         args = keys + argv
-        if sum(map(len, args)) > ARGUMENT_BYTES:
+        size = sum(map(len, args))
+        if size > ARGUMENT_BYTES:
             raise CommandError(f"ERR the script's arguments have more than {ARGUMENT_BYTES} bytes")
+        size += VALUE_BYTES * len(args)
+        if size > LONG_BYTES and not self._has_room(size):
+            raise CommandError(_NO_MEMORY)
         if len(args) <= SHORT:
             result = self._enter(self._run_short, (function, len(keys), *args))
         else:
             result = self._enter(self._run, (function, self._table(keys), self._table(argv)))
-        if self._log or self._used() > CLEAN_BYTES:
+        if self._log or 2 * self._used() > self._limit:
             self._tidy()
         if type(result) is not tuple:
             return OK if type(result) is float else result
@@ -213,7 +235,7 @@ class Interpreter:
             return error_of(value)
         problem, self._problem = self._problem, None
         self._log.clear()
-        return problem or CommandError("ERR script ended: not enough memory")
+        return problem or CommandError(_NO_MEMORY)
 
     def _place_of_return(self, name: bytes | None = None) -> bytes:
         """Return the source position of `return f(...)`, which Lua does not keep.
@@ -229,7 +251,7 @@ class Interpreter:
         try:
             return function(*args)
         except lua51.LuaError:  # the hook ended the run while sandbox code was running
-            if self._problem is None and self._used() < MEMORY_BYTES // 2:
+            if self._problem is None and self._used() < self._limit // 2:
                 raise
             return b"", _STOPPED
 
@@ -249,7 +271,7 @@ class Interpreter:
         for level, text in self._log:
             log.log(level, "script: %s", text.decode("utf-8", "backslashreplace"))
         self._log.clear()
-        if not self._has_room(MEMORY_BYTES - CLEAN_BYTES):
+        if not self._has_room(self._limit // 2):
             self._forget()
             self._lua.gccollect()
 
@@ -351,9 +373,9 @@ class Interpreter:
 
     def _has_room(self, size: int) -> bool:
         """Return whether Lua has `size` free bytes. Collect its garbage if necessary."""
-        if self._used() + size > MEMORY_BYTES:
+        if self._used() + size > self._limit:
             self._lua.gccollect()
-        return bool(self._used() + size <= MEMORY_BYTES)
+        return bool(self._used() + size <= self._limit)
 
     def _may(self, table: Any) -> Any:
         try:

@@ -7,7 +7,7 @@
 -- what may be allocated before the garbage collector runs. The end of each collection calls `measure`.
 
 local S = ...
-local host, limit_kb = S.host, S.limit_kb
+local host = S.host
 local collect, error, sethook, clock = collectgarbage, error, debug.sethook, os.clock
 local ceil, min, max = math.ceil, math.min, math.max
 
@@ -73,7 +73,7 @@ getmetatable(sentinel).__gc = function(old)
   newproxy(old)
   measure()
   largest_kb = min(largest_kb, used_kb)
-  local growth = used_kb < 4096 and 1 or max(0.05, min(0.3, 0.9 * limit_kb / used_kb - 1))
+  local growth = used_kb < 4096 and 1 or max(0.05, min(0.3, 0.9 * S.limit_kb / used_kb - 1))
   collect("setpause", 100 + 100 * growth)
   allowance_kb = used_kb * growth
   set_step()
@@ -85,9 +85,9 @@ local function need(kb)
     largest_kb = kb
     set_step()
   end
-  if collect("count") + kb > limit_kb then
+  if collect("count") + kb > S.limit_kb then
     collect("collect")
-    if collect("count") + kb > limit_kb then stop() end
+    if collect("count") + kb > S.limit_kb then stop() end
   end
 end
 

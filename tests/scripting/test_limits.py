@@ -82,6 +82,21 @@ def test_a_run_without_memory_is_an_error() -> None:
         assert run(interpreter, "return 1") == 1
 
 
+def test_a_run_takes_no_more_memory_than_the_process_can_get() -> None:
+    limited = Interpreter("7.2.4")
+    growing = "local t = {} for i = 1, 60 do t[i] = i .. ('x'):rep(2^20) end return #t"
+    assert run(limited, growing) == 60
+    limited.fit_into(0)
+    limited.fit_into(0)  # the garbage of that run has counted the first time
+    with pytest.raises(CommandError, match="not enough memory"):
+        run(limited, growing)
+    with pytest.raises(CommandError, match="not enough memory"):
+        run(limited, "return 1", b"x" * (50 << 20))
+    assert run(limited, "return 1") == 1
+    limited.fit_into(1 << 40)
+    assert run(limited, growing) == 60
+
+
 FULL = """
     local keep, new, char = {}, {}, string.char
     for i = 1, 255000 do keep[i] = char(i % 256, math.floor(i / 256) % 256, math.floor(i / 65536), 1) end

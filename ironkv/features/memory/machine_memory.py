@@ -23,16 +23,26 @@ def available_bytes(unused: int) -> int:
 
     A limit counts only where the system reports what is used of it.
     """
-    own, machine = _fields("/proc/self/status"), _fields("/proc/meminfo")
-    free = [int(machine["MemAvailable"] * SHARE_OF_MACHINE)] if "MemAvailable" in machine else []
-    for limit, field in (
-        (_container_limit(), "RssAnon"),
-        (resource.getrlimit(resource.RLIMIT_AS)[0], "VmSize"),
-        (resource.getrlimit(resource.RLIMIT_DATA)[0], "VmData"),
-    ):
-        if limit is not None and limit != resource.RLIM_INFINITY and field in own:
-            free.append(limit - own[field])
-    return min(free, default=UNLIMITED) - RESERVE + min(unused, RESERVE // 2)
+    machine = _fields("/proc/meminfo")
+    free = int(machine["MemAvailable"] * SHARE_OF_MACHINE) if "MemAvailable" in machine else UNLIMITED
+    return min(free - RESERVE, below_limits()) + min(unused, RESERVE // 2)
+
+
+def below_limits() -> int:
+    """Return the bytes that the container and `ulimit` leave to this process, apart from the reserve."""
+    limits = {
+        "RssAnon": _container_limit(),
+        "VmSize": resource.getrlimit(resource.RLIMIT_AS)[0],
+        "VmData": resource.getrlimit(resource.RLIMIT_DATA)[0],
+    }
+    free = UNLIMITED
+    own = None
+    for field, limit in limits.items():
+        if limit is not None and limit != resource.RLIM_INFINITY:
+            own = own or _fields("/proc/self/status")
+            if field in own:
+                free = min(free, limit - own[field])
+    return free - RESERVE
 
 
 def _fields(path: str) -> dict[str, int]:

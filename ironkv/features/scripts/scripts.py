@@ -10,13 +10,14 @@ from typing import Final
 
 from ironkv.commands.costs.model import FREE
 from ironkv.commands.reply_future import ReplyFuture
-from ironkv.commands.scripting.eval import asks_to_debug
+from ironkv.commands.scripting.eval import asks_to_debug, lua
 from ironkv.commands.scripting.fcall import needs_no_log
 from ironkv.commands.scripting.function_libraries import ENGINE
 from ironkv.commands.scripting.redis_call import ScriptActivity
 from ironkv.commands.table import READ, WRITE, Args, Command
 from ironkv.errors import CommandError, ReplyError
 from ironkv.features.acl.authorization import Authorizer
+from ironkv.features.memory import machine_memory
 from ironkv.features.monitor import Monitors
 from ironkv.features.pubsub.pubsub import PubSub
 from ironkv.features.scripts.busy import BusyScript
@@ -67,6 +68,12 @@ class Scripts(Feature):
         server.clients.refused.subscribe(self._on_refusal)
         self.route(self._run_writing, lambda command: command.runs_lua and command.route is WRITE)
         self.route(self._run_read_only, lambda command: command.runs_lua and command.route is READ)
+        self.group.cron.every(1.0, self._limit_lua)
+
+    def _limit_lua(self) -> None:
+        """Keep scripts from taking the memory that this node needs to apply entries."""
+        if self.running is None:
+            lua.fit_into(machine_memory.below_limits())
 
     @property
     def running(self) -> BusyScript | None:

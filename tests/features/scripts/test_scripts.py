@@ -432,6 +432,16 @@ def test_follower_runs_a_long_readonly_script(cluster: Cluster, leader: VirtualN
     assert client.ask("GET a") == [b"2"]
 
 
+def test_memory_of_lua_follows_the_limit_of_the_process(
+    cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    limits: list[int] = []
+    monkeypatch.setattr("ironkv.commands.scripting.eval.lua.fit_into", limits.append)
+    monkeypatch.setattr(machine_memory, "below_limits", lambda: 100 << 20)
+    cluster.advance(1_100)
+    assert set(limits) == {100 << 20}
+
+
 @pytest.mark.parametrize(("free", "is_answered"), [(1 << 30, True), (1 << 20, False)])
 def test_follower_measures_its_memory_for_the_replies_of_a_transaction(
     cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, free: int, is_answered: bool
