@@ -56,6 +56,8 @@ class GroupEvents:
         """A command is about to empty a database, or to replace its contents by those of the second one."""
         self.submitted: Event[[Sequence[Args | int], int]] = Event()
         """Writes that begin in this database have joined a batch. What a callback submits follows them."""
+        self.copying_entry: Event[[int]] = Event()
+        """Copies of a large entry are about to take so many bytes. A callback may raise NoRoom."""
         self.batch_applied: Event[[Batch, int, bool]] = Event()
         """A batch of this node was applied in so many nanoseconds. True if one of its commands has failed."""
         self.refused: Event[[list[Batch]]] = Event()

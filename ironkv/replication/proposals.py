@@ -55,6 +55,10 @@ from ironkv.resp.replies import Reply, size_of
 ENTRY_COMMANDS: Final = 4_096
 ENTRY_BYTES: Final = 1 << 20
 """Size in bytes at which a batch is closed. A larger entry would block the event loops that apply it."""
+LARGE_ENTRY: Final = 8 << 20
+"""Bytes of an entry from which its copies may exceed the memory that a node keeps free."""
+ENTRY_COPIES: Final = 3
+"""Further copies of an entry that exist at once: in frames for the followers, and for the journal."""
 
 
 class Log(Protocol):
@@ -281,6 +285,8 @@ class Proposals:
             batch.stamp_ms = batch.stamp_ms or stamp_ms
             recorded = batch.recorded() if self.has_recorders else None
             try:
+                if batch.bytes >= LARGE_ENTRY:  # without memory for its buffer, the encoder crashes
+                    self._events.copying_entry(batch.bytes * 3 // 2)
                 try:
                     items = batch.logged() if batch.typed else batch.items
                     if recorded:
@@ -288,6 +294,8 @@ class Proposals:
                     data = entry_codec.encode(batch.stamp_ms, items, batch.receipts)
                 except Exception as error:
                     raise self._refusal_after(entry_codec.encode, error) from None
+                if len(data) >= LARGE_ENTRY:
+                    self._events.copying_entry(ENTRY_COPIES * len(data))
                 entry = log.append(data)
             except (Overloaded, Transferring):
                 self.closed.insert(0, batch)  # this is not an error for clients: propose it later

@@ -18,7 +18,7 @@ from msgspec import Struct, field
 
 from ironkv.commands.acl.permissions import Permissions
 from ironkv.commands.arguments import database_index, integer
-from ironkv.commands.costs.meter import TooCostly, WriteMeter, check_read
+from ironkv.commands.costs.meter import HELD_FREE, TooCostly, WriteMeter, check_read
 from ironkv.commands.costs.model import Cost, Sizes, cost_of_state
 from ironkv.commands.reply_future import WouldBlock
 from ironkv.commands.scripting.call_stats import CallStats
@@ -218,6 +218,8 @@ class Context(Struct):
             size = sum(sum(map(length_hint, args)) for _, args in adding)
             try:
                 self.meter.add_requests(adding, size)
+                if self.size > HELD_FREE:  # deletes count, too: without memory, the encoder crashes
+                    self.meter.add(Cost(0, 0, 2 * self.size))
             except TooCostly as error:
                 raise Abandoned(error) from None
 

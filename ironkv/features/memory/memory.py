@@ -8,8 +8,8 @@ from typing import Final, NamedTuple
 
 from ironkv.commands.admin.process_memory import process_memory
 from ironkv.commands.table import Args
-from ironkv.errors import OUT_OF_MEMORY
-from ironkv.features.memory import buffers
+from ironkv.errors import MACHINE_IS_FULL, OUT_OF_MEMORY, NoRoom
+from ironkv.features.memory import buffers, machine_memory
 from ironkv.features.memory.counted_memory import CountedMemory
 from ironkv.features.memory.emptied import Emptied
 from ironkv.features.memory.eviction import SETTINGS, Eviction
@@ -56,6 +56,7 @@ class Memory(Feature):
         self.for_writes = RoomForWrites(self.settings, self.counted)
         self.eviction = Eviction(group, self.counted, self.check)
         group.events.disk_changed.subscribe(self.renew_refusal)
+        group.events.copying_entry.subscribe(_check_copies)
         # The driver reports the event under its guard, and each new leader measures its memory.
         group.events.role_changed.subscribe(partial(group.scheduler.contain, self.check))
         server.live_settings.apply_and_watch(self._configure, *SETTINGS)
@@ -177,6 +178,16 @@ class Memory(Feature):
             buffers.drop_log_caches(self.group)
         process_memory.return_pages()
         return OK
+
+
+def _check_copies(size: int) -> None:
+    """Raise NoRoom if the machine cannot hold `size` bytes for the copies of an entry.
+
+    Admission does not ask this for writes that add no data, such as a DEL of a huge name. Once the entry is
+    in the log, a lack of memory would stop the node.
+    """
+    if size > machine_memory.available_bytes(process_memory.unused):
+        raise NoRoom(str(MACHINE_IS_FULL))  # the traceback of a shared error would keep the entry alive
 
 
 def human(size: int) -> str:
