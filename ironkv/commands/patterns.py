@@ -27,12 +27,27 @@ MATCHES_NOTHING: Final = b"(?!)"
 SHORT: Final = 16
 """Bytes behind the first star of a pattern up to which the work for a name of `NAME_BYTES` is constant."""
 NAME_BYTES: Final = 64
+CACHED_BYTES: Final = 512
+"""Bytes of a pattern up to which it stays compiled among many others."""
+COMPILED_BYTES: Final = 20
+"""Memory of a compiled pattern for each of its bytes."""
+
+
+def matcher(pattern: bytes) -> Callable[[bytes], object]:
+    """Return a function whose result is true for bytes that match the pattern."""
+    return _long_matcher(pattern) if len(pattern) > CACHED_BYTES else _short_matcher(pattern)
 
 
 @recent(256)
-def matcher(pattern: bytes) -> Callable[[bytes], object]:
-    """Return a function whose result is true for bytes that match the pattern."""
+def _short_matcher(pattern: bytes) -> Callable[[bytes], object]:
     return re.compile(_regex(pattern), re.DOTALL).match
+
+
+@recent(1)  # one request may need it twice
+def _long_matcher(pattern: bytes) -> Callable[[bytes], object]:
+    compiled = re.compile(_regex(pattern), re.DOTALL)
+    re.purge()  # the module would keep 512 of them
+    return compiled.match
 
 
 def compile_ns(pattern: bytes) -> int:

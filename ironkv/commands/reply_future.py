@@ -18,7 +18,7 @@ class WouldBlock(Exception):
 class ReplyFuture:
     """Future reply, which a LOCAL handler returns. The connection is suspended until `resolve`."""
 
-    __slots__ = ("_on_cancel", "_on_reply", "done", "idle", "interrupt", "waits")
+    __slots__ = ("_on_cancel", "_on_reply", "done", "idle", "interrupt", "memory", "waits")
 
     def __init__(self, on_cancel: Callable[[], None] = lambda: None) -> None:
         self._on_cancel = on_cancel
@@ -28,6 +28,8 @@ class ReplyFuture:
         """Ends the wait with a reply, for CLIENT UNBLOCK. None if the wait cannot be interrupted."""
         self.idle = False
         """Whether no work is in progress for it: a client that disconnects now loses nothing."""
+        self.memory = 0
+        """Approximate bytes that the wait holds. They count for `maxmemory-clients`."""
         self.waits = True
         """Whether CLIENT LIST and INFO show the client as blocked: not before a first attempt has failed."""
 

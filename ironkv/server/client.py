@@ -17,7 +17,7 @@ from typing import Final, NamedTuple, Protocol, TypeVar, cast
 from ironkv.commands.reply_future import ReplyFuture
 from ironkv.commands.table import Args, Command, Refused
 from ironkv.commands.transactions import EXEC, aborted
-from ironkv.errors import UNKNOWN, OutcomeUnknown, ReplyError, reply_for
+from ironkv.errors import UNKNOWN, CommandError, OutcomeUnknown, ReplyError, reply_for
 from ironkv.keyspace.users import DEFAULT_NAME
 from ironkv.replication.batch import Batch
 from ironkv.replication.items import KnownReply
@@ -40,6 +40,8 @@ REQUEST_BYTES: Final = 150
 """Approximate memory of a short parsed request beside its contents, in bytes."""
 OUT_SLICE: Final = 1 << 20
 """Maximum bytes per write of large output, and in the socket's write buffer."""
+NAMES_FREE: Final = 1 << 20
+"""Bytes that the names of one request may always add to the states of a client (`Client.reserve`)."""
 HELD: Final = "held"
 """Reason for `pause_reading` that also keeps all output from being sent."""
 
@@ -487,11 +489,24 @@ class Client(Sender):
 
     @property
     def memory(self) -> int:
-        """Approximate bytes of all its requests and replies that wait on this node."""
+        """Approximate bytes of all its requests and replies that wait on this node, and of its states."""
         queued = self.queue_bytes + REQUEST_BYTES * len(self._queue) if self._queue else 0
         held = sum(state.memory for state in self._states.values())
+        if isinstance(self.waits_for, ReplyFuture):
+            held += self.waits_for.memory
         recorded = 0 if self.recorder is None else self.recorder.memory
         return sum(self.buffer_sizes()) + queued + held + recorded + self.parser.overhead
+
+    def reserve(self, size: int) -> None:
+        """Count `size` bytes that `memory` is about to gain. Raises CommandError if no client may have them.
+
+        A watched key or a subscription takes many times the bytes of its name. So one request could exhaust
+        the memory of the node before the next check of `maxmemory-clients` closes its client.
+        """
+        clients = self.clients
+        if size > NAMES_FREE and self.memory + size > clients.bytes_max and not self.no_evict:
+            raise CommandError("OOM this client would exceed maxmemory-clients: name fewer keys or channels")
+        clients.free_bytes -= size
 
     @property
     def is_slow(self) -> bool:

@@ -48,6 +48,8 @@ class Clients:
         self.output_limit = OutputLimit(0, 0, 0)
         self.closes_if_unknown = group.settings.server.on_unknown_outcome == "close"
         """Whether a connection is closed in place of the reply UNKNOWN."""
+        self.bytes_max = 0
+        """Bytes that the buffers and states of all clients may take (`features.limits.client_memory`)."""
         self.free_bytes = 0
         """Bytes by which the buffers of all clients may grow before `buffers_grown`."""
         self.buffers_grown: Event[[]] = Event()

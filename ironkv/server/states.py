@@ -56,7 +56,7 @@ class State:
 
     @property
     def memory(self) -> int:
-        """Approximate bytes of the requests that it holds."""
+        """Approximate bytes of the requests and names that it holds."""
         return 0
 
     def on_leave(self, client: Client) -> None:

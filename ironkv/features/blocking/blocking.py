@@ -26,7 +26,7 @@ from ironkv.commands.costs.model import FREE, UNKNOWN, Cost, Sizes, cost_of_stat
 from ironkv.commands.reply_future import WouldBlock
 from ironkv.commands.slot_checks import SLOT_IS_MOVING
 from ironkv.commands.streams.stream_reads import parse_read
-from ironkv.commands.table import READ, WRITE, Args, Command, Filled, Key, command_named
+from ironkv.commands.table import READ, SHORT_REQUEST, WRITE, Args, Command, Filled, Key, command_named
 from ironkv.errors import CommandError, NoRoom, NotAvailable, ReplyError, WrongType, reply_for
 from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.blocking.pacing import SHORT_PATIENCE_MS, Pacing
@@ -51,6 +51,8 @@ CHECK_MS_MIN: Final = 20
 CHECK_MS_MAX: Final = 3_600_000
 FOLLOWING_NS: Final = 100_000_000
 """Estimated work of a batch from which costly attempts do not follow a write. Their replies need memory."""
+KEY_BYTES: Final = 450
+"""Memory for a key that a client waits for, beside its name."""
 ATTEMPTS_MAX: Final = 1_000
 """Maximum number of waiting clients tried per key at a time."""
 
@@ -100,8 +102,18 @@ class Blocking(Feature):
             return True
 
     def _block(self, waiter: Waiter, max_ms: int, *, try_it: bool) -> None:
+        if len(waiter.args) > SHORT_REQUEST:
+            waiter.future.memory = KEY_BYTES * len(waiter.keys) + sum(map(len, waiter.args))
+            try:
+                waiter.client.reserve(waiter.future.memory)
+            except CommandError as error:
+                waiter.command.usage.rejected += 1
+                waiter.client.reply(error.with_traceback(None))
+                return
         if waiter.command.name == "XREADGROUP":
-            waiter.claim_ms = parse_read(waiter.args).claim_ms
+            request = parse_read(waiter.args)
+            waiter.group_name = request.group or b""
+            waiter.claim_ms = request.claim_ms
         if max_ms:
             waiter.began_ms = self.group.scheduler.steady_ms()
             waiter.until_ms = waiter.began_ms + max_ms
@@ -331,12 +343,12 @@ class Blocking(Feature):
 
     def _idle_in_ms(self, waiter: Waiter, claim_ms: int) -> int:
         """Return the milliseconds until the waiter can claim an entry. 0 or less means now."""
-        database, name = self.keyspace.database(waiter.database), parse_read(waiter.args).group
+        database = self.keyspace.database(waiter.database)
         now_ms = self.group.clock_us() // 1000
         delivered_ms: list[int] = []
         for key in waiter.keys:
             stream = database.values[slot_of(key)].get(key)
-            if type(stream) is Stream and (group := stream.groups.get(name or b"")) is not None:
+            if type(stream) is Stream and (group := stream.groups.get(waiter.group_name)) is not None:
                 entries = stream.entries
                 delivered_ms += (each.delivered_ms for id_, each in group.pending.items() if id_ in entries)
         return min(delivered_ms) + claim_ms - now_ms if delivered_ms else max(claim_ms, 1)
@@ -423,7 +435,7 @@ class Blocking(Feature):
         stream = self.keyspace.database(waiter.database).values[slot_of(key)].get(key)
         if type(stream) is not Stream:
             return True
-        group = stream.groups.get(parse_read(waiter.args).group or b"")
+        group = stream.groups.get(waiter.group_name)
         return group is None or stream.entries.last() > group.last_id
 
     def _read(self, waiter: Waiter) -> None:

@@ -53,6 +53,8 @@ class Waiter(ReplyReceiver):
         self.until_ms: float | None = None
         """Time of the timeout, in milliseconds of the steady clock."""
         self.timer: TimerHandle | None = None
+        self.group_name = b""
+        """Group of XREADGROUP. Parsing the request again for each of its keys would take quadratic time."""
         self.claim_ms: int | None = None
         """CLAIM of XREADGROUP in milliseconds, otherwise None."""
         self.claim_timer: TimerHandle | None = None

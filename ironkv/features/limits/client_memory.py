@@ -30,8 +30,6 @@ class ClientMemory(Feature):
     def __init__(self, server: Server) -> None:
         super().__init__(server)
         self._clients = server.clients
-        self.maximum = 0
-        """Bytes that the buffers of all clients may take."""
         self._default = self._traffic = 0
         self.evicted = 0
         """Number of clients that were closed for this limit."""
@@ -42,6 +40,11 @@ class ClientMemory(Feature):
             self._limit_requests, "limits.proto_max_bulk_len", "limits.client_query_buffer_limit"
         )
         self.group.cron.every(SAMPLE_EVERY_S, self.sample)
+
+    @property
+    def maximum(self) -> int:
+        """Bytes that the buffers of all clients may take."""
+        return self._clients.bytes_max
 
     def _limit_buffers(self) -> None:
         """Apply the limit from the next `sample` on."""
@@ -54,7 +57,7 @@ class ClientMemory(Feature):
         given = self.settings.limits.maxmemory_clients
         maximum = given or min(self._default, clients_share_of_process() or self._default)
         self._clients.free_bytes += maximum - self.maximum
-        self.maximum = self.server.admission.limits.reply_bytes = maximum
+        self._clients.bytes_max = self.server.admission.limits.reply_bytes = maximum
 
     def _limit_requests(self) -> None:
         limits = self.settings.limits

@@ -23,7 +23,14 @@ from ironkv.commands.patterns import match_ns, matcher
 from ironkv.commands.table import Args, Command
 from ironkv.features.pubsub.census import Census
 from ironkv.features.pubsub.exchange import Exchange
-from ironkv.features.pubsub.subscriptions import Feed, Kind, ServedByFeeds, Subscriber, Subscriptions
+from ironkv.features.pubsub.subscriptions import (
+    Feed,
+    Kind,
+    ServedByFeeds,
+    Subscriber,
+    Subscriptions,
+    memory_of,
+)
 from ironkv.interruption import interruptible
 from ironkv.replication.events import Event
 from ironkv.replication.items import Deferred
@@ -35,6 +42,9 @@ from ironkv.server.server import Fields, Server
 
 Audience: TypeAlias = dict[bytes, dict[Client, bool]]
 """Subscribers by channel or pattern, and whether each is a feed. Redis also serves them oldest first."""
+
+PATTERN_NS: Final = 500
+"""Work for comparing the channel of a message with one pattern."""
 
 _HEADS: Final = {
     Kind.CHANNEL: {2: b"*3\r\n$7\r\nmessage\r\n", 3: b">3\r\n$7\r\nmessage\r\n"},
@@ -88,13 +98,14 @@ class PubSub(Feature):
         """(P|S)SUBSCRIBE name [name ...]: a repetition has no effect."""
         word = args[0].lower()
         kind, heard = Kind(word.removesuffix(b"subscribe")), self.heard
+        client.reserve(sum(memory_of(kind, name) for name in args[1:]))
         subscriptions = client.state(Subscriptions) or client.enter(Subscriptions(self._remove))
         names, confirmations = subscriptions.names[kind], Pushes()
         is_feed, is_served = client.state(Feed) is not None, client.state(ServedByFeeds) is not None
         counts = not (is_feed or is_served)
         for name in args[1:]:
             if name not in names:
-                names[name] = client.id if counts else None
+                subscriptions.add(kind, name, client.id if counts else None)
                 if not is_served:
                     self._by_kind[kind].setdefault(name, {})[client] = is_feed
                     if kind is Kind.PATTERN and name not in self._matchers:
@@ -117,7 +128,7 @@ class PubSub(Feature):
         names, confirmations = subscriptions.names[kind], Pushes()
         for name in args[1:] or [*names]:
             if name in names:
-                self._remove(client, kind, name, names.pop(name))
+                self._remove(client, kind, name, subscriptions.pop(kind, name))
             confirmations.append(Push([word, name, subscriptions.count(kind)]))
         if not any(subscriptions.names.values()):
             client.leave(Subscriptions)
@@ -213,7 +224,13 @@ class PubSub(Feature):
         loop = self.server.loop
         if not client.pending:
             return loop.run_local(client, command, args)
+        # The deferred messages of a batch cannot pause, and each is compared with every pattern.
+        work_ns = PATTERN_NS * len(self.census.subscribers[Kind.PATTERN])
+        if work_ns and self.server.admission.must_wait(client, work_ns):
+            return False
         self.group.defer(client, Deferred(args, partial(loop.call, client, command, args), reads=False))
+        if work_ns:
+            self.server.admission.charge_read(client, work_ns)
         return True
 
     @serves("PUBLISH")

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from enum import Enum
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
+from ironkv.commands.patterns import COMPILED_BYTES
 from ironkv.commands.table import Args, Command
 from ironkv.errors import CommandError
 from ironkv.server.client import Client
@@ -13,6 +14,8 @@ from ironkv.server.states import Gate, State, Verdict
 
 Subscriber: TypeAlias = int | bytes
 """Id of a client on its node, or the name under which a proxy subscribes for one client at several nodes."""
+NAME_BYTES: Final = 1_000
+"""Memory for a subscription, beside its name. Each other node needs most of that, too."""
 
 
 class Kind(Enum):
@@ -24,6 +27,13 @@ class Kind(Enum):
     """Channels of SSUBSCRIBE and SPUBLISH: a separate namespace, without patterns."""
 
 
+def memory_of(kind: Kind, name: bytes) -> int:
+    """Return the approximate bytes for a subscription."""
+    if kind is Kind.PATTERN:
+        return 2 * NAME_BYTES + COMPILED_BYTES * len(name)
+    return NAME_BYTES + len(name)
+
+
 class Subscriptions(Gate):
     """State of a client with at least one subscription. RESP2 cannot tell other replies from messages."""
 
@@ -33,6 +43,17 @@ class Subscriptions(Gate):
         self._remove = remove
         self.names: dict[Kind, dict[bytes, Subscriber | None]] = {kind: {} for kind in Kind}
         """Names by kind, in the order of subscription, each with the subscriber that counts for it."""
+        self._memory = 0
+
+    def add(self, kind: Kind, name: bytes, subscriber: Subscriber | None) -> None:
+        """Add a name that it does not have yet."""
+        self.names[kind][name] = subscriber
+        self._memory += memory_of(kind, name)
+
+    def pop(self, kind: Kind, name: bytes) -> Subscriber | None:
+        """Remove one of its names, and return the subscriber that counts for it."""
+        self._memory -= memory_of(kind, name)
+        return self.names[kind].pop(name)
 
     def admit(self, client: Client, command: Command, args: Args) -> Verdict:
         if client.proto == 3 or command.for_subscribers:
@@ -55,6 +76,10 @@ class Subscriptions(Gate):
     @property
     def fields(self) -> dict[str, int]:
         return {f"{kind.value.decode()}sub": len(names) for kind, names in self.names.items()}
+
+    @property
+    def memory(self) -> int:
+        return self._memory
 
     def on_leave(self, client: Client) -> None:
         for kind, names in self.names.items():

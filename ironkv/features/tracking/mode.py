@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Container
-from itertools import combinations
+from itertools import pairwise
 from typing import Final, NamedTuple
 
 from ironkv.commands.arguments import integer
@@ -35,6 +35,7 @@ class TrackingMode(NamedTuple):
 def parse_mode(options: list[bytes], client_ids: Container[int]) -> TrackingMode:
     """Parse the options. Raises CommandError."""
     mode = TrackingMode()
+    prefixes = []
     rest = iter(options)
     for option in rest:
         match option.upper():
@@ -53,10 +54,10 @@ def parse_mode(options: list[bytes], client_ids: Container[int]) -> TrackingMode
                 if mode.redirect not in client_ids:
                     raise CommandError("ERR The client ID you want redirect to does not exist")
             case b"PREFIX" if (value := next(rest, None)) is not None:
-                mode = mode._replace(prefixes=(*mode.prefixes, value))
+                prefixes.append(value)
             case _:
                 raise SyntaxFault
-    return mode
+    return mode._replace(prefixes=tuple(prefixes))
 
 
 def joined(before: TrackingMode | None, mode: TrackingMode) -> TrackingMode:
@@ -74,18 +75,28 @@ def joined(before: TrackingMode | None, mode: TrackingMode) -> TrackingMode:
     if not mode.broadcast:
         return mode
     held = before.prefixes if before is not None else ()
-    for prefix in mode.prefixes:
-        for other in held:
-            _must_differ(prefix, other, "an existing prefix")
-    for prefix, other in combinations(mode.prefixes, 2):
-        _must_differ(prefix, other, "another provided prefix")
+    _check_overlaps(mode.prefixes, held)
     return mode._replace(prefixes=tuple(dict.fromkeys((*held, *(mode.prefixes or (b"",))))))
 
 
-def _must_differ(prefix: bytes, other: bytes, what: str) -> None:
-    """Raise CommandError if a key can have both prefixes."""
-    if prefix.startswith(other) or other.startswith(prefix):
-        raise CommandError(
-            f"ERR Prefix '{decode_text(prefix)}' overlaps with {what} '{decode_text(other)}'. "
-            "Prefixes for a single client must not overlap."
-        )
+def _check_overlaps(given: tuple[bytes, ...], held: tuple[bytes, ...]) -> None:
+    """Raise CommandError if a key can have one of the given prefixes and also another prefix.
+
+    Comparing all pairs would take minutes for a request of one megabyte. In sorted order, a prefix is
+    directly followed by one that begins with it, if there is any.
+    """
+    if given and b"" in held:  # it came from a BCAST without PREFIX, so it may overlap with held ones, too
+        raise _overlap(given[0], b"", is_held=True)
+    prefixes = (*given, *held) if given else ()
+    for first, second in pairwise(sorted(range(len(prefixes)), key=prefixes.__getitem__)):
+        if prefixes[second].startswith(prefixes[first]):
+            earlier, later = sorted((first, second))
+            raise _overlap(prefixes[earlier], prefixes[later], is_held=later >= len(given))
+
+
+def _overlap(prefix: bytes, other: bytes, *, is_held: bool) -> CommandError:
+    what = "an existing prefix" if is_held else "another provided prefix"
+    return CommandError(
+        f"ERR Prefix '{decode_text(prefix)}' overlaps with {what} '{decode_text(other)}'. "
+        "Prefixes for a single client must not overlap."
+    )

@@ -22,6 +22,13 @@ if TYPE_CHECKING:
 
 CHANNEL: Final = b"__redis__:invalidate"
 """Channel in the messages to clients that receive the invalidations of others and use RESP2."""
+PREFIX_BYTES: Final = 350
+"""Memory for a prefix of BCAST, beside its bytes."""
+
+
+def memory_of_prefixes(prefixes: Sequence[bytes]) -> int:
+    """Return the approximate bytes that tracking needs for these prefixes."""
+    return PREFIX_BYTES * len(prefixes) + sum(map(len, prefixes))
 
 
 class CachedRead(Command):
@@ -105,6 +112,10 @@ class TrackedClient(Gate):
     @property
     def fields(self) -> dict[str, int]:
         return {"redir": self.mode.redirect}
+
+    @property
+    def memory(self) -> int:
+        return memory_of_prefixes(self.mode.prefixes)
 
     def on_leave(self, client: Client) -> None:
         self.tracking.remove(self)

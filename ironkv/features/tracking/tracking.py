@@ -18,6 +18,7 @@ https://redis.io/docs/latest/develop/reference/client-side-caching/
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Sequence
 from heapq import heappop, heappush
 from itertools import islice
@@ -26,7 +27,7 @@ from typing import Final
 from ironkv.commands.table import Args
 from ironkv.errors import CommandError, SyntaxFault
 from ironkv.features.tracking.mode import TrackingMode, joined, parse_mode
-from ironkv.features.tracking.tracked_client import TrackedClient
+from ironkv.features.tracking.tracked_client import TrackedClient, memory_of_prefixes
 from ironkv.keyspace.events import UNTOUCHED
 from ironkv.keyspace.field_expiry import NEVER
 from ironkv.keyspace.keyspace import Database
@@ -95,6 +96,7 @@ class Tracking(Feature):
         wanted, tracked = parse_mode(args[3:], self.server.clients.by_id), client.state(TrackedClient)
         match args[2].upper():
             case b"ON":
+                client.reserve(memory_of_prefixes(wanted.prefixes))
                 self._begin(client, joined(None if tracked is None else tracked.mode, wanted))
             case b"OFF":
                 client.leave(TrackedClient)
@@ -280,8 +282,12 @@ class Tracking(Feature):
     def _broadcast(self) -> None:
         """Send each BCAST client the changed keys with its prefixes, in one message for each prefix."""
         changed, self._changed = self._changed, {}
+        ordered = sorted(changed)
         for prefix, clients in [*self._prefixes.items()]:
-            keys = sorted(key for key in changed if key.startswith(prefix))
+            start = stop = bisect_left(ordered, prefix)  # each key for each prefix could take minutes
+            while stop < len(ordered) and ordered[stop].startswith(prefix):
+                stop += 1
+            keys = ordered[start:stop]
             for tracked in [*clients] if keys else ():
                 client = tracked.client
                 mine = [key for key in keys if not tracked.mode.no_loop or changed[key] is not client]

@@ -26,7 +26,7 @@ from ironkv.features.scripts.scripts import Scripts
 from ironkv.features.tracking.tracked_client import TrackedClient
 from ironkv.features.transactions.parts import NOT_INSIDE, LocalCommand, Read, Refusal
 from ironkv.features.transactions.queue import TransactionQueue
-from ironkv.features.transactions.watched_keys import Watch, WatchedKeys, Watching
+from ironkv.features.transactions.watched_keys import KEY_BYTES, Watch, WatchedKeys, Watching
 from ironkv.keyspace.keyspace import ExpiryNotLogged
 from ironkv.replication.batch import Decision, ReplyReceiver
 from ironkv.replication.events import Event
@@ -358,7 +358,10 @@ class Transactions(Feature):
             raise self.group.redirects.not_leader(TABLE[b"WATCH"].slot_of(args))
         watch = (client.state(Watching) or client.enter(Watching(self.watches))).watch
         if not watch.dirty:
+            watch.dirty = True  # after an error, the transaction must not run as if its keys were watched
+            client.reserve(KEY_BYTES * len(args) + sum(map(len, args)))
             self.watches.add(watch, self.keyspace.database(client.db_index), args[1:], self.keyspace.now_ms)
+            watch.dirty = False
         return self.reply_to_watch(client, watch)
 
     def fail_watch(self, client: Client) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from typing import Final
 
 from ironkv.commands.table import Key
 from ironkv.keyspace.events import UNTOUCHED
@@ -13,15 +14,20 @@ from ironkv.replication.group import Group
 from ironkv.server.client import Client
 from ironkv.server.states import State
 
+KEY_BYTES: Final = 300
+"""Memory for a watched key, beside its name."""
+
 
 class Watch:
     """Watched keys of one client, until its EXEC."""
 
-    __slots__ = ("dirty", "fields_expire_at_ms", "keys")
+    __slots__ = ("dirty", "fields_expire_at_ms", "keys", "memory")
 
     def __init__(self) -> None:
         self.keys: dict[Key, bool] = {}
         """Key -> True if it had expired before WATCH. Its removal is not a change then."""
+        self.memory = 0
+        """Approximate bytes for its keys."""
         self.fields_expire_at_ms = NEVER
         """Earliest deadline of a field that was alive at WATCH. Its event comes only with a later purge."""
         self.dirty = False
@@ -45,6 +51,7 @@ class WatchedKeys:
             if key not in watch.keys:
                 deadline = self._deadline(key)
                 watch.keys[key] = deadline is not None and deadline <= now_ms
+                watch.memory += KEY_BYTES + len(name)
                 self._by_key.setdefault(key, []).append(watch)
                 value = database.values[slot_of(name)].get(name)
                 if type(value) is ExpiringHash and not watch.keys[key]:
@@ -123,6 +130,10 @@ class Watching(State):
     @property
     def flags(self) -> str:
         return "d" * self.watch.dirty
+
+    @property
+    def memory(self) -> int:
+        return self.watch.memory
 
     def hand_over(self, client: Client) -> Watch:
         """End the state, but not the watch. The caller must pass it to `WatchedKeys.forget`."""
