@@ -4,7 +4,10 @@ Both write the same bytes for lists, strings and numbers. `msgpack` can limit th
 it decodes whatever comes from a disk or another node. `msgspec` is faster, can embed encoded values and can
 check types while it decodes, so it serves the paths that every write takes.
 
-The names are the libraries' own functions, because a wrapper would cost a call for each use.
+Most names are the libraries' own functions, because a wrapper would cost a call for each use.
+
+All functions here raise MemoryError if memory runs out. The `encode` functions of `msgspec`, also those for
+JSON, end the process with a segmentation fault instead (version 0.23). Its `encode_into` is safe.
 """
 
 from __future__ import annotations
@@ -20,8 +23,10 @@ unpack: Final[Callable[..., Any]] = msgpack.unpackb
 """Decodes within the limits of its keywords, such as `max_map_len`. Raises ValueError or UnpackError."""
 UnpackError: Final[type[Exception]] = msgpack.UnpackException
 
-pack_fast: Final = msgspec.msgpack.Encoder().encode
-"""Encodes, and may leave up to half of the size unused behind the data."""
+pack_into: Final = msgspec.msgpack.Encoder().encode_into
+"""Replaces the content of a bytearray with an encoded value. It saves a call and a copy over `pack_fast`."""
+FIRST_BYTES: Final = 256
+"""Size of a new buffer for `pack_into`. A small value then fits without a further allocation."""
 unpack_trusted: Final = msgspec.msgpack.decode
 """Decodes what this process has encoded."""
 Packed: TypeAlias = msgspec.Raw
@@ -31,6 +36,13 @@ Mismatch: Final = msgspec.MsgspecError
 T = TypeVar("T")
 
 BUFFER_KEPT: Final = 4 << 20
+
+
+def pack_fast(whole: object) -> bytes:
+    """Encode a value that may hold structs and `Packed` values."""
+    buffer = bytearray(FIRST_BYTES)
+    pack_into(whole, buffer)
+    return bytes(buffer)
 
 
 def unpacker_of(kind: type[T]) -> Callable[[bytes | memoryview], T]:

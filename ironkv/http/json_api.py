@@ -27,5 +27,6 @@ async def body_of(request: web.Request, kind: type[T]) -> T:
 
 def json_response(data: object) -> web.Response:
     """Return a response that no cache may keep."""
-    body = msgspec.json.encode(data)
+    body = bytearray()
+    msgspec.json.Encoder().encode_into(data, body)  # `encode` ends the process if memory runs out
     return web.Response(body=body, content_type="application/json", headers={"Cache-Control": "no-store"})

@@ -229,7 +229,6 @@ def _pieces(
     yield [pack(counters)]
     step = max(1, maximum // 100)
     for at in range(0, len(blocks), step):
-        # `pack_fast` needs less memory, but crashes instead of raising MemoryError.
         yield (pack([_BLOCK, *block.parts()]) for block in blocks[at : at + step])
     for group in groups:
         yield map(pack, group.rows)

@@ -43,7 +43,16 @@ from msgspec import Meta, Struct, defstruct
 from msgspec.structs import astuple
 
 from ironkv.errors import IronKVError
-from ironkv.message_pack import Mismatch, UnpackError, array_header, pack, pack_fast, unpack, unpacker_of
+from ironkv.message_pack import (
+    FIRST_BYTES,
+    Mismatch,
+    UnpackError,
+    array_header,
+    pack,
+    pack_into,
+    unpack,
+    unpacker_of,
+)
 from ironkv.raft import messages as raft
 from ironkv.raft.messages import Message
 
@@ -228,7 +237,9 @@ def plain(messages: Iterable[Message]) -> list[list[Any]]:
 
 def raft_messages(content: list[list[Any]], wall_ms: float, cluster_ms: float, cluster_id: int = 0) -> bytes:
     """Return a frame with the Raft messages of `plain`."""
-    return _enveloped(pack_fast((1, wall_ms, cluster_ms, cluster_id, content)))
+    data = bytearray(FIRST_BYTES)
+    pack_into((1, wall_ms, cluster_ms, cluster_id, content), data)
+    return _enveloped(data)
 
 
 def busy_heartbeat(term: int) -> bytes:
@@ -273,7 +284,7 @@ def _frame(body: object) -> bytes:
     return _enveloped(pack(body))
 
 
-def _enveloped(data: bytes) -> bytes:
+def _enveloped(data: bytes | bytearray) -> bytes:
     return HEAD.pack(len(data), crc32(data)) + data
 
 

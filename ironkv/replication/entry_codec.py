@@ -22,7 +22,7 @@ from collections.abc import Sequence
 from typing import Any, Final, TypeAlias
 
 from ironkv.errors import Fault
-from ironkv.message_pack import Packed, UnpackError, pack_fast, unpack, unpack_trusted
+from ironkv.message_pack import FIRST_BYTES, Packed, UnpackError, pack_into, unpack, unpack_trusted
 
 VERSION: Final = 1
 WITH_RECEIPTS: Final = 2
@@ -31,15 +31,13 @@ Encoded: TypeAlias = Packed
 """An item that is encoded already."""
 
 _SIZE_MAX: Final = 2**31 - 1
-_CACHED_MAX: Final = 16 << 20
-"""Bytes of an entry above which the log does not keep it in memory (`raft.config`)."""
 
 
 def encode(stamp_ms: int, items: Sequence[object], receipts: Sequence[object] = ()) -> bytes:
     """Return the data of an entry. Each item is an `Item` or `Encoded`."""
-    data = pack_fast((WITH_RECEIPTS, stamp_ms, items, receipts) if receipts else (VERSION, stamp_ms, items))
-    # The encoder leaves up to half of the size unused behind the data, which the log's cache would keep.
-    return bytes(memoryview(data)) if len(data) <= _CACHED_MAX else data
+    data = bytearray(FIRST_BYTES)
+    pack_into((WITH_RECEIPTS, stamp_ms, items, receipts) if receipts else (VERSION, stamp_ms, items), data)
+    return bytes(data)
 
 
 def decode_item(data: bytes) -> list[Any]:

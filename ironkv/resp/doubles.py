@@ -13,6 +13,8 @@ EXACT_INTEGERS: Final = 2.0**62
 
 _as_json: Final = Encoder().encode
 """Writes the shortest digits of doubles, several times as fast as `repr`. Infinity and NaN become `null`."""
+_as_json_into: Final = Encoder().encode_into
+"""The same for many doubles. `_as_json` would end the process if its buffer could not grow."""
 _EXPONENT, _NULL = b"en"
 _has_exponent_in_redis: Final = re.compile(rb"\.(?:(?<=\d{5}\.)\d{7}|(?<!\d0\.)(?<=0\.)000\d{4})").search
 """Finds a number from 10,000 on, or below 0.001, that has more than six decimals."""
@@ -37,13 +39,14 @@ def format_float(value: float) -> bytes:
 
 def format_floats(values: Sequence[float]) -> list[bytes]:
     """Format doubles as `format_float` does. There must be at least one."""
-    text = _as_json(values)
+    text = bytearray()
+    _as_json_into(values, text)
     if _is_usual(text):
-        return text[1:-1].replace(b".0,", b",").removesuffix(b".0").split(b",")
+        return bytes(text)[1:-1].replace(b".0,", b",").removesuffix(b".0").split(b",")
     return [*map(format_float, values)]
 
 
-def _is_usual(text: bytes) -> bool:
+def _is_usual(text: bytes | bytearray) -> bool:
     """Return whether Redis writes these numbers of JSON in the same way, apart from a final `.0`."""
     return not (_EXPONENT in text or _NULL in text or _has_exponent_in_redis(text))
 

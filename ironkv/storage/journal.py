@@ -42,7 +42,7 @@ from typing import Any, Final, NoReturn
 import lmdb
 
 from ironkv.errors import Fault, IronKVError
-from ironkv.message_pack import pack_fast, unpack
+from ironkv.message_pack import FIRST_BYTES, pack_into, unpack
 from ironkv.raft.messages import Entry, Persist
 from ironkv.storage import codec
 from ironkv.storage.async_write import AsyncWriter
@@ -436,7 +436,7 @@ class Journal:
         size = sum([len(entry.data) for entry in entries]) + len(entries) * RECORD_BYTES + HARD_BYTES
         return size if size <= PAYLOAD_MAX // 2 else None
 
-    def _encode(self, persist: Persist) -> bytes:
+    def _encode(self, persist: Persist) -> bytearray:
         """Return the payload for the write-ahead log. `_appended` follows once it is durable."""
         first, chain, records = self.last_index + 1, self._chain, []
         for entry in persist.entries:
@@ -444,7 +444,9 @@ class Journal:
             records.append(record)
         hard = self._hard_of(persist, codec.HARD_WITH_WAL)
         self._unwritten = hard, first, records, chain
-        return pack_fast((hard, first, records))
+        payload = bytearray(FIRST_BYTES)
+        pack_into((hard, first, records), payload)
+        return payload
 
     def _appended(self) -> None:
         hard, index, records, self._chain = self._unwritten

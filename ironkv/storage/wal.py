@@ -118,7 +118,7 @@ class WriteAheadLog:
         """Return whether a payload of `length` bytes fits before the next checkpoint."""
         return length <= PAYLOAD_MAX and self._at + 2 * copy_bytes(length) <= self._end
 
-    def append(self, payload: bytes) -> None:
+    def append(self, payload: bytes | bytearray) -> None:
         """Write a record, durable on return. After an OSError, the next write must go to LMDB."""
         # The number grows also if the write fails: one copy may be on disk, and must not count later.
         self.number += 1
@@ -144,7 +144,7 @@ class WriteAheadLog:
             raise
         return writer
 
-    def start(self, payload: bytes, writer: AsyncWriter) -> int:
+    def start(self, payload: bytes | bytearray, writer: AsyncWriter) -> int:
         """Start to write a record, as `append` does, and return its size on disk."""
         self.number += 1
         record, size = self._pages.record(self.number, payload), copy_bytes(len(payload))

@@ -74,7 +74,7 @@ class Pages:
         self.free = self._further.ljust(PAGE, b"\0")
         """A free page."""
 
-    def record(self, number: int, payload: bytes) -> bytes:
+    def record(self, number: int, payload: bytes | bytearray) -> bytes:
         """Return one copy of a record. The rest of its last page may have any content."""
         head = _HEAD.pack(number, len(payload))
         content = _CRC.pack(crc32(payload, crc32(head))) + head + payload
@@ -83,7 +83,7 @@ class Pages:
             content = self._further.join([view[at : at + _BODY] for at in range(0, len(view), _BODY)])
         return self._first + content
 
-    def block(self, number: int, payload: bytes) -> bytes:
+    def block(self, number: int, payload: bytes | bytearray) -> bytes:
         """Return both copies of a record, as whole pages."""
         return self.record(number, payload).ljust(copy_bytes(len(payload)), b"\0") * 2
 

@@ -29,7 +29,7 @@ from ironkv.errors import CommandError, NotAvailable
 from ironkv.interruption import runs_reads
 from ironkv.keyspace.keyspace import Database
 from ironkv.keyspace.migration import READ_ONLY
-from ironkv.message_pack import pack_fast
+from ironkv.message_pack import FIRST_BYTES, pack_into
 from ironkv.resp.replies import NULL_ARRAY, OK, PONG, Reply
 
 EFFECTS_BYTES: Final = 128 << 20
@@ -235,7 +235,8 @@ class Context(Struct):
         is_large = self.has_polled or not self.is_script or perf_counter() > self.polls_at_s
         if is_large:
             self.check_size()
-        item = pack_fast((EFFECTS, self.effects))
+        item = bytearray(FIRST_BYTES)
+        pack_into((EFFECTS, self.effects), item)
         meter = self.meter
         if meter is not None and not is_large:
             bound = Cost(0, meter.memory + MEMORY_PER_BYTE * len(item))
@@ -245,7 +246,7 @@ class Context(Struct):
                 self.check_size()
         self._check_size(len(item))
         self.effects.clear()
-        return item
+        return bytes(item)
 
     def _check_size(self, size: int) -> None:
         if size + COMMAND_BYTES * len(self.effects) > EFFECTS_BYTES and self.is_script:

@@ -171,7 +171,7 @@ def test_empty_arguments_count_towards_the_limit_of_effects(monkeypatch: pytest.
 def test_a_command_above_the_limit_of_effects_is_not_encoded(
     cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.delattr(redis_call, "pack_fast")
+    monkeypatch.delattr(redis_call, "pack_into")
     client = leader.client()
     send_script(client, f"local s = string.rep('x', 1e7) return redis.call('RPUSH', 'l'{', s' * 20})")
     cluster.advance(500)
