@@ -40,6 +40,8 @@ SHARD_HISTORIES: Final = 4
 """Level from which a shard records histories and past maps, and gives up only slots that it has frozen."""
 MOVES_IN_PIECES: Final = 4
 """Level from which a shard takes a large value in pieces (`shards.pieces`)."""
+RESTARTED_MOVES: Final = 4
+"""Level from which the first shard restarts a move that has failed after its freeze."""
 FAIR_SESSIONS: Final = 4
 """Level from which the user that holds most sessions or kept replies loses first (`keyspace.sessions`)."""
 SLOW_CLOCK: Final = 4

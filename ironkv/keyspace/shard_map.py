@@ -234,6 +234,13 @@ class ShardMap(Struct, frozen=True, array_like=True, dict=True):
         moves = [move for move in self.moves if ids and move.id not in ids]
         return self._next(self.shards, moves) if len(moves) < len(self.moves) else self
 
+    def restarted(self, move_id: int) -> ShardMap:
+        """Return the map in which a move has a new id. Both shards take it for cancelled, and begin again."""
+        if all(move.id != move_id for move in self.moves):
+            return self
+        moves = (replace(move, id=self.last_move + 1) if move.id == move_id else move for move in self.moves)
+        return self._next(self.shards, moves)
+
     def finished(self, move_id: int) -> ShardMap:
         """Return the map in which the target of a move owns its slots. Nothing else changes an owner."""
         move = next((each for each in self.moves if each.id == move_id), None)

@@ -82,13 +82,19 @@ class Finish(Struct, tag=5, array_like=True):
     move: int
 
 
+class Restart(Struct, tag=10, array_like=True):
+    """Step of the first shard that thaws the slots of a move. It needs `feature_level.RESTARTED_MOVES`."""
+
+    move: int
+
+
 class Sweep(Struct, tag=6, array_like=True):
     """Step that deletes keys of the slots that are foreign when it is applied."""
 
     maximum: int
 
 
-Step: TypeAlias = Learn | Share | Members | Part | PartWithPiece | Freeze | Finish | Sweep
+Step: TypeAlias = Learn | Share | Members | Part | PartWithPiece | Freeze | Finish | Restart | Sweep
 decode_step: Final = unpacker_of(Step)  # type: ignore[arg-type,var-annotated]
 
 
@@ -133,6 +139,8 @@ def apply_step(db: Database, item: list[Any], now_ms: int) -> Reply:
             keyspace.set_sharding(replace(sharding, is_frozen=True))
         case Finish():
             record_map(keyspace, sharding.map.finished(step.move))
+        case Restart():
+            record_map(keyspace, sharding.map.restarted(step.move))
         case Sweep():
             _sweep(keyspace, sharding, step.maximum)
     return OK

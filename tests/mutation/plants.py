@@ -1806,6 +1806,13 @@ PLANTS: Final = (
         LARGE_VALUES,
     ),
     Plant(
+        "V8: slots stay frozen while the target has no room",
+        "features/shards/coordinator.py",
+        "            self._restart(move)\n",
+        "            pass\n",
+        LARGE_VALUES,
+    ),
+    Plant(
         "V8: the plan takes all keys for equally large",
         "cli/online/shard_checks.py",
         "        data = min((_counted(node)",

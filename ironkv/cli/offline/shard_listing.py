@@ -68,7 +68,7 @@ def _words(step: effects.Step) -> list[str]:
                 f"number={step.number}",
                 size,
             ]
-        case effects.Freeze() | effects.Finish():
+        case effects.Freeze() | effects.Finish() | effects.Restart():
             return [type(step).__name__.lower(), f"move={step.move}"]
         case effects.Sweep():
             return ["sweep", f"maximum={step.maximum}"]

@@ -12,10 +12,10 @@ from ironkv.features.shards.directory import Directory
 from ironkv.features.shards.histories import HistoryCheck
 from ironkv.features.shards.messages import Envelope, Heartbeat, MapNews
 from ironkv.features.shards.own_log import OwnLog
-from ironkv.keyspace.feature_level import SHARD_HISTORIES
-from ironkv.keyspace.shard_map import Member
+from ironkv.keyspace.feature_level import RESTARTED_MOVES, SHARD_HISTORIES
+from ironkv.keyspace.shard_map import Member, Move
 from ironkv.server.admission import Need
-from ironkv.shards.effects import Finish, Learn, Members
+from ironkv.shards.effects import Finish, Learn, Members, Restart
 
 log = logging.getLogger(__name__)
 
@@ -56,6 +56,14 @@ class Coordinator:
                 self._check.examine(finished)
             else:
                 own.submit((Finish, move.id), Finish(move.id), need=Need.NOTHING)
+        export = heartbeat.export
+        if move is not None and export is not None and export.move == move.id and export.needs_restart:
+            self._restart(move)
+
+    def _restart(self, move: Move) -> None:
+        """Thaw the slots of a move. If it finishes at the same time, the first of the two steps wins."""
+        if self._group.keyspace.feature_level >= RESTARTED_MOVES:
+            self._own.submit((Restart, move.id), Restart(move.id), need=Need.NOTHING)
 
     def _send_map(self, leader: Member, heartbeat: Heartbeat) -> None:
         """Send the map and the histories to the leader of a shard, if its heartbeat shows older ones."""

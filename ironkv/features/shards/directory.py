@@ -249,7 +249,8 @@ class Directory:
         first = sharding.map.shards[0]
         announced = heartbeat.term, heartbeat.members, heartbeat.offline
         leader = self.leader(first)
-        reported = leader, heartbeat.version, heartbeat.shared, heartbeat.shared_index, heartbeat.imported
+        outcome = heartbeat.imported, heartbeat.export is not None and heartbeat.export.needs_restart
+        reported = leader, heartbeat.version, heartbeat.shared, heartbeat.shared_index, outcome
         nodes: list[Member] = []
         if announced != self._announced:
             nodes = self.other_nodes()

@@ -4,14 +4,15 @@ Only this leader knows how far it has come. The next one begins a new attempt, w
 
 An attempt may also fail: the target discards it, lacks a feature level, or this node cannot encode a value.
 The leader then opens a new attempt at once, which frees the target's memory. But it copies nothing until
-another try may succeed, and reports the reason as an obstacle meanwhile (`_Setback`).
+another try may succeed, and reports the reason as an obstacle meanwhile (`_Setback`). If the slots are frozen
+already, it asks the first shard to restart the move, which thaws them.
 """
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import count
 from typing import Final
 
@@ -55,6 +56,8 @@ A value that changes during these, too, is copied while its clients wait.
 RETRY_MS: Final = 1_000.0
 RETRY_MAX_MS: Final = 60_000.0
 """Time between a failed attempt and the next one. It doubles with each failure of a move."""
+REFUSED_MAX_MS: Final = 1_000.0
+"""Time for which the target may refuse a part of frozen slots. It is well below `gate.HOLD_MS`."""
 MORE_ROOM: Final = 1.25
 """Factor by which the target's room must have grown for an attempt that is not expected to fit."""
 SKEW_MAX_MS: Final = 2_000
@@ -86,6 +89,8 @@ class _Transfer:
         self.target_ahead_ms = 0
         """Time that the target's clock had yet to lose then."""
         self.obstacle = ""
+        self.taken_at_ms = 0.0
+        """Time of the steady clock at which `part` was taken from the backlog."""
         self.sent_to: Member | None = None
         self.resend_at_ms, self.resend_ms = 0.0, RESEND_MS
 
@@ -101,6 +106,8 @@ class _Setback:
     room: int | None
     wait_ms: float
     retry_at_ms: float
+    is_frozen: bool
+    """Whether the slots were frozen, which they then stay until `move` ends."""
 
 
 class Export:
@@ -128,7 +135,12 @@ class Export:
         )
         setback = "" if self._setback is None else self._setback.reason
         obstacle = transfer.obstacle or setback or self._obstacle(transfer)
-        return Progress(transfer.move.id, copied, transfer.keys, self._own.sharding.is_frozen, obstacle)
+        is_frozen = self._own.sharding.is_frozen
+        return Progress(transfer.move.id, copied, transfer.keys, is_frozen, obstacle, self._needs_restart)
+
+    @property
+    def _needs_restart(self) -> bool:
+        return self._setback is not None and self._setback.is_frozen
 
     def poll(self) -> None:
         """Begin, continue or end the export."""
@@ -146,7 +158,7 @@ class Export:
             self.freezing = None
             self._on_freezing()
         if self._setback is not None and self._setback.move != move:
-            self._setback = None
+            self._setback = _after_restart(self._setback, move)
         if move is not None:
             transfer = transfer or self._begin(move)
             try:
@@ -186,7 +198,8 @@ class Export:
         wait_ms = RETRY_MS if self._setback is None else min(2 * self._setback.wait_ms, RETRY_MAX_MS)
         retry_at_ms = self._group.scheduler.steady_ms() + wait_ms
         level, room = transfer.target_level, transfer.first_room
-        self._setback = _Setback(transfer.move, reason, level, room, wait_ms, retry_at_ms)
+        is_frozen = self._own.sharding.is_frozen
+        self._setback = _Setback(transfer.move, reason, level, room, wait_ms, retry_at_ms, is_frozen)
         log.warning("move %d waits, and will begin again: %s", transfer.move.id, reason)
         self._own.wake()
 
@@ -239,7 +252,10 @@ class Export:
         now = self._group.scheduler.steady_ms()
         leader = self._directory.leader(self._own.sharding.map.by_name[transfer.move.target])
         if not transfer.is_confirmed:
-            if leader != transfer.sent_to or now >= transfer.resend_at_ms:
+            is_refused = transfer.obstacle and now >= transfer.taken_at_ms + REFUSED_MAX_MS
+            if is_refused and self._own.sharding.is_frozen and not self._needs_restart:
+                self._fail(transfer, transfer.obstacle)
+            elif leader != transfer.sent_to or now >= transfer.resend_at_ms:
                 self._send(transfer, transfer.part, leader)
                 if transfer.part.number:
                     transfer.resend_ms = min(2 * transfer.resend_ms, RESEND_MAX_MS)
@@ -256,7 +272,7 @@ class Export:
             self._freeze(transfer)
 
     def _freeze(self, transfer: _Transfer) -> None:
-        """Log the freeze, unless the target may refuse what is left. No timeout thaws frozen slots."""
+        """Log the freeze, unless the target may refuse what is left, and so let clients wait in vain."""
         has_large = transfer.backlog.has_large_changes()
         if has_large and transfer.target_level < MOVES_IN_PIECES:
             self._fail(transfer, needs_level(MOVES_IN_PIECES, transfer.target_level))
@@ -307,6 +323,7 @@ class Export:
             self._fail(transfer, "the name of a key is too long to move")
         else:
             transfer.part = part
+            transfer.taken_at_ms = self._group.scheduler.steady_ms()
             transfer.level = level
             transfer.is_confirmed = False
             self._send(transfer, part, to)
@@ -337,6 +354,13 @@ class Export:
         ):
             transfer.is_confirmed, transfer.resend_ms = True, RESEND_MS
         self._own.wake()
+
+
+def _after_restart(setback: _Setback, move: Move | None) -> _Setback | None:
+    """Return the setback for a move that restarts the failed one, so that it does not freeze at once."""
+    if move is None or (move.target, move.slots) != (setback.move.target, setback.move.slots):
+        return None
+    return replace(setback, move=move, is_frozen=False)
 
 
 def _clock_obstacle(skew_ms: int, source_ahead_ms: float, target_ahead_ms: float) -> str:

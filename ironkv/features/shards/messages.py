@@ -28,6 +28,8 @@ class Progress(Struct, frozen=True, array_like=True):
     is_frozen: bool
     obstacle: str
     """Why the move does not advance; empty if it does."""
+    needs_restart: bool = False
+    """Whether an attempt has failed after the freeze. Only the first shard can end the clients' wait."""
 
 
 class Heartbeat(Struct, frozen=True, tag=10, array_like=True):

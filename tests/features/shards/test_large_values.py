@@ -10,7 +10,8 @@ import pytest
 from msgspec.structs import replace
 
 from ironkv.commands.admin.memory import slot_bytes
-from ironkv.features.shards import export, importer
+from ironkv.features.memory import room
+from ironkv.features.shards import export, gate, importer
 from ironkv.features.shards.messages import Envelope, Offer
 from ironkv.keyspace import feature_level, value_types
 from ironkv.keyspace.keyspace import Keyspace
@@ -18,7 +19,7 @@ from ironkv.keyspace.slots import slot_of
 from ironkv.shards import parts, pieces
 from ironkv.shards.effects import PartWithPiece, size_of_part
 from ironkv.snapshots.slot_codec import encode_slot
-from tests.features.shards.test_moves import A, assert_replicas_agree, begin, resume
+from tests.features.shards.test_moves import A, assert_replicas_agree, begin, resume, without_last_part
 from tests.features.shards.test_obstacles import parts_of
 from tests.features.shards.virtual import Shard, Shards
 from tests.node.exceptions import Planted, PlantedMemoryError
@@ -340,6 +341,34 @@ def test_slots_are_not_frozen_for_changes_that_would_not_fit(
     shards.advance(3_000)
     assert obstacle(first).startswith("the target has no room: the slots need")
     assert not first.sharding.is_frozen
+
+
+@pytest.mark.parametrize("source_is_first", [True, False])
+def test_frozen_slots_thaw_if_the_target_runs_out_of_room(
+    shards: Shards, monkeypatch: pytest.MonkeyPatch, source_is_first: bool
+) -> None:
+    source, target = shards.add(2), shards.add(2)
+    if not source_is_first:
+        source = shards.add(2)
+        shards.move(str(A), source)
+    source.ask(f"SETRANGE a {VALUE} x", "SET {a}count 1")
+    begin(shards, target, without_last_part)
+    assert source.sharding.is_frozen
+    source.elect(source.followers()[0].id)  # its new leader must copy all keys again
+    monkeypatch.setattr(room, "MARGIN_MIN", 0)
+    limit_memory(target, VALUE // 2, monkeypatch)
+    waiting = source.client().send("INCR {a}count")
+    shards.passes = everything
+    shards.advance(gate.HOLD_MS - 500)
+    assert waiting.take() == [2]
+    shards.passes = lambda envelope, to: without_last_part(envelope, to) or pytest.fail("it freezes again")
+    shards.advance(10_000)
+    assert obstacle(shards.all[0]).startswith("the target has no room")
+    before = image(source)
+    limit_memory(target, 4 * VALUE, monkeypatch)
+    resume(shards)
+    assert image(target) == before
+    assert_replicas_agree(shards)
 
 
 def test_snapshot_that_holds_older_fragments_does_not_stop_the_move(
