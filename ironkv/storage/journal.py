@@ -130,6 +130,8 @@ class Journal:
         """The newest hard state, if only the write-ahead log has it."""
         self._promise: tuple[int, str | None, bool] | None = None
         self._hint_age = 0
+        self._early_hint: int | None = None
+        """Commit index that was stored with the promise, until a higher one is stored."""
         self._unwritten: tuple[bytes, int, list[bytes], int] = b"", 0, [], 0
         """Hard state, first index, records and new crc of the write to the write-ahead log in progress."""
         self._started, self._starting = 0.0, 0
@@ -461,9 +463,17 @@ class Journal:
     def _hard_of(self, persist: Persist, version: int) -> bytes:
         """Return the record of the hard state. It is empty if at most the commit hint has changed."""
         promise = (persist.term, persist.voted_for, persist.recovering)
-        if promise == self._promise and self._hint_age < HINT_EVERY and persist.reset is None:
+        # The first commit of a term may be that of the cluster's id. A node that restarted without its id
+        # would pass for a member of any cluster with this name, such as a shard that has replaced its own.
+        is_first_commit = self._early_hint is not None and persist.commit > self._early_hint
+        is_hint_due = is_first_commit or self._hint_age >= HINT_EVERY
+        if promise == self._promise and not is_hint_due and persist.reset is None:
             self._hint_age += 1
             return b""
+        if promise != self._promise:
+            self._early_hint = persist.commit
+        elif is_first_commit:
+            self._early_hint = None
         self._promise, self._hint_age = promise, 0
         hard = codec.Hard(persist.term, persist.voted_for, persist.commit, persist.recovering)
         return codec.encode_hard(hard, version)

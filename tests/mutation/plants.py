@@ -1191,8 +1191,8 @@ PLANTS: Final = (
     Plant(
         "a vote is not written again",
         "storage/journal.py",
-        "if promise == self._promise and self._hint_age",
-        "if self._promise is not None and self._hint_age",
+        "if promise == self._promise and not is_hint_due",
+        "if self._promise is not None and not is_hint_due",
         JOURNAL,
     ),
     Plant(
@@ -1496,6 +1496,13 @@ PLANTS: Final = (
         "features/shards/histories.py",
         "self._group.confirm(confirmed)",
         "confirmed(True)",
+        HISTORIES,
+    ),
+    Plant(
+        "V6: a node forgets the id of its young cluster in a crash",
+        "storage/journal.py",
+        "is_hint_due = is_first_commit or ",
+        "is_hint_due = ",
         HISTORIES,
     ),
     Plant(

@@ -220,6 +220,16 @@ def test_old_history_is_refused_and_stops_at_any_other_shard(
     assert survivor.keyspace.database(0).find(b"a") == b"old"
 
 
+def test_node_of_a_young_shard_knows_its_cluster_after_a_crash(second: Shard) -> None:
+    """Without that id, the nodes of a rejoin would accept it as a member, and could elect it."""
+    cluster_id = second.leader().links.cluster_id
+    for name in second.names:
+        second.crash(name)
+    second.wires.clear()
+    for name in second.names:
+        assert second.boot(name).nodes[name].links.cluster_id == cluster_id != 0
+
+
 def test_shard_learns_the_histories_once_it_has_their_feature_level(
     shards: Shards, first: Shard, second: Shard
 ) -> None:

@@ -148,8 +148,9 @@ class Histories:
             if is_replaced:
                 new = [each for each in shard.machines if each not in survivors]
                 yield from self._must_be_restored(new, places[-1], key)
-                # A node that has applied nothing belongs to no history, and takes the new leader's snapshot.
-                survivors = [each for each in survivors if _newest_place(each) != places[-1]]
+                _must_stay_apart(survivors)
+                # Without a leader, a node may never apply the entry by which it became part of a shard.
+                survivors = [each for each in survivors if each.process and each.process.keyspace.sharding]
             if survivors:
                 cluster.counts["old histories stopped"] += 1
                 yield from self._must_stop(shard, survivors)
@@ -294,6 +295,13 @@ def _contradicts(state: Sharding, newest: ShardMap) -> bool:
         not state.undecided[slot] and state.served[slot] != owned >> slot & 1
         for slot in range(len(state.served))
     )
+
+
+def _must_stay_apart(survivors: list[Machine]) -> None:
+    """Check that a minority of old nodes has found no leader among the new ones."""
+    for machine in survivors:
+        has_leader = machine.process is not None and machine.process.driver.core.leader is not None
+        must(not has_leader, f"{machine.name} has an old history, and takes part in the new one")
 
 
 def _must_serve(machines: Iterable[Machine]) -> None:
