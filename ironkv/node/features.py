@@ -137,7 +137,15 @@ class Features:
         self.standby = Standby(server)
         self.shards = Shards(
             server,
-            Neighbours(transactions, self.blocking, self.tracking, pubsub, self.config, authorizer.accounts),
+            Neighbours(
+                transactions,
+                self.blocking,
+                self.tracking,
+                pubsub,
+                self.config,
+                authorizer.accounts,
+                authorizer.stale_logins,
+            ),
         )
         self.access_report = AccessReport(server, authorizer.accounts)
         self.shard_status = ShardStatus(server, self.shards)

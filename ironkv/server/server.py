@@ -11,6 +11,7 @@ from ironkv.commands import registry  # noqa: F401  (fills the table)
 from ironkv.commands.costs.model import UNKNOWN
 from ironkv.config.settings import LIVE
 from ironkv.replication.barriers import Barriers
+from ironkv.replication.catch_up import CatchUp
 from ironkv.replication.events import Event
 from ironkv.replication.group import Group
 from ironkv.replication.ticks import Ticks
@@ -50,6 +51,7 @@ class Server:
         """Return what features have kept of old requests. An emptied node moves it (`memory.emptied`)."""
         self.ticks = Ticks(group)
         self.barriers = Barriers(group)
+        self.catch_up = CatchUp(group)
         self.transferred_terms = TransferredTerms(group)
         self.admission = Admission(group)
         self.backpressure = Backpressure(group)

@@ -1593,6 +1593,20 @@ PLANTS: Final = (
         (("features/shards/shared.py", "        if client.acts_for is not None:\n", "        if False:\n"),),
     ),
     Plant(
+        "V3: a connection outlives a deletion that its shard has skipped",
+        "features/shards/contact.py",
+        "if now < self._doubt_until_ms or self._has_gap(now):",
+        "if False:",
+        ACCESS,
+    ),
+    Plant(
+        "V3: a node that has just started forwards the requests of old logins",
+        "features/forwarding/forwarder.py",
+        "if self._catch_up.is_behind:",
+        "if False:",
+        ("tests/features/acl/test_stale_logins.py",),
+    ),
+    Plant(
         "V3: a node with old users changes the shared state",
         "features/shards/shared.py",
         "            return request.users == self._own.shared.users_digest\n",

@@ -16,6 +16,7 @@ from ironkv.commands.acl.users import Accounts
 from ironkv.commands.admin.config import is_logged_item
 from ironkv.commands.table import Args, Command, find
 from ironkv.errors import CommandError, ReplyError
+from ironkv.features.acl.stale_logins import StaleLogins
 from ironkv.features.pubsub.subscriptions import Kind, Subscriptions
 from ironkv.keyspace.users import DEFAULT_NAME, User
 from ironkv.replication.events import Event
@@ -101,6 +102,7 @@ class Authorizer(Feature):
     def __init__(self, server: Server) -> None:
         super().__init__(server)
         self.accounts = Accounts(self.keyspace, lambda: self.settings.server.passwords)
+        self.stale_logins = StaleLogins(server, self.accounts)
         self.keyspace.on_users = self._users_changed
         self._is_loading = self.group.loading
         self.login_failed: Event[[Client, bytes]] = Event()
@@ -161,6 +163,7 @@ class Authorizer(Feature):
 
     def _users_changed(self) -> None:
         """Apply changed users to all clients, after a log entry or a snapshot."""
+        self.stale_logins.on_change()
         clients = self.server.clients
         for client in [*clients.all]:
             user = self.accounts.user(client.user)

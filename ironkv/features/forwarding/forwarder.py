@@ -52,6 +52,7 @@ class Forwarder:
     def __init__(self, server: Server) -> None:
         self._group = group = server.group
         self._barriers = server.barriers
+        self._catch_up = server.catch_up
         self._transferred_terms = server.transferred_terms
         self._me = server.settings.node.id
         self._send = group.channel.send
@@ -194,6 +195,8 @@ class Forwarder:
 
     def _leader(self) -> str | None:
         """Return the leader if it can be asked now."""
+        if self._catch_up.is_behind:  # the leader trusts the logins, which old users may have accepted
+            return None
         leader = self._me if self._group.leading else self._group.leader_to_ask()
         if leader is None or leader in self._leaving:
             return None

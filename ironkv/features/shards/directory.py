@@ -62,7 +62,7 @@ class Directory:
         self._due_ms = self._urgent_ms = self._ask_ms = 0.0
         self._version = 0
         """Version of the map at the last `_ask`."""
-        self._silent_ms = SILENT_ROUNDS * HEARTBEAT_MS
+        self.silent_ms = SILENT_ROUNDS * HEARTBEAT_MS
         """Time without a heartbeat after which a shard counts as failed. It grows with the cluster."""
         self._announced: tuple[object, ...] = ()
         """What all nodes were last told, and `_reported` what the first shard was."""
@@ -135,7 +135,7 @@ class Directory:
     def fresh(self, name: str) -> Heard | None:
         """Return the newest heartbeat of a shard, unless it has been silent for too long."""
         heard = self.heard.get(name)
-        is_fresh = heard is not None and self._group.scheduler.steady_ms() < heard.at_ms + self._silent_ms
+        is_fresh = heard is not None and self._group.scheduler.steady_ms() < heard.at_ms + self.silent_ms
         return heard if is_fresh else None
 
     def members(self, shard: Shard) -> tuple[Member, ...]:
@@ -233,7 +233,7 @@ class Directory:
         nodes = sum(len(shard.members) for shard in sharding.map.shards)
         own = 0 if sharding.own is None else len(sharding.own.members)
         self.links.expect(nodes - own, self._group.settings.limits.maxclients)
-        self._silent_ms = SILENT_ROUNDS * HEARTBEAT_MS * max(1, ceil(nodes / FANOUT))
+        self.silent_ms = SILENT_ROUNDS * HEARTBEAT_MS * max(1, ceil(nodes / FANOUT))
         self.heard = {name: heard for name, heard in self.heard.items() if name in sharding.map.by_name}
         for shard in sharding.map.shards:
             if shard is sharding.own:

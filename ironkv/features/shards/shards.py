@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from ironkv.commands.table import Args, Command, every
 from ironkv.errors import CommandError
 from ironkv.features.attachment import Attached
+from ironkv.features.shards.contact import Contact
 from ironkv.features.shards.coordinator import Coordinator
 from ironkv.features.shards.directory import Directory
 from ironkv.features.shards.distribution import Distribution
@@ -32,6 +33,7 @@ from ironkv.server.states import Step
 
 if TYPE_CHECKING:
     from ironkv.commands.acl.users import Accounts
+    from ironkv.features.acl.stale_logins import StaleLogins
     from ironkv.features.admin.config import ConfigCommands
     from ironkv.features.blocking.blocking import Blocking
     from ironkv.features.pubsub.pubsub import PubSub
@@ -50,6 +52,7 @@ class Neighbours(NamedTuple):
     pubsub: PubSub
     config: ConfigCommands
     accounts: Accounts
+    stale_logins: StaleLogins
 
 
 class Shards(Feature):
@@ -137,6 +140,7 @@ class ShardNode:
         """Open, served and owned slots at the last call of `_end_uses`."""
         self._published: list[tuple[bytes, bytes]] = []
         neighbours.config.submit = self.shared.submit
+        neighbours.stale_logins.add_doubt(Contact(own, directory).is_late)
         neighbours.pubsub.published.subscribe(self._publish)
         directory.on(Published, self._on_published)
         server.clients.close_gate(self.gate)

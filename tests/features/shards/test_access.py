@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 
 from ironkv.features.acl.authorization import Guard
+from ironkv.features.shards.messages import Heartbeat
 from ironkv.features.shards.shared import STALE
 from ironkv.keyspace.users import User
 from ironkv.shards.effects import Share
@@ -88,6 +89,32 @@ def test_request_is_repeated_when_its_node_catches_up_unless_its_user_has_change
     shards.advance(1_000)
     assert ada.take() == [reply if reply == b"OK" else reply.decode().strip()]
     assert (b"eve" in first.leader().keyspace.users) == (reply == b"OK")
+
+
+@pytest.mark.parametrize("fault", ["cut off", "frozen", "none"])
+def test_shard_that_has_skipped_a_deletion_closes_the_connections_of_that_user(
+    shards: Shards, first: Shard, second: Shard, fault: str
+) -> None:
+    first.ask(ADA, "ACL SETUSER bob on >secret +@all")
+    shards.advance(4_000)
+    ada, bob = as_user(second), as_user(second, "bob")
+    if fault == "none":  # as in Redis, a new password alone closes nothing
+        assert first.ask("ACL SETUSER ada resetpass >new") == [b"OK"]
+    else:
+        shards.passes = lambda envelope, to: fault == "frozen" and type(envelope.body) is Heartbeat
+        for node in second.nodes.values() if fault == "frozen" else ():
+            node.pause()
+        shards.advance(1_000)
+        admin = first.client().send("ACL DELUSER ada", "ACL SETUSER ada on >new +@all")
+        shards.advance(4_500)
+        assert admin.take() == [1, b"OK"]
+        shards.passes = lambda envelope, to: True
+        for node in second.nodes.values() if fault == "frozen" else ():
+            node.resume()
+    shards.advance(4_000)
+    assert second.leader().keyspace.users == first.leader().keyspace.users
+    assert ada.transport.aborted == (fault != "none")
+    assert bob.ask("PING") == [b"PONG"]
 
 
 def test_first_shard_checks_the_rights_of_the_user(shards: Shards, first: Shard, second: Shard) -> None:
@@ -178,5 +205,4 @@ def test_joining_shard_does_not_lose_its_password(shards: Shards, first: Shard) 
     assert b"would lose its password" in client.ask("INFO cluster")[0]
     first.ask("CONFIG SET requirepass other")
     shards.advance(1_000)
-    assert new.ask("AUTH other") == [b"OK"]
-    assert b"shard_users_obstacle:\r\n" in client.ask("INFO cluster")[0]
+    assert b"shard_users_obstacle:\r\n" in new.ask("AUTH other", "INFO cluster")[1]

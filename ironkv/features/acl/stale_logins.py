@@ -1,0 +1,68 @@
+"""Stale logins: a node that catches up closes the connections that its old users may have let in.
+
+As in Redis, a connection outlives a change of its user's password. That is only safe if the node sees each
+change in time. A node with old users accepts a revoked password, or none at all. And if it gets the current
+users in one step, it never sees that a user was deleted and created again. Either connection would keep the
+rights of its user for good.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+
+from ironkv.commands.acl.users import Accounts
+from ironkv.keyspace.users import DEFAULT_NAME, User
+from ironkv.resp.quoting import decode_text
+from ironkv.server.console_client import ConsoleClient
+from ironkv.server.server import Server
+
+log = logging.getLogger(__name__)
+
+
+class StaleLogins:
+    """Users of this node before and after their newest change."""
+
+    def __init__(self, server: Server, accounts: Accounts) -> None:
+        self._clients = server.clients
+        self._group = server.group
+        self._accounts = accounts
+        self._doubts: list[Callable[[], bool]] = [lambda: server.catch_up.is_behind]
+        self._before: dict[bytes, User] = {}
+        self._after: dict[bytes, User] = {}
+        self._group.events.state_replaced.subscribe(self._close)
+
+    def add_doubt(self, is_late: Callable[[], bool]) -> None:
+        """Call `is_late` at each change of users. It returns whether this node may have been out of date."""
+        self._doubts.append(is_late)
+
+    def on_change(self) -> None:
+        """Handle a change of the users."""
+        self._before = self._after
+        self._after = dict(self._group.keyspace.users)
+        if (default := self._accounts.user(DEFAULT_NAME)) is not None:
+            self._after[DEFAULT_NAME] = default  # with the passwords of the settings
+        if not self._group.loading and any(is_late() for is_late in self._doubts):
+            self._close()
+
+    def _close(self) -> None:
+        """Close the connections of the users that have lost a way to log in by the newest change."""
+        for client in [*self._clients.by_id.values()]:
+            if not client.authenticated or isinstance(client, ConsoleClient):
+                continue
+            before = self._before.get(client.user)
+            after = self._after.get(client.user)
+            if before is not None and after is not None and _accepts_less(before, after):
+                log.info(
+                    "closing %s: a password of user %s was revoked while this node was out of date",
+                    client.address,
+                    decode_text(client.user),
+                )
+                client.kill()  # at once, so that a request that waits for a leader is dropped
+
+
+def _accepts_less(before: User, after: User) -> bool:
+    """Return whether a login that a user has accepted before a change may fail after it."""
+    if before.enabled and not after.enabled:
+        return True
+    return not after.nopass and (before.nopass or not set(before.passwords).issubset(after.passwords))

@@ -1,0 +1,66 @@
+"""Logins at a node whose users are old."""
+
+from __future__ import annotations
+
+import shutil
+
+import pytest
+
+from tests.node.virtual import Maker
+
+
+@pytest.mark.parametrize("has_lost_disk", [False, True])
+def test_login_without_the_password_ends_when_the_node_catches_up(
+    make_cluster: Maker, has_lost_disk: bool
+) -> None:
+    cluster = make_cluster(on_follower_write="forward").boot()
+    admin = cluster.elect().client()
+    admin.send("CONFIG SET requirepass pw")
+    cluster.advance(300)
+    assert admin.take() == [b"OK"]
+    follower = cluster.followers()[0]
+    cluster.crash(follower.id)
+    if has_lost_disk:
+        shutil.rmtree(follower.settings.node.data_dir)
+    node = cluster.boot(follower.id).nodes[follower.id]
+    idle = node.client()
+    writer = node.client().send("SET a stranger")
+    assert idle.send("ECHO hello").take() == [b"hello"]
+    cluster.advance(1_000)
+    assert idle.transport.aborted
+    assert writer.transport.aborted
+    assert admin.ask("GET a") == [None]
+    assert node.client().ask("AUTH pw", "PING") == [b"OK", b"PONG"]
+
+
+def test_node_with_a_new_disk_forwards_although_another_voter_is_away(make_cluster: Maker) -> None:
+    cluster = make_cluster(5, on_follower_write="forward").boot()
+    cluster.elect()
+    away, replaced = cluster.followers()[:2]
+    cluster.crash(away.id)
+    cluster.crash(replaced.id)
+    shutil.rmtree(replaced.settings.node.data_dir)
+    node = cluster.boot(replaced.id).nodes[replaced.id]
+    client = node.client().send("SET a 1")
+    cluster.advance(2_000)
+    assert node.core.recovering
+    assert client.take() == [b"OK"]
+
+
+def test_snapshot_that_skips_a_deletion_closes_the_connections_of_that_user(make_cluster: Maker) -> None:
+    cluster = make_cluster(snapshot={"trailing_log_entries": 0, "trailing_log_bytes": 0}).boot()
+    leader = cluster.elect()
+    leader.client().send("ACL SETUSER ada on >old +@all")
+    cluster.advance(300)
+    follower = cluster.followers()[0]
+    ada = follower.client()
+    assert ada.ask("AUTH ada old") == [b"OK"]
+    cluster.isolate(follower.id)
+    leader.client().send("ACL DELUSER ada", "ACL SETUSER ada on >new +@all")
+    cluster.advance(5_000)
+    assert leader.persistence.begin()
+    cluster.advance(3_000)
+    assert leader.journal.first_index > follower.core.last_index + 2
+    cluster.heal(lose=True)
+    cluster.advance(3_000)
+    assert ada.transport.aborted
