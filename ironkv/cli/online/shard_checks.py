@@ -28,6 +28,7 @@ SIZED_KEYS: Final = 50_000
 """Maximum slots and keys whose sizes one request asks for. Other clients of the leader wait meanwhile."""
 PARAMETERS: Final = ("cluster.enabled", "cluster.sharded", "tls-cluster")
 PASSWORDS: Final = ("server.requirepass", "server.previous_requirepass")
+TOKENS: Final = ("http.token", "http.previous_token")
 _PROXY: Final = re.compile(rb" addr=(\S+):\d+ .* cmd=ironkv\|leader ")
 """Line of CLIENT LIST for the connection on which a proxy asks a node for the leader."""
 
@@ -110,8 +111,9 @@ def _access_of(cluster: Leader) -> Iterator[NodeAccess]:
 
 def access_differences(first: Sequence[NodeAccess], new: Sequence[NodeAccess]) -> Iterator[str]:
     """Yield a step for each access setting and user in which a new node differs from the first shard."""
-    for key in dict.fromkeys(key for node in first for key in node.settings):
-        ours = {node.settings[key] for node in first if key in node.settings}
+    for key in dict.fromkeys((*(key for node in first for key in node.settings), *TOKENS)):
+        # A first shard without a console accepts no token, but each console changes the users of all shards.
+        ours = {node.settings[key] for node in first if key in node.settings} or {"none"}
         if key in PASSWORDS and ours == {"none"}:
             continue  # the first shard has any password in its log, and `users` has that of a new node
         for node in new:

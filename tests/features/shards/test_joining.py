@@ -70,6 +70,16 @@ def test_each_access_setting_must_be_equal(shards: Shards) -> None:
         assert ("the user default" if key == "server.previous_requirepass" else key) in steps
 
 
+def test_new_shard_has_no_token_if_the_first_has_no_console(shards: Shards) -> None:
+    first, new = shards.start(1), shards.start(1)
+    first.leader().settings.http.enabled = False
+    new.leader().settings.http.enabled = True
+    assert [*access_differences(report(first), report(new))] == []
+    new.leader().settings.http.token = "a token"
+    (step,) = access_differences(report(first), report(new))
+    assert "http.token" in step
+
+
 def test_password_in_the_log_of_the_first_shard_may_be_a_setting_of_the_new_one(shards: Shards) -> None:
     first, new = shards.start(1), shards.start(1)
     first.ask("CONFIG SET requirepass hunter2")
