@@ -184,7 +184,7 @@ class Disk:
             number += 1
             if record[:2] != (identity, number):
                 return
-            yield record[2]
+            yield bytes(record[2])
 
     def damage(self, chance: Any, table: Table) -> bool:
         """Flip a bit of a random record, or lose its end, as after a torn write or bit rot."""
