@@ -116,6 +116,15 @@ def test_restoring_does_not_use_up_a_rate_limit(
     assert soon(app, cluster, "EXEC") == [[*range(1, 101)]]
 
 
+def test_a_limited_request_of_the_proxy_fails_no_transaction(cluster: Cluster, app: Application) -> None:
+    """The proxy opens its session at the first write, which may be a queued one."""
+    app.ask("MULTI")
+    other = cluster.leader().client()
+    other.ask("CONFIG SET limits.rate_limit_user_commands 2")
+    other.ask(*["IRONKV SESSION-RESUME unknown 0 1"] * 2)
+    assert soon(app, cluster, "INCR n", "EXEC") == [b"QUEUED", [1]]
+
+
 def test_a_run_is_resumed_under_a_tight_limit(
     cluster: Cluster, proxy: VirtualProxy, app: Application
 ) -> None:

@@ -133,7 +133,7 @@ class Transactions(Feature):
         if args[0].upper() == EXEC:
             self.discard(client)
         elif (queue := client.state(TransactionQueue)) is not None:
-            queue.flawed = True
+            queue.flawed |= not _is_of_proxy(args)
         elif args[0].upper() == b"MULTI" and len(args) == 1 and not _is_refusal_of_redis(client, error):
             # The client may have sent the commands of the transaction already. They would run one by one.
             client.close_after_replies()
@@ -376,6 +376,15 @@ class Transactions(Feature):
     def unwatch(self, client: Client) -> None:
         client.leave(Watching)
         self.unwatched(client)
+
+
+def _is_of_proxy(args: Args) -> bool:
+    """Return whether a proxy sends this request by itself amid a transaction. Its client sees no refusal."""
+    try:
+        command = find(args)
+    except CommandError:
+        return False
+    return command.of_proxy and command.not_queued
 
 
 def _is_refusal_of_redis(client: Client, error: ReplyError) -> bool:
