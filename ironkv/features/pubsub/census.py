@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Final, TypeAlias, TypeVar
 
-from ironkv.commands.patterns import matcher
+from ironkv.commands.patterns import compile_ns, matcher
 from ironkv.features.pubsub.subscriptions import Kind, Subscriber
 from ironkv.keyspace.feature_level import SUBSCRIBER_COUNTS
 from ironkv.replication.group import Group
@@ -22,6 +22,8 @@ BEAT_S: Final = 0.5
 """Seconds between the messages by which a node with subscribers shows that it runs."""
 SILENT_BEATS: Final = 6
 """Beats without a message after which a node's subscribers stop counting. An own stall is one beat."""
+SLICE_NS: Final = 20_000_000
+"""Estimated nanoseconds for which one loop turn compiles the patterns of a recount."""
 
 K = TypeVar("K")
 Change: TypeAlias = tuple[bytes, bytes, Subscriber, int]
@@ -56,6 +58,8 @@ class Census:
         self._channels, self._shards = self.subscribers[Kind.CHANNEL], self.subscribers[Kind.SHARD]
         self._patterns: dict[bytes, tuple[Callable[[bytes], object], dict[object, int]]] = {}
         """Matcher and subscribers of each pattern."""
+        self._uncompiled: deque[bytes] = deque()
+        """Patterns of a recount that are not in `_patterns` yet. Their subscribers may have left."""
         # The first number is random, so that no message of a restarted node continues its former ones.
         self._own = _Share(group.settings.node.id, random.SystemRandom().getrandbits(60))
         self._shares: dict[str, _Share] = {}
@@ -88,7 +92,7 @@ class Census:
                     count += len(subscribers)
         return count
 
-    def _apply(self, share: _Share, changes: Iterable[Change]) -> None:
+    def _apply(self, share: _Share, changes: Iterable[Change], *, is_recount: bool = False) -> None:
         for prefix, name, subscriber, count in changes:
             kind = Kind(prefix)
             if type(name) is not bytes or type(count) is not int:
@@ -100,8 +104,26 @@ class Census:
                 del self.subscribers[kind][name]
                 if kind is Kind.PATTERN:
                     self._patterns.pop(name, None)
-            elif kind is Kind.PATTERN and name not in self._patterns:
+            elif kind is Kind.PATTERN and count > 0 and name not in self._patterns:
+                if is_recount:
+                    self._uncompiled.append(name)
+                else:
+                    self._patterns[name] = matcher(name), subscribers
+
+    def _compile_slice(self) -> None:
+        """Compile some patterns of a recount, and leave the others to the next loop turn.
+
+        Their node has taken them one by one. All at once, they could stall every other node for seconds.
+        """
+        spent_ns = 0
+        while self._uncompiled and spent_ns < SLICE_NS:
+            name = self._uncompiled.popleft()
+            subscribers = self.subscribers[Kind.PATTERN].get(name)
+            if subscribers is not None and name not in self._patterns:
                 self._patterns[name] = matcher(name), subscribers
+                spent_ns += compile_ns(name)
+        if self._uncompiled:
+            self._group.scheduler.call_later(0, self._compile_slice)
 
     # -- the subscriptions of this node
 
@@ -183,7 +205,10 @@ class Census:
             self._group.channel.send(peer, [RECOUNT, number])
             return
         share.number, share.beats = number, 0
-        self._apply(share, changes)
+        is_compiling = bool(self._uncompiled)
+        self._apply(share, changes, is_recount=is_all)
+        if not is_compiling:
+            self._compile_slice()
         self._group.channel.send(peer, [COUNTED, number])
 
     def _forget(self, peer: str) -> None:

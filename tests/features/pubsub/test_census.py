@@ -121,6 +121,24 @@ def test_counts_return_after_lost_messages_and_after_a_partition(cluster: Cluste
     assert counts(cluster) == [1, 1, 1]
 
 
+def test_the_patterns_of_a_recount_are_compiled_in_slices(cluster: Cluster) -> None:
+    """All of them at once would stall each other node, and so a majority."""
+    patterns = [f"[a{number}][a][a][a][a]" for number in range(300)]
+    client = subscriber(cluster, "node2", " ".join(["PSUBSCRIBE", *patterns]))
+    cluster.nodes["node1"].peer_events.on_disconnect("node2")
+    cluster.nodes["node1"].peer_events.on_connect("node2")
+    seen = set()
+    for _ in range(50):
+        cluster.turn()
+        cluster.deliver("node1", "node2")
+        cluster.deliver("node2", "node1")
+        seen.add(at_once(cluster, "node1", "PUBLISH aaaaa x")[0])
+    assert seen - {0, 300}
+    assert max(seen) == 300
+    client.ask("PUNSUBSCRIBE")
+    assert at_once(cluster, "node1", "PUBLISH aaaaa x") == [0]
+
+
 def test_broken_connection_that_only_the_receiver_notices(cluster: Cluster) -> None:
     subscriber(cluster, "node2", "SUBSCRIBE a")
     cluster.nodes["node3"].peer_events.on_disconnect("node2")
