@@ -22,7 +22,7 @@ from ironkv.commands.costs.model import (
     cost_of_request,
     cost_of_state,
 )
-from ironkv.commands.patterns import matcher
+from ironkv.commands.patterns import _long_matcher, _short_matcher
 from ironkv.commands.table import SHORT_REQUEST, Args, Command
 from ironkv.keyspace.keyspace import Database
 from ironkv.keyspace.packing import shared_copy
@@ -116,7 +116,8 @@ def _copy() -> object:
 def forget_caches() -> None:
     """Empty the caches that make a repeated request cheaper than a new one."""
     re.purge()
-    matcher.cache_clear()  # type: ignore[attr-defined]
+    _short_matcher.cache_clear()  # type: ignore[attr-defined]
+    _long_matcher.cache_clear()  # type: ignore[attr-defined]
     shared_copy.cache_clear()
 
 
