@@ -78,6 +78,14 @@ def test_ended_subscriptions_do_not_count(leader: VirtualNode) -> None:
     assert not client.transport.aborted
 
 
+def test_table_of_tracked_keys_is_bounded_by_its_bytes(leader: VirtualNode) -> None:
+    client = leader.client()
+    client.ask("HELLO 3", "CLIENT TRACKING ON")
+    keys = [bytes([byte]) * 300_000 for byte in b"abcd"]
+    replies = [client.ask(b"GET " + key) for key in keys]
+    assert replies == [[None], [None], [None], [None, [b"invalidate", keys[:1]]]]
+
+
 def test_delete_whose_entry_the_machine_cannot_hold_is_refused(
     cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:

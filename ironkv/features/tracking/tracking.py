@@ -21,7 +21,6 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Sequence
 from heapq import heappop, heappush
-from itertools import islice
 from typing import Final
 
 from ironkv.commands.table import Args
@@ -39,6 +38,8 @@ from ironkv.server.server import Fields, Server
 
 EVICTED_SHARE: Final = 1024
 """A full table gives up one in so many keys at a time, because finding the oldest key takes long."""
+KEY_BYTES: Final = 150
+"""Memory for a key of the table, beside its name."""
 STALE_SPARE: Final = 64
 """Outdated deadlines that the heap may always hold."""
 
@@ -54,6 +55,8 @@ class Tracking(Feature):
         """Key -> clients that may have cached it, in any database. Clients may have left since."""
         self._items = 0
         """Number of (key, client) pairs in the table."""
+        self._bytes = 0
+        """Approximate memory of the table. It may be as much as `maxmemory-clients`."""
         self._deadlines: list[tuple[int, bytes]] = []
         """Heap of (deadline in ms, key)."""
         self._prefixes: dict[bytes, dict[TrackedClient, None]] = {}
@@ -191,6 +194,7 @@ class Tracking(Feature):
     def _clear(self) -> None:
         self._table.clear()
         self._items = 0
+        self._bytes = 0
         self._deadlines.clear()
         self._changed.clear()
         self._listen()
@@ -207,6 +211,7 @@ class Tracking(Feature):
             clients = table.get(key)
             if clients is None:
                 table[key] = (tracked,)
+                self._bytes += KEY_BYTES + len(key)
                 self._add_deadline(key, database)
             elif tracked in clients:
                 continue
@@ -215,7 +220,7 @@ class Tracking(Feature):
             self._items += 1
         if was_empty:
             self._listen()
-        if len(table) > self._keys_max > 0:
+        if len(table) > self._keys_max > 0 or self._bytes > self.server.clients.bytes_max:
             self._evict()
 
     def _add_deadline(self, key: bytes, database: Database) -> None:
@@ -235,8 +240,17 @@ class Tracking(Feature):
 
     def _evict(self) -> None:
         """Invalidate the oldest keys of a full table."""
-        excess = len(self._table) - self._keys_max
-        for key in list(islice(self._table, max(excess, len(self._table) // EVICTED_SHARE))):
+        count = len(self._table) // EVICTED_SHARE
+        if self._keys_max:
+            count = max(count, len(self._table) - self._keys_max)
+        excess_bytes = self._bytes - self.server.clients.bytes_max
+        oldest: list[bytes] = []
+        for key in self._table:
+            if len(oldest) >= count and excess_bytes <= 0:
+                break
+            oldest.append(key)
+            excess_bytes -= KEY_BYTES + len(key)
+        for key in oldest:
             self._invalidate(key, after_reply=True)
         self.group.wake()
 
@@ -266,6 +280,8 @@ class Tracking(Feature):
                 self._items += 1
             elif tracked in self.clients:
                 tracked.invalidate([key], after_reply=after_reply)
+        if key not in self._table:
+            self._bytes -= KEY_BYTES + len(key)
         if not self._table:
             self._listen()
 
