@@ -339,16 +339,23 @@ class SortedSet:
     def take(self, start: int, stop: int) -> list[Scored]:
         """Remove a range, and return its members with their scores."""
         taken = self.scored(start, stop)
-        if len(taken) == len(self._names):  # everything was removed
+        self.remove_range(start, stop)
+        return taken
+
+    def remove_range(self, start: int, stop: int) -> None:
+        """Remove a range. Unlike `take`, this needs hardly any memory."""
+        if stop - start == len(self._names):
             self._names, self._positions, self._scores = [], {}, array("d")
             self._blocks, self._block_scores, self._tops, self._ranks = [], [], [], None
-            return taken
+            return
+        removed = []
         for block, first, end in reversed(list(self._parts(start, stop))):
+            removed.append(self._blocks[block][first:end])
             del self._blocks[block][first:end], self._block_scores[block][first:end]
             self._has_lost(block, end - first)
-        for member, _ in taken:
-            self._forget(member)
-        return taken
+        while removed:  # in the order of the ranks, on which the order of the remaining names depends
+            for member in removed.pop():
+                self._forget(member)
 
     def _forget(self, member: bytes) -> None:
         """Remove the member from the names and from the scores by position."""

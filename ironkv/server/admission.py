@@ -21,7 +21,7 @@ from enum import Enum
 from itertools import chain
 from typing import Final, NamedTuple, Protocol
 
-from ironkv.commands.costs.meter import DELETING_NS, READS_ESTIMATED_NS, Limits, TooCostly
+from ironkv.commands.costs.meter import DELETING_NS, HELD_FREE, READS_ESTIMATED_NS, Limits, TooCostly
 from ironkv.commands.costs.model import FREE, WORD_BYTES, Cost, Growths, Sizes, cost_of_request, cost_of_state
 from ironkv.commands.scripting.effects import EVICTIONS
 from ironkv.commands.table import LONG_REQUEST, SHORT_REQUEST, WRITE, Args, Command, command_named, find
@@ -314,6 +314,7 @@ class Admission:
                     unlimited_ns += min(cost.work, ENTRY_WORK_NS)
                 elif command.deletes:
                     unlimited_ns += cost.work
+                    scratch = max(scratch, cost.scratch - HELD_FREE)  # a full node must take small pops
                 elif cost.memory and self._proposals.open_batch.unprepared:
                     return None  # the batch may be split, and only a run is charged in the right part then
                 else:

@@ -370,3 +370,40 @@ def test_leader_sends_busy_heartbeats_while_it_checks_a_long_write(
     monkeypatch.setattr(TABLE[b"GEOADD"], "check", lambda args: signal(leader, sys._getframe(), 5.0))
     assert ask(leader.client(), "GEOADD g 1 1 a") == [1]
     assert heartbeats
+
+
+@pytest.mark.parametrize(
+    ("fill", "pop"),
+    [
+        ("ZADD", "ZPOPMIN k {}"),
+        ("ZADD", "ZPOPMAX k {}"),
+        ("ZADD", "ZMPOP 2 other k MIN COUNT {}"),
+        ("ZADD", "BZMPOP 0 1 k MAX COUNT {}"),
+        ("SADD", "SPOP k {}"),
+        ("RPUSH", "LPOP k {}"),
+        ("RPUSH", "BLMPOP 0 1 k RIGHT COUNT {}"),
+    ],
+)
+def test_pop_is_refused_if_the_machine_cannot_hold_its_reply(
+    cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, fill: str, pop: str
+) -> None:
+    """Every node builds the reply while it applies the entry, so all of them would stop."""
+    client = leader.client()
+    members = [f"1 m{number}" if fill == "ZADD" else f"m{number}" for number in range(3_000)]
+    ask(client, f"{fill} k {' '.join(members)}")
+    monkeypatch.setattr(admission, "HELD_FREE", 30_000, raising=False)
+    monkeypatch.setattr("ironkv.commands.costs.meter.HELD_FREE", 30_000)
+    monkeypatch.setattr(machine_memory, "available_bytes", lambda unused: -MB)
+    ask(client, "CONFIG SET maxmemory 1gb")
+    assert "OOM" in str(ask(client, pop.format(10**9))[0])[:9]
+    assert "OOM" in str(ask(client, "MULTI", *[pop.format(1_000)] * 3, "EXEC")[-1])[:99]
+    assert type(ask(client, pop.format(50))[0]) is list
+    assert type(ask(client, "MULTI", pop.format(20), pop.format(20), "EXEC")[-1]) is list
+    assert are_equal(cluster)
+
+
+def test_removing_a_range_builds_no_reply(leader: VirtualNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    client = leader.client()
+    ask(client, "ZADD z 1 a 2 b 3 c 4 d")
+    monkeypatch.delattr("ironkv.keyspace.zsets.SortedSet.scored")
+    assert ask(client, "ZREMRANGEBYRANK z 0 1", "ZREMRANGEBYSCORE z 0 9", "EXISTS z") == [2, 2, 0]

@@ -1,7 +1,10 @@
 """Estimates for the commands whose cost is not bounded by the size of their request.
 
-Removing data needs no estimate, because each element is removed once, and adding it cost more. The numbers
-are nanoseconds and bytes for each element. `tests/commands/test_costs.py` compares them with real runs.
+Removing data needs no estimate, because each element is removed once, and adding it cost more. Only the reply
+to a pop of many elements has one, because every node builds it.
+
+The numbers are nanoseconds and bytes for each element. `tests/commands/test_costs.py` compares them with real
+runs.
 """
 
 from __future__ import annotations
@@ -434,6 +437,30 @@ def _lmovem(sizes: Sizes, args: Args) -> Cost:
     count = min(parse_lmovem(args).maximum, sizes.count(args[1]))
     return Cost(2 * REPLY_NS * count, 0, 24 * count)
 
+
+# -- pops of many elements
+
+
+def _pops(*names: str, minimum: int, digits: int, work_ns: int, scratch: int) -> None:
+    """Add the estimate for pops whose last argument may be a count. One with fewer `digits` needs none."""
+
+    def needs_estimate(args: Args) -> bool:
+        return len(args) > SHORT_REQUEST or (len(args[-1]) >= digits and args[-1].isdigit())
+
+    @cost_of(*names, minimum=minimum, when=needs_estimate)
+    def estimate(sizes: Sizes, args: Args) -> Cost:
+        if not args[-1].isdigit():
+            return FREE
+        largest = max(map(sizes.count, find(args).key_args(args)), default=0)
+        count = min(integer(args[-1]), largest)
+        return Cost(work_ns * count, 0, scratch * count)
+
+
+_pops("ZPOPMIN", "ZPOPMAX", minimum=3, digits=2, work_ns=SCORE_NS, scratch=ZSET_BYTES)
+_pops("ZMPOP", "BZMPOP", minimum=6, digits=2, work_ns=SCORE_NS, scratch=2 * ZSET_BYTES)
+_pops("SPOP", minimum=3, digits=2, work_ns=1_500, scratch=100)
+_pops("LPOP", "RPOP", minimum=3, digits=4, work_ns=REPLY_NS, scratch=24)
+_pops("LMPOP", "BLMPOP", minimum=6, digits=4, work_ns=REPLY_NS, scratch=24)
 
 # -- ranges of sorted sets
 

@@ -141,6 +141,8 @@ class WriteMeter(Struct):
     held: dict[int, bytes] = field(default_factory=dict)
     held_bytes: int = 0
     """Long strings in the replies of a transaction by identity, and their bytes."""
+    popped_bytes: int = 0
+    """Memory for the replies of pops."""
 
     def add(self, cost: Cost) -> None:
         """Add a cost before it arises. Raises TooCostly or LacksMemory."""
@@ -153,6 +155,12 @@ class WriteMeter(Struct):
             raise LacksMemory(total)
         self.work, self.memory = self.work + cost.work, total.memory
         self.freed -= reused
+
+    def add_delete(self, cost: Cost) -> None:
+        """Add the memory for the reply of a delete. Its work has no limit. Raises LacksMemory."""
+        self.popped_bytes += cost.scratch
+        if cost.scratch and self.popped_bytes > HELD_FREE:
+            self.add(Cost(0, 0, self.popped_bytes - HELD_FREE))
 
     def store(self, command: Command, db: Database, args: Args, now_ms: int, memory: int) -> Reply:
         """Run a write that was charged `memory` bytes, and record them for its destination."""

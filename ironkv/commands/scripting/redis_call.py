@@ -484,7 +484,9 @@ def _metered(
     cost = cost_of_state(command, Sizes(db, meter.limits.write_ns), args)
     try:
         meter.check_time()
-        if not command.deletes:
+        if command.deletes:
+            meter.add_delete(cost)
+        else:
             meter.add(cost)
     except TooCostly as error:
         raise Abandoned(error) from None

@@ -10,10 +10,10 @@ from msgspec import Struct
 
 from ironkv.commands import fills
 from ironkv.commands.arguments import PLAIN_FLOAT_MAX, integer
-from ironkv.commands.deletion import delete
+from ironkv.commands.deletion import delete, remove_empty
 from ironkv.commands.lists.list_elements import span
 from ironkv.commands.lists.lists import FROM_TO
-from ironkv.commands.sorted_sets.sorted_sets import take, zset_at
+from ironkv.commands.sorted_sets.sorted_sets import zset_at
 from ironkv.commands.table import ONE_KEY, Args, Route, command
 from ironkv.errors import CommandError, SyntaxFault
 from ironkv.keyspace.keyspace import Database
@@ -373,4 +373,12 @@ def zremrangebylex(db: Database, args: Args, now_ms: int) -> Reply:
 
 def _remove(db: Database, key: bytes, find: Find, event: bytes) -> int:
     zset = zset_at(db, key)
-    return 0 if zset is None else len(take(db, key, zset, *find(zset), event))
+    if zset is None:
+        return 0
+    start, stop = find(zset)
+    if start >= stop:
+        return 0
+    zset.remove_range(start, stop)
+    db.notify(event, key)
+    remove_empty(db, key, zset)
+    return stop - start
