@@ -398,6 +398,16 @@ class SnapshotStore:
             yield done / len(plan)
         self.digests = digests
 
+    def verify(self, manifest: Manifest) -> Iterator[float]:
+        """Check a snapshot as `load` does, but keep none of its keys in memory. Raises Damaged."""
+        plan = self.plan(manifest)
+        held = (self._image(group, index) for group, index in plan)
+        try:
+            for done in loading(self.path, manifest, held, Keyspace(), {}, skips_keys=True):
+                yield done / len(plan)
+        except MemoryError as error:  # a record may claim any size
+            raise Damaged(f"{self.path}: a record does not fit into memory") from error
+
     def _image(self, group: Group, index: int) -> Iterator[Record]:
         """Yield the records of one image, which are read a few at a time. Raises Damaged."""
         after = -1
@@ -418,11 +428,13 @@ def loading(
     held: Iterable[Iterable[Record]],
     keyspace: Keyspace,
     digests: dict[Group, bytes],
+    *,
+    skips_keys: bool = False,
 ) -> Iterator[int]:
     """Fill an empty keyspace from the records of all groups of a snapshot, one record at a time.
 
     Yields the number of the present group, from 1, after each record. Stores the groups' digests in
-    `digests`. Raises Damaged if records are damaged or missing.
+    `digests`. Raises Damaged if records are damaged or missing. With `skips_keys`, the keys are only hashed.
     """
     beside = b""
     for number, image in enumerate(held, 1):
@@ -439,8 +451,9 @@ def loading(
         loader = slot_codec.SlotLoader(keyspace.database(group[0]))
         for content in contents:
             digest.add(content)
-            for slot, part in zip(content[::2], content[1::2], strict=True):
-                loader.add(slot, part)
+            if not skips_keys:
+                for slot, part in zip(content[::2], content[1::2], strict=True):
+                    loader.add(slot, part)
             yield number
         loader.end()
         if value := digest.value():
@@ -485,7 +498,7 @@ def open_record(path: Path, key: bytes, record: bytes) -> list[Any]:
     try:
         plain = zstandard.decompress(body) if flags & _ZSTD else body
         content: list[Any] = unpack(plain)
-    except (zstandard.ZstdError, ValueError, MemoryError, UnpackError) as error:
+    except (zstandard.ZstdError, ValueError, UnpackError) as error:
         raise Damaged(f"{what} cannot be read: {error}") from error
     if type(content) is not list or [*map(type, content)] != [int, bytes] * (len(content) // 2):
         raise Damaged(f"{what} is not valid")

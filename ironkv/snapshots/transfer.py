@@ -11,8 +11,10 @@ connection:
                                                          follower lacks no entries (`state_refetch`)
 
 The follower stores what it fetches in its own images table, as an incomplete snapshot (S3), so a crash leaves
-nothing to repair. When all records are there, it loads them into a separate keyspace and verifies all
-digests. Only then the snapshot becomes current and replaces the state, and the log continues after it.
+nothing to repair. When all records are there, it verifies all digests, and only then the snapshot becomes
+current on disk. The follower loads it into a separate keyspace, which replaces the state, and the log
+continues after it. Two states may not fit into memory. A node that ends for that reason begins with the new
+snapshot alone; if the snapshot became current after loading, the node would end again at each start.
 """
 
 from __future__ import annotations
@@ -316,7 +318,7 @@ class SnapshotReceiver:
             log.error("snapshot %d of %s could not be stored: %s", manifest.index, self._from, error)
             self.abandon()
         elif last:
-            self._load(manifest)
+            self._verify(manifest)
 
     def abandon(self) -> None:
         """Abort the transfer. The next offer starts from the beginning."""
@@ -325,33 +327,54 @@ class SnapshotReceiver:
 
     # -- everything received
 
-    def _load(self, manifest: Manifest) -> None:
-        keyspace = Keyspace()
-        digests = self._snapshots.digests
-        loading = self._snapshots.load(manifest, keyspace)
-
-        def step() -> None:
-            until = self._env.steady_ms() + LOAD_SLICE_MS
-            try:
-                for _ in loading:
-                    if self._env.steady_ms() >= until:
-                        self._env.run_later(0.0, step)
-                        return
-            except Fault as damage:  # the sender's data is damaged, not this node's disk
-                log.error("snapshot %d of %s: %s", manifest.index, self._from, damage)
-                self._snapshots.digests = digests
-                self.abandon()
-                return
+    def _verify(self, manifest: Manifest) -> None:
+        def finish() -> None:
             self._env.in_thread(
                 lambda: self._snapshots.finish(manifest, received=True),
-                lambda error: self._finished(manifest, keyspace, error),
+                lambda error: self._finished(manifest, error),
             )
 
-        step()
+        self._in_slices(manifest, self._snapshots.verify(manifest), finish, self.abandon)
 
-    def _finished(self, manifest: Manifest, keyspace: Keyspace, error: BaseException | None) -> None:
-        self.abandon()
+    def _finished(self, manifest: Manifest, error: BaseException | None) -> None:
         if error is not None:  # for example a full disk; nothing has become current
             log.error("snapshot %d of %s could not be stored: %s", manifest.index, self._from, error)
+            self.abandon()
         else:
+            self._load(manifest)
+
+    def _load(self, manifest: Manifest) -> None:
+        keyspace = Keyspace()
+
+        def install() -> None:
+            self.abandon()
             self._install(manifest, keyspace)
+
+        def forget() -> None:
+            """Delete the snapshot, because a restart could not load it either."""
+            self._env.in_thread(
+                lambda: self._snapshots.forget_above(manifest.index - 1), lambda error: self.abandon()
+            )
+
+        self._in_slices(manifest, self._snapshots.load(manifest, keyspace), install, forget)
+
+    def _in_slices(
+        self, manifest: Manifest, steps: Iterator[float], done: Callable[[], None], failed: Callable[[], None]
+    ) -> None:
+        """Take steps between other work. Then call `done`, or `failed` if the snapshot is damaged."""
+        until = self._env.steady_ms() + LOAD_SLICE_MS
+        try:
+            for _ in steps:
+                if self._env.steady_ms() >= until:
+                    self._env.run_later(0.0, lambda: self._in_slices(manifest, steps, done, failed))
+                    return
+        except Fault as damage:  # the sender's data is damaged, not this node's disk
+            log.error("snapshot %d of %s: %s", manifest.index, self._from, damage)
+            failed()
+        except MemoryError as error:
+            raise Fault(
+                f"snapshot {manifest.index} does not fit into memory beside this node's state. Start the "
+                "node again: it then loads only this snapshot"
+            ) from error
+        else:
+            done()

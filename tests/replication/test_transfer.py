@@ -321,6 +321,20 @@ def test_follower_that_cannot_load_a_snapshot_is_offered_a_newer_one(
     assert pair.installed[0][0].index > bad.index
 
 
+def test_follower_without_memory_for_two_states_restarts_with_the_new_one(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def full(*_: Any) -> None:
+        raise MemoryError
+
+    monkeypatch.setattr(slot_codec.SlotLoader, "add", full)
+    with pytest.raises(Fault, match="Start the node again"):
+        pair.turn()
+    monkeypatch.undo()
+    pair.follower = pair.follower.recovered()
+    assert pair.follower.digest() == pair.leader.digest()
+
+
 def test_snapshot_stays_pinned_while_the_follower_loads_it(pair: Pair) -> None:
     """Loading a large state takes minutes. Without the log behind it, the snapshot would be useless."""
     manifest = pair.leader.snapshots.newest
@@ -336,8 +350,9 @@ def test_snapshot_stays_pinned_while_the_follower_loads_it(pair: Pair) -> None:
             pair.leader.snapshot()
     assert slices
     assert not pair.installed
-    while slices:
+    while slices:  # first those that verify it, and then those that load it
         slices.popleft()()
+        pair.turn()
     pair.turn()
     assert [installed for installed, _ in pair.installed] == [pair.receiving_of(manifest)]
 

@@ -272,7 +272,7 @@ class Export:
             self._freeze(transfer)
 
     def _freeze(self, transfer: _Transfer) -> None:
-        """Log the freeze, unless the target may refuse what is left, and so let clients wait in vain."""
+        """Log the freeze, unless the target may refuse what is left, and so make clients wait needlessly."""
         has_large = transfer.backlog.has_large_changes()
         if has_large and transfer.target_level < MOVES_IN_PIECES:
             self._fail(transfer, needs_level(MOVES_IN_PIECES, transfer.target_level))
