@@ -113,7 +113,7 @@ def _map(cluster: AllShards) -> Iterator[Finding]:
                 f"{name} is in the map, but the cluster at its addresses is not a shard. It has probably "
                 "lost all its disks: stop its nodes, and restore it (docs/guides/repair.md#with-shards)",
             )
-        elif version < newest and age_s > MAP_LAG_S:
+        elif version < newest and age_s > MAP_LAG_S and not cluster.leaders[name].info.get("shard_stopped"):
             yield warning(
                 "map",
                 f"{name} has version {version} of the map, but version {newest} is {duration(age_s)} old. "

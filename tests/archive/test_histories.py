@@ -128,6 +128,7 @@ def test_first_shard_with_old_volumes_stops_and_is_restored_with_the_others(tmp_
         wait_for(lambda: "were set back" in stop_reason(first), "the first shard stops")
         assert at_owner(second.access, "GET", OF_FIRST) == b"acknowledged"
         assert "shard1 has stopped serving at node1" in ironkv("doctor", "-p", second.port).out
+        assert "shard1 has stopped serving" in ironkv("shards", "-p", second.port).out
 
         (tmp_path / "newest").mkdir()
         for name, node in nodes.items():

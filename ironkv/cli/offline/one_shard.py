@@ -72,6 +72,12 @@ def adapt(keyspace: Keyspace, options: argparse.Namespace) -> None:
     if options.unsharded:
         keyspace.set_sharding(None)
         return
+    if sharding.is_first and options.cluster != sharding.name:
+        raise Refused(
+            f"this is the first shard, {sharding.name}, and not {options.cluster}. Give the backup file of "
+            f"{options.cluster}, or its own URL from `ironkv archive list`. If the first shard is lost, "
+            f"{ALL_TOGETHER}"
+        )
     if sharding.is_first:
         raise Refused(f"{sharding.name} is the first shard, whose map must never go back: {ALL_TOGETHER}")
     if options.cluster != sharding.name:

@@ -147,6 +147,11 @@ def run(options: argparse.Namespace) -> int:
     ]
     problems = [f"{row['name']} has no leader that answers" for row in rows if row["leader"] is None]
     problems += [shard_changes.LOST.format(name=row["name"]) for row in rows if row["lost"]]
+    problems += [
+        f"{row['name']} has stopped serving: {row['stopped']}. See docs/guides/repair.md#a-shard-has-stopped"
+        for row in rows
+        if row["stopped"]
+    ]
     problems += [f"move {each['id']} waits, because {each['obstacle']}" for each in moves if each["obstacle"]]
     if options.json:
         output.as_json({"ok": not problems, "version": status.version, "shards": rows, "moves": moves})
@@ -161,16 +166,17 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _described(shard: Shard, way: Access) -> dict[str, Any]:
-    leader = keys = memory = None
+    leader = keys = memory = stopped = None
     lost = False
     with contextlib.suppress(NoLeader), shards.leader_of(shard, way, ANSWER_S if shard.up else 0) as link:
-        node = NodeStatus("", "", 0, info(link.call("INFO", "memory", "keyspace")))
+        node = NodeStatus("", "", 0, info(link.call("INFO", "memory", "keyspace", "cluster")))
+        stopped = node.info.get("shard_stopped") or None
         lost = shard_changes.is_lost(link)
         leader = {"id": link.access.name, "host": link.access.host, "port": link.access.port}
         keys, memory = shard_checks.keys_by_database(node).get(0, 0), node.number("used_memory")
     return {
         "name": shard.name, "slots": format_ranges(shard.slots), "slot_count": shard.slot_count, "keys": keys,
-        "used_memory": memory, "leader": leader, "lost": lost,
+        "used_memory": memory, "leader": leader, "lost": lost, "stopped": stopped,
         "nodes": [asdict(each) for each in shard.members],
     }  # fmt: skip
 
@@ -204,7 +210,7 @@ def _print_moves(moves: Sequence[shards.Move]) -> None:
 
 def _advice(status: Status, rows: Sequence[dict[str, Any]]) -> Iterator[str]:
     for shard, row in zip(status.shards, rows, strict=True):
-        if not shard.up and row["leader"] is not None and not row["lost"]:
+        if not shard.up and row["leader"] is not None and not row["lost"] and not row["stopped"]:
             yield (
                 f"{shard.name} has a leader, but {status.shard} does not hear it: check that the shards have "
                 "the same cluster secret, and reach each other's cluster ports"
