@@ -7,7 +7,17 @@ which may lack even a password that was set long ago.
 
 from __future__ import annotations
 
+from typing import Final
+
+from ironkv.commands.transactions import EXEC
+from ironkv.keyspace.users import DEFAULT_NAME
+from ironkv.raft.messages import BATCH
+from ironkv.replication import entry_codec
+from ironkv.replication.events import Event
 from ironkv.replication.group import Group
+
+READ_BYTES: Final = 1 << 20
+"""Bytes of the journal that are read at a time."""
 
 
 class CatchUp:
@@ -16,11 +26,33 @@ class CatchUp:
     def __init__(self, group: Group) -> None:
         self._group = group
         self.is_behind = True
+        self.may_lack_password = False
+        """Whether it is behind, and an entry that it holds but has not applied changes the default user."""
+        self.ended: Event[[]] = Event()
         self._is_confirming = False
-        group.events.serving_changed.subscribe(self._check)
+        group.events.serving_changed.subscribe(self._on_recovered)
         group.events.raft_messages.subscribe(self._check)
         group.events.applied.subscribe(self._on_applied)
         group.cron.every(0.0, self._poll)
+
+    def _on_recovered(self) -> None:
+        group = self._group
+        if not group.loading:
+            group.events.serving_changed.unsubscribe(self._on_recovered)
+            self.may_lack_password = self._holds_change_of_default_user()
+            self._check()
+
+    def _holds_change_of_default_user(self) -> bool:
+        journal = self._group.persistence.journal
+        index = self._group.machine.applied + 1
+        while index <= journal.last_index:
+            for entry in journal.entries(index, journal.last_index, READ_BYTES):
+                index += 1
+                if entry.kind is BATCH and DEFAULT_NAME in entry.data:
+                    _, items = entry_codec.decode(entry.data)
+                    if any(map(_changes_default_user, items)):
+                        return True
+        return False
 
     def _on_applied(self, size: int) -> None:
         self._check()
@@ -48,5 +80,16 @@ class CatchUp:
 
     def _end(self) -> None:
         self.is_behind = False
+        self.may_lack_password = False
         self._group.events.raft_messages.unsubscribe(self._check)
         self._group.events.applied.unsubscribe(self._on_applied)
+        self.ended()
+
+
+def _changes_default_user(item: entry_codec.Item) -> bool:
+    """Return whether an item of an entry does so. CONFIG SET requirepass is logged as ACL SETUSER, too."""
+    if isinstance(item, int):
+        return False
+    if item[0] == EXEC:
+        return any(map(_changes_default_user, item[2]))
+    return item[0] == b"ACL" and item[2:3] == [DEFAULT_NAME]

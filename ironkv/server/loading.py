@@ -1,4 +1,8 @@
-"""Loading: the gate in front of all clients while the state is being recovered, or is suspect."""
+"""Loading: the gate in front of all clients while the state is being recovered, or is suspect.
+
+The gate also stays closed while the node may lack a password (`CatchUp.may_lack_password`). After a power
+failure, the first node to return would otherwise hand its data to any client until a majority is back.
+"""
 
 from __future__ import annotations
 
@@ -6,6 +10,7 @@ from typing import Final
 
 from ironkv.commands.table import LOCAL, Args, Command
 from ironkv.errors import LOADING
+from ironkv.replication.catch_up import CatchUp
 from ironkv.server.client import Client
 from ironkv.server.clients import Clients
 from ironkv.server.states import Gate, Verdict
@@ -17,14 +22,19 @@ _NOT_BEFORE_USERS: Final = frozenset({"transaction", "pubsub"})
 class Loading(Gate):
     """Gate that passes only the requests that do not need the state."""
 
-    def __init__(self, clients: Clients) -> None:
+    def __init__(self, clients: Clients, catch_up: CatchUp) -> None:
         self._clients = clients
+        self._catch_up = catch_up
+        catch_up.ended.subscribe(self._follow)
         clients.group.events.serving_changed.subscribe(self._follow)
         self._follow()
 
     def _follow(self) -> None:
         clients = self._clients
-        (clients.open_gate if clients.group.is_serving else clients.close_gate)(self)
+        if clients.group.is_serving and not self._catch_up.may_lack_password:
+            clients.open_gate(self)
+        else:
+            clients.close_gate(self)
 
     def admit(self, client: Client, command: Command, args: Args) -> Verdict:
         # The state may be back before the client's next request. So MULTI passes, and the transaction fails

@@ -58,7 +58,7 @@ class Server:
         self.reads = Reads(clients, self.admission, self.ticks)
         self.writes = Writes(clients, self.admission, self.barriers)
         self.loop = RequestLoop(clients, self.reads, self.writes, self.backpressure)
-        Loading(clients)
+        Loading(clients, self.catch_up)
         group.events.flush.subscribe(self._flush)
         group.cron.every(1.0, self._sample)
         self.live_settings.apply_and_watch(

@@ -64,3 +64,19 @@ def test_snapshot_that_skips_a_deletion_closes_the_connections_of_that_user(make
     cluster.heal(lose=True)
     cluster.advance(3_000)
     assert ada.transport.aborted
+
+
+@pytest.mark.parametrize("requests", ["CONFIG SET requirepass pw", "MULTI; ACL SETUSER default >pw; EXEC"])
+def test_node_that_returns_first_serves_nothing_without_the_password(
+    make_cluster: Maker, requests: str
+) -> None:
+    cluster = make_cluster().boot()
+    cluster.elect("node1").client().send("SET secret 1", *requests.split("; "))
+    cluster.advance(300)
+    for name in cluster.names:
+        cluster.crash(name)
+    stranger = cluster.boot("node1").advance(1_000).nodes["node1"].client()
+    replies = stranger.ask("READONLY", "GET secret", "CONFIG SET timeout 1", "SYNC")
+    assert [str(reply)[:8] for reply in replies[1:]] == ["-LOADING"] * 3
+    cluster.boot("node2", "node3").advance(3_000)
+    assert cluster.nodes["node1"].client().ask("AUTH pw", "GET secret") == [b"OK", b"1"]
