@@ -11,6 +11,7 @@ from types import FrameType
 
 from ironkv.features.scripts.runner import Runner, TakesLong
 from ironkv.interruption import interrupt, reader_of
+from ironkv.replication.batch import RUNNING
 from ironkv.server.read_timer import ReadInterrupted
 from ironkv.server.server import Server
 
@@ -49,6 +50,9 @@ class BusySignal:
         # Every other leader would have to check and apply the same write, so an election would only do
         # harm. Other work, such as parsing a huge request, gets as much time as a read.
         is_writing = self._group.keyspace.applying or (script is not None and script.has_written)
+        if reader is None and self._runner.running is None:
+            # A draft estimates and runs the writes of a batch before they are logged.
+            is_writing |= any(batch.state is RUNNING for batch in self._group.proposals.closed[:1])
         if is_writing or self._admission.is_checking or blocked_s < timer.limit_s:
             self._group.links.send_busy_heartbeat()
         if reader is not None and self._runner.is_overdue:

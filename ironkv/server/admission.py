@@ -136,7 +136,7 @@ class Admission:
         """Error for commands that add data while the disk or the leader's memory is full, otherwise None."""
         self.limits = Limits()
         self.is_checking = False
-        """Whether the arguments of a write are being checked. That may take as long as the write."""
+        """Whether a write is being checked or estimated. Either may take as long as the write itself."""
         self._granted = 0
         """Value of `Proposals.credit` at the last measurement."""
         self._is_fresh = False
@@ -307,7 +307,11 @@ class Admission:
                 known = position
                 work_max = READS_ESTIMATED_NS if is_read else limit_ns
                 sizes = Sizes(self._keyspace.database(index), work_max, earlier)
-                cost = cost_of_state(command, sizes, args)
+                self.is_checking = not is_read
+                try:
+                    cost = cost_of_state(command, sizes, args)
+                finally:
+                    self.is_checking = False
                 copies += cost.scratch
                 if is_read:  # it is checked when it runs
                     reads_ns += cost.work

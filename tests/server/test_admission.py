@@ -372,6 +372,32 @@ def test_leader_sends_busy_heartbeats_while_it_checks_a_long_write(
     assert heartbeats
 
 
+@pytest.mark.parametrize("sent", ["SORT l GET w*", "EVAL return(redis.call('sort','l','get','w*')) 0"])
+def test_leader_sends_busy_heartbeats_while_it_estimates_a_long_write(
+    leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, sent: str
+) -> None:
+    """The estimate of SORT looks up every key that the command will look up."""
+    heartbeats: list[bool] = []
+    monkeypatch.setattr(leader.links, "send_busy_heartbeat", lambda: heartbeats.append(True))
+    monkeypatch.setattr(
+        "ironkv.commands.costs.estimates._found_bytes", lambda *_: signal(leader, sys._getframe(), 5.0) or 0
+    )
+    ask(leader.client(), "RPUSH l 1")
+    assert ask(leader.client(), sent) == [[None]]
+    assert heartbeats
+
+
+def test_leader_sends_busy_heartbeats_while_a_draft_runs_the_writes_in_front_of_a_script(
+    leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    heartbeats: list[bool] = []
+    monkeypatch.setattr(leader.links, "send_busy_heartbeat", lambda: heartbeats.append(True))
+    handlers = {b"SET": lambda *_: signal(leader, sys._getframe(), 5.0)}
+    monkeypatch.setattr("ironkv.replication.preparation.WRITE_HANDLERS", handlers)
+    assert ask(leader.client(), "SET a 1", "EVAL return(1) 0") == [b"OK", 1]
+    assert heartbeats
+
+
 @pytest.mark.parametrize(
     ("fill", "pop"),
     [
