@@ -76,7 +76,9 @@ class Attachment(Feature):
 
     @serves("IRONKV|ATTACH")
     def attach(self, client: Client, args: Args) -> Reply:
-        """IRONKV ATTACH token [option ...]: reply the id, and 1 if the default user has no password.
+        """IRONKV ATTACH token [RESUMED] [WATCHING] [NOTICES]: reply with the client's id.
+
+        The reply also has 1 if the default user has no password.
 
         RESUMED says that the client has had other connections, and WATCHING that it has lost a watch there.
         NOTICES asks for a message whenever a command blocks.

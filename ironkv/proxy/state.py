@@ -137,7 +137,7 @@ class ConnectionState:
             self._apply(command, args, reply)
 
     def _apply(self, command: Command, args: Args, reply: bytes) -> None:
-        if command.name not in ("AUTH", "HELLO"):
+        if "no_auth" not in command.flags:  # what every user may send needs no former user
             self._has_set_up |= command.changes_connection or command.name == "WATCH"
         match command.name:
             case "MULTI":

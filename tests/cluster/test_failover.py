@@ -98,9 +98,11 @@ def test_leader_stops_cleanly_during_a_transfer_to_a_paused_node(cluster: Cluste
     asleep.pause()
     try:
         with leader.connect() as operator, leader.connect() as client:
+            client.call("PING")
             assert operator.call("RAFT", "TRANSFER", asleep.id) == "OK"
+            client.socket.sendall(b"SET held 1\r\n")  # first, because a busy machine may delay this process
             leader.terminate()
-            told = client.pipeline([("SET", "held", "1")])[0]
+            told = client.read()
         assert leader.exit_status() == 0
         assert "Traceback" not in leader.log_path.read_text()
         assert str(told).startswith(("OK", f"NOTLEADER not leader: the leader is {awake.id}")), "not cut off"

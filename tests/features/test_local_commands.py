@@ -5,6 +5,7 @@ from __future__ import annotations
 from ironkv.commands.command_info import documentation
 from ironkv.commands.local import unserved
 from ironkv.commands.table import every
+from ironkv.server.feature import Feature
 from tests.commands.oracle import Oracle
 from tests.features.session import Session
 from tests.node.virtual import VirtualNode
@@ -14,7 +15,9 @@ def test_each_declared_command_has_a_handler_that_gives_its_syntax(node: Virtual
     for command in every():
         if command.handler is unserved and not command.subcommands:
             handler = node.server.loop.handlers[command.name]
-            assert handler is not unserved, command.name
+            if handler is unserved:  # a feature has given it a step of its own instead
+                assert isinstance(node.server.loop.steps[command.name].__self__, Feature), command.name
+                continue
             if len(vars(handler)["serves"]) > 1:
                 continue
             arguments = documentation()[command.name].get("syntax", "")

@@ -31,14 +31,19 @@ class Gauge:
 
     def __init__(self, node: VirtualNode) -> None:
         self._node = node
-        self.measurements = self.peak = 0
+        self.measurements = self.peak = self._used = 0
+        self._counted_at = -1
+        """Index of the entry at which the bytes were last counted."""
 
     def bytes(self, share: float = 0.0) -> int:
         self.measurements += 1
-        slots = (slot for db in self._node.keyspace.used() for slot in filter(None, db.values))
-        used = sum(len(value) for slot in slots for value in slot.values())
-        self.peak = max(self.peak, used)
-        return used
+        keyspace = self._node.keyspace
+        if self._counted_at != keyspace.applied_index or keyspace.applying:  # counting is slow
+            slots = (slot for db in keyspace.used() for slot in filter(None, db.values))
+            self._used = sum(len(value) for slot in slots for value in slot.values())
+            self._counted_at = -1 if keyspace.applying else keyspace.applied_index
+        self.peak = max(self.peak, self._used)
+        return self._used
 
     def forget(self) -> None:
         pass

@@ -291,12 +291,15 @@ class RedisImporter(Feature, ReplyReceiver):
         arrived_s: float,
         cost: Cost,
     ) -> bool:
-        """Log a part. Return False if it is refused, which stops the migration."""
+        """Log a part. Return False if it is too large, which stops the migration."""
         item = Effects([[SOURCE, int(received.kind), fence, *values]])
-        need = Need.NOTHING if received.kind is Kind.STOP else Need.MACHINE
-        if refusal := self.server.admission.submit(self, item, cost, need=need, size_max=ITEM_MAX):
-            self._after(session, str(refusal), True)
+        if item.size > ITEM_MAX:
+            self._after(
+                session, f"a value or transaction of {item.size} bytes is too large for the log", True
+            )
             return False
+        # `_memory_of` has found room. A second check would count values that the part frees again.
+        self.server.admission.submit(self, item, cost, need=Need.NOTHING)
         self._sent.append((session, received, arrived_s))
         self.group.proposals.close_batch()  # large entries would make the nodes wait for each other
         return True
