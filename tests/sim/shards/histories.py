@@ -150,7 +150,10 @@ class Histories:
                 yield from self._must_be_restored(new, places[-1], key)
                 _must_stay_apart(survivors)
                 # Without a leader, a node may never apply the entry by which it became part of a shard.
-                survivors = [each for each in survivors if each.process and each.process.keyspace.sharding]
+                of_shard = [each for each in survivors if each.process and each.process.keyspace.sharding]
+                if survivors and not of_shard:
+                    break  # the next round would take that node's volume for one of the new history
+                survivors = of_shard
             if survivors:
                 cluster.counts["old histories stopped"] += 1
                 yield from self._must_stop(shard, survivors)
