@@ -14,6 +14,7 @@ Reading order
     registry          imports all handlers, which fills the table
     key_specs, fills  which keys a request uses, and which it fills for blocked clients
     bulk              runs of one command, applied at once
+    ordering          sorting that does not block the heartbeats
     costs/            estimates of work and memory, made before a command runs
     scripting/        EVAL and FCALL, and the effects that the log holds in their place
 """

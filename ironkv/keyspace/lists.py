@@ -28,6 +28,9 @@ from ironkv.keyspace.values import is_int64
 BLOCK: Final = 512
 """Elements of a block that was filled from one end."""
 
+TRIM_STEP: Final = 1 << 16
+"""Elements that a trim removes at a time. A list of all of them could take as much memory as their blocks."""
+
 LISTPACK_FRAME: Final = 7
 """Bytes of a listpack without elements."""
 SIZED_MAX: Final = 4096
@@ -372,11 +375,10 @@ class List:
 
     def trim(self, start: int, stop: int) -> None:
         """Keep the elements from `start` to before `stop`."""
-        behind = self._length - stop
-        if behind:
-            self.take_right(behind)
-        if start:
-            self.take_left(start)
+        while self._length > stop:
+            self.take_right(min(self._length - stop, TRIM_STEP))
+        for left in range(start, 0, -TRIM_STEP):
+            self.take_left(min(left, TRIM_STEP))
 
     def remove(self, item: bytes, count: int) -> int:
         """Remove the first `count` elements equal to `item`, the last ones if negative, or all if 0.

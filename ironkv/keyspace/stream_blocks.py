@@ -481,30 +481,39 @@ class Entries:
             del self._blocks[number], self._keys[number]
         return True
 
-    def to_trim(self, cut: Cut, may_remove: Callable[[Id], bool], level: int) -> list[Id]:
-        """Return the ids that a trim removes if it must skip some entries, in the same steps as Redis.
+    def to_trim(self, cut: Cut, may_remove: Callable[[Id], bool], level: int) -> Iterator[list[Id]]:
+        """Yield the ids that a trim removes if it must skip some entries, in the same steps as Redis.
+
+        The caller must remove the ids of one block before it asks for the next. A list of all ids would take
+        more memory than their entries.
 
         It ends within the first block that it could not remove as a whole, also if it is rough. Below the
         feature level `AS_REDIS_8`, a rough trim ends before that block, and an exact one goes on.
         """
         self._pack()
-        found: list[Id] = []
-        for block in self._blocks:
-            length, held = self._length - len(found), len(block)
-            if cut.is_done(length, block.key) or (cut.limit and len(found) + held > cut.limit):
+        before = self._length
+        number = 0
+        while number < len(self._blocks):
+            block = self._blocks[number]
+            length, held = self._length, len(block)
+            if cut.is_done(length, block.key) or (cut.limit and before - length + held > cut.limit):
                 break
             is_last = block.top >= cut.minimum if cut.maximum is None else held > length - cut.maximum
             if is_last and cut.roughly and level < AS_REDIS_8:
                 break
+            found: list[Id] = []
             for index in range(held):
                 id_ = block.id_at(index)
-                if cut.is_done(self._length - len(found), id_):
+                if cut.is_done(length - len(found), id_):
                     break
                 if may_remove(id_):
                     found.append(id_)
+            if found:
+                yield found
             if is_last and level >= AS_REDIS_8:
                 break
-        return found
+            if not found or len(found) < held:  # otherwise the next block has taken its place
+                number += 1
 
     def trim(self, cut: Cut) -> int:
         """Remove entries from the front, in the same steps as Redis. Return how many were removed."""

@@ -93,13 +93,16 @@ class Stream:
         """Remove entries from the front and return how many were removed. `level` is the feature level."""
         if cut.references == KEEP_REFERENCES or (level < AS_REDIS_8 and not self.groups):
             return self.entries.trim(cut)
-        ids = self.entries.to_trim(cut, lambda id_: self._may_delete(id_, cut.references), level)
-        for id_ in ids:
-            self.entries.remove(id_)
-            self._release(id_, cut.references)
-        if level < AS_REDIS_8 and ids and self.entries and self.entries.first() < ids[-1]:
-            self.max_deleted = max(self.max_deleted, ids[-1])
-        return len(ids)
+        before = len(self.entries)
+        last = 0
+        for ids in self.entries.to_trim(cut, lambda id_: self._may_delete(id_, cut.references), level):
+            for id_ in ids:
+                self.entries.remove(id_)
+                self._release(id_, cut.references)
+            last = ids[-1]
+        if level < AS_REDIS_8 and self.entries and self.entries.first() < last:
+            self.max_deleted = max(self.max_deleted, last)
+        return before - len(self.entries)
 
     def delete(self, id_: Id, references: bytes) -> bool | None:
         """Remove an entry and return whether it existed. Return None if it must stay, because of ACKED."""

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from ironkv.commands.keys import sort as module
+from ironkv.commands import ordering
 from ironkv.commands.table import find
 from ironkv.keyspace.feature_level import STRICT_WEIGHTS
 from tests.commands.compare import answer
@@ -87,9 +87,9 @@ def test_sort_keys_are_the_source_and_the_last_destination() -> None:
 
 @pytest.mark.parametrize("descending", [False, True])
 def test_sorting_in_buckets_equals_a_plain_sort(monkeypatch: pytest.MonkeyPatch, descending: bool) -> None:
-    monkeypatch.setattr(module, "BUCKET", 16)
+    monkeypatch.setattr(ordering, "BUCKET", 16)
     rng = random.Random(5)
     for count in (16, 17, 33, 1000):
         elements = [b"%d" % rng.randrange(200) for _ in range(count)]
-        found = module._in_order(elements, lambda element: int(element) // 3, descending)
+        found = ordering.in_order(elements, lambda element: int(element) // 3, descending)
         assert found == sorted(elements, key=lambda element: int(element) // 3, reverse=descending)

@@ -5,14 +5,13 @@ Sorting is stable. Where Redis leaves the order open, elements keep the order in
 
 from __future__ import annotations
 
-from bisect import bisect
 from collections.abc import Callable
-from operator import itemgetter
 from typing import Any, Final
 
 from ironkv.commands import fills
 from ironkv.commands.arguments import integer, real
 from ironkv.commands.deletion import delete
+from ironkv.commands.ordering import in_order
 from ironkv.commands.table import ONE_KEY, Args, Route, command
 from ironkv.errors import CommandError, SyntaxFault, WrongType
 from ironkv.keyspace.feature_level import STRICT_WEIGHTS
@@ -27,8 +26,6 @@ from ironkv.resp.replies import Reply
 
 ITSELF: Final = b"#"
 """Pattern that stands for the element itself."""
-BUCKET: Final = 1 << 15
-"""Approximate number of elements that one call sorts."""
 BLANKS: Final = b" \t\n\v\f\r"
 
 ARGUMENTS: Final = {b"LIMIT": 2, b"GET": 1, b"BY": 1, b"STORE": 1}
@@ -152,33 +149,14 @@ def _sorted(db: Database, key: bytes, sorting: Sorting) -> list[bytes]:
     elements = _elements(value)
     by = sorting.by
     if by is None or not by.is_constant:
-        elements = _in_order(elements, _order(db, sorting, by), sorting.descending)
+        elements = in_order(elements, _order(db, sorting, by), sorting.descending)
     elif isinstance(value, Set):
         # Redis sorts a set for STORE and for scripts, so that the order does not depend on the hash table.
         if sorting.destination is not None or db.keyspace.scripted:
-            elements = _in_order(elements, lambda element: element, sorting.descending)
+            elements = in_order(elements, lambda element: element, sorting.descending)
     elif sorting.descending:
         elements.reverse()
     return elements[sorting.window(len(elements))]
-
-
-def _in_order(elements: list[bytes], key: Callable[[bytes], Any], descending: bool) -> list[bytes]:
-    """Return the elements sorted.
-
-    Many elements are distributed to buckets first. Sorting a million elements in one call would block the
-    interpreter for seconds, and with it the heartbeats to other nodes.
-    """
-    if len(elements) <= BUCKET:
-        return sorted(elements, key=key, reverse=descending)
-    pairs = [(key(element), element) for element in elements]
-    bounds = sorted([pair[0] for pair in pairs[:: BUCKET // 16]])[::16]
-    buckets: list[list[tuple[Any, bytes]]] = [[] for _ in range(len(bounds) + 1)]
-    for pair in pairs:
-        buckets[bisect(bounds, pair[0])].append(pair)
-    if descending:
-        buckets.reverse()
-    first = itemgetter(0)
-    return [pair[1] for bucket in buckets for pair in sorted(bucket, key=first, reverse=descending)]
 
 
 def _elements(value: List | Set | SortedSet | None) -> list[bytes]:

@@ -36,11 +36,17 @@ def _common(sets: Sets) -> list[bytes]:
 
 def _all(sets: Sets) -> list[bytes]:
     """Return the members of all sets, each once."""
+    return list(_united(sets))
+
+
+def _united(sets: Sets) -> dict[bytes, None]:
+    """Return the members of all sets as keys. `dict.fromkeys` could block the heartbeats for seconds."""
     every: dict[bytes, None] = {}
     for set_ in sets:
         if set_ is not None:
-            every.update(dict.fromkeys(set_.members()))
-    return list(every)
+            for member in set_.members():
+                every[member] = None
+    return every
 
 
 def _left(sets: Sets) -> list[bytes]:
@@ -54,7 +60,7 @@ def _left(sets: Sets) -> list[bytes]:
         for other in sorted(others, key=len, reverse=True):
             left = [member for member in left if member not in other]
         return left
-    remaining = dict.fromkeys(first.members())
+    remaining = _united([first])
     for other in others:
         for member in other:
             remaining.pop(member, None)

@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple
 from ironkv.commands import fills
 from ironkv.commands.arguments import integer, real
 from ironkv.commands.numkeys import amount, numbered_keys
+from ironkv.commands.ordering import in_order
 from ironkv.commands.sorted_sets.ranges import store
 from ironkv.commands.table import ONE_KEY, Args, Route, command
 from ironkv.errors import CommandError, SyntaxFault, WrongType
@@ -213,7 +214,7 @@ Combine = Callable[[list[Source], Aggregate], Scores]
 
 
 def _in_order(scores: Scores) -> list[tuple[bytes, float]]:
-    return sorted(scores.items(), key=lambda pair: (pair[1], pair[0]))
+    return in_order(scores.items(), itemgetter(1, 0))
 
 
 def _reply(db: Database, args: Args, combine: Combine, allowed: frozenset[bytes]) -> Reply:
