@@ -172,7 +172,7 @@ def test_any_other_refusal_of_multi_closes_the_connection(
         return CommandError("TRYAGAIN later") if command.name == "MULTI" else command
 
     monkeypatch.setattr(Loading, "admit", admit)
-    leader.server.clients.close_gate(Loading(leader.server.clients))
+    leader.server.clients.close_gate(Loading(leader.server.clients, leader.server.catch_up))
     client = leader.client()
     assert client.ask("MULTI", "INCR n", "EXEC") == ["-TRYAGAIN later"]
     assert client.transport.closed

@@ -313,7 +313,7 @@ def test_numbers_with_thousands_of_digits_count_as_memory(
     leader: VirtualNode, gauge: Gauge, write: str
 ) -> None:
     client = leader.client()
-    writes = [write.format(number) for number in range(4_000)]
+    writes = [write.format(number) for number in range(2_900)]
     assert "OOM" in str(ask(client, "MULTI", *writes, "EXEC")[-1])
     assert gauge.bytes() == 0
     assert str(ask(client, *writes)[-1]).startswith("-OOM")
