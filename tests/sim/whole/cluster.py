@@ -662,6 +662,7 @@ class Cluster:
         self.checks.same_state()
         self.checks.history.check()
         if self.proxies is not None:
+            self.proxies.drain()
             self.proxies.check(self._leads())
 
     def _leads(self) -> Computer:

@@ -11,6 +11,7 @@ import asyncio
 from collections import Counter, deque
 from collections.abc import Callable
 from functools import partial
+from math import inf
 from typing import TYPE_CHECKING, Any
 
 import hiredis
@@ -189,6 +190,16 @@ class Proxies:
         for client in self.obstacles.clients:
             client.is_stopped = True
 
+    def drain(self) -> None:
+        """Let time pass as long as the applications get replies to a backlog from the storm.
+
+        With a tiny `RUN_MAX`, the leader divides every run, and each request then costs the proxy a new link.
+        """
+        before = inf
+        while 0 < (left := sum(each.backlog for each in self.applications)) < before:
+            before = left
+            self.world.run_until(self.world.now + 500)
+
     def check(self, leader: Computer) -> None:
         """Compare the replies with the final state."""
         assert leader.process is not None
@@ -342,6 +353,11 @@ class Application(asyncio.Protocol):
             self._is_unknown(kind, value)
         self._waiting.clear()
         self._end = None
+
+    @property
+    def backlog(self) -> int:
+        """Number of operations without a reply."""
+        return len(self._waiting)
 
     def check(self, values: list[bytes]) -> None:
         must(not self._waiting, f"{self.name} gets no reply after the storm: {[*self._waiting]}")
