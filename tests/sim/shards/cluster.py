@@ -21,6 +21,7 @@ from ironkv.config.settings import Settings, validate
 from ironkv.features.shards.messages import Body, MapNews, Request, decode_envelope
 from ironkv.peers.links import Address
 from ironkv.peers.wire import WireError
+from tests.node.exceptions import Unexpected
 from tests.sim.checks import Violation, must
 from tests.sim.shards.access import Access
 from tests.sim.shards.checks import Checks
@@ -360,6 +361,8 @@ def run(seed: int, *, trace: bool = False) -> Cluster:
         gc.disable()
         try:
             cluster.run()
+        except Unexpected as unexpected:
+            raise Violation(str(unexpected)) from unexpected
         finally:
             if collects:
                 gc.enable()
