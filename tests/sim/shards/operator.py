@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
+from ironkv.features.shards import export
 from ironkv.features.shards.messages import Body, Offer
 from ironkv.keyspace.shard_map import format_ranges
 from ironkv.shards.effects import Part
@@ -19,6 +20,7 @@ ROUNDS: Final = 4
 """Orders to move slots in one run."""
 ROUND_MAX_MS: Final = 500.0
 """Time after which the next order follows, although moves are still under way."""
+CLOCKS_MAX_MS: Final = 60_000.0
 FLOOD_PARTS_MAX: Final = 150
 """More parts than a move of one slot needs, whose changes it copies at most as often as it has keys."""
 LIBRARY: Final = b"#!lua name=lib\nredis.register_function('f', function() return %d end)"
@@ -156,9 +158,22 @@ class Operator:
                 cluster.spawn(source.leader().ask([b"MSET", *(word for key in keys for word in (key, b"x"))]))
 
         if others:
+            yield from self._wait_for_clocks(source, cluster.by_name[others[0]])
             cluster.on_message = write_on
             cluster.counts["floods"] += 1
             yield from self.insist(self._first, "SHARDS", "MOVE", others[0], str(slot), done="moving already")
+
+    def _wait_for_clocks(self, *shards: Shard) -> Task[None]:
+        """Wait until the clocks allow a move. A shard takes over a time that is ahead with the slots."""
+        world = self._cluster.world
+        until = world.now + CLOCKS_MAX_MS
+        while True:
+            processes = [shard.leader().process for shard in shards]
+            times = [process.group.leader_time_ms() for process in processes if process is not None]
+            if max(times) - min(times) < export.SKEW_MAX_MS:
+                return
+            must(world.now < until, "a clock stays ahead of its machines")
+            yield 100.0
 
     def cancel(self, *, again: bool) -> Task[None]:
         """Cancel all moves. With `again`, order the first of them once more directly behind that."""
