@@ -168,8 +168,7 @@ class Operator:
         world = self._cluster.world
         until = world.now + CLOCKS_MAX_MS
         while True:
-            processes = [shard.leader().process for shard in shards]
-            times = [process.group.leader_time_ms() for process in processes if process is not None]
+            times = [_time_of(shard.leader()) for shard in shards]
             if max(times) - min(times) < export.SKEW_MAX_MS:
                 return
             must(world.now < until, "a clock stays ahead of its machines")
@@ -197,3 +196,12 @@ class Operator:
         for words in self._chance.choices(changes, k=2):
             reply = yield from self.order(shard, *words)
             self._cluster.counts["loads refused"] += "already exists" in str(reply)
+
+
+def _time_of(machine: Machine) -> int:
+    """Return the cluster time in ms on a running machine, whose clock can be read only in its own turn."""
+    process = machine.process
+    assert process is not None
+    times: list[int] = []
+    machine.do(lambda: times.append(process.group.leader_time_ms()))
+    return times[0]
