@@ -113,7 +113,7 @@ class Histories:
         if must_stop:
             for other in others:
                 must(
-                    _state(other).map == true_map,
+                    _ownership(_state(other).map) == _ownership(true_map),
                     f"{other.name} has followed {shard.name}, which was set back",
                 )
 
@@ -310,3 +310,8 @@ def _must_stay_apart(survivors: list[Machine]) -> None:
 def _must_serve(machines: Iterable[Machine]) -> None:
     for machine in machines:
         must(not machine.stop_reason, f"{machine.name} has stopped serving: {machine.stop_reason}")
+
+
+def _ownership(shard_map: ShardMap) -> object:
+    """Return a map without its members, which each shard reports itself, also just before it stops."""
+    return [(shard.name, shard.slots) for shard in shard_map.shards], shard_map.moves
