@@ -42,10 +42,10 @@ if __name__ == "__main__":
     _enter_environment()
 
 from bench import connections  # noqa: E402
+from ironkv.admin.client.connection import Client, Reply, encode, info  # noqa: E402
+from ironkv.admin.local.nodes import FOLLOWER, LEADER, Node  # noqa: E402
 from ironkv.cli.local import smoke_test, status  # noqa: E402 - available only inside .venv
 from ironkv.cli.local.directory import VARIABLE, ClusterDirectory  # noqa: E402
-from ironkv.client.connection import Client, Reply, encode, info  # noqa: E402
-from ironkv.local.nodes import FOLLOWER, LEADER, Node  # noqa: E402
 from ironkv.testing import Cluster, NodeSet, wait_for  # noqa: E402
 from tests.write_load import WriteLoad  # noqa: E402
 

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from bench.targets import Target
-from ironkv.client.connection import Argument, Client, ErrorReply
+from ironkv.admin.client.connection import Argument, Client, ErrorReply
 from ironkv.testing import Cluster, Node
 
 MIB: Final = 1 << 20

@@ -16,7 +16,7 @@ from bench.servers import REDIS_ALWAYS, REDIS_MEMORY, TITLES, redis
 from bench.storage import QUIET
 from bench.targets import Target
 from bench.throughput import Cell, Workload
-from ironkv.client.connection import Argument, Client, Reply, encode, info
+from ironkv.admin.client.connection import Argument, Client, Reply, encode, info
 from ironkv.testing import Cluster
 
 WORKLOADS: Final = [

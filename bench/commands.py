@@ -17,7 +17,7 @@ from bench.driver import Driver, Request, chunk_of
 from bench.servers import FSYNC_ALWAYS, redis
 from bench.targets import Target
 from ironkv import testing
-from ironkv.client.connection import Client
+from ironkv.admin.client.connection import Client
 
 SIZES: Final = {"small": (10, 2), "large": (5_000, 100)}
 """Elements of a value, and repetitions of the arguments that a request may repeat."""

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from ironkv.client.connection import encode
+from ironkv.admin.client.connection import encode
 from ironkv.testing import Cluster
 
 ROUNDS = 3

@@ -20,7 +20,7 @@ from typing import Final, NamedTuple
 from bench.driver import Driver, Request, chunk_of
 from bench.servers import redis
 from bench.targets import Target
-from ironkv.client.connection import Client, info
+from ironkv.admin.client.connection import Client, info
 from ironkv.testing import Server, wait_for
 
 CHUNK: Final = 500

@@ -18,7 +18,7 @@ from bench.cost import ironkv
 from bench.driver import Driver, chunk_of
 from bench.servers import FSYNC_ALWAYS, KEYS, VALUE_BYTES, redis
 from bench.targets import Target
-from ironkv.client.connection import Client, ErrorReply
+from ironkv.admin.client.connection import Client, ErrorReply
 from ironkv.testing import wait_for
 
 CLIENTS: Final = (50, 200)

@@ -12,7 +12,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
-from ironkv.client.connection import Client, ErrorReply
+from ironkv.admin.client.connection import Client, ErrorReply
 from ironkv.testing import Cluster, Node, NodeSet, wait_for
 
 _HINT = re.compile(r" at \S+:(\d+)(?: |$)")

@@ -15,7 +15,7 @@ from typing import Final
 
 from bench.servers import KEYS, benchmark_program, preload, redis
 from bench.throughput import Workload, run
-from ironkv.client.connection import Client, info
+from ironkv.admin.client.connection import Client, info
 from ironkv.testing import Cluster, Node, free_ports
 
 WORKLOADS: Final = (

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import NamedTuple, Self
 
 from bench.loads import fill, key, load, rate
-from ironkv.client.connection import Client, maps
+from ironkv.admin.client.connection import Client, maps
 from ironkv.testing import Cluster, Node, Sections
 
 SETTINGS: Sections = {"snapshot": {"trailing_log_entries": 1_000, "trailing_log_bytes": "1mb"}}

@@ -15,7 +15,7 @@ from bench.data_sets import CHUNK, DATA_SETS
 from bench.driver import Driver, chunk_of
 from bench.servers import VALUE_BYTES, preload, redis
 from bench.targets import Target
-from ironkv.client.connection import Client, info
+from ironkv.admin.client.connection import Client, info
 from ironkv.testing import Cluster, Node, wait_for
 
 MEMORY: Final = Target("memory for each key, to redis", 1.6, 1.4, "", True)

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from types import TracebackType
 from typing import Final, Self
 
-from ironkv.client.connection import encode
+from ironkv.admin.client.connection import encode
 from ironkv.testing import surroundings
 
 CLIENTS: Final = 8

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from typing import Final, Self
 
 from bench.servers import benchmark_program
-from ironkv.client.connection import Client, info
+from ironkv.admin.client.connection import Client, info
 from ironkv.testing import Node, wait_for
 
 VALUE_BYTES: Final = 64

@@ -18,7 +18,7 @@ from collections.abc import Callable
 from typing import Final
 
 from bench.connections import descriptors
-from ironkv.client.connection import Client, encode
+from ironkv.admin.client.connection import Client, encode
 from ironkv.testing import surroundings
 
 BIG_KEY: Final = "abuse:big"

@@ -13,7 +13,7 @@ import time
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from ironkv.client.connection import Client
+from ironkv.admin.client.connection import Client
 from ironkv.system.open_files import raise_open_files_limit
 from ironkv.testing import Cluster
 

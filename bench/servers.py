@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Protocol
 
-from ironkv.client.connection import Client, ErrorReply
+from ironkv.admin.client.connection import Client, ErrorReply
 from ironkv.testing import Cluster, free_ports, wait_for
 
 IRONKV, REDIS_ALWAYS, REDIS_MEMORY = "ironkv", "redis-always", "redis-memory"

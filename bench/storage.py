@@ -17,7 +17,7 @@ from statistics import median
 from bench.loads import Pings, benchmark, facts, fill, key, load, overwrite, rate
 from bench.servers import redis
 from bench.targets import Target
-from ironkv.client.connection import Client, ErrorReply, info
+from ironkv.admin.client.connection import Client, ErrorReply, info
 from ironkv.testing import Cluster, Node, Sections, Server, wait_for
 
 LOAD_S = 4.0

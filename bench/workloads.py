@@ -21,7 +21,7 @@ from bench.cost import Server, ironkv
 from bench.driver import Chunk, Driver, Request, chunk_of
 from bench.servers import FSYNC_ALWAYS, redis
 from bench.targets import Target
-from ironkv.client.connection import Client
+from ironkv.admin.client.connection import Client
 
 Operation: TypeAlias = Callable[[Random], list[Request]]
 """Returns the requests of one operation of an application."""

@@ -160,7 +160,7 @@ def _serve(settings: Settings) -> int:
         check_unlocked(data_dir)
         script_activity = start_reporter(data_dir, settings.node.id)
         # Imported late, to keep the crash reporter's process small: it is a fork of this one.
-        from ironkv.http.node_adapter import open_http
+        from ironkv.node.http.node_adapter import open_http
         from ironkv.node.node import Node
 
         with _free_ports(settings):

@@ -85,7 +85,7 @@ MACHINE_IS_FULL: Final = NoRoom("OOM command not allowed: the leader's machine h
 
 def internal_error(command: str, error: BaseException) -> CommandError:
     """Log an unexpected exception in a command, and return the reply for the client."""
-    logging.getLogger("ironkv.commands").error("command %s failed", command, exc_info=error)
+    logging.getLogger("ironkv.state.commands").error("command %s failed", command, exc_info=error)
     return reply_for(error)
 
 

@@ -24,13 +24,13 @@ from typing import Any, Final, TypeVar
 F = TypeVar("F", bound=Callable[..., Any])
 
 _MODULES: Final = {
-    "ironkv.commands": True,
-    "ironkv.commands.scripting": False,  # it changes the context of a script, and enters Lua
-    "ironkv.keyspace.bits": True,
-    "ironkv.keyspace.geohash": True,
-    "ironkv.keyspace.hyperloglog": True,
-    "ironkv.keyspace.portable_math": True,
-    "ironkv.rdb": True,
+    "ironkv.state.commands": True,
+    "ironkv.state.commands.scripting": False,  # it changes the context of a script, and enters Lua
+    "ironkv.state.types.bits": True,
+    "ironkv.state.types.geohash": True,
+    "ironkv.state.types.hyperloglog": True,
+    "ironkv.state.types.portable_math": True,
+    "ironkv.state.rdb": True,
     "ironkv.resp": True,
     "heapq": True,
     "re": True,

@@ -81,7 +81,7 @@ class ReusablePacker:
         packer = self._packer
         packer.pack(whole)
         # This is a separate call, because copying a large value takes long. Between two calls the node can
-        # report to its peers that it is busy (`peers.probes`).
+        # report to its peers that it is busy (`replication.peers.probes`).
         packed: bytes = packer.bytes()
         packer.reset()
         if len(packed) > BUFFER_KEPT:

@@ -30,8 +30,9 @@ PYTEST = (sys.executable, "-m", "pytest", "-rfEs", "--durations=5", "--durations
 WORKERS = 5 * (os.cpu_count() or 1) // 2
 """More workers than cores, because most tests wait for timers, disks and elections."""
 QUICK = (
-    "tests/commands", "tests/keyspace", "tests/raft", "tests/resp", "tests/scripting",
-    "tests/features/admin", "tests/features/cluster", "tests/snapshots",
+    "tests/state/commands", "tests/state/keyspace", "tests/state/types", "tests/raft", "tests/resp",
+    "tests/state/lua",
+    "tests/features/admin", "tests/features/cluster", "tests/storage/snapshots",
     *(str(path.relative_to(ROOT)) for path in sorted(Path(__file__).parent.glob("test_*.py"))),
 )  # fmt: skip
 LONG = (
@@ -50,8 +51,8 @@ NIGHT = {
     "real nodes under faults": ("tools/chaos", "--minutes", "30"),
     "faults that no client may notice": (sys.executable, "-m", "tests.chaos.unnoticed"),
     "applications behind the proxy, under kills": (sys.executable, "-m", "tests.applications"),
-    "a large migration from Redis": (sys.executable, "-m", "tests.migration"),
-    "an archive under kills and an absent bucket": (sys.executable, "-m", "tests.archive"),
+    "a large migration from Redis": (sys.executable, "-m", "tests.features.migration"),
+    "an archive under kills and an absent bucket": (sys.executable, "-m", "tests.admin.archive"),
     "shards that grow and shrink under kills": (sys.executable, "-m", "tests.shards"),
     "large keys on nodes with little memory": (sys.executable, "-m", "tests.sizes"),
     "benchmarks, time limits and builds": ("tools/test", "-m", "nightly"),

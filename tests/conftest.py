@@ -30,9 +30,8 @@ gc.set_threshold(50_000, 20, 20)
 fork_server.install()
 
 SLOW = (
-    "rdb", "sim", "applications", "members", "clients", "cluster", "cli", "chaos", "node", "http", "server",
-    "replication", "features",
-    "storage", "deploy", "scripting",
+    "state/rdb", "sim", "applications", "members", "clients", "cluster", "cli", "chaos", "node", "server",
+    "replication", "features", "storage", "deploy", "state/lua", "state/machine",
 )  # fmt: skip
 """Folders with the longest tests. With several workers these tests run first: a long test at the end would
 keep one worker busy while the others idle. Tests of other folders are distributed by whole files."""
@@ -104,8 +103,9 @@ def shared_by(item: pytest.Item) -> str | None:
 
 
 def folder_of(item: pytest.Item) -> str:
-    """Return the folder directly below tests/ that has this test."""
-    return item.path.relative_to(Path(__file__).parent).parts[0]
+    """Return the folder directly below tests/ or tests/state/ that has this test."""
+    parts = item.path.relative_to(Path(__file__).parent).parts
+    return "/".join(parts[:2]) if parts[0] == "state" else parts[0]
 
 
 def rank(folder: str) -> int:

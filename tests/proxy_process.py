@@ -8,7 +8,7 @@ import sys
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from ironkv.client.connection import Client, ErrorReply
+from ironkv.admin.client.connection import Client, ErrorReply
 from ironkv.testing import free_ports, surroundings, wait_for
 
 

@@ -13,8 +13,8 @@ import bench.__main__
 from bench import commands, data_sets, durable, summary, workloads
 from bench.machine import ROOT, Machine
 from bench.report import Report
-from ironkv.commands import registry  # noqa: F401  (fills the table)
-from ironkv.commands.table import LOCAL, every, find
+from ironkv.state.commands import registry  # noqa: F401  (fills the table)
+from ironkv.state.commands.table import LOCAL, every, find
 from tests import programs
 
 DATA = {"keyspace", "string", "bitmap", "hyperloglog", "hash", "list", "set", "sortedset", "geo", "stream"}

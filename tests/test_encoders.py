@@ -12,9 +12,9 @@ import resource
 from pathlib import Path
 
 from ironkv import message_pack
-from ironkv.http.json_api import json_response
-from ironkv.keyspace.values import unshared
-from ironkv.peers import wire
+from ironkv.node.http.json_api import json_response
+from ironkv.state.types.values import unshared
+from ironkv.replication.peers import wire
 from ironkv.replication import entry_codec
 from ironkv.resp.doubles import format_floats
 

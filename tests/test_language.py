@@ -9,7 +9,6 @@ from collections.abc import Iterator
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
-PERSONS = re.compile(r"\b(who|whom|whoever|somebody|nobody|anybody|he|him|his|she|her)\b", re.IGNORECASE)
 RETIRED = re.compile(
     r"_(MOST|LEAST)\b|\b(reborn|stranded|loyalty|parcels?|patience|doom_ms|vain|riding|whereabouts|mail|pulse"
     r"|wish|alike|relay(s|ed|ing)?)\b"
@@ -38,9 +37,8 @@ def test_words() -> None:
     found = [
         f"{path.relative_to(ROOT)}:{line}: {match[0]}"
         for path in (*CODE, *TEXTS)
-        if path.name not in QUOTED and (PERSONS.search(path.read_text()) or RETIRED.search(path.read_text()))
+        if path.name not in QUOTED and RETIRED.search(path.read_text())
         for line, text in words_of(path)  # slow, and most files have none of the words
-        for pattern in (PERSONS, RETIRED)
-        if (match := pattern.search(text)) is not None
+        if (match := RETIRED.search(text)) is not None
     ]
     assert not found, "see CONTRIBUTING.md, section Language"

@@ -16,70 +16,74 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[1]
 PACKAGE = ROOT / "ironkv"
 
+STATE = {"state.expiry", "state.keyspace", "state.slots", "state.tables", "state.types"}
+"""The data of the replicated state, without the commands that change it."""
+
 MAY_IMPORT: dict[str, set[str]] = {
     "errors": set(),
-    "repetition": {"errors"},
-    "version": {"__version__"},
+    "exit_status": set(),
     "histogram": set(),
     "interruption": set(),
     "message_pack": set(),
+    "repetition": {"errors"},
+    "version": {"__version__"},
     "system": {"errors"},
-    "config": {
-        "errors", "exit_status", "keyspace.events", "resp.inline", "resp.quoting", "system.cgroups",
-        "system.tls",
-    },
-    "raft": {"errors"},
     "resp": {"errors"},
-    "keyspace": {"errors", "interruption", "message_pack", "resp.doubles"},
-    "rdb": {"errors", "keyspace"},
-    "scripting": {"errors", "message_pack", "resp.doubles", "resp.replies"},
-    "commands": {
-        "config.parameters", "errors", "histogram", "interruption", "keyspace", "message_pack", "rdb", "resp",
-        "scripting",
+    "raft": {"errors"},
+    "config": {"errors", "exit_status", "resp", "system.cgroups", "system.tls"},
+    "state.slots": set(),
+    "state.expiry": set(),
+    "state.tables": {"errors", "message_pack", "state.slots"},
+    "state.types": {"errors", "interruption", "message_pack", "resp.doubles", "state.expiry", "state.tables"},
+    "state.keyspace": {*STATE, "errors", "interruption", "message_pack"},
+    "state.rdb": {*STATE, "errors"},
+    "state.lua": {"errors", "message_pack", "resp.doubles", "resp.replies"},
+    "state.commands": {
+        *STATE, "config.parameters", "errors", "histogram", "interruption", "message_pack", "resp",
+        "state.lua", "state.rdb",
     },
-    "shards": {"commands", "errors", "keyspace", "message_pack", "resp", "snapshots.slot_codec"},
-    "peers": {"errors", "message_pack", "raft.messages", "system.clock", "system.open_files", "system.tls"},
+    "state.machine": {
+        *STATE, "errors", "message_pack", "raft.configuration", "raft.messages", "resp", "state.commands",
+    },
     "storage": {"errors", "histogram", "message_pack", "raft.configuration", "raft.messages"},
-    "snapshots": {"errors", "keyspace", "message_pack", "raft.configuration", "raft.messages", "storage"},
+    "storage.snapshots": {*STATE, "errors", "message_pack", "raft.configuration", "raft.messages", "storage"},
+    "replication.peers": {
+        "errors", "message_pack", "raft.messages", "system.clock", "system.open_files", "system.tls",
+    },
     "replication": {
-        "__version__", "commands", "diagnosis.progress", "errors", "histogram", "keyspace", "message_pack",
-        "peers", "raft", "resp", "shards", "snapshots", "storage", "system.clock", "system.flush", "version",
+        "__version__", "errors", "histogram", "message_pack", "raft", "resp", "state", "storage",
+        "system.clock", "system.flush", "system.progress", "version",
     },
     "server": {
-        "commands", "config.settings", "errors", "histogram", "interruption", "keyspace", "replication",
-        "resp", "system.keepalive", "system.open_files", "system.tls",
+        "config.settings", "errors", "histogram", "interruption", "replication", "resp", "state",
+        "system.keepalive", "system.open_files", "system.tls",
     },
     "features": {
-        "commands", "config", "errors", "histogram", "interruption", "keyspace", "message_pack", "migration",
-        "peers", "raft", "rdb", "repetition", "replication", "resp", "server", "shards", "snapshots",
-        "storage", "system", "version",
+        "config", "errors", "histogram", "interruption", "message_pack", "raft", "repetition", "replication",
+        "resp", "server", "state", "storage", "system", "version",
     },
-    "migration": {"commands", "errors", "keyspace", "rdb", "resp"},
-    "exit_status": set(),
-    "diagnosis": {"storage.disk_space", "system.open_files", "system.tls"},
-    "http": {
-        "client.shards", "commands", "config", "diagnosis", "errors", "features", "keyspace", "resp",
-        "system.open_files", "system.tls",
+    "node.http": {
+        *STATE, "admin.client", "admin.diagnosis", "config", "errors", "features", "resp", "state.commands",
+        "system",
     },
     # These reach a node through its socket, as any client does, or its directory once it is stopped.
-    "client": {"keyspace.feature_level", "keyspace.shard_map", "message_pack", "repetition", "system.tls"},
-    "proxy": {
-        "commands", "errors", "keyspace.feature_level", "keyspace.sessions", "repetition", "resp", "system",
+    "admin.client": {"message_pack", "repetition", "state.tables", "system.tls"},
+    "admin.diagnosis": {"storage.disk_space", "system"},
+    "admin.local": {"admin.client", "system"},
+    "admin.archive": {
+        *STATE, "__version__", "admin.client", "errors", "message_pack", "raft.log", "raft.messages",
+        "state.machine", "storage.flush", "storage.snapshots",
     },
-    "archive": {
-        "__version__", "client", "errors", "keyspace", "message_pack", "raft.log", "raft.messages",
-        "replication.entry_codec", "replication.state_machine", "snapshots", "storage.flush",
-    },
+    "proxy": {"errors", "repetition", "resp", "state.commands", "state.tables", "system"},
     "cli": {
-        "archive",
-        "__main__", "client", "commands", "config", "diagnosis", "errors", "exit_status", "keyspace", "local",
-        "message_pack", "proxy", "raft.configuration", "raft.messages", "rdb", "replication.entry_codec",
-        "replication.state_machine", "resp", "shards", "snapshots", "storage", "system", "version",
+        "__main__", "admin", "config", "errors", "exit_status", "message_pack", "proxy", "raft.configuration",
+        "raft.messages", "resp", "state", "storage", "system", "version",
     },
-    "local": {"client", "diagnosis.progress", "system.process_info"},
+    "testing": {"admin.client", "admin.local", "state.slots"},
     "pytest_plugin": {"testing"},
-    "testing": {"client", "keyspace.slots", "local"},
 }  # fmt: skip
+PACKAGES_MAX = 15
+"""Maximum packages at the top."""
 
 CYCLE_MAX = 3
 """Maximum files that import each other, imports for types included."""
@@ -88,18 +92,17 @@ PROTOCOL_MAX = 15
 
 # Pure: no I/O, no clock, no awaiting. C code that only computes is allowed.
 PURE = (
-    "raft",
-    "keyspace",
-    "rdb",
-    "resp",
-    "shards",
+    *STATE,
     "errors",
     "histogram",
     "interruption",
     "message_pack",
-    "replication.entry_codec",
-    "snapshots.capture",
-    "snapshots.slot_codec",
+    "raft",
+    "resp",
+    "state.machine.entry_codec",
+    "state.machine.shards",
+    "state.rdb",
+    "storage.snapshots.capture",
 )
 PURE_THIRD_PARTY = {"anycrc", "hiredis", "msgpack", "msgspec", "sortedcontainers"}
 WORLD = {
@@ -132,7 +135,14 @@ def name_of(path: Path) -> str:
 
 
 def part_of(name: str) -> str:
-    """Return the top-level part to which a module belongs: `raft`, `errors` …."""
+    """Return the smallest part with a rule to which a module belongs, or else its top-level package."""
+    within = name.removeprefix("ironkv.") + "."
+    parts = [part for part in MAY_IMPORT if within.startswith(f"{part}.")]
+    return max(parts, key=len, default=top_of(name))
+
+
+def top_of(name: str) -> str:
+    """Return the top-level package or module to which a module belongs: `raft`, `errors` …."""
     return name.split(".")[1] if "." in name else ""
 
 
@@ -164,7 +174,11 @@ def imports(path: Path, *, typing: bool = False) -> list[str]:
 
 
 def test_modules_are_found() -> None:
-    assert {"raft", "keyspace", "resp"} <= {part_of(name_of(path)) for path in modules()}
+    assert set(MAY_IMPORT) <= {part_of(name_of(path)) for path in modules()}
+
+
+def test_there_are_few_packages() -> None:
+    assert len(list(PACKAGE.glob("*/__init__.py"))) <= PACKAGES_MAX
 
 
 def test_imports_point_one_way() -> None:

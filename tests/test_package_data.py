@@ -14,5 +14,5 @@ def test_each_data_file_is_packaged() -> None:
     patterns = project["tool"]["setuptools"]["package-data"]["ironkv"]
     packaged = {path for pattern in patterns for path in PACKAGE.glob(pattern)}
     data = {path for path in PACKAGE.rglob("*") if path.is_file() and path.suffix not in (".py", ".pyc")}
-    assert PACKAGE / "commands" / "command_docs.json" in data
+    assert PACKAGE / "state" / "commands" / "command_docs.json" in data
     assert data <= packaged

@@ -8,12 +8,12 @@ import msgpack
 import pytest
 
 from ironkv.errors import Fault
-from ironkv.keyspace.keyspace import Keyspace
 from ironkv.raft.configuration import Configuration
 from ironkv.raft.messages import Entry, EntryKind
-from ironkv.replication import entry_codec
-from ironkv.replication.state_machine import StateMachine
-from ironkv.snapshots import slot_codec
+from ironkv.state.keyspace import slot_codec
+from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.machine import entry_codec
+from ironkv.state.machine.state_machine import StateMachine
 
 SET = [b"SET", b"a", b"x"]
 

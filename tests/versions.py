@@ -9,9 +9,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from ironkv.commands.strings.strings import append
-from ironkv.commands.table import ONE_KEY, TABLE, Command, Route
-from ironkv.keyspace import feature_level
+from ironkv.state.commands.strings.strings import append
+from ironkv.state.commands.table import ONE_KEY, TABLE, Command, Route
+from ironkv.state.tables import feature_level
 
 OLD: Final = feature_level.LEVEL
 NEW: Final = OLD + 1

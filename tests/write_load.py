@@ -18,8 +18,8 @@ import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from ironkv.client.connection import Client, ErrorReply, ProtocolFault
-from ironkv.local.nodes import Node
+from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault
+from ironkv.admin.local.nodes import Node
 from tests.profiles import PROFILE
 
 # Errors that guarantee that nothing was done, so the same write may be sent again.

@@ -9,12 +9,12 @@ from pathlib import Path
 from typing import Final
 
 from ironkv import exit_status
-from ironkv.archive import bucket, encryption
-from ironkv.archive.backup_file import Reader
-from ironkv.archive.catalog import Catalog
-from ironkv.archive.encryption import Keys
-from ironkv.archive.objects import Archive
-from ironkv.archive.shards import folder_of
+from ironkv.admin.archive import bucket, encryption
+from ironkv.admin.archive.backup_file import Reader
+from ironkv.admin.archive.catalog import Catalog
+from ironkv.admin.archive.encryption import Keys
+from ironkv.admin.archive.objects import Archive
+from ironkv.admin.archive.shards import folder_of
 from ironkv.cli import arguments
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.files import reading

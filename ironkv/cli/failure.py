@@ -10,9 +10,9 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from ironkv import exit_status
+from ironkv.admin.client.access import Unreachable
+from ironkv.admin.client.connection import PASSWORDS, ErrorReply, ProtocolFault
 from ironkv.cli.arguments import one_line
-from ironkv.client.access import Unreachable
-from ironkv.client.connection import PASSWORDS, ErrorReply, ProtocolFault
 from ironkv.errors import IronKVError
 
 _LOGIN: Final = re.compile(r"\b(NOAUTH|WRONGPASS|NOPERM)\b")

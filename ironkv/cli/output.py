@@ -15,8 +15,8 @@ from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn, T
 from rich.table import Table
 from rich.text import Text
 
-from ironkv.diagnosis.units import size as size
 from ironkv.resp.quoting import quoted as quoted
+from ironkv.system.units import size as size
 
 out: Final = Console(highlight=False)
 _errors: Final = Console(stderr=True, highlight=False)

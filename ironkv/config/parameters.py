@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from ironkv.config.settings import Settings
 from ironkv.config.validation import UNITS
-from ironkv.keyspace import events
+from ironkv.resp import keyspace_events as events
 
 _memory_of = re.compile(r"(\d{1,18})([a-z]*)\Z", re.ASCII).match
 _is_integer = re.compile(r"0|-?[1-9]\d{0,18}", re.ASCII).fullmatch

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from ironkv.commands.table import Args
 from ironkv.errors import SyntaxFault
 from ironkv.features.cluster.sentinel import master_names
 from ironkv.features.pubsub.pubsub import PubSub
@@ -20,6 +19,7 @@ from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
 from ironkv.server.states import State
+from ironkv.state.commands.table import Args
 
 VALID_S: Final = 30
 USES_ONLY_HOST: Final = b"redis-py"

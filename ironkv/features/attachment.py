@@ -17,8 +17,6 @@ from __future__ import annotations
 import hashlib
 from typing import Final
 
-from ironkv.commands.arguments import integer
-from ironkv.commands.table import Args, Command
 from ironkv.errors import CommandError, ReplyError, SyntaxFault
 from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.pubsub.subscriptions import ServedByFeeds, Subscriptions
@@ -34,6 +32,8 @@ from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
 from ironkv.server.states import State
+from ironkv.state.commands.arguments import integer
+from ironkv.state.commands.table import Args, Command
 
 FIRST_ID: Final = 1 << 52
 """Lowest id of an attached client. No counter reaches it, and a float still holds twice as much exactly."""

@@ -7,11 +7,11 @@ from heapq import nlargest
 from operator import itemgetter
 from typing import Final
 
-from ironkv.commands.table import Args, find
 from ironkv.errors import CommandError
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature
 from ironkv.server.server import Server
+from ironkv.state.commands.table import Args, find
 
 KEPT: Final = 500
 """Number of keys that remain when the least requested ones are dropped."""

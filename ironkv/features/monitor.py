@@ -5,15 +5,15 @@ from __future__ import annotations
 import time
 from typing import Final
 
-from ironkv.commands.admin.slowlog import without_secrets
-from ironkv.commands.table import Args, find
 from ironkv.errors import CommandError
-from ironkv.keyspace.keyspace import DATABASES
 from ironkv.resp.replies import OK, Reply
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
 from ironkv.server.states import State
+from ironkv.state.commands.admin.slowlog import without_secrets
+from ironkv.state.commands.table import Args, find
+from ironkv.state.keyspace.keyspace import DATABASES
 
 _ESCAPES: Final = {
     **{code: f"\\x{code:02x}" for code in (*range(32), *range(127, 256))},

@@ -5,10 +5,6 @@ Writes also wait during a leadership transfer, as with Redis's FAILOVER.
 
 from __future__ import annotations
 
-from ironkv.commands.arguments import integer
-from ironkv.commands.containers import wrong_subcommand
-from ironkv.commands.scripting.fcall import cannot_write
-from ironkv.commands.table import WRITE, Args, Command
 from ironkv.errors import CommandError, NotInteger
 from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.replication.group import Group
@@ -17,6 +13,10 @@ from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
 from ironkv.server.states import Gate, Verdict
+from ironkv.state.commands.arguments import integer
+from ironkv.state.commands.containers import wrong_subcommand
+from ironkv.state.commands.scripting.fcall import cannot_write
+from ironkv.state.commands.table import WRITE, Args, Command
 
 
 class AllPaused(Gate):

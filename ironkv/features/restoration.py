@@ -20,7 +20,6 @@ from __future__ import annotations
 from collections import deque
 from typing import Final
 
-from ironkv.commands.table import Args, Command, find
 from ironkv.errors import NO_PROXY, CommandError, ReplyError
 from ironkv.features.acl.authorization import Authorizer, Denied, Guard
 from ironkv.features.audit.audit import Audit
@@ -34,6 +33,7 @@ from ironkv.server.client import Client
 from ironkv.server.feature import Feature
 from ironkv.server.server import Server
 from ironkv.server.states import Gate, State
+from ironkv.state.commands.table import Args, Command, find
 
 RESTORE: Final = "IRONKV|RESTORE"
 SETUP_MAX: Final = 40

@@ -7,9 +7,6 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from ironkv.commands.arguments import integer
-from ironkv.commands.reply_future import ReplyFuture
-from ironkv.commands.table import Args
 from ironkv.errors import CommandError
 from ironkv.features.attachment import Attached
 from ironkv.replication.driver import Driver
@@ -17,6 +14,9 @@ from ironkv.resp.replies import Reply
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
+from ironkv.state.commands.arguments import integer
+from ironkv.state.commands.reply_future import ReplyFuture
+from ironkv.state.commands.table import Args
 
 
 class Wait(NamedTuple):

@@ -1,7 +1,7 @@
 """Busy signal: what a node does while its event loop is blocked.
 
-`peers.probes.CpuTimer` interrupts the loop's thread about ten times a second of processor time. The node then
-tells its peers that it lives, and a leader ends the reads that have held it for too long.
+`replication.peers.probes.CpuTimer` interrupts the loop's thread about ten times a second of processor time.
+The node then tells its peers that it lives, and a leader ends the reads that have held it for too long.
 """
 
 from __future__ import annotations

@@ -12,8 +12,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from ironkv.client.access import Access, Unreachable
-from ironkv.client.connection import Client, ErrorReply, ProtocolFault, mapped, maps
+from ironkv.admin.client.access import Access, Unreachable
+from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault, mapped, maps
 from ironkv.errors import Fault
 from ironkv.raft.configuration import Address, Configuration
 from ironkv.system import tls

@@ -19,8 +19,8 @@ from ironkv.node.features import GATES, Features
 from ironkv.node.hand_over import hand_over, wait_until
 from ironkv.node.join import first_configuration
 from ironkv.node.ports import Ports, cluster_secret
-from ironkv.peers.probes import CpuTimer
 from ironkv.replication.group import Group
+from ironkv.replication.peers.probes import CpuTimer
 from ironkv.replication.recovery import recover
 from ironkv.replication.scheduler import Scheduler
 from ironkv.server.console_client import ConsoleClient

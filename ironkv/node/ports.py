@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol
 
 from ironkv.errors import CommandError, Fault
-from ironkv.peers.secret import SECRET_MIN
+from ironkv.replication.peers.secret import SECRET_MIN
 from ironkv.server.listener import Listener
 from ironkv.system import tls
 from ironkv.system.certificates import Certificates
@@ -19,7 +19,7 @@ from ironkv.system.listening import listen_unix, open_port
 
 if TYPE_CHECKING:
     from ironkv.config.settings import ClusterSection
-    from ironkv.peers.links import Links
+    from ironkv.replication.peers.links import Links
     from ironkv.server.server import Fields, Server
 
 log = logging.getLogger(__name__)

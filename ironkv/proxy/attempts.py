@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 from itertools import islice, takewhile
 
-from ironkv.commands.table import READ, Args
 from ironkv.proxy.requests import Way, command_of, way_of
 from ironkv.proxy.state import Transaction
 from ironkv.repetition import NO_TERMS, Terms, is_exhausted
+from ironkv.state.commands.table import READ, Args
 
 
 class Attempts:

@@ -18,7 +18,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, Protocol
 
-from ironkv.commands.table import Args
 from ironkv.proxy import replies
 from ironkv.proxy.attempts import Attempts
 from ironkv.proxy.leader import Leader
@@ -31,6 +30,7 @@ from ironkv.proxy.shard import ProxyShard
 from ironkv.proxy.splitter import Splitter
 from ironkv.proxy.state import ConnectionState
 from ironkv.repetition import BLOCKED_NOTICE, NO_TERMS, NOT_REPEATED, is_exhausted
+from ironkv.state.commands.table import Args
 
 HARMLESS_BYTES: Final = 64 << 10
 """Size up to which a connection's state is restored at any number of leaders.

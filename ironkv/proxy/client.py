@@ -16,7 +16,6 @@ from collections.abc import Iterable
 from itertools import islice
 from typing import Final
 
-from ironkv.commands.table import Args, Command
 from ironkv.proxy import replies
 from ironkv.proxy.attempts import Attempts, is_read
 from ironkv.proxy.backend import Backend
@@ -42,6 +41,7 @@ from ironkv.proxy.state import ConnectionState
 from ironkv.proxy.subscriptions import Subscriptions
 from ironkv.repetition import NOT_READ, NOT_REPEATED, log_refusal
 from ironkv.resp.parser import SINGLE
+from ironkv.state.commands.table import Args, Command
 
 TOO_MANY_CLIENTS: Final = b"-ERR max number of clients reached\r\n"
 SETTLED_S: Final = 1.0

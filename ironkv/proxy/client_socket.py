@@ -14,9 +14,9 @@ from collections import deque
 from ipaddress import ip_address
 from typing import Final, Protocol, cast
 
-from ironkv.commands.table import Args
 from ironkv.proxy.proxy import Proxy
 from ironkv.resp.parser import Parser
+from ironkv.state.commands.table import Args
 
 log = logging.getLogger(__name__)
 

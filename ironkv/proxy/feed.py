@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections import deque
 from typing import Final, Protocol
 
-from ironkv.commands.table import Args
 from ironkv.proxy.link import Address, Link, Receiver, encode
 from ironkv.proxy.merge import Message
 from ironkv.proxy.proxy import Proxy
@@ -13,6 +12,7 @@ from ironkv.proxy.replies import ERROR, decode, text_of
 from ironkv.proxy.restoring import NOT_NOW, is_passing, needs_login_first, restore_request
 from ironkv.proxy.state import ConnectionState
 from ironkv.resp.positions import EVENTS
+from ironkv.state.commands.table import Args
 
 FEED: Final = [b"IRONKV", b"FEED"]
 RETRY_S: Final = 0.1

@@ -17,13 +17,13 @@ import secrets
 from collections.abc import Collection
 from typing import Final
 
-from ironkv.commands.table import Args
-from ironkv.keyspace.feature_level import SUBSCRIBER_COUNTS
 from ironkv.proxy.client_socket import ClientSocket
 from ironkv.proxy.feed import Feed
 from ironkv.proxy.merge import Merge, Message, Name
 from ironkv.proxy.state import ConnectionState
 from ironkv.resp.positions import EVENTS, LOG
+from ironkv.state.commands.table import Args
+from ironkv.state.tables.feature_level import SUBSCRIBER_COUNTS
 
 CHECK_S: Final = 0.5
 """Seconds between two checks. Thousands of subscribers may lose a node at once, so none asks more often."""

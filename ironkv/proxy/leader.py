@@ -13,10 +13,10 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from ironkv.commands.table import Args
 from ironkv.errors import NO_PROXY
 from ironkv.proxy.link import Address, Link, Network, Receiver
 from ironkv.proxy.replies import NEEDS_UPGRADE, decode, text_of
+from ironkv.state.commands.table import Args
 
 ASK_EVERY_S: Final = 0.1
 """Seconds between two questions to a node while the leader is known. Otherwise each tick asks."""

@@ -8,8 +8,8 @@ from typing import Final, NamedTuple, Protocol, TypeAlias, cast
 
 import hiredis
 
-from ironkv.commands.table import Args
 from ironkv.proxy.splitter import Splitter
+from ironkv.state.commands.table import Args
 
 HOLD_MAX: Final = 1 << 20
 """Bytes of an incomplete reply from which it is passed on in parts."""

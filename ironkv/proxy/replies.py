@@ -8,10 +8,10 @@ from typing import Any, Final
 import hiredis
 
 from ironkv import errors
-from ironkv.commands.table import Command
-from ironkv.commands.transactions import ABORTED
 from ironkv.resp.replies import Push, encode
 from ironkv.resp.spans import items_of
+from ironkv.state.commands.table import Command
+from ironkv.state.commands.transactions import ABORTED
 
 ERROR: Final = ord("-")
 OK: Final = b"+OK\r\n"

@@ -7,13 +7,13 @@ from enum import Flag, auto
 from itertools import islice
 from typing import Any, Final
 
-import ironkv.commands.registry  # noqa: F401
-from ironkv.commands import blocking
-from ironkv.commands.streams.stream_reads import parse_read
-from ironkv.commands.table import TABLE, WRITE, Args, Command, find
+import ironkv.state.commands.registry  # noqa: F401
 from ironkv.errors import CommandError
-from ironkv.keyspace.sessions import RUN_MAX
 from ironkv.proxy.replies import decode
+from ironkv.state.commands import blocking
+from ironkv.state.commands.streams.stream_reads import parse_read
+from ironkv.state.commands.table import TABLE, WRITE, Args, Command, find
+from ironkv.state.tables.sessions import RUN_MAX
 
 INVALID: Final = [b"GET"]
 """A request that every node refuses, and that thereby fails an open transaction."""

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from ironkv.commands.table import Args
 from ironkv.proxy import replies
 from ironkv.proxy.link import encode
 from ironkv.resp.parser import UNAUTHENTICATED_ARGUMENTS, UNAUTHENTICATED_BULK
+from ironkv.state.commands.table import Args
 
 PIECE_BYTES: Final = UNAUTHENTICATED_BULK
 NODE_IS_FULL: Final = b"-ERR max number of clients reached"

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from heapq import heappop, heappush
 from typing import Final
 
-from ironkv.commands.table import Args
+from ironkv.state.commands.table import Args
 
 SLOTS: Final = 1 << 16
 RETRY_S: Final = 1.0

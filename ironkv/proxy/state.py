@@ -7,12 +7,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from ironkv.commands.table import Args, Command
 from ironkv.proxy import replies
 from ironkv.proxy.replies import ERROR, OK, QUEUED
 from ironkv.proxy.requests import INVALID, command_of
 from ironkv.resp.parser import ARGUMENT_BYTES
 from ironkv.resp.spans import items_of
+from ironkv.state.commands.table import Args, Command
 
 _HARMLESS_IN_MULTI: Final = (b"-ERR MULTI calls can not be nested", b"-ERR WATCH inside MULTI")
 """The only errors that do not fail a transaction."""

@@ -10,12 +10,12 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from ironkv.commands.table import Args
 from ironkv.proxy.client_socket import ClientSocket
 from ironkv.proxy.feeds import Feeds, one_by_one
 from ironkv.proxy.merge import Name
 from ironkv.proxy.replies import INVALIDATE_CHANNEL, decode
 from ironkv.proxy.state import ConnectionState
+from ironkv.state.commands.table import Args
 
 _MESSAGE: Final = re.compile(rb"[*>][34]\r\n\$\d+\r\n(?:[ps]?message|([ps]?)(un)?subscribe)\r\n")
 

@@ -54,7 +54,7 @@ End of recovery
     an entry of its own term before. This includes every entry that X ever helped to commit. X then counts as
     having voted in this term, and is no longer recovering. A leader forgets what a stale incarnation of a
     follower has acknowledged (`Progress.reset`). No message of or to that incarnation may arrive later
-    (`peers.links`).
+    (`replication.peers.links`).
 
 Learners
     Rule: a recovering learner need not wait for the reply of every voter. It needs a round that began after

@@ -7,10 +7,11 @@ Guarantees
 
 Reading order
     group                     what the layers above use; `events` is what they observe
-    items, batch              what an entry is made of
+    batch                     the writes that become one entry (`state.machine.items`)
     proposals, preparation    from a write to an entry
     driver, environment       the Raft core, with the disk and the peers
-    in_flight, application    from a committed entry to its replies; `state_machine` holds the keyspace
+    peers/                    the connections between nodes
+    in_flight                 from a committed entry to its replies, through `state.machine`
     read_index, ticks, barriers   reads that must wait
     recovery, persistence     the start of a node, and snapshots
     priority                  the preferred leader

@@ -16,13 +16,14 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from ironkv.keyspace import feature_level
 from ironkv.message_pack import pack_fast
 from ironkv.raft.messages import BATCH, Entry
-from ironkv.replication import entry_codec, messages
+from ironkv.replication import messages
 from ironkv.replication.group import Group
-from ironkv.snapshots.transfer import LATEST
+from ironkv.state.machine import entry_codec
+from ironkv.state.tables import feature_level
 from ironkv.storage.directory import replacing
+from ironkv.storage.snapshots.transfer import LATEST
 
 log = logging.getLogger(__name__)
 

@@ -15,10 +15,10 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 
-from ironkv.commands.reply_future import ReplyFuture
 from ironkv.replication.group import Group
 from ironkv.replication.messages import APPLIED, APPLY, Message
 from ironkv.resp.replies import Reply
+from ironkv.state.commands.reply_future import ReplyFuture
 
 
 class Barriers:

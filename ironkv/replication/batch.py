@@ -15,10 +15,11 @@ from itertools import chain, repeat
 from math import inf
 from typing import ClassVar, Final, TypeAlias
 
-from ironkv.commands.costs.model import Growths, cost_of_request
-from ironkv.commands.table import Args, find
 from ironkv.errors import Fault, ReplyError
-from ironkv.replication.items import (
+from ironkv.resp.replies import Reply
+from ironkv.state.commands.costs.model import Growths, cost_of_request
+from ironkv.state.commands.table import Args, find
+from ironkv.state.machine.items import (
     BatchItem,
     Deferred,
     Item,
@@ -28,8 +29,7 @@ from ironkv.replication.items import (
     Transaction,
     commands_of,
 )
-from ironkv.replication.receipts import Receipt, Recorded, Recorder
-from ironkv.resp.replies import Reply
+from ironkv.state.machine.receipts import Receipt, Recorded, Recorder
 
 Decision: TypeAlias = Callable[[], Reply]
 """Returns the reply to an item that must not be logged, else None. This is how WATCH ends a transaction.
@@ -104,7 +104,7 @@ TAKEN: Final = ReplyReceiver()
 
 
 class Batch:
-    """Items for one entry (`replication.items`), and the receivers of their replies."""
+    """Items for one entry (`state.machine.items`), and the receivers of their replies."""
 
     __slots__ = (
         "began_ms",

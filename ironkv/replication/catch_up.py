@@ -9,12 +9,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from ironkv.commands.transactions import EXEC
-from ironkv.keyspace.users import DEFAULT_NAME
 from ironkv.raft.messages import BATCH
-from ironkv.replication import entry_codec
 from ironkv.replication.events import Event
 from ironkv.replication.group import Group
+from ironkv.state.commands.transactions import EXEC
+from ironkv.state.machine import entry_codec
+from ironkv.state.tables.users import DEFAULT_NAME
 
 READ_BYTES: Final = 1 << 20
 """Bytes of the journal that are read at a time."""

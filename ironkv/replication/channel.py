@@ -13,8 +13,8 @@ from itertools import count
 from typing import Any, Final, Protocol
 
 from ironkv.message_pack import UnpackError, pack, unpack
-from ironkv.peers import wire
 from ironkv.replication.messages import Message
+from ironkv.replication.peers import wire
 
 FRAME_BYTES: Final = 256 << 10
 """Bytes at which a frame is closed. A larger message is cut into pieces of this size."""

@@ -24,13 +24,13 @@ from collections import Counter
 from typing import Final
 
 from ironkv import __version__
-from ironkv.commands.costs.model import FREE
 from ironkv.errors import Fault, NotAvailable
-from ironkv.keyspace import feature_level
 from ironkv.replication.batch import ReplyReceiver
 from ironkv.replication.group import STORAGE_INTERVAL_S, Group
-from ironkv.replication.items import Effects
-from ironkv.snapshots import transfer
+from ironkv.state.commands.costs.model import FREE
+from ironkv.state.machine.items import Effects
+from ironkv.state.tables import feature_level
+from ironkv.storage.snapshots import transfer
 
 log = logging.getLogger(__name__)
 

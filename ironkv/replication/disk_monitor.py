@@ -6,9 +6,9 @@ import logging
 from typing import Final
 
 from ironkv.errors import NoRoom
-from ironkv.snapshots.store import SnapshotStore
 from ironkv.storage.disk_space import LARGE, DiskSpace
 from ironkv.storage.journal import Journal
+from ironkv.storage.snapshots.store import SnapshotStore
 
 log = logging.getLogger(__name__)
 

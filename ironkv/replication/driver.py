@@ -13,17 +13,17 @@ from math import inf
 from typing import Final
 
 from ironkv.errors import Fault, NotAvailable
-from ironkv.keyspace.feature_level import SLOW_CLOCK
-from ironkv.peers.probes import LEADER_LIMIT_S
 from ironkv.raft.config import NotLeader
 from ironkv.raft.configuration import Configuration
 from ironkv.raft.core import RaftCore
 from ironkv.raft.messages import BATCH, FOLLOWER, LEADER, Entry, Message, Persist, Role, WriteId
 from ironkv.replication.driver_env import DriverEnv, Transport
+from ironkv.replication.peers.probes import LEADER_LIMIT_S
 from ironkv.replication.proposals import Proposals
 from ironkv.replication.read_index import ReadIndexQueue
-from ironkv.replication.state_machine import StateMachine
 from ironkv.replication.transfer import Transfer
+from ironkv.state.machine.state_machine import StateMachine
+from ironkv.state.tables.feature_level import SLOW_CLOCK
 from ironkv.system.clock import SLOW_RATE, ClusterClock, seconds_to_lose
 
 log = logging.getLogger(__name__)

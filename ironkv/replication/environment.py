@@ -13,11 +13,11 @@ from ironkv.raft.messages import Entry, Persist, Role
 from ironkv.system import clock
 
 if TYPE_CHECKING:
-    from ironkv.keyspace.keyspace import Keyspace
-    from ironkv.peers.links import Links
     from ironkv.replication.driver import Driver
     from ironkv.replication.group import Group
-    from ironkv.snapshots.store import Manifest
+    from ironkv.replication.peers.links import Links
+    from ironkv.state.keyspace.keyspace import Keyspace
+    from ironkv.storage.snapshots.store import Manifest
 
 log = logging.getLogger(__name__)
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Generic, ParamSpec
 
-from ironkv.commands.table import Args
-from ironkv.keyspace.keyspace import Database
-from ironkv.peers import wire
 from ironkv.replication.batch import Batch
+from ironkv.replication.peers import wire
+from ironkv.state.commands.table import Args
+from ironkv.state.keyspace.keyspace import Database
 
 P = ParamSpec("P")
 

@@ -1,13 +1,13 @@
-"""Feature level: the leader raises it as soon as all members support more (`keyspace.feature_level`)."""
+"""Feature level: the leader raises it as soon as all members support more (`state.tables.feature_level`)."""
 
 from __future__ import annotations
 
-from ironkv.commands.costs.model import FREE
-from ironkv.commands.scripting.effects import FEATURE_LEVEL
-from ironkv.keyspace import feature_level
 from ironkv.replication.batch import ReplyReceiver
 from ironkv.replication.group import STORAGE_INTERVAL_S, Group
-from ironkv.replication.items import Effects
+from ironkv.state.commands.costs.model import FREE
+from ironkv.state.commands.scripting.effects import FEATURE_LEVEL
+from ironkv.state.machine.items import Effects
+from ironkv.state.tables import feature_level
 
 
 class FeatureLevel(ReplyReceiver):

@@ -13,12 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from ironkv.commands.costs.model import Cost
-from ironkv.commands.table import Args
 from ironkv.errors import LOADING, NotAvailable
-from ironkv.keyspace import feature_level
-from ironkv.keyspace.listeners import Listeners
-from ironkv.peers.links import Links
 from ironkv.raft.configuration import Configuration
 from ironkv.replication.address_book import AddressBook
 from ironkv.replication.batch import Decision, ReplyReceiver
@@ -27,18 +22,23 @@ from ironkv.replication.cron import Cron
 from ironkv.replication.driver import Driver
 from ironkv.replication.environment import Environment
 from ironkv.replication.events import GroupEvents
-from ironkv.replication.items import Deferred, Item
 from ironkv.replication.membership import Membership
 from ironkv.replication.membership_record import MembershipRecord
 from ironkv.replication.no_leader_warning import NoLeaderWarning
 from ironkv.replication.peer_events import PeerEvents
+from ironkv.replication.peers.links import Links
 from ironkv.replication.persistence import Persistence
 from ironkv.replication.proposals import Proposals
 from ironkv.replication.raft_core import build_core
 from ironkv.replication.read_index import ReadIndexQueue, mode_of
 from ironkv.replication.redirects import Redirects
 from ironkv.replication.scheduler import Scheduler
-from ironkv.replication.state_machine import StateMachine
+from ironkv.state.commands.costs.model import Cost
+from ironkv.state.commands.table import Args
+from ironkv.state.keyspace.listeners import Listeners
+from ironkv.state.machine.items import Deferred, Item
+from ironkv.state.machine.state_machine import StateMachine
+from ironkv.state.tables import feature_level
 from ironkv.system import clock
 from ironkv.system.clock import ClusterClock
 

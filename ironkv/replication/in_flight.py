@@ -19,15 +19,15 @@ from itertools import islice, takewhile
 from time import perf_counter_ns
 from typing import Final
 
-from ironkv.commands.table import Args
 from ironkv.errors import LOADING, UNKNOWN, NoRoom, NotAvailable, OutcomeUnknown, ReplyError
 from ironkv.raft.messages import Entry
 from ironkv.replication.batch import TAKEN, Batch, ReplyReceiver
 from ironkv.replication.events import GroupEvents
-from ironkv.replication.items import Deferred, Item
-from ironkv.replication.state_machine import StateMachine
 from ironkv.replication.stats import ReplicationStats
 from ironkv.resp.replies import Reply
+from ironkv.state.commands.table import Args
+from ironkv.state.machine.items import Deferred, Item
+from ironkv.state.machine.state_machine import StateMachine
 
 _SUSPECT: Final = "UNKNOWN this node may differ from the other replicas: the write may have happened in part"
 

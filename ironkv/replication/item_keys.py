@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
-from ironkv.commands.named_keys import named_keys
-from ironkv.commands.scripting.effects import EFFECTS, EVICTIONS, REDIS_FORMS
-from ironkv.commands.table import ONE_KEY, TABLE, Args, command_named, find
-from ironkv.commands.transactions import EXEC
 from ironkv.errors import CommandError
 from ironkv.raft.messages import BATCH, Entry
-from ironkv.replication import entry_codec
 from ironkv.replication.batch import Batch
-from ironkv.replication.items import NeedsState, commands_of
+from ironkv.state.commands.named_keys import named_keys
+from ironkv.state.commands.scripting.effects import EFFECTS, EVICTIONS, REDIS_FORMS
+from ironkv.state.commands.table import ONE_KEY, TABLE, Args, command_named, find
+from ironkv.state.commands.transactions import EXEC
+from ironkv.state.machine import entry_codec
+from ironkv.state.machine.items import NeedsState, commands_of
 
 CHECKED_COMMANDS_MAX: Final = 2_000
 """Maximum commands to search for one that touches a watched key. Among more, one is assumed to."""

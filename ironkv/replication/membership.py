@@ -17,14 +17,14 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Protocol
 
-from ironkv.commands.cluster.raft import check_request
-from ironkv.commands.reply_future import ReplyFuture
 from ironkv.errors import CommandError, NotAvailable, OutcomeUnknown
-from ironkv.keyspace import feature_level
-from ironkv.peers import wire
 from ironkv.raft.config import Transferring
 from ironkv.raft.configuration import Address, ChangeLater, ChangeRefused, Configuration
+from ironkv.replication.peers import wire
 from ironkv.resp.replies import OK, Reply
+from ironkv.state.commands.cluster.raft import check_request
+from ironkv.state.commands.reply_future import ReplyFuture
+from ironkv.state.tables import feature_level
 
 if TYPE_CHECKING:
     from ironkv.replication.driver import Driver

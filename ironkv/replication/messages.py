@@ -2,8 +2,8 @@
 
 A message is a list that begins with its kind. `remote` is a random number from the sender of the requests.
 It names a remote connection, and is practically unique for the life of the cluster. `serial` numbers the RUNs
-and RESUMEs of that connection. A `ticket` is [session, slot, run] (`keyspace.sessions`). What is marked with
-* is sent only from feature level 3 on.
+and RESUMEs of that connection. A `ticket` is [session, slot, run] (`state.tables.sessions`). What is marked
+with * is sent only from feature level 3 on.
 
     to the leader
         RUN      remote, serial, flags, database, protocol, [user, name, address], [request, …], record*

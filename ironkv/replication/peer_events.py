@@ -5,9 +5,9 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Any, Final
 
-from ironkv.peers import wire
-from ironkv.peers.events import LinkEvents
-from ironkv.snapshots.store import Damaged
+from ironkv.replication.peers import wire
+from ironkv.replication.peers.events import LinkEvents
+from ironkv.storage.snapshots.store import Damaged
 from ironkv.system import clock
 
 if TYPE_CHECKING:

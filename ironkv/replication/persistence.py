@@ -19,34 +19,35 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol
 
 from ironkv import __version__
-from ironkv.commands.reply_future import ReplyFuture
 from ironkv.errors import CommandError, Fault
-from ironkv.keyspace.keyspace import Keyspace
 from ironkv.raft.configuration import Configuration
 from ironkv.raft.messages import Entry
 from ironkv.replication.disk_monitor import DiskMonitor
 from ironkv.replication.persistence_status import LoadProgress, PersistenceStatus
 from ironkv.replication.snapshot_requests import REPEAT_MS, SnapshotRequests
-from ironkv.replication.state_machine import StateMachine
 from ironkv.replication.state_refetch import StateRefetch
 from ironkv.resp.replies import OK, Reply
-from ironkv.snapshots import slot_codec, transfer
-from ironkv.snapshots.journal_check import find_mismatch
-from ironkv.snapshots.policy import SnapshotPolicy
-from ironkv.snapshots.store import Manifest, SnapshotStore, lost_for_good
-from ironkv.snapshots.transfer import SnapshotReceiver, SnapshotSender
-from ironkv.snapshots.writer import SnapshotWriter
+from ironkv.state.commands.reply_future import ReplyFuture
+from ironkv.state.keyspace import slot_codec
+from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.machine.state_machine import StateMachine
 from ironkv.storage.codec import checksum_of
 from ironkv.storage.directory import DataDirectory
 from ironkv.storage.disk_space import DiskSpace
 from ironkv.storage.io_thread import Done, IoThread
 from ironkv.storage.journal import Journal
 from ironkv.storage.journal_writer import JournalWriter
+from ironkv.storage.snapshots import transfer
+from ironkv.storage.snapshots.journal_check import find_mismatch
+from ironkv.storage.snapshots.policy import SnapshotPolicy
+from ironkv.storage.snapshots.store import Manifest, SnapshotStore, lost_for_good
+from ironkv.storage.snapshots.transfer import SnapshotReceiver, SnapshotSender
+from ironkv.storage.snapshots.writer import SnapshotWriter
 
 if TYPE_CHECKING:
     from ironkv.config.settings import Settings
-    from ironkv.peers.links import Links
     from ironkv.replication.driver import Driver
+    from ironkv.replication.peers.links import Links
     from ironkv.replication.scheduler import Scheduler
 
 log = logging.getLogger(__name__)

@@ -13,14 +13,14 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, TypeAlias
 
-from ironkv.commands.registry import WRITE_HANDLERS
-from ironkv.commands.table import Args
 from ironkv.errors import Fault
-from ironkv.keyspace.draft import Draft
-from ironkv.keyspace.keyspace import Keyspace
-from ironkv.replication.application import Application
 from ironkv.replication.batch import PREPARED, RUNNING, Batch
-from ironkv.replication.items import Item, Later, NeedsState, Outcome, Prepared, Transaction, commands_of
+from ironkv.state.commands.registry import WRITE_HANDLERS
+from ironkv.state.commands.table import Args
+from ironkv.state.keyspace.draft import Draft
+from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.machine.application import Application
+from ironkv.state.machine.items import Item, Later, NeedsState, Outcome, Prepared, Transaction, commands_of
 
 EFFECTS_PER_ENTRY: Final = 1 << 20
 """Bytes of effects and replies after which the remaining runs of a batch wait for the next entry."""

@@ -25,12 +25,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final, Protocol, cast
 
-from ironkv.commands.costs.model import Cost
-from ironkv.commands.table import Args
 from ironkv.errors import Fault, NoRoom, NotAvailable, reply_for
 from ironkv.raft.config import Overloaded, Transferring
 from ironkv.raft.messages import Entry
-from ironkv.replication import entry_codec
 from ironkv.replication.batch import (
     CONFIRMED,
     CONFIRMING,
@@ -45,12 +42,15 @@ from ironkv.replication.batch import (
 )
 from ironkv.replication.events import GroupEvents
 from ironkv.replication.in_flight import InFlight
-from ironkv.replication.items import Deferred, Effects, Item, KnownReply, NeedsState
 from ironkv.replication.preparation import Preparation
-from ironkv.replication.receipts import Recorded, Recorder, receipts_of
-from ironkv.replication.state_machine import PURGE_MAX, StateMachine
 from ironkv.replication.stats import ReplicationStats
 from ironkv.resp.replies import Reply, size_of
+from ironkv.state.commands.costs.model import Cost
+from ironkv.state.commands.table import Args
+from ironkv.state.machine import entry_codec
+from ironkv.state.machine.items import Deferred, Effects, Item, KnownReply, NeedsState
+from ironkv.state.machine.receipts import Recorded, Recorder, receipts_of
+from ironkv.state.machine.state_machine import PURGE_MAX, StateMachine
 
 ENTRY_COMMANDS: Final = 4_096
 ENTRY_BYTES: Final = 1 << 20

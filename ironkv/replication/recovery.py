@@ -12,13 +12,13 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from ironkv.diagnosis.progress import progress
 from ironkv.errors import Fault
 from ironkv.raft.configuration import Configuration
 from ironkv.raft.messages import EntryKind
 from ironkv.replication.group import Group
-from ironkv.snapshots.store import Damaged, Manifest
 from ironkv.storage.journal import AFTER_A_LOSS
+from ironkv.storage.snapshots.store import Damaged, Manifest
+from ironkv.system.progress import progress
 
 log = logging.getLogger(__name__)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from ironkv.snapshots.store import SnapshotStore
+from ironkv.storage.snapshots.store import SnapshotStore
 
 REPEAT_MS: Final = 1_000.0
 """Interval in ms at which a member repeats its request."""

@@ -14,12 +14,12 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final, Protocol
 
-from ironkv.keyspace.keyspace import Keyspace
-from ironkv.replication.state_machine import StateMachine
-from ironkv.snapshots.store import Manifest, SnapshotStore
+from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.machine.state_machine import StateMachine
 from ironkv.storage.directory import replacing
 from ironkv.storage.flush import sync_directory
 from ironkv.storage.journal import Journal
+from ironkv.storage.snapshots.store import Manifest, SnapshotStore
 
 log = logging.getLogger(__name__)
 

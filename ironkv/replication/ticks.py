@@ -11,9 +11,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from ironkv.keyspace.expiry import BUCKET_MS
 from ironkv.replication import messages
 from ironkv.replication.group import Group
+from ironkv.state.expiry import BUCKET_MS
 
 
 class _Wait(NamedTuple):

@@ -21,10 +21,6 @@ from enum import Enum
 from itertools import chain
 from typing import Final, NamedTuple, Protocol
 
-from ironkv.commands.costs.meter import DELETING_NS, HELD_FREE, READS_ESTIMATED_NS, Limits, TooCostly
-from ironkv.commands.costs.model import FREE, WORD_BYTES, Cost, Growths, Sizes, cost_of_request, cost_of_state
-from ironkv.commands.scripting.effects import EVICTIONS
-from ironkv.commands.table import LONG_REQUEST, SHORT_REQUEST, WRITE, Args, Command, command_named, find
 from ironkv.errors import (
     MACHINE_IS_FULL,
     OUT_OF_MEMORY,
@@ -36,7 +32,19 @@ from ironkv.errors import (
 )
 from ironkv.replication.batch import ReplyReceiver
 from ironkv.replication.group import Group
-from ironkv.replication.items import BatchItem, Deferred, Effects, commands_of, cost_of_size
+from ironkv.state.commands.costs.meter import DELETING_NS, HELD_FREE, READS_ESTIMATED_NS, Limits, TooCostly
+from ironkv.state.commands.costs.model import (
+    FREE,
+    WORD_BYTES,
+    Cost,
+    Growths,
+    Sizes,
+    cost_of_request,
+    cost_of_state,
+)
+from ironkv.state.commands.scripting.effects import EVICTIONS
+from ironkv.state.commands.table import LONG_REQUEST, SHORT_REQUEST, WRITE, Args, Command, command_named, find
+from ironkv.state.machine.items import BatchItem, Deferred, Effects, commands_of, cost_of_size
 
 ENTRY_WORK_NS: Final = 100_000_000
 """Estimated work at which a batch is closed, and at which a client's next costly request waits for it."""

@@ -14,20 +14,20 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple, Protocol, TypeVar, cast
 
-from ironkv.commands.reply_future import ReplyFuture
-from ironkv.commands.table import Args, Command, Refused
-from ironkv.commands.transactions import EXEC, aborted
 from ironkv.errors import UNKNOWN, CommandError, OutcomeUnknown, ReplyError, reply_for
-from ironkv.keyspace.users import DEFAULT_NAME
 from ironkv.replication.batch import Batch
-from ironkv.replication.items import KnownReply
-from ironkv.replication.receipts import Recorder
 from ironkv.resp import replies
 from ironkv.resp.parser import Parser
 from ironkv.resp.replies import Reply
 from ironkv.server.clients import Clients
 from ironkv.server.command_stats import Sender
 from ironkv.server.states import Gate, State
+from ironkv.state.commands.reply_future import ReplyFuture
+from ironkv.state.commands.table import Args, Command, Refused
+from ironkv.state.commands.transactions import EXEC, aborted
+from ironkv.state.machine.items import KnownReply
+from ironkv.state.machine.receipts import Recorder
+from ironkv.state.tables.users import DEFAULT_NAME
 
 log = logging.getLogger(__name__)
 S = TypeVar("S", bound=State)

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
-from ironkv.commands.table import Args, Command
 from ironkv.errors import ReplyError
 from ironkv.replication.events import Event
 from ironkv.replication.group import Group
 from ironkv.server.command_stats import CommandStats
 from ironkv.server.states import Gate
 from ironkv.server.statistics import Statistics
+from ironkv.state.commands.table import Args, Command
 
 if TYPE_CHECKING:
     from ironkv.server.client import Client

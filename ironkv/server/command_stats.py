@@ -19,8 +19,13 @@ from itertools import islice
 from time import perf_counter_ns
 from typing import Final
 
-from ironkv.commands.admin.latency import Latencies
-from ironkv.commands.admin.slowlog import (
+from ironkv.errors import ReplyError
+from ironkv.histogram import SMALL
+from ironkv.replication.batch import Batch, ReplyReceiver
+from ironkv.replication.group import Group
+from ironkv.resp.replies import NULL_ARRAY, Reply
+from ironkv.state.commands.admin.latency import Latencies
+from ironkv.state.commands.admin.slowlog import (
     ARGUMENTS_MAX,
     LARGE_REPLY,
     LARGE_REQUEST,
@@ -29,18 +34,13 @@ from ironkv.commands.admin.slowlog import (
     CommandLog,
     shortened,
 )
-from ironkv.commands.blocking import wait_ms
-from ironkv.commands.bulk import NAME
-from ironkv.commands.command_usage import Usage
-from ironkv.commands.scripting.effects import EFFECTS, apply_effects
-from ironkv.commands.table import TABLE, WRITE, Args, Command, Handler, every
-from ironkv.errors import ReplyError
-from ironkv.histogram import SMALL
-from ironkv.keyspace.keyspace import Database
-from ironkv.replication.batch import Batch, ReplyReceiver
-from ironkv.replication.group import Group
-from ironkv.replication.items import Transaction
-from ironkv.resp.replies import NULL_ARRAY, Reply
+from ironkv.state.commands.blocking import wait_ms
+from ironkv.state.commands.bulk import NAME
+from ironkv.state.commands.command_usage import Usage
+from ironkv.state.commands.scripting.effects import EFFECTS, apply_effects
+from ironkv.state.commands.table import TABLE, WRITE, Args, Command, Handler, every
+from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.machine.items import Transaction
 
 DOMINANT: Final = 0.9
 """Share of a batch's arguments above which a command accounts for the time of its batch."""

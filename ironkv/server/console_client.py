@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, cast
 
-from ironkv.commands.table import TABLE, Route
 from ironkv.server.connection import Connection
+from ironkv.state.commands.table import TABLE, Route
 
 if TYPE_CHECKING:
     import asyncio
 
-    from ironkv.commands.table import Args
     from ironkv.server.server import Server
+    from ironkv.state.commands.table import Args
 
 REPLY_MAX: Final = 1 << 20
 """Bytes of a reply after which the rest is dropped."""

@@ -1,6 +1,6 @@
 """Feature: the base of everything in `ironkv.features`, and the ways in which it extends the server.
 
-a LOCAL command     a method with `@serves`; `commands.local` declares it
+a LOCAL command     a method with `@serves`; `state.commands.local` declares it
 fields of INFO      a method with `@reports`
 a state or a gate   `Client.enter`, or `Clients.close_gate` for all clients (`server.states`)
 a command's step    `route`
@@ -15,9 +15,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
-from ironkv.commands.table import Command, every
 from ironkv.server.server import Server
 from ironkv.server.states import Step
+from ironkv.state.commands.table import Command, every
 
 F = TypeVar("F", bound=Callable[..., object])
 

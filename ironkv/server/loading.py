@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from ironkv.commands.table import LOCAL, Args, Command
 from ironkv.errors import LOADING
 from ironkv.replication.catch_up import CatchUp
 from ironkv.server.client import Client
 from ironkv.server.clients import Clients
 from ironkv.server.states import Gate, Verdict
+from ironkv.state.commands.table import LOCAL, Args, Command
 
 _NOT_BEFORE_USERS: Final = frozenset({"transaction", "pubsub"})
 """ACL categories of commands that change a connection's state, which would outlast the authentication."""

@@ -15,9 +15,6 @@ from collections.abc import Callable
 from time import perf_counter_ns
 from typing import TypeAlias
 
-from ironkv.commands.costs.meter import check_read
-from ironkv.commands.reply_future import ReplyFuture
-from ironkv.commands.table import LOCAL, READ, WRITE, Args, Command, command_named, every, find
 from ironkv.errors import CommandError, ReplyError, internal_error, reply_for
 from ironkv.interruption import is_interruptible, runs_reads
 from ironkv.resp.replies import COLLECTIONS, PreEncoded, Reply
@@ -30,6 +27,9 @@ from ironkv.server.reads import ENCODED_FROM, Reads
 from ironkv.server.shortcut import RUN_MIN, Shortcut
 from ironkv.server.states import Step
 from ironkv.server.writes import Writes
+from ironkv.state.commands.costs.meter import check_read
+from ironkv.state.commands.reply_future import ReplyFuture
+from ironkv.state.commands.table import LOCAL, READ, WRITE, Args, Command, command_named, every, find
 
 Filter: TypeAlias = Callable[[Client, list[Args], int], list[Args]]
 """(client, requests, their bytes) -> the requests to queue. It sees each chunk once, when it arrives."""

@@ -13,9 +13,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from ironkv.commands.table import Command
 from ironkv.errors import CommandError
 from ironkv.replication.group import Group
+from ironkv.state.commands.table import Command
 
 READ_LIMIT_S: Final = 2.0
 """Seconds of reads after which a leader ends them, unless the election timeout is longer."""

@@ -14,17 +14,9 @@ from functools import partial
 from time import perf_counter_ns
 from typing import Final
 
-from ironkv.commands.costs.meter import check_read
-from ironkv.commands.costs.model import Cost
-from ironkv.commands.reply_future import WouldBlock
-from ironkv.commands.slot_checks import refusal_of_request
-from ironkv.commands.table import READ, Args, Command, find
 from ironkv.errors import CommandError, internal_error
 from ironkv.interruption import runs_reads
-from ironkv.keyspace.keyspace import Database, ExpiryNotLogged, Keyspace
-from ironkv.keyspace.slots import slot_of
 from ironkv.replication.batch import CONFIRMING, ReplyReceiver
-from ironkv.replication.items import Deferred, DraftRead, Transaction
 from ironkv.replication.ticks import Ticks
 from ironkv.resp.replies import COLLECTIONS, LARGE, NULL_ARRAY, PreEncoded, Reply
 from ironkv.server.admission import REPLY_BYTE_NS, Admission
@@ -32,6 +24,14 @@ from ironkv.server.budget import Budget
 from ironkv.server.client import Client
 from ironkv.server.clients import Clients
 from ironkv.server.read_timer import ReadInterrupted, ReadTimer
+from ironkv.state.commands.costs.meter import check_read
+from ironkv.state.commands.costs.model import Cost
+from ironkv.state.commands.reply_future import WouldBlock
+from ironkv.state.commands.slot_checks import refusal_of_request
+from ironkv.state.commands.table import READ, Args, Command, find
+from ironkv.state.keyspace.keyspace import Database, ExpiryNotLogged, Keyspace
+from ironkv.state.machine.items import Deferred, DraftRead, Transaction
+from ironkv.state.slots import slot_of
 
 DEFER_BEHIND_MAX: Final = 256
 """Maximum number of owed replies behind which a read is deferred. Beyond, the read waits.

@@ -7,8 +7,6 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, TypeAlias
 
-from ironkv.commands import registry  # noqa: F401  (fills the table)
-from ironkv.commands.costs.model import UNKNOWN
 from ironkv.config.settings import LIVE
 from ironkv.replication.barriers import Barriers
 from ironkv.replication.catch_up import CatchUp
@@ -26,6 +24,8 @@ from ironkv.server.reads import Reads
 from ironkv.server.states import Gate
 from ironkv.server.statistics import Statistics
 from ironkv.server.writes import Writes
+from ironkv.state.commands import registry  # noqa: F401  (fills the table)
+from ironkv.state.commands.costs.model import UNKNOWN
 
 Fields: TypeAlias = Iterable[tuple[str, object]]
 """Names and values of fields of INFO."""

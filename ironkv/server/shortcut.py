@@ -12,15 +12,15 @@ from operator import itemgetter
 from time import perf_counter_ns
 from typing import Final
 
-from ironkv.commands.costs.model import Cost
-from ironkv.commands.strings.strings import get_all
-from ironkv.commands.table import TABLE, Args, Command, command_named
 from ironkv.resp.replies import LARGE
 from ironkv.server.backpressure import CHUNK_MAX, Backpressure
 from ironkv.server.client import Client
 from ironkv.server.clients import Clients
 from ironkv.server.states import Step
 from ironkv.server.writes import Writes
+from ironkv.state.commands.costs.model import Cost
+from ironkv.state.commands.strings.strings import get_all
+from ironkv.state.commands.table import TABLE, Args, Command, command_named
 
 RUN_MIN: Final = 4
 """Minimum number of requests at which looking for a pipeline of one write pays off."""

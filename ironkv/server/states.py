@@ -11,8 +11,8 @@ from abc import abstractmethod
 from collections.abc import Callable
 from typing import TYPE_CHECKING, ClassVar, TypeAlias
 
-from ironkv.commands.table import Args, Command
 from ironkv.errors import ReplyError
+from ironkv.state.commands.table import Args, Command
 
 if TYPE_CHECKING:
     from ironkv.server.client import Client

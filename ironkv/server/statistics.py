@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections import Counter, deque
 from typing import Final, NamedTuple
 
-from ironkv.commands.scripting.redis_call import PassedOn
-from ironkv.commands.table import WrongArity
 from ironkv.errors import ReplyError
+from ironkv.state.commands.scripting.redis_call import PassedOn
+from ironkv.state.commands.table import WrongArity
 
 SAMPLES: Final = 8
 """Number of samples, taken about once a second, over which throughput is measured."""

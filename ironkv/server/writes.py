@@ -10,20 +10,20 @@ from __future__ import annotations
 from collections.abc import Callable
 from time import perf_counter_ns
 
-from ironkv.commands.costs.model import FREE, Cost
-from ironkv.commands.reply_future import ReplyFuture
-from ironkv.commands.table import Args, Command
 from ironkv.errors import CommandError, NotAvailable, ReplyError
-from ironkv.keyspace.keyspace import ExpiryNotLogged
 from ironkv.replication.barriers import Barriers
 from ironkv.replication.batch import ReplyReceiver
-from ironkv.replication.items import NeedsState, Transaction, cost_of_size
 from ironkv.resp import replies
 from ironkv.resp.replies import Reply
 from ironkv.server.admission import Admission, Invalid, Undecided
 from ironkv.server.client import Client
 from ironkv.server.clients import Clients
 from ironkv.server.states import Step
+from ironkv.state.commands.costs.model import FREE, Cost
+from ironkv.state.commands.reply_future import ReplyFuture
+from ironkv.state.commands.table import Args, Command
+from ironkv.state.keyspace.keyspace import ExpiryNotLogged
+from ironkv.state.machine.items import NeedsState, Transaction, cost_of_size
 
 
 class FutureReceiver(ReplyReceiver):

@@ -9,8 +9,8 @@ No node outlives the process that started it (`watchdog`). `ironkv.pytest_plugin
 docs/guides/testing.md is the guide.
 """
 
-from ironkv.local.cluster import TIMEOUT, NeverHappened, NodeSet, Sections, wait_for
-from ironkv.local.nodes import Node
+from ironkv.admin.local.cluster import TIMEOUT, NeverHappened, NodeSet, Sections, wait_for
+from ironkv.admin.local.nodes import Node
 from ironkv.testing.cluster import Cluster
 from ironkv.testing.ports import free_ports
 from ironkv.testing.server import Server

@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Self
 
-from ironkv.local.cluster import NodeSet, Sections, TomlValue, node_file
-from ironkv.local.nodes import Node
+from ironkv.admin.local.cluster import NodeSet, Sections, TomlValue, node_file
+from ironkv.admin.local.nodes import Node
 from ironkv.testing.ports import free_ports
 from ironkv.testing.proxy import Proxy
 from ironkv.testing.workspace import Workspace, wait_until_loaded

@@ -7,8 +7,8 @@ import subprocess
 import sys
 from collections.abc import Sequence
 
-from ironkv.local.cluster import TIMEOUT, wait_for
-from ironkv.local.nodes import Node
+from ironkv.admin.local.cluster import TIMEOUT, wait_for
+from ironkv.admin.local.nodes import Node
 from ironkv.testing.ports import free_ports
 from ironkv.testing.workspace import Workspace
 

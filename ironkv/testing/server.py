@@ -6,9 +6,9 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Self
 
-from ironkv.local.cluster import Sections, node_file
-from ironkv.local.nodes import Node
-from ironkv.local.processes import Process
+from ironkv.admin.local.cluster import Sections, node_file
+from ironkv.admin.local.nodes import Node
+from ironkv.admin.local.processes import Process
 from ironkv.testing.ports import free_ports
 from ironkv.testing.workspace import Workspace, wait_until_loaded
 

@@ -7,11 +7,11 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Self
 
-from ironkv.client import shards
-from ironkv.client.connection import ErrorReply
-from ironkv.keyspace.slots import SLOTS
-from ironkv.local.cluster import TIMEOUT, Sections, wait_for
-from ironkv.local.nodes import Node
+from ironkv.admin.client import shards
+from ironkv.admin.client.connection import ErrorReply
+from ironkv.admin.local.cluster import TIMEOUT, Sections, wait_for
+from ironkv.admin.local.nodes import Node
+from ironkv.state.slots import SLOTS
 from ironkv.testing.cluster import Cluster
 
 

@@ -9,9 +9,9 @@ import tempfile
 from collections.abc import Mapping
 from pathlib import Path
 
-from ironkv.client.connection import PASSWORDS
-from ironkv.local.cluster import wait_for
-from ironkv.local.nodes import LOADING, Node, Settings
+from ironkv.admin.client.connection import PASSWORDS
+from ironkv.admin.local.cluster import wait_for
+from ironkv.admin.local.nodes import LOADING, Node, Settings
 from ironkv.testing import watchdog
 
 

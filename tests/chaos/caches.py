@@ -20,7 +20,7 @@ from typing import Any, Final
 
 import hiredis
 
-from ironkv.client.connection import Argument, encode
+from ironkv.admin.client.connection import Argument, encode
 from tests.sim.checks import Violation
 
 ANSWER_S: Final = 1.5

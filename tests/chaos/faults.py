@@ -9,7 +9,7 @@ from collections.abc import Callable
 from random import Random
 from typing import Final
 
-from ironkv.client.connection import ErrorReply, ProtocolFault, maps
+from ironkv.admin.client.connection import ErrorReply, ProtocolFault, maps
 from ironkv.testing import NeverHappened, wait_for
 from tests.chaos.hosts import FIRST, TIMEOUT_MS, Host, Hosts
 

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from ironkv.local.nodes import Node, Settings
+from ironkv.admin.local.nodes import Node, Settings
 from ironkv.testing import wait_for
 from tests.chaos.network import Network, needed
 from tests.programs import COMPILER

@@ -30,9 +30,9 @@ from typing import Any, Final
 
 import hiredis
 
-from ironkv.client.connection import ErrorReply, encode
-from ironkv.keyspace.feature_level import LEVEL
+from ironkv.admin.client.connection import ErrorReply, encode
 from ironkv.repetition import NOT_REPEATED
+from ironkv.state.tables.feature_level import LEVEL
 from ironkv.testing import wait_for
 from tests.chaos import clients
 from tests.chaos.hosts import FIRST, Host, Hosts, build_weather

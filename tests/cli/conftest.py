@@ -9,11 +9,11 @@ import pytest
 
 from ironkv.raft.configuration import Configuration
 from ironkv.raft.messages import Entry, EntryKind, Persist, WriteId
-from ironkv.replication import entry_codec
-from ironkv.replication.state_machine import StateMachine
+from ironkv.state.machine import entry_codec
+from ironkv.state.machine.state_machine import StateMachine
 from ironkv.storage.directory import DataDirectory
 from ironkv.storage.journal import Journal
-from tests.storage.test_snapshots import Disk
+from tests.storage.snapshots.test_snapshots import Disk
 
 STAMP_MS = 1_800_000_000_000
 

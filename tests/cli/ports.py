@@ -6,8 +6,8 @@ import atexit
 import random
 import socket
 
-from ironkv.local.nodes import HTTP_ABOVE
-from ironkv.local.processes import port_is_free
+from ironkv.admin.local.nodes import HTTP_ABOVE
+from ironkv.admin.local.processes import port_is_free
 
 BLOCK = 20
 LOWEST = 12_000

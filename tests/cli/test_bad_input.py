@@ -24,7 +24,7 @@ from ironkv import exit_status
 from ironkv.cli import output
 from ironkv.cli.__main__ import main
 from ironkv.cli.parser import build_parser, subparsers
-from ironkv.rdb import file
+from ironkv.state.rdb import file
 from tests.cli.conftest import Builder
 
 Run = Callable[..., tuple[int, str]]

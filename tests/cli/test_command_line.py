@@ -14,10 +14,10 @@ from pathlib import Path
 import pytest
 
 from ironkv import exit_status
+from ironkv.admin.client.connection import PASSWORDS, Client
 from ironkv.cli.__main__ import main
 from ironkv.cli.online.connection import access
 from ironkv.cli.parser import SUBCOMMANDS, build_parser, parse, subparsers
-from ironkv.client.connection import PASSWORDS, Client
 from ironkv.version import full_version
 
 ROOT = Path(__file__).resolve().parents[2]

@@ -14,7 +14,7 @@ import pytest
 from ironkv.cli.__main__ import main
 from ironkv.cli.offline import compact
 from ironkv.cli.offline.data_dir import OfflineNode
-from ironkv.snapshots import slot_codec
+from ironkv.state.keyspace import slot_codec
 from tests.cli.conftest import Builder, fill
 from tests.small_disk import small_disk
 

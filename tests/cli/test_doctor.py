@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
+from ironkv.admin.diagnosis import cluster_checks, credential_checks, host_checks
+from ironkv.admin.diagnosis.findings import Finding, Level
+from ironkv.admin.diagnosis.node_status import NodeStatus
 from ironkv.cli.online import disk
-from ironkv.diagnosis import cluster_checks, credential_checks, host_checks
-from ironkv.diagnosis.findings import Finding, Level
-from ironkv.diagnosis.node_status import NodeStatus
 
 GIB = 1 << 30
 INFO = {

@@ -6,13 +6,13 @@ from dataclasses import replace
 
 import pytest
 
+from ironkv.admin.client.shards import Move, Shard, Status
+from ironkv.admin.diagnosis import shard_checks
+from ironkv.admin.diagnosis.findings import Finding, Level
+from ironkv.admin.diagnosis.node_status import NodeStatus
+from ironkv.admin.diagnosis.shard_checks import AllShards
 from ironkv.cli import output
 from ironkv.cli.online.status import Seen
-from ironkv.client.shards import Move, Shard, Status
-from ironkv.diagnosis import shard_checks
-from ironkv.diagnosis.findings import Finding, Level
-from ironkv.diagnosis.node_status import NodeStatus
-from ironkv.diagnosis.shard_checks import AllShards
 from tests.cli.test_doctor import CONFIG, GIB, IDS, INFO
 
 SLOTS = {"s1": (0, 5460), "s2": (5461, 10921), "s3": (10922, 16383)}

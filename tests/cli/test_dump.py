@@ -11,16 +11,16 @@ from pathlib import Path
 
 import pytest
 
+from ironkv.admin.client.connection import encode
 from ironkv.cli.__main__ import main
 from ironkv.cli.offline import key_listing
 from ironkv.cli.offline.data_dir import OfflineNode
-from ironkv.client.connection import encode
-from ironkv.commands.scripting.effects import LIBRARIES
-from ironkv.keyspace.libraries import Function, Library
-from ironkv.snapshots import slot_codec
+from ironkv.state.commands.scripting.effects import LIBRARIES
+from ironkv.state.keyspace import slot_codec
+from ironkv.state.tables.libraries import Function, Library
 from tests.cli.conftest import Builder, fill
-from tests.commands.oracle import running_oracle
-from tests.commands.wire import meaning
+from tests.state.commands.oracle import running_oracle
+from tests.state.commands.wire import meaning
 
 
 def told(capsys: pytest.CaptureFixture[str], *words: str) -> str:

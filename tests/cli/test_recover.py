@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from ironkv.admin.client.connection import ErrorReply
 from ironkv.cli.__main__ import main
 from ironkv.cli.offline import create
-from ironkv.client.connection import ErrorReply
 from ironkv.errors import Fault
 from ironkv.testing import Cluster, wait_for
 from tests.cli.conftest import Builder, fill

@@ -10,28 +10,28 @@ from typing import Any
 
 import pytest
 
-from ironkv.archive import backup_file, histories
-from ironkv.archive.bucket import Bucket
-from ironkv.archive.catalog import Point
-from ironkv.archive.objects import Archive
-from ironkv.archive.shards import folder_of
+from ironkv.admin.archive import backup_file, histories
+from ironkv.admin.archive.bucket import Bucket
+from ironkv.admin.archive.catalog import Point
+from ironkv.admin.archive.objects import Archive
+from ironkv.admin.archive.shards import folder_of
 from ironkv.cli.__main__ import main
 from ironkv.cli.failure import Refused
 from ironkv.cli.offline.create import write_snapshot
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.offline.one_shard import rejoined
 from ironkv.cli.online.import_target import temporary_name
-from ironkv.commands.scripting.effects import EFFECTS
-from ironkv.keyspace.keyspace import Keyspace
-from ironkv.keyspace.shard_map import Member
-from ironkv.keyspace.sharding import Sharding
-from ironkv.keyspace.slots import slot_of
 from ironkv.message_pack import pack_fast
-from ironkv.rdb import file
-from ironkv.shards import parts
-from ironkv.shards.effects import Finish, Freeze, Learn, Members, Part, Step, Sweep, effect_of
-from ironkv.snapshots.store import SnapshotStore
-from tests.archive.helpers import Ran, ironkv
+from ironkv.state.commands.scripting.effects import EFFECTS
+from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.machine.shards import parts
+from ironkv.state.machine.shards.effects import Finish, Freeze, Learn, Members, Part, Step, Sweep, effect_of
+from ironkv.state.rdb import file
+from ironkv.state.slots import slot_of
+from ironkv.state.tables.shard_map import Member
+from ironkv.state.tables.sharding import Sharding
+from ironkv.storage.snapshots.store import SnapshotStore
+from tests.admin.archive.helpers import Ran, ironkv
 from tests.cli.conftest import STAMP_MS, Builder
 
 A = slot_of(b"a")

@@ -8,12 +8,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from ironkv.admin.diagnosis.node_status import NodeStatus
 from ironkv.cli.online import shard_plan
 from ironkv.cli.online.shard_checks import Contents
 from ironkv.cli.online.shard_plan import Owners, Transfer
-from ironkv.diagnosis.node_status import NodeStatus
-from ironkv.keyspace.shard_map import bits_of, format_slots
-from ironkv.keyspace.slots import SLOTS
+from ironkv.state.slots import SLOTS
+from ironkv.state.tables.shard_map import bits_of, format_slots
 
 MB = 1 << 20
 

@@ -15,12 +15,12 @@ import pytest
 import redis
 
 from ironkv import errors
+from ironkv.admin.client.connection import Argument, Reply
+from ironkv.admin.client.leader import Leader
+from ironkv.admin.local.cluster import wait_for
 from ironkv.cli.__main__ import main
 from ironkv.cli.local.directory import ClusterDirectory
 from ironkv.cli.online import shard_changes
-from ironkv.client.connection import Argument, Reply
-from ironkv.client.leader import Leader
-from ironkv.local.cluster import wait_for
 from ironkv.testing import Cluster, Sections, Server, ShardedCluster
 from tests.cli.ports import port_for_a_cluster
 

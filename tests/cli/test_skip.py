@@ -15,7 +15,7 @@ from ironkv.cli.offline import key_listing, skip
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.errors import Fault
 from ironkv.raft.messages import Entry, EntryKind, Persist, WriteId
-from ironkv.replication import entry_codec
+from ironkv.state.machine import entry_codec
 from ironkv.storage.codec import checksum_of
 from ironkv.testing import Cluster, wait_for
 from tests.cli.conftest import STAMP_MS, Builder

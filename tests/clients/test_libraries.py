@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from ironkv.client.connection import Client, info
+from ironkv.admin.client.connection import Client, info
 from ironkv.testing import Cluster, wait_for
 from tests.clients.conftest import programs
 from tests.clients.crew import Crew

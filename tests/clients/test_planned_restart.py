@@ -10,7 +10,7 @@ from itertools import pairwise
 import pytest
 import redis
 
-from ironkv.local.nodes import Node, Settings
+from ironkv.admin.local.nodes import Node, Settings
 from ironkv.testing import NodeSet, free_ports, surroundings, wait_for
 from tests.write_load import REST_S
 

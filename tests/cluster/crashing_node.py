@@ -10,7 +10,7 @@ from lupa.lua51 import LuaRuntime
 from ironkv.__main__ import main
 from ironkv.features.scripts import crash_reporter
 from ironkv.resp.replies import Reply
-from ironkv.scripting.interpreter import Interpreter
+from ironkv.state.lua.interpreter import Interpreter
 
 run = Interpreter.run
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from ironkv.__main__ import main
-from ironkv.replication.state_machine import StateMachine
 from ironkv.resp.replies import Reply
+from ironkv.state.machine.state_machine import StateMachine
 
 run = StateMachine.run
 differed = False

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from bench import busy
-from ironkv.client.connection import Client
+from ironkv.admin.client.connection import Client
 from ironkv.testing import Cluster, Node, NodeSet
 from tests.proxy_process import running_proxy
 from tests.server.long_reads import is_ended

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from ironkv.client.connection import ErrorReply
+from ironkv.admin.client.connection import ErrorReply
 from ironkv.testing import Cluster, Node, wait_for
 
 SETTINGS = {"raft": {"election_timeout_ms": 1_000}, "cluster": {"compare_every_s": 2}}

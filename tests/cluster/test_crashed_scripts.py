@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from ironkv.client.connection import ErrorReply
+from ironkv.admin.client.connection import ErrorReply
 from ironkv.testing import Cluster, Node, Sections, wait_for
 from tests.cluster.conftest import CALM
 from tests.server.test_tls import Authority

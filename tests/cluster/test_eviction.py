@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ironkv.client.connection import Client, info
+from ironkv.admin.client.connection import Client, info
 from ironkv.testing import TIMEOUT, Cluster, wait_for
 
 MB = 1 << 20

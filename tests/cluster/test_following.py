@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from ironkv.client.connection import Client
-from ironkv.local.nodes import FOLLOWER, LEADER
+from ironkv.admin.client.connection import Client
+from ironkv.admin.local.nodes import FOLLOWER, LEADER
 from ironkv.testing import Cluster, wait_for
 from tests.cluster.conftest import CALM, REJECTING, VERY_CALM
 

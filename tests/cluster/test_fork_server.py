@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from ironkv.local.processes import Process
+from ironkv.admin.local.processes import Process
 from ironkv.testing import Cluster, wait_for
 from tests.fork_server import ROOT, ForkedProcess
 

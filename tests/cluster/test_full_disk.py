@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from ironkv.client.connection import ErrorReply
+from ironkv.admin.client.connection import ErrorReply
 from ironkv.testing import Cluster, Node, Server, wait_for
 from tests.small_disk import small_disk
 

@@ -8,7 +8,7 @@ import random
 import threading
 import time
 
-from ironkv.client.connection import ErrorReply
+from ironkv.admin.client.connection import ErrorReply
 from ironkv.testing import Cluster, Node
 from tests.profiles import PROFILE
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from ironkv.client.connection import ErrorReply
+from ironkv.admin.client.connection import ErrorReply
 from ironkv.testing import Cluster, wait_for
 from tests.cluster.conftest import VERY_CALM
 

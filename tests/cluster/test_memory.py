@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from ironkv.client.connection import Client, ErrorReply, info
+from ironkv.admin.client.connection import Client, ErrorReply, info
 from ironkv.testing import TIMEOUT, Cluster, Node, NodeSet, Server, wait_for
 from tests.profiles import scaled
 

@@ -11,14 +11,14 @@ from pathlib import Path
 import pytest
 
 from ironkv import exit_status
+from ironkv.admin.client.connection import Client, ErrorReply, info
 from ironkv.cli.__main__ import main
 from ironkv.cli.online.migrate import LEADER_S
-from ironkv.client.connection import Client, ErrorReply, info
-from ironkv.keyspace.migration import READ_ONLY
+from ironkv.state.tables.migration import READ_ONLY
 from ironkv.testing import Cluster, free_ports, wait_for
 from tests.cluster.conftest import CALM
-from tests.migration.source_server import PASSWORD, SourceServer, running_source
-from tests.migration.workload import VOLATILE_S, Load, differences, fill, wait_until_replaceable
+from tests.features.migration.source_server import PASSWORD, SourceServer, running_source
+from tests.features.migration.workload import VOLATILE_S, Load, differences, fill, wait_until_replaceable
 from tests.profiles import scaled
 from tests.server.test_tls import Authority
 

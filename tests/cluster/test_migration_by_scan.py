@@ -10,13 +10,13 @@ from pathlib import Path
 
 import pytest
 
+from ironkv.admin.client.connection import Client, ErrorReply
 from ironkv.cli.online import source_fence
-from ironkv.client.connection import Client, ErrorReply
 from ironkv.testing import Cluster, free_ports, wait_for
 from tests.cluster.test_migration import SOON_S, check_equality, ctl
-from tests.migration.source_server import PASSWORD, SERVERS, SourceServer, running_source
-from tests.migration.states import differences
-from tests.migration.workload import Load, fill
+from tests.features.migration.source_server import PASSWORD, SERVERS, SourceServer, running_source
+from tests.features.migration.states import differences
+from tests.features.migration.workload import Load, fill
 from tests.profiles import scaled
 from tests.programs import Release
 

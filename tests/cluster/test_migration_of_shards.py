@@ -11,13 +11,13 @@ from typing import Any
 
 import pytest
 
-from ironkv.client.access import Access
-from ironkv.client.connection import ErrorReply, info
-from ironkv.client.leader import Leader
-from ironkv.keyspace.slots import slot_of
+from ironkv.admin.client.access import Access
+from ironkv.admin.client.connection import ErrorReply, info
+from ironkv.admin.client.leader import Leader
+from ironkv.state.slots import slot_of
 from ironkv.testing import ShardedCluster, free_ports, wait_for
-from tests.archive.helpers import Ran, at_owner, ironkv
-from tests.migration.source_server import PASSWORD, SourceServer, running_source
+from tests.admin.archive.helpers import Ran, at_owner, ironkv
+from tests.features.migration.source_server import PASSWORD, SourceServer, running_source
 
 KEYS = 2_000
 LIBRARY = "#!lua name=lib\nredis.register_function('one', function() return 1 end)"

@@ -12,12 +12,12 @@ from types import SimpleNamespace
 
 import pytest
 
+from ironkv.admin.local import processes
+from ironkv.admin.local.processes import Process
 from ironkv.cli.online import disk
-from ironkv.commands.admin import process_memory
 from ironkv.features.memory import huge_pages
 from ironkv.features.scripts import crash_reporter
-from ironkv.local import processes
-from ironkv.local.processes import Process
+from ironkv.state.commands.admin import process_memory
 from ironkv.system import process_info
 from ironkv.testing import Cluster
 from tests.cluster.limited_node import FULL_FLUSHES

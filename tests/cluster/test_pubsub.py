@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 import redis
 
-from ironkv.client.connection import Client
+from ironkv.admin.client.connection import Client
 from ironkv.testing import Cluster, Node, wait_for
 
 TIMEOUT_S = 20.0

@@ -14,10 +14,10 @@ from typing import Any
 import pytest
 import trustme
 
-from ironkv.client.connection import Client, ErrorReply, ProtocolFault, info
+from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault, info
 from ironkv.testing import Cluster, Node, Server, free_ports, surroundings, wait_for
 from tests.cluster.conftest import CALM
-from tests.migration.source_server import PASSWORD, running_source
+from tests.features.migration.source_server import PASSWORD, running_source
 from tests.system.test_certificates import MountedSecret
 
 OLD = {

@@ -28,7 +28,7 @@ SSH = """\
 import sys
 from pathlib import Path
 from ironkv.testing import surroundings, wait_for
-from ironkv.local.nodes import Node, Settings
+from ironkv.admin.local.nodes import Node, Settings
 name, *command = sys.argv[1:]
 assert command == ["systemctl", "restart", f"ironkv@{{name}}"], command
 directory = Path({directory!r})

@@ -9,7 +9,7 @@ from typing import cast
 
 import pytest
 
-from ironkv.client.connection import Client, ErrorReply, Reply
+from ironkv.admin.client.connection import Client, ErrorReply, Reply
 from ironkv.testing import Cluster, wait_for
 
 

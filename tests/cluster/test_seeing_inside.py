@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from ironkv.client.connection import Client, ErrorReply
+from ironkv.admin.client.connection import Client, ErrorReply
 from ironkv.testing import Cluster, wait_for
 
 SLOW_SCRIPT = "local n = 0 for i = 1, 3000000 do n = n + i end return n"

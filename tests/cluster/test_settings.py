@@ -14,9 +14,9 @@ from pathlib import Path
 
 import pytest
 
+from ironkv.admin.client.connection import Client
+from ironkv.admin.local.cluster import node_file
 from ironkv.cli.__main__ import main
-from ironkv.client.connection import Client
-from ironkv.local.cluster import node_file
 from ironkv.system.listening import listen_unix
 from ironkv.testing import free_ports, surroundings, wait_for
 

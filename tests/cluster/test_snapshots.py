@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from ironkv.client.connection import ErrorReply
+from ironkv.admin.client.connection import ErrorReply
 from ironkv.testing import Cluster, Node, wait_for
 from tests.profiles import scaled
 from tests.write_load import WriteLoad

@@ -16,10 +16,10 @@ from typing import Any
 
 import pytest
 
+from ironkv.admin.local.nodes import Facts
+from ironkv.admin.local.processes import Process, port_is_free
 from ironkv.cli.local import lifecycle, status
 from ironkv.cli.local.directory import SECRET_FILE, ClusterDirectory
-from ironkv.local.nodes import Facts
-from ironkv.local.processes import Process, port_is_free
 from ironkv.system.process_info import command_line, port_holder
 from ironkv.testing import Cluster, wait_for
 from tests.cluster.conftest import CALM

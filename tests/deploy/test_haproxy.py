@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from ironkv.client.connection import Client, ErrorReply, info
+from ironkv.admin.client.connection import Client, ErrorReply, info
 from ironkv.testing import Cluster, free_ports, wait_for
 from tests.programs import HAPROXY
 

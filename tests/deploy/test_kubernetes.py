@@ -15,7 +15,7 @@ import yaml
 from ironkv.cli.__main__ import main
 from ironkv.cli.parser import parse
 from ironkv.config import sources
-from ironkv.http.auth import PROBES
+from ironkv.node.http.auth import PROBES
 from ironkv.system import cgroups
 from ironkv.testing import Server
 from tests.deploy.chart import CHART, PLAIN, helm, objects, plain

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
+from ironkv.admin.client.connection import ErrorReply, maps
+from ironkv.admin.local.nodes import Node, Settings
 from ironkv.cli.__main__ import main
-from ironkv.client.connection import ErrorReply, maps
-from ironkv.local.nodes import Node, Settings
 from ironkv.testing import NodeSet, Server, free_ports, surroundings, wait_for
 from tests.deploy.test_kubernetes import REQUIRED, objects, one
 

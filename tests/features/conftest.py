@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from tests.commands.conftest import _without_keys_of_other_tests, oracle  # noqa: F401
 from tests.features.session import Session
 from tests.node.conftest import cluster, leader, make_cluster  # noqa: F401
 from tests.node.virtual import Cluster, Maker, VirtualNode
+from tests.state.commands.conftest import _without_keys_of_other_tests, oracle  # noqa: F401
 
 
 @pytest.fixture

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from ironkv.client.connection import encode
-from tests.commands.wire import meaning
+from ironkv.admin.client.connection import encode
 from tests.node.virtual import VirtualNode
+from tests.state.commands.wire import meaning
 
 
 class Session:

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from ironkv.commands.command_info import documentation
-from ironkv.commands.local import unserved
-from ironkv.commands.table import every
 from ironkv.server.feature import Feature
-from tests.commands.oracle import Oracle
+from ironkv.state.commands.command_info import documentation
+from ironkv.state.commands.local import unserved
+from ironkv.state.commands.table import every
 from tests.features.session import Session
 from tests.node.virtual import VirtualNode
+from tests.state.commands.oracle import Oracle
 
 
 def test_each_declared_command_has_a_handler_that_gives_its_syntax(node: VirtualNode) -> None:

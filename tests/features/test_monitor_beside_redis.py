@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
-from ironkv.client.connection import encode
-from tests.commands.oracle import Oracle, running_oracle
+from ironkv.admin.client.connection import encode
 from tests.node.beside_redis import Beside
 from tests.node.virtual import Maker, clusters
+from tests.state.commands.oracle import Oracle, running_oracle
 
 SCRIPT = (
     "redis.call('set',KEYS[1],ARGV[1]);redis.pcall('get');redis.call('select',1);"

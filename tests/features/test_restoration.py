@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
-from ironkv.commands.table import every
 from ironkv.errors import CommandError
 from ironkv.features import attachment, restoration
 from ironkv.features.limits import rate_limits
 from ironkv.proxy.restoring import restore_request
 from ironkv.server.loading import Loading
+from ironkv.state.commands.table import every
 from tests.node.virtual import Maker, VirtualNode
 
 

@@ -6,12 +6,12 @@ import hashlib
 
 import pytest
 
-from ironkv.commands.acl import acl
-from ironkv.commands.scripting import eval, function_libraries
-from ironkv.commands.scripting.effects import LIBRARIES, SCRIPT, apply_effects
-from ironkv.keyspace import keyspace
-from ironkv.keyspace.feature_level import SIZE_LIMITS
-from ironkv.rdb.payload import dump_libraries
+from ironkv.state.commands.acl import acl
+from ironkv.state.commands.scripting import eval, function_libraries
+from ironkv.state.commands.scripting.effects import LIBRARIES, SCRIPT, apply_effects
+from ironkv.state.keyspace import keyspace
+from ironkv.state.rdb.payload import dump_libraries
+from ironkv.state.tables.feature_level import SIZE_LIMITS
 from tests.node.virtual import Cluster, Maker, VirtualNode
 
 LIMIT = 10_000

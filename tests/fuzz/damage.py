@@ -8,15 +8,15 @@ from typing import Any
 import msgpack
 from hypothesis import strategies as st
 
-from ironkv.keyspace.keyspace import Keyspace
-from ironkv.peers import wire
 from ironkv.raft.configuration import Configuration
 from ironkv.raft.messages import Append, AppendReply, Entry, EntryKind, PreVote, ReadIndex, Vote
-from ironkv.rdb import payload
-from ironkv.replication import entry_codec
-from ironkv.snapshots import slot_codec
-from ironkv.snapshots.store import Manifest
+from ironkv.replication.peers import wire
+from ironkv.state.keyspace import slot_codec
+from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.machine import entry_codec
+from ironkv.state.rdb import payload
 from ironkv.storage import codec
+from ironkv.storage.snapshots.store import Manifest
 
 ROOT = Path(__file__).resolve().parents[2]
 HUGE = (b"\xff\xff\xff\xff", b"\x7f\xff\xff\xff", b"\x80\x00\x00\x00", b"\x00\x00\x00\x00", b"\xc1")

@@ -18,15 +18,16 @@ from zlib import crc32
 from ironkv.config import settings as config
 from ironkv.config import sources
 from ironkv.errors import Fault
-from ironkv.keyspace.keyspace import Keyspace
-from ironkv.peers import wire
 from ironkv.raft import messages as raft
-from ironkv.rdb import payload
-from ironkv.rdb.corrupt import Corrupt
-from ironkv.replication import entry_codec
+from ironkv.replication.peers import wire
 from ironkv.resp.parser import Parser, ProtocolError
-from ironkv.snapshots import slot_codec, store
+from ironkv.state.keyspace import slot_codec
+from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.machine import entry_codec
+from ironkv.state.rdb import payload
+from ironkv.state.rdb.corrupt import Corrupt
 from ironkv.storage import codec
+from ironkv.storage.snapshots import store
 
 BULK_MAX, REQUEST_MAX = 4096, 16384
 HERE = Path("fuzz")

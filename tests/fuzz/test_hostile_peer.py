@@ -16,9 +16,7 @@ import pytest
 from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
-from ironkv.commands.cluster.raft import check_request
 from ironkv.errors import CommandError
-from ironkv.peers import wire
 from ironkv.raft.messages import (
     Append,
     AppendReply,
@@ -30,8 +28,10 @@ from ironkv.raft.messages import (
     VoteReply,
 )
 from ironkv.replication import messages
-from ironkv.snapshots import transfer
-from ironkv.snapshots.store import Manifest
+from ironkv.replication.peers import wire
+from ironkv.state.commands.cluster.raft import check_request
+from ironkv.storage.snapshots import transfer
+from ironkv.storage.snapshots.store import Manifest
 from tests.fuzz.damage import damaged
 from tests.node.virtual import Cluster, clusters
 

@@ -18,7 +18,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from tests.archive import s3
+from tests.admin.archive import s3
 from tests.kubernetes import image, machine
 from tests.kubernetes.api import run
 from tests.programs import BUILD

@@ -13,8 +13,8 @@ from typing import Any, Final
 
 import pytest
 
-from ironkv.client.connection import Client, ErrorReply, ProtocolFault, info
-from tests.archive.s3 import S3Server
+from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault, info
+from tests.admin.archive.s3 import S3Server
 from tests.kubernetes.api import ADDRESS, run
 from tests.kubernetes.steps import Operator, Release, Writer, until
 

@@ -18,10 +18,10 @@ import pyrage
 import pytest
 import trustme
 
-from ironkv.client.connection import Client, ErrorReply, ProtocolFault, info, maps
-from ironkv.diagnosis.node_status import fields
+from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault, info, maps
+from ironkv.admin.diagnosis.node_status import fields
 from ironkv.testing import wait_for
-from tests.archive.s3 import S3Server
+from tests.admin.archive.s3 import S3Server
 from tests.deploy.chart import CHART
 from tests.kubernetes.api import ADDRESS, apply, get, run
 from tests.kubernetes.image import REPOSITORY

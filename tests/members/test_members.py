@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from ironkv.client.connection import Client, ErrorReply
+from ironkv.admin.client.connection import Client, ErrorReply
 from ironkv.testing import Cluster, Node, NodeSet, wait_for
 
 NO_MEMBER = "CLUSTERDOWN this node is not a member of the cluster"

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from ironkv.admin.local.nodes import Node, Settings
 from ironkv.cli.__main__ import main
-from ironkv.local.nodes import Node, Settings
 from ironkv.testing import Cluster, wait_for
 from tests.cluster.conftest import CALM
 from tests.members.test_members import members

@@ -17,11 +17,11 @@ WRITES: Final = (
 )
 CLOCK: Final = ("tests/system/test_clock.py", WHOLE)
 LONG_READS: Final = ("tests/server/test_long_reads.py", WHOLE)
-STATE: Final = ("tests/replication/test_state_machine.py", WHOLE, "tests/snapshots/test_capture.py")
+STATE: Final = ("tests/state/machine/test_state_machine.py", WHOLE, "tests/storage/snapshots/test_capture.py")
 LARGE_VALUES: Final = ("tests/features/shards/test_large_values.py",)
 JOURNAL: Final = ("tests/storage/test_journal.py", WHOLE)
 DAMAGE: Final = ("tests/replication/test_damaged_files.py",)
-SNAPSHOTS: Final = ("tests/storage/test_snapshots.py", WHOLE, "tests/replication/test_recovery.py")
+SNAPSHOTS: Final = ("tests/storage/snapshots/test_snapshots.py", WHOLE, "tests/replication/test_recovery.py")
 TRANSFER: Final = (
     "tests/replication/test_step_down_and_trimming.py",
     WHOLE,
@@ -31,14 +31,14 @@ MEMBERS: Final = (WHOLE,)
 COMPARISON: Final = ("tests/replication/test_comparison.py",)
 ORDERS: Final = ("tests/replication/test_membership.py",)
 HISTORIES: Final = ("tests/features/shards/test_histories.py", SHARDS)
-RESTORES: Final = ("tests/archive/test_histories.py",)
-UPLOADS: Final = ("tests/archive/test_absent_nodes.py",)
-WIRE: Final = ("tests/peers/test_wire.py",)
-COSTS: Final = ("tests/commands/test_costs.py", "tests/server/test_admission.py")
+RESTORES: Final = ("tests/admin/archive/test_histories.py",)
+UPLOADS: Final = ("tests/admin/archive/test_absent_nodes.py",)
+WIRE: Final = ("tests/replication/peers/test_wire.py",)
+COSTS: Final = ("tests/state/commands/test_costs.py", "tests/server/test_admission.py")
 ROWS: Final = ("tests/rows/test_rows.py",)
 SHORTCUT: Final = ("tests/server/test_shortcut.py",)
 EXCEPTIONS: Final = ("tests/server/test_exceptions.py", WHOLE)
-STRANGERS: Final = ("tests/peers/test_strangers.py",)
+STRANGERS: Final = ("tests/replication/peers/test_strangers.py",)
 ACCESS: Final = ("tests/features/shards/test_access.py",)
 DISTRIBUTION: Final = ("tests/features/shards/test_distribution.py",)
 SIZE_LIMITS: Final = ("tests/features/test_size_limits.py",)
@@ -90,7 +90,7 @@ PLANTS: Final = (
     ),
     Plant(
         "the logged form parses the options again, and fails after the change",
-        "commands/scripting/redis_call.py",
+        "state/commands/scripting/redis_call.py",
         "        run.changed(db.index, draft.logged_form or args)\n",
         "        [integer(args[at + 1]) for at in range(3, len(args) - 1) if args[at] in (b'EX', b'PX')]\n"
         "        run.changed(db.index, draft.logged_form or args)\n",
@@ -109,7 +109,7 @@ PLANTS: Final = (
         "                writes.apply([",
         "                Application(draft, WRITE_HANDLERS, draft.now_ms).apply([",
         BATCH_ORDER,
-        also=(("commands/admin/follow.py", " +ends_entry", ""),),
+        also=(("state/commands/admin/follow.py", " +ends_entry", ""),),
     ),
     # -- membership
     Plant(
@@ -219,7 +219,7 @@ PLANTS: Final = (
     ),
     Plant(
         "a snapshot names the members of when it was finished",
-        "snapshots/writer.py",
+        "storage/snapshots/writer.py",
         "            membership=job.membership,\n",
         "            membership=self._machine.membership,\n",
         MEMBERS,
@@ -724,7 +724,7 @@ PLANTS: Final = (
     ),
     Plant(
         "a blocking pop that finds nothing counts as answered",
-        "replication/receipts.py",
+        "state/machine/receipts.py",
         "elif form >= 0 or not _is_nothing(results[~form]):",
         "else:",
         SESSIONS,
@@ -745,7 +745,7 @@ PLANTS: Final = (
     ),
     Plant(
         "U5: a run without a write has a receipt in the entry of others",
-        "replication/receipts.py",
+        "state/machine/receipts.py",
         "return items[:end]",
         "return items",
         SESSION_LIMITS,
@@ -766,7 +766,7 @@ PLANTS: Final = (
     ),
     Plant(
         "U5: the oldest kept replies are dropped, whoever holds most",
-        "replication/state_machine.py",
+        "state/machine/state_machine.py",
         "trim(stamp_ms, is_fair=is_fair)",
         "trim(stamp_ms, is_fair=False)",
         SESSION_LIMITS,
@@ -808,7 +808,7 @@ PLANTS: Final = (
     ),
     Plant(
         "a snapshot lacks the sessions",
-        "snapshots/slot_codec.py",
+        "state/keyspace/slot_codec.py",
         "if keyspace.sessions.reply_limits:",
         "if False:",
         SESSIONS,
@@ -895,7 +895,7 @@ PLANTS: Final = (
     ),
     Plant(
         "U3: a rate limit refuses MULTI",
-        "commands/local.py",
+        "state/commands/local.py",
         '"+restores_connection +always_admitted"',
         '"+restores_connection"',
         ("tests/features/test_restoration.py",),
@@ -1175,14 +1175,14 @@ PLANTS: Final = (
     ),
     Plant(
         "random choices differ between replicas",
-        "keyspace/keyspace.py",
+        "state/keyspace/keyspace.py",
         "self._rng = random.Random(self.applied_index)",
         "self._rng = random.Random()",
         STATE,
     ),
     Plant(
         "each replica computes expiry times with its own clock",
-        "replication/state_machine.py",
+        "state/machine/state_machine.py",
         "        keyspace.advance(stamp_ms)\n",
         "        keyspace.advance(stamp_ms + id(self) // 64 % 1000)\n",
         STATE,
@@ -1275,42 +1275,42 @@ PLANTS: Final = (
     # -- snapshots
     Plant(
         "a snapshot is current before the journal has its entries",
-        "snapshots/writer.py",
+        "storage/snapshots/writer.py",
         "if job.orders or job.finishing or self._env.durable_index() < job.index:",
         "if job.orders or job.finishing:",
         SNAPSHOTS,
     ),
     Plant(
         "a snapshot is current though an image of it could not be written",
-        "snapshots/writer.py",
+        "storage/snapshots/writer.py",
         "if job.orders or job.finishing or",
         "if job.queued or job.finishing or",
         SNAPSHOTS,
     ),
     Plant(
         "a snapshot shows writes that came after it",
-        "snapshots/capture.py",
+        "storage/snapshots/capture.py",
         "        keyspace.before_write = self.before_write\n",
         "",
         STATE,
     ),
     Plant(
         "the log is trimmed beyond the snapshot",
-        "snapshots/policy.py",
+        "storage/snapshots/policy.py",
         "        return min(self.snapshot_index, pinned, tail, spared)",
         "        return min(pinned, tail, spared)",
         TRANSFER,
     ),
     Plant(
         "the log is trimmed under a snapshot that is being sent",
-        "snapshots/policy.py",
+        "storage/snapshots/policy.py",
         "        return min(self.snapshot_index, pinned, tail, spared)",
         "        return min(self.snapshot_index, tail, spared)",
         TRANSFER,
     ),
     Plant(
         "the log is trimmed under a follower that catches up",
-        "snapshots/policy.py",
+        "storage/snapshots/policy.py",
         "        return min(self.snapshot_index, pinned, tail, spared)",
         "        return min(self.snapshot_index, pinned, tail)",
         ("tests/replication/test_slow_followers.py",),
@@ -1329,14 +1329,14 @@ PLANTS: Final = (
     ),
     Plant(
         "parts of a snapshot that got lost are not missed",
-        "snapshots/transfer.py",
+        "storage/snapshots/transfer.py",
         "        if after != last:\n",
         "        if False:\n",
         TRANSFER,
     ),
     Plant(
         "a snapshot is loaded without its digest being compared",
-        "snapshots/store.py",
+        "storage/snapshots/store.py",
         "if slot_codec.digest_of_state(digests, beside, manifest.stamp_ms) != manifest.digest:",
         "if False:",
         SNAPSHOTS,
@@ -1350,14 +1350,14 @@ PLANTS: Final = (
     ),
     Plant(
         "leftovers of an unfinished snapshot stay",
-        "snapshots/writer.py",
+        "storage/snapshots/writer.py",
         "self._env.in_thread(self._snapshots.clear_leftovers, lambda error: self._written(job, 0, error))",
         "self._env.in_thread(lambda: None, lambda error: self._written(job, 0, error))",
         SNAPSHOTS,
     ),
     Plant(
         "a snapshot lacks what only a check has hashed",
-        "snapshots/writer.py",
+        "storage/snapshots/writer.py",
         "        mark_changed(self._machine.keyspace, self._digests)\n",
         "",
         SNAPSHOTS,
@@ -1379,35 +1379,35 @@ PLANTS: Final = (
     # -- costs
     Plant(
         "U1: the filled keys of a ZADD without members are read past its end",
-        "commands/sorted_sets/sorted_sets.py",
+        "state/commands/sorted_sets/sorted_sets.py",
         "while first < len(args) and args[first].upper() in ADD_OPTIONS:",
         "while args[first].upper() in ADD_OPTIONS:",
         ROWS,
     ),
     Plant(
         "U4: INCRBYFLOAT has no estimate",
-        "commands/costs/estimates.py",
+        "state/commands/costs/estimates.py",
         '@cost_of("INCRBYFLOAT", "INCREX", bytes_max=FLOAT_TEXT_MAX)',
         '@cost_of("INCREX", bytes_max=FLOAT_TEXT_MAX)',
         (*ROWS, *COSTS),
     ),
     Plant(
         "U4: a long number with a wrong end is matched in quadratic time",
-        "commands/arguments.py",
+        "state/commands/arguments.py",
         r'rb"[+-]?(?:[0-9]++\.?+[0-9]*+|',
         r'rb"[+-]?(?:[0-9]+\.?[0-9]*|',
         ROWS,
     ),
     Plant(
         "U4: the values of a field that HGETEX repeats are not counted",
-        "commands/costs/estimates.py",
+        "state/commands/costs/estimates.py",
         "return _field_deadlines(sizes, args) + _repeated_fields(sizes, args)",
         "return _field_deadlines(sizes, args)",
         (*ROWS, *COSTS),
     ),
     Plant(
         "the padding of a string needs no memory",
-        "commands/costs/estimates.py",
+        "state/commands/costs/estimates.py",
         "max(0, end - known)",
         "0",
         COSTS,
@@ -1421,7 +1421,7 @@ PLANTS: Final = (
     ),
     Plant(
         "a key that a union repeats counts once",
-        "commands/costs/estimates.py",
+        "state/commands/costs/estimates.py",
         "total = sum(map(counts.__getitem__, keys))",
         "total = sum(counts.values())",
         COSTS,
@@ -1436,21 +1436,21 @@ PLANTS: Final = (
     # -- between the nodes
     Plant(
         "a frame's checksum is not compared",
-        "peers/wire.py",
+        "replication/peers/wire.py",
         "    if crc32(body) != crc:\n",
         "    if False:\n",
         WIRE,
     ),
     Plant(
         "a frame's length is not limited",
-        "peers/wire.py",
+        "replication/peers/wire.py",
         "            if size > self.frame_max:\n",
         "            if False:\n",
         WIRE,
     ),
     Plant(
         "entries in a frame may have gaps",
-        "peers/wire.py",
+        "replication/peers/wire.py",
         "if entry.index != index or not",
         "if not",
         WIRE,
@@ -1458,14 +1458,14 @@ PLANTS: Final = (
     # -- shards: histories (docs/decisions/0042-histories.md), and the archive
     Plant(
         "V4: a restore orders the logs of a shard by the time of their last writes",
-        "archive/histories.py",
+        "admin/archive/histories.py",
         "key=lambda each: (each.place, each.seen_ms))",
         "key=lambda each: each.folder.catalog.ranges[0].begin.time_ms)",
         RESTORES,
     ),
     Plant(
         "V4: --at takes a history from the time of its last write on",
-        "archive/histories.py",
+        "admin/archive/histories.py",
         "        return at_ms < later.seen_ms\n",
         "        return at_ms < later.folder.catalog.ranges[0].begin.time_ms\n",
         RESTORES,
@@ -1479,14 +1479,14 @@ PLANTS: Final = (
     ),
     Plant(
         "V6: the first shard compares only the versions of maps",
-        "keyspace/sharding.py",
+        "state/tables/sharding.py",
         "return digests[start : start + MAP_DIGEST_BYTES] == digest",
         "return True",
         HISTORIES,
     ),
     Plant(
         "V6: a shard gives up slots that it has not frozen",
-        "keyspace/sharding.py",
+        "state/tables/sharding.py",
         "return changed & ~self._moving_bits if self.is_undecided else changed",
         "return 0",
         HISTORIES,
@@ -1521,14 +1521,14 @@ PLANTS: Final = (
     ),
     Plant(
         "V9: further shards are uploaded only once the first shard is",
-        "archive/shards.py",
+        "admin/archive/shards.py",
         "return source.is_shard or not source.cluster_id",
         "return source.is_shard and self._first.position is not None",
         UPLOADS,
     ),
     Plant(
         "V9: the uploader waits for a frozen node",
-        "archive/source.py",
+        "admin/archive/source.py",
         "return greeted.node == self.nodes[0]",
         "return True",
         UPLOADS,
@@ -1536,7 +1536,7 @@ PLANTS: Final = (
     # -- shards: the traps of docs/decisions/0036-shards.md
     Plant(
         "shards, M1: the target serves as soon as it has all keys",
-        "keyspace/sharding.py",
+        "state/tables/sharding.py",
         "        return 0 if self.own is None else bits_of(self.own.slots)\n",
         "        arrived = self._moving_bits if self.imported and self.imported.is_complete else 0\n"
         "        return 0 if self.own is None else bits_of(self.own.slots) | arrived\n",
@@ -1551,14 +1551,14 @@ PLANTS: Final = (
     ),
     Plant(
         "V2: libraries have no limit in total",
-        "commands/scripting/function_libraries.py",
+        "state/commands/scripting/function_libraries.py",
         "    _check_size(db.keyspace.libraries, libraries, flush=flush)\n",
         "",
         (SHARDS, *SIZE_LIMITS),
     ),
     Plant(
         "V2: users have no limit in total",
-        "commands/acl/acl.py",
+        "state/commands/acl/acl.py",
         "        _check_size(keyspace.users, user)\n",
         "        pass\n",
         SIZE_LIMITS,
@@ -1636,35 +1636,35 @@ PLANTS: Final = (
     ),
     Plant(
         "V5: a node that dials another shard checks no name in the certificate",
-        "peers/links.py",
+        "replication/peers/links.py",
         "        if shards is not None and not self.dialled and proves_secret and self._binding:\n",
         "        if shards is not None:\n",
         STRANGERS,
     ),
     Plant(
         "V5: a message of a shard may name any host",
-        "peers/links.py",
+        "replication/peers/links.py",
         "        if host != self._checked_host and self.transport",
         "        if False and self.transport",
         STRANGERS,
     ),
     Plant(
         "V5: the proof of the secret is not bound to the TLS session",
-        "peers/secret.py",
+        "replication/peers/secret.py",
         "message + binding",
         "message",
         STRANGERS,
     ),
     Plant(
         "V5: unbound proofs are accepted after the upgrade",
-        "peers/links.py",
+        "replication/peers/links.py",
         "        if proves_secret and not self._binding and level >= BINDING_LEVEL:\n",
         "        if False:\n",
         STRANGERS,
     ),
     Plant(
         "V5: without a secret, any certificate may choose its name as an id",
-        "peers/certificates.py",
+        "replication/peers/certificates.py",
         "        if not (proves_secret or tls.is_for(",
         "        if not (True or tls.is_for(",
         STRANGERS,
@@ -1679,7 +1679,7 @@ PLANTS: Final = (
     ),
     Plant(
         "shards, M3: a new leader of the source begins a complete import again",
-        "shards/effects.py",
+        "state/machine/shards/effects.py",
         " or (state is not None and state.is_complete):",
         ":",
         (SHARDS,),
@@ -1694,15 +1694,21 @@ PLANTS: Final = (
     ),
     Plant(
         "shards, M5: the sweep after a cancelled move deletes what the next one brings",
-        "keyspace/sharding.py",
+        "state/tables/sharding.py",
         " & ~arriving)",
         ")",
         (SHARDS,),
-        also=(("shards/effects.py", "if state.parts or not has_keys(", "if True or not has_keys("),),
+        also=(
+            (
+                "state/machine/shards/effects.py",
+                "if state.parts or not has_keys(",
+                "if True or not has_keys(",
+            ),
+        ),
     ),
     Plant(
         "shards, M5: an import begins among leftover keys",
-        "shards/effects.py",
+        "state/machine/shards/effects.py",
         "if state.parts or not has_keys(",
         "if True or not has_keys(",
         (SHARDS,),
@@ -1725,7 +1731,7 @@ PLANTS: Final = (
     ),
     Plant(
         "shards, M7: the pause answers with an error that no client knows",
-        "commands/slot_checks.py",
+        "state/commands/slot_checks.py",
         '"TRYAGAIN the slot is',
         '"ERR the slot is',
         (SHARDS,),
@@ -1739,21 +1745,21 @@ PLANTS: Final = (
     ),
     Plant(
         "shards, M9: ownership is not checked when an entry is applied",
-        "shards/fence.py",
+        "state/machine/shards/fence.py",
         "    served = sharding.served\n",
         "    return True\n",
         (SHARDS,),
     ),
     Plant(
         "shards, M10: only the leader knows of the freeze",
-        "shards/effects.py",
+        "state/machine/shards/effects.py",
         "is_frozen=True))",
         "is_frozen=not keyspace.for_others))",
         (SHARDS,),
     ),
     Plant(
         "shards, M11: a shard with slots is merged into the first one",
-        "keyspace/shard_map.py",
+        "state/tables/shard_map.py",
         "        if shard.slots:\n",
         "        if shard.slots and not self.moves:\n"
         "            first, *others = (each for each in self.shards if each is not shard)\n"
@@ -1764,36 +1770,36 @@ PLANTS: Final = (
     ),
     Plant(
         "shards, M12: commands list and count arriving keys",
-        "keyspace/keyspace.py",
+        "state/keyspace/keyspace.py",
         "else self.keyspace.sharding.owned\n",
         "else _ALL_OWNED\n",
         (SHARDS,),
     ),
     Plant(
         "shards, M12: arriving and frozen keys are evicted",
-        "keyspace/keyspace.py",
+        "state/keyspace/keyspace.py",
         "else self.keyspace.sharding.served\n",
         "else _ALL_OWNED\n",
         (SHARDS,),
-        also=(("commands/scripting/effects.py", " if keyspace.sharding.served[slot_of(key)]]", "]"),),
+        also=(("state/commands/scripting/effects.py", " if keyspace.sharding.served[slot_of(key)]]", "]"),),
     ),
     Plant(
         "shards, M12: an eviction at the source is not copied",
-        "commands/named_keys.py",
+        "state/commands/named_keys.py",
         "elif args[0] in EVICTIONS:",
         "elif False:",
         (SHARDS,),
     ),
     Plant(
         "V1: a large value moves as one part",
-        "shards/parts.py",
+        "state/machine/shards/parts.py",
         'if pieces.is_large(found.get(some[0], b"")):',
         "if False:",
         LARGE_VALUES,
     ),
     Plant(
         "V1: a value that changes is copied on from where it was",
-        "shards/parts.py",
+        "state/machine/shards/parts.py",
         "            self._large = None  # its further",
         "            del changed[self._large[0]]  # its further",
         (*LARGE_VALUES, SHARDS),
@@ -1842,14 +1848,14 @@ PLANTS: Final = (
     ),
     Plant(
         "shards, M13: moved keys lose their deadlines",
-        "shards/parts.py",
+        "state/machine/shards/parts.py",
         "db.set_deadline(key, deadline_ms)",
         "pass",
         (SHARDS,),
     ),
     Plant(
         "shards, M13: the target's time stays behind that of the freeze",
-        "shards/effects.py",
+        "state/machine/shards/effects.py",
         "        keyspace.advance(part.frozen_at_ms)\n",
         "",
         (SHARDS,),

@@ -10,9 +10,9 @@ from typing import Any
 
 import hiredis
 
-from ironkv.client.connection import encode
-from tests.commands.oracle import Oracle
+from ironkv.admin.client.connection import encode
 from tests.node.virtual import Client, Error, VirtualNode
+from tests.state.commands.oracle import Oracle
 
 TURNS = 8
 """Iterations of Redis's event loop after which all effects of one step are complete."""

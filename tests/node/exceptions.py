@@ -11,8 +11,8 @@ from typing import Any, Final
 from unittest import mock
 
 import ironkv
-from ironkv.commands.table import Args, Command
 from ironkv.server import loop
+from ironkv.state.commands.table import Args, Command
 
 PACKAGE: Final = str(Path(ironkv.__file__).parent)
 HANDING_OVER: Final = frozenset({

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from ironkv.commands.table import READ, Args, Command
 from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.server.client import Client
 from ironkv.server.states import Step
+from ironkv.state.commands.table import READ, Args, Command
 from tests.node.virtual import Cluster, OpenNode, VirtualNode
 
 MARK = "marked!"

@@ -12,14 +12,14 @@ from itertools import product
 
 import pytest
 
-from ironkv.commands.admin.encoding_limits import SIZES
-from ironkv.keyspace import encoding_limits
-from ironkv.keyspace.encoding_limits import DEFAULT, EncodingLimits
-from ironkv.keyspace.keyspace import Keyspace
-from ironkv.snapshots import slot_codec
-from tests.commands.local import Local
-from tests.commands.oracle import Oracle, running_oracle
+from ironkv.state.commands.admin.encoding_limits import SIZES
+from ironkv.state.keyspace import slot_codec
+from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.tables import encoding_limits
+from ironkv.state.tables.encoding_limits import DEFAULT, EncodingLimits
 from tests.node.virtual import Cluster, Maker, VirtualNode
+from tests.state.commands.local import Local
+from tests.state.commands.oracle import Oracle, running_oracle
 
 EXAMPLES = int(os.environ.get("IRONKV_EXAMPLES", "25"))
 

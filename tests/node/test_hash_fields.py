@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from ironkv.client.connection import encode
-from ironkv.snapshots import slot_codec
+from ironkv.admin.client.connection import encode
+from ironkv.state.keyspace import slot_codec
 from tests.node.virtual import Client, Cluster, VirtualNode
 
 

@@ -14,12 +14,12 @@ from typing import Any
 
 import pytest
 
-from ironkv.client.connection import encode
-from ironkv.commands.table import Command
-from ironkv.snapshots import slot_codec
-from tests.commands.syntax import FILL, KEYS, request, syntaxes
+from ironkv.admin.client.connection import encode
+from ironkv.state.commands.table import Command
+from ironkv.state.keyspace import slot_codec
 from tests.features.memory.test_eviction import KEY_BYTES, installed_gauge
 from tests.node.virtual import Client, Cluster, Maker
+from tests.state.commands.syntax import FILL, KEYS, request, syntaxes
 
 SEEDS = int(os.environ.get("IRONKV_EXAMPLES", "15"))
 STEPS = 200

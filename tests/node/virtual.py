@@ -27,13 +27,13 @@ from typing import Any, TypeVar
 import hiredis
 import pytest
 
-from ironkv.client.connection import encode
+from ironkv.admin.client.connection import encode
 from ironkv.config.settings import Settings, validate
 from ironkv.errors import Fault
 from ironkv.node.node import Node
-from ironkv.peers import wire
 from ironkv.raft.messages import Message, Persist, Role
 from ironkv.replication.driver import Driver
+from ironkv.replication.peers import wire
 from ironkv.replication.recovery import recover
 from ironkv.replication.scheduler import Scheduler
 from ironkv.server.budget import Budget

@@ -17,9 +17,9 @@ import pytest
 import redis
 
 from ironkv import exit_status
+from ironkv.admin.client import shards
+from ironkv.admin.client.leader import Leader
 from ironkv.cli.__main__ import main
-from ironkv.client import shards
-from ironkv.client.leader import Leader
 from ironkv.testing import TIMEOUT, Cluster, Sections, Server, free_ports, surroundings, wait_for
 from tests.server.test_tls import Authority, node
 

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from ironkv.commands.table import TABLE
 from ironkv.features.limits import rate_limits
 from ironkv.features.pubsub.subscriptions import Feed
 from ironkv.features.scripts.busy import BusyScript
+from ironkv.state.commands.table import TABLE
 from tests.node.virtual import Cluster, VirtualNode
 from tests.proxy.virtual import Application, VirtualProxy
 

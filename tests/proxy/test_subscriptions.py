@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from ironkv.client.connection import encode
+from ironkv.admin.client.connection import encode
 from ironkv.features.pubsub.subscriptions import Feed
 from ironkv.proxy import feeds, link
 from tests.node.virtual import Cluster, Maker

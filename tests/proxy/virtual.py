@@ -8,7 +8,7 @@ from typing import Any
 
 import hiredis
 
-from ironkv.client.connection import encode
+from ironkv.admin.client.connection import encode
 from ironkv.proxy.client import ProxyClient
 from ironkv.proxy.link import Address
 from ironkv.proxy.proxy import Options, Proxy

@@ -11,11 +11,11 @@ from typing import Any
 
 import msgpack
 
-from ironkv.keyspace.keyspace import Keyspace
-from ironkv.replication import entry_codec
-from ironkv.replication.state_machine import StateMachine
 from ironkv.resp.replies import encode
-from ironkv.snapshots import slot_codec
+from ironkv.state.keyspace import slot_codec
+from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.machine import entry_codec
+from ironkv.state.machine.state_machine import StateMachine
 
 
 class Replica:
@@ -36,7 +36,7 @@ class Replica:
         return [self.digest(), [encode(reply, 2) for reply in replies]]
 
     def digest(self) -> bytes:
-        """Return a digest like `snapshots.slot_codec.digest_of_keyspace`, but faster for small states."""
+        """Return a digest like `slot_codec.digest_of_keyspace`, but faster for small states."""
         found = blake2b()
         for index, slot, part in self._parts():
             found.update(b"%d/%d/" % (index, slot) + part)

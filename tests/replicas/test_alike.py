@@ -22,15 +22,15 @@ import pytest
 from hypothesis import HealthCheck, given, note, settings
 from hypothesis import strategies as st
 
-from ironkv.commands import registry  # noqa: F401  (fills the table)
-from ironkv.commands.scripting.effects import EFFECTS, LIBRARIES, SCRIPT
-from ironkv.commands.table import Route, find
 from ironkv.errors import CommandError
-from ironkv.replication import entry_codec
-from tests.commands.compare import MEANINGS, agree, written_out
-from tests.commands.oracle import Oracle, running_oracle
-from tests.commands.strategies import GROUPS, geo, hash_fields, hyperloglog, newer, sorting
-from tests.commands.strategies.common import Args, spoiled
+from ironkv.state.commands import registry  # noqa: F401  (fills the table)
+from ironkv.state.commands.scripting.effects import EFFECTS, LIBRARIES, SCRIPT
+from ironkv.state.commands.table import Route, find
+from ironkv.state.machine import entry_codec
+from tests.state.commands.compare import MEANINGS, agree, written_out
+from tests.state.commands.oracle import Oracle, running_oracle
+from tests.state.commands.strategies import GROUPS, geo, hash_fields, hyperloglog, newer, sorting
+from tests.state.commands.strategies.common import Args, spoiled
 
 EXAMPLES = int(os.environ.get("IRONKV_EXAMPLES", "30"))
 SEEDS = ("0", "1", "4711")

@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from ironkv.client.connection import encode
-from ironkv.commands.costs.model import FREE
-from ironkv.commands.scripting.effects import EVICT
+from ironkv.admin.client.connection import encode
 from ironkv.raft.config import Overloaded
-from ironkv.replication.items import Effects
+from ironkv.state.commands.costs.model import FREE
+from ironkv.state.commands.scripting.effects import EVICT
+from ironkv.state.machine.items import Effects
 from tests.features.scripts.test_scripts import LONG, all_equal, run, send_script
 from tests.node.virtual import Cluster, Maker, VirtualNode
 from tests.replication.test_proposals import Asker

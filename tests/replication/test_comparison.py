@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from ironkv.keyspace.slots import slot_of
-from ironkv.snapshots.slot_codec import digest_of_keyspace
+from ironkv.state.keyspace.slot_codec import digest_of_keyspace
+from ironkv.state.slots import slot_of
 from tests.node.virtual import Cluster, Maker, VirtualNode
 
 EVERY_S = 4

@@ -21,7 +21,7 @@ import pytest
 from ironkv.cli.__main__ import main
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.errors import Fault
-from ironkv.snapshots import slot_codec
+from ironkv.state.keyspace import slot_codec
 from ironkv.storage import integrity_check
 from ironkv.storage.wal_format import PAGE
 from tests.node.virtual import Cluster, Maker, VirtualNode

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from ironkv.commands.scripting.redis_call import Context
 from ironkv.errors import Fault
 from ironkv.replication.comparison import SUSPECT_MS
+from ironkv.state.commands.scripting.redis_call import Context
 from tests import versions
 from tests.features.scripts.test_scripts import run, send_script
 from tests.node.virtual import Cluster, Maker

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from ironkv.errors import Fault
-from ironkv.keyspace.feature_level import LOWEST
-from ironkv.keyspace.keyspace import Keyspace
-from ironkv.snapshots import slot_codec
+from ironkv.state.keyspace import slot_codec
+from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.tables.feature_level import LOWEST
 from tests.node.virtual import Cluster, Maker, VirtualNode
 from tests.versions import NEW, OLD, as_version
 

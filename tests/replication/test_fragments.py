@@ -5,8 +5,8 @@ from __future__ import annotations
 import msgpack
 import pytest
 
-from ironkv.peers import wire
 from ironkv.replication import channel, messages
+from ironkv.replication.peers import wire
 from tests.node.virtual import Cluster
 
 SIZE = 100

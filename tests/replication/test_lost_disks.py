@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from ironkv.config.settings import Settings
-from ironkv.peers import wire
 from ironkv.raft.configuration import Address, Configuration, Members
+from ironkv.replication.peers import wire
 from ironkv.storage.directory import write_identity
 from tests.node.virtual import Cluster, Maker
 

@@ -13,18 +13,18 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from ironkv.commands.costs.model import FREE
 from ironkv.errors import NotAvailable, OutcomeUnknown
 from ironkv.raft.config import Overloaded
 from ironkv.raft.messages import Entry, EntryKind
-from ironkv.replication import entry_codec as codec
 from ironkv.replication import proposals as proposals_module
 from ironkv.replication.batch import ReplyReceiver
 from ironkv.replication.events import GroupEvents
-from ironkv.replication.items import Deferred, KnownReply
 from ironkv.replication.proposals import ENTRY_COMMANDS, Proposals
-from ironkv.replication.state_machine import StateMachine
 from ironkv.resp.replies import Reply
+from ironkv.state.commands.costs.model import FREE
+from ironkv.state.machine import entry_codec as codec
+from ironkv.state.machine.items import Deferred, KnownReply
+from ironkv.state.machine.state_machine import StateMachine
 from tests.node.exceptions import never_fails
 
 REFUSED = NotAvailable("TRYAGAIN")

@@ -21,8 +21,8 @@ from ironkv.node.node import Node
 from ironkv.raft.messages import Role
 from ironkv.replication.persistence import RECEIVING
 from ironkv.replication.recovery import Recovery
-from ironkv.snapshots import slot_codec
-from ironkv.snapshots.transfer import OFFER
+from ironkv.state.keyspace import slot_codec
+from ironkv.storage.snapshots.transfer import OFFER
 from ironkv.testing import free_ports
 from tests.node.virtual import Client, Cluster, Maker, VirtualNode
 

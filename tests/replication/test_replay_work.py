@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ironkv.keyspace.keyspace import Keyspace
+from ironkv.state.keyspace.keyspace import Keyspace
 from tests.node.virtual import Maker
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ironkv.client.connection import info, maps
+from ironkv.admin.client.connection import info, maps
 from ironkv.raft.configuration import Configuration
 from tests.node.virtual import Cluster, Maker, VirtualNode
 

@@ -8,18 +8,18 @@ from typing import Any
 import lmdb
 import pytest
 
-from ironkv.commands.costs.model import FREE
 from ironkv.config.settings import SnapshotSection
 from ironkv.errors import Fault
 from ironkv.raft.config import Overloaded
 from ironkv.raft.messages import Entry, EntryKind
-from ironkv.replication import entry_codec
 from ironkv.replication.events import GroupEvents
 from ironkv.replication.persistence import Persistence
 from ironkv.replication.proposals import Proposals
-from ironkv.replication.state_machine import StateMachine
-from ironkv.snapshots.policy import SnapshotPolicy
-from ironkv.snapshots.store import Manifest
+from ironkv.state.commands.costs.model import FREE
+from ironkv.state.machine import entry_codec
+from ironkv.state.machine.state_machine import StateMachine
+from ironkv.storage.snapshots.policy import SnapshotPolicy
+from ironkv.storage.snapshots.store import Manifest
 from tests.node.exceptions import never_fails
 from tests.node.virtual import Maker
 from tests.replication.test_proposals import NOT_READ, LogOf

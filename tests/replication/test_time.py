@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ironkv.keyspace.feature_level import SLOW_CLOCK
+from ironkv.state.tables.feature_level import SLOW_CLOCK
 from ironkv.system.clock import SLOW_RATE
 from tests.node.virtual import STARTED_MS, WALL_MS, Cluster, Maker, VirtualNode
 

@@ -15,12 +15,13 @@ from typing import Any
 import pytest
 
 from ironkv.errors import Fault
-from ironkv.keyspace.keyspace import Keyspace
-from ironkv.snapshots import slot_codec, transfer
-from ironkv.snapshots.store import Damaged, Manifest, Record, SnapshotStore
-from ironkv.snapshots.transfer import FETCH, OFFER, RECORDS, SnapshotReceiver, SnapshotSender
+from ironkv.state.keyspace import slot_codec
+from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.storage.io_thread import Done
-from tests.storage.test_snapshots import Disk
+from ironkv.storage.snapshots import transfer
+from ironkv.storage.snapshots.store import Damaged, Manifest, Record, SnapshotStore
+from ironkv.storage.snapshots.transfer import FETCH, OFFER, RECORDS, SnapshotReceiver, SnapshotSender
+from tests.storage.snapshots.test_snapshots import Disk
 
 
 class World:

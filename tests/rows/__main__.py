@@ -12,8 +12,8 @@ from functools import partial
 from itertools import count
 from pathlib import Path
 
-from ironkv.commands import registry  # noqa: F401  (fills the table)
-from ironkv.commands.table import Command, every
+from ironkv.state.commands import registry  # noqa: F401  (fills the table)
+from ironkv.state.commands.table import Command, every
 from tests.rows import direct, search
 from tests.rows.data import LARGE, SMALL, Data
 from tests.rows.limits import NO_EXCESS, Excess

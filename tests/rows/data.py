@@ -6,12 +6,12 @@ from collections.abc import Iterable, Iterator
 from random import Random
 from typing import Final
 
-from ironkv.commands.table import Args, find
-from ironkv.keyspace.keyspace import DATABASES, Database, Keyspace
-from ironkv.keyspace.packing import PackedValue
-from ironkv.keyspace.slots import slot_of
-from ironkv.keyspace.value_types import copied
-from ironkv.keyspace.values import Value
+from ironkv.state.commands.table import Args, find
+from ironkv.state.keyspace.keyspace import DATABASES, Database, Keyspace
+from ironkv.state.slots import slot_of
+from ironkv.state.types.packing import PackedValue
+from ironkv.state.types.value_types import copied
+from ironkv.state.types.values import Value
 from tests.versions import OLD
 
 NOW_MS: Final = 1_800_000_000_000

@@ -9,16 +9,16 @@ from contextlib import contextmanager, suppress
 from time import thread_time_ns
 from typing import Final
 
-from ironkv.commands import blocking
-from ironkv.commands.admin import source_commands
-from ironkv.commands.costs.model import Cost, Growths, Sizes, cost_of_state
-from ironkv.commands.key_specs import keys_and_uses
-from ironkv.commands.reply_future import WouldBlock
-from ironkv.commands.table import LOCAL, SHORT_REQUEST, WORD_NS, WRITE, Args, Command
 from ironkv.errors import CommandError
-from ironkv.keyspace.packing import PackedValue
-from ironkv.migration import memory
+from ironkv.features.migration import memory
 from ironkv.resp.replies import Reply, encode
+from ironkv.state.commands import blocking
+from ironkv.state.commands.admin import source_commands
+from ironkv.state.commands.costs.model import Cost, Growths, Sizes, cost_of_state
+from ironkv.state.commands.key_specs import keys_and_uses
+from ironkv.state.commands.reply_future import WouldBlock
+from ironkv.state.commands.table import LOCAL, SHORT_REQUEST, WORD_NS, WRITE, Args, Command
+from ironkv.state.types.packing import PackedValue
 from tests.rows import limits
 from tests.rows.data import NOW_MS, Data
 from tests.rows.limits import FACTOR, NO_EXCESS, RUN_MAX_NS, SLACK_BYTES, Excess, allowed_ns, confirmed

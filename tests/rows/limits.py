@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from time import thread_time_ns
 from typing import Final, NamedTuple
 
-from ironkv.commands.costs.model import (
+from ironkv.state.commands.costs.model import (
     BYTE_NS,
     WORD_BYTES,
     Cost,
@@ -22,10 +22,10 @@ from ironkv.commands.costs.model import (
     cost_of_request,
     cost_of_state,
 )
-from ironkv.commands.patterns import _long_matcher, _short_matcher
-from ironkv.commands.table import SHORT_REQUEST, Args, Command
-from ironkv.keyspace.keyspace import Database
-from ironkv.keyspace.packing import shared_copy
+from ironkv.state.commands.patterns import _long_matcher, _short_matcher
+from ironkv.state.commands.table import SHORT_REQUEST, Args, Command
+from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.types.packing import shared_copy
 from tests.rows.requests import shown
 
 FACTOR: Final = 4

@@ -1,7 +1,7 @@
 """Requests for a row: well-formed ones from its syntax, and variations of them.
 
-The syntax has the notation of Redis's command pages (`tests.commands.syntax`). A value is drawn by the name
-of its argument, so that most requests get past the parser and meet the values of `data`.
+The syntax has the notation of Redis's command pages (`tests.state.commands.syntax`). A value is drawn by the
+name of its argument, so that most requests get past the parser and meet the values of `data`.
 """
 
 from __future__ import annotations
@@ -11,12 +11,12 @@ from functools import cache
 from random import Random
 from typing import Final, NamedTuple
 
-from ironkv.commands.command_info import documentation
-from ironkv.commands.table import LONG_REQUEST, Args, Command
-from ironkv.keyspace.packing import readable
-from ironkv.rdb import payload
-from tests.commands.syntax import tokens_of
+from ironkv.state.commands.command_info import documentation
+from ironkv.state.commands.table import LONG_REQUEST, Args, Command
+from ironkv.state.rdb import payload
+from ironkv.state.types.packing import readable
 from tests.rows.data import ALL_KEYS, KEYS, Data
+from tests.state.commands.syntax import tokens_of
 
 BYTES_MAX: Final = 300_000
 WORDS_MAX: Final = 5_000

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from ironkv.commands.table import Args, Command
+from ironkv.state.commands.table import Args, Command
 from tests.rows.direct import has_arity, naming
 from tests.rows.limits import NO_EXCESS, Excess, without_collections
 from tests.rows.requests import Requests

@@ -13,11 +13,11 @@ from typing import Any, Final
 
 import pytest
 
-from ironkv.client.connection import encode
-from ironkv.commands.costs import meter
-from ironkv.commands.reply_future import ReplyFuture
-from ironkv.commands.table import WRITE, Args, Command
+from ironkv.admin.client.connection import encode
 from ironkv.resp import replies
+from ironkv.state.commands.costs import meter
+from ironkv.state.commands.reply_future import ReplyFuture
+from ironkv.state.commands.table import WRITE, Args, Command
 from tests.node.virtual import Client, Maker, clusters
 from tests.rows import data, limits
 from tests.rows.direct import runs_alone

@@ -7,8 +7,8 @@ from functools import partial
 
 import pytest
 
-from ironkv.commands import registry  # noqa: F401  (fills the table)
-from ironkv.commands.table import Command, Route, every
+from ironkv.state.commands import registry  # noqa: F401  (fills the table)
+from ironkv.state.commands.table import Command, Route, every
 from tests.profiles import scaled
 from tests.rows import direct, search
 from tests.rows.data import LARGE, SMALL, Data

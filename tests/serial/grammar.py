@@ -1,7 +1,7 @@
 """Random commands whose replies depend only on the order of the writes.
 
-The generators of `tests.commands.strategies` need hypothesis, which is too slow for thousands of runs and
-does not repeat a run from a seed. These need one `Random`.
+The generators of `tests.state.commands.strategies` need hypothesis, which is too slow for thousands of runs
+and does not repeat a run from a seed. These need one `Random`.
 
 A template has WORDS, slots (`SLOTS`), `[optional | parts]`, `(one | of)` and `{repeated parts}`. An odd
 command repeats and mixes its options, and may lose a word or get a wrong one.
@@ -23,7 +23,7 @@ class Soon(bytes):
 
 
 class Odd(list[bytes]):
-    """Command that may have several faults. Which of them an error names is left to `tests.commands`."""
+    """Command that may have several faults. Which of them an error names is not checked here."""
 
 
 def _words(text: str) -> list[bytes]:

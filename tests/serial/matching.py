@@ -7,10 +7,10 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any, Final
 
-from ironkv.commands.admin.follow import SOURCE
-from ironkv.commands.scripting.effects import EFFECTS
 from ironkv.raft.messages import Entry, EntryKind
-from ironkv.replication import entry_codec
+from ironkv.state.commands.admin.follow import SOURCE
+from ironkv.state.commands.scripting.effects import EFFECTS
+from ironkv.state.machine import entry_codec
 from tests.serial.operations import MARK_KEY, Kind, Operation, Outcome, shown
 from tests.serial.workload import Words, row_of, words_of
 from tests.sim.checks import must

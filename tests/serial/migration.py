@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from ironkv.commands.admin.follow import SOURCE, Kind
-from ironkv.keyspace.migration import Phase
+from ironkv.state.commands.admin.follow import SOURCE, Kind
+from ironkv.state.tables.migration import Phase
 from tests.serial.matching import Logged
 
 

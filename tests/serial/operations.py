@@ -9,8 +9,8 @@ from enum import Enum, auto
 from math import inf
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from tests.commands.wire import ErrorReply
 from tests.serial.grammar import Args
+from tests.state.commands.wire import ErrorReply
 
 _BODY: Final = (
     b"local out, at = {}, 2 while at <= #ARGV do local size = tonumber(ARGV[at]) "

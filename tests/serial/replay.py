@@ -21,9 +21,8 @@ from typing import Any, Final
 
 import hiredis
 
-from ironkv.client.connection import encode
+from ironkv.admin.client.connection import encode
 from ironkv.raft.messages import Entry
-from tests.commands.wire import ErrorReply
 from tests.serial.grammar import DATABASES, Args, Soon
 from tests.serial.matching import Logged, match
 from tests.serial.migration import Migration
@@ -31,6 +30,7 @@ from tests.serial.operations import LIBRARY, SCRIPT, Kind, Operation, Outcome, S
 from tests.serial.replies import Clocks
 from tests.serial.workload import may_be_noop
 from tests.sim.checks import Violation, must
+from tests.state.commands.wire import ErrorReply
 
 SCRATCH: Final = 9
 """Database in which Redis tries a write that is not in the log."""

@@ -1,6 +1,6 @@
 """Comparison of a reply of IronKV with that of Redis, apart from time and random choices.
 
-The intended differences are those of `tests.commands.compare`.
+The intended differences are those of `tests.state.commands.compare`.
 """
 
 from __future__ import annotations
@@ -8,10 +8,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
-from tests.commands.compare import DIFFERENCES
-from tests.commands.wire import ErrorReply
 from tests.serial.grammar import FAR_MS, LONG_S, STEP_S, Args, Odd
 from tests.serial.operations import Operation, Part, Script
+from tests.state.commands.compare import DIFFERENCES
+from tests.state.commands.wire import ErrorReply
 
 UNORDERED: Final = frozenset(b"SMEMBERS SINTER SUNION SDIFF KEYS HKEYS HVALS SPOP GEOSEARCH".split())
 RANDOM: Final = frozenset({b"SRANDMEMBER", b"HRANDFIELD", b"ZRANDMEMBER", b"RANDOMKEY"})

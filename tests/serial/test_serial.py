@@ -11,14 +11,14 @@ from typing import Any
 import pytest
 
 from ironkv.raft.messages import Entry, EntryKind
-from ironkv.replication import entry_codec
-from tests.commands.wire import ErrorReply
+from ironkv.state.machine import entry_codec
 from tests.programs import REDIS
 from tests.serial import real_nodes, replay, server
 from tests.serial.grammar import FAR_MS, LONG_S, ODD, Grammar, templates
 from tests.serial.operations import Kind, Operation, Session
 from tests.serial.workload import writes
 from tests.sim.checks import Violation
+from tests.state.commands.wire import ErrorReply
 
 UNKNOWN = ErrorReply("UNKNOWN the leader has changed")
 REFUSED = ErrorReply("NOTLEADER not leader")

@@ -12,8 +12,8 @@ from itertools import count
 from random import Random
 from typing import Any, Final
 
-from ironkv.commands import registry  # noqa: F401  (fills the table)
-from ironkv.commands.table import TABLE, WRITE, Command
+from ironkv.state.commands import registry  # noqa: F401  (fills the table)
+from ironkv.state.commands.table import TABLE, WRITE, Command
 from tests.serial import grammar
 from tests.serial.grammar import DATABASES, FIELDS, KEYS, Args, Grammar, Scale, Template, templates
 from tests.serial.operations import (

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from ironkv.interruption import reader_of
-from ironkv.keyspace.draft import DraftDatabase
-from ironkv.keyspace.keyspace import Database
+from ironkv.state.keyspace.draft import DraftDatabase
+from ironkv.state.keyspace.keyspace import Database
 from tests.node.virtual import OpenNode
 
 ENDED = "-ERR this read was ended"

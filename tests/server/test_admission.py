@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 
-from ironkv.client.connection import encode
-from ironkv.commands.scripting import redis_call
-from ironkv.commands.table import TABLE
+from ironkv.admin.client.connection import encode
 from ironkv.features.blocking import blocking
 from ironkv.features.memory import buffers, counted_memory, machine_memory, room
 from ironkv.server import admission
-from ironkv.snapshots import slot_codec
+from ironkv.state.commands.scripting import redis_call
+from ironkv.state.commands.table import TABLE
+from ironkv.state.keyspace import slot_codec
 from tests.node.virtual import Client, Cluster, VirtualNode
 from tests.server.long_reads import signal
 
@@ -385,7 +385,8 @@ def test_leader_sends_busy_heartbeats_while_it_estimates_a_long_write(
     heartbeats: list[bool] = []
     monkeypatch.setattr(leader.links, "send_busy_heartbeat", lambda: heartbeats.append(True))
     monkeypatch.setattr(
-        "ironkv.commands.costs.estimates._found_bytes", lambda *_: signal(leader, sys._getframe(), 5.0) or 0
+        "ironkv.state.commands.costs.estimates._found_bytes",
+        lambda *_: signal(leader, sys._getframe(), 5.0) or 0,
     )
     ask(leader.client(), "RPUSH l 1")
     assert ask(leader.client(), sent) == [[None]]
@@ -423,7 +424,7 @@ def test_pop_is_refused_if_the_machine_cannot_hold_its_reply(
     members = [f"1 m{number}" if fill == "ZADD" else f"m{number}" for number in range(3_000)]
     ask(client, f"{fill} k {' '.join(members)}")
     monkeypatch.setattr(admission, "HELD_FREE", 30_000, raising=False)
-    monkeypatch.setattr("ironkv.commands.costs.meter.HELD_FREE", 30_000)
+    monkeypatch.setattr("ironkv.state.commands.costs.meter.HELD_FREE", 30_000)
     monkeypatch.setattr(machine_memory, "available_bytes", lambda unused: -MB)
     ask(client, "CONFIG SET maxmemory 1gb")
     assert "OOM" in str(ask(client, pop.format(10**9))[0])[:9]
@@ -436,5 +437,5 @@ def test_pop_is_refused_if_the_machine_cannot_hold_its_reply(
 def test_removing_a_range_builds_no_reply(leader: VirtualNode, monkeypatch: pytest.MonkeyPatch) -> None:
     client = leader.client()
     ask(client, "ZADD z 1 a 2 b 3 c 4 d")
-    monkeypatch.delattr("ironkv.keyspace.zsets.SortedSet.scored")
+    monkeypatch.delattr("ironkv.state.types.zsets.SortedSet.scored")
     assert ask(client, "ZREMRANGEBYRANK z 0 1", "ZREMRANGEBYSCORE z 0 9", "EXISTS z") == [2, 2, 0]

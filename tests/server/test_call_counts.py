@@ -36,7 +36,7 @@ CLOCKS = (
     "ironkv.server.loop.perf_counter_ns",
     "ironkv.server.shortcut.perf_counter_ns",
     "ironkv.features.scripts.runner.perf_counter_ns",
-    "ironkv.commands.scripting.redis_call.perf_counter",
+    "ironkv.state.commands.scripting.redis_call.perf_counter",
     "ironkv.replication.in_flight.perf_counter_ns",
 )
 """Clocks that stand still here. On a busy machine, a request would need further calls to count as slow."""

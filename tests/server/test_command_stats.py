@@ -6,10 +6,10 @@ from collections.abc import Callable
 
 import pytest
 
-from ironkv.commands.command_usage import Usage
-from ironkv.commands.table import TABLE
 from ironkv.replication.batch import Batch
 from ironkv.server.command_stats import CommandStats
+from ironkv.state.commands.command_usage import Usage
+from ironkv.state.commands.table import TABLE
 from tests.node.virtual import Client, Maker
 
 MS = 1_000_000

@@ -12,11 +12,12 @@ from typing import Any
 import pytest
 
 import ironkv
-from ironkv.commands.table import TABLE
 from ironkv.errors import Fault
-from ironkv.replication import channel, entry_codec
+from ironkv.replication import channel
 from ironkv.replication.obstacles import CURRENT_S
 from ironkv.resp import replies
+from ironkv.state.commands.table import TABLE
+from ironkv.state.machine import entry_codec
 from tests.node.exceptions import (
     Countdown,
     Planted,
@@ -137,7 +138,7 @@ def test_failing_estimate_of_a_blocked_command_is_its_reply(
 def test_failing_estimate_of_a_read_does_not_end_its_transaction(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ironkv.commands.costs.meter.ReadMeter.add", failing(Planted()))
+    monkeypatch.setattr("ironkv.state.commands.costs.meter.ReadMeter.add", failing(Planted()))
     got = ask(cluster.leader().client(), "MULTI", "SET a 1", "SMEMBERS set", "SET b 2", "EXEC")
     assert [str(each) for each in got[-1]] == ["b'OK'", INTERNAL[1:], "b'OK'"]
 

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from ironkv.client.connection import Client, encode
+from ironkv.admin.client.connection import Client, encode
 from ironkv.testing import Cluster, Node, wait_for
 from tests.profiles import scaled
 

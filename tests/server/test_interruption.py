@@ -16,17 +16,17 @@ from typing import Any
 
 import pytest
 
-from ironkv.client.connection import encode
-from ironkv.commands import registry  # noqa: F401  (fills the table)
-from ironkv.commands.costs.meter import Limits, check_read
-from ironkv.commands.table import NO_KEYS, READ, Args, Command, every, find
+from ironkv.admin.client.connection import encode
 from ironkv.errors import CommandError
 from ironkv.interruption import interrupt, interruptible, reader_of, runs_reads, unfinished_frame
-from ironkv.keyspace.accesses import AccessFrequencies
-from ironkv.keyspace.keyspace import Database, Keyspace
 from ironkv.resp import replies
-from ironkv.snapshots.capture import Capture
-from ironkv.snapshots.slot_codec import digest_of_keyspace
+from ironkv.state.commands import registry  # noqa: F401  (fills the table)
+from ironkv.state.commands.costs.meter import Limits, check_read
+from ironkv.state.commands.table import NO_KEYS, READ, Args, Command, every, find
+from ironkv.state.keyspace.accesses import AccessFrequencies
+from ironkv.state.keyspace.keyspace import Database, Keyspace
+from ironkv.state.keyspace.slot_codec import digest_of_keyspace
+from ironkv.storage.snapshots.capture import Capture
 from tests.node.virtual import Client, Cluster, VirtualNode
 from tests.server.long_reads import at_each_step, is_ended, signal
 
@@ -155,7 +155,7 @@ class Wait:
 
 
 def test_no_read_delays_its_interruption_by_a_loop_over_its_data(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ironkv.keyspace.stream_blocks.FRESH_MAX", 2)  # so many entries are packed at once
+    monkeypatch.setattr("ironkv.state.types.stream_blocks.FRESH_MAX", 2)  # so many entries are packed at once
     db = filled(COUNT)
     for number in range(COUNT):  # one slot with many keys, of which one has a deadline
         db.set(b"{a}%d" % number, b"")
@@ -238,7 +238,7 @@ def test_an_interrupted_read_changes_no_digest_snapshot_or_later_reply(
         "keyspace.UNPACKED_MAX": 0, "packing.ELEMENTS_MAX": 10, "packing.SCORED_MAX": 10, "lists.BLOCK": 4,
         "zsets.BLOCK": 4, "stream_blocks.FRESH_PART": 1,
     }.items():  # fmt: skip
-        monkeypatch.setattr(f"ironkv.keyspace.{name}", value)
+        monkeypatch.setattr(f"ironkv.state.keyspace.{name}", value)
     follower = cluster.followers()[0]
     writer, client, witness = leader.client(), leader.client(), follower.client()
     writer.ask("CONFIG SET maxmemory-policy allkeys-lfu stream-node-max-entries 3")

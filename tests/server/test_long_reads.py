@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from ironkv.client.connection import encode
-from ironkv.commands.costs.model import Cost
+from ironkv.admin.client.connection import encode
 from ironkv.server.connection import FULL
 from ironkv.server.read_timer import READ_LIMIT_S
-from ironkv.snapshots.slot_codec import digest_of_keyspace
+from ironkv.state.commands.costs.model import Cost
+from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from tests.node.virtual import Client, Cluster, Maker, VirtualNode
 from tests.server.long_reads import at_each_step, is_ended, signal, slow_down
 
@@ -89,7 +89,7 @@ def test_only_a_leader_with_other_voters_ends_a_read(
 def test_a_long_read_of_a_script_is_an_error_of_its_call(
     leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
-    monkeypatch.setattr("ironkv.commands.scripting.redis_call.LONG_READ_NS", 0)
+    monkeypatch.setattr("ironkv.state.commands.scripting.redis_call.LONG_READ_NS", 0)
     monkeypatch.setattr("ironkv.server.budget.SLICE_NS", 0)
     leader.client().ask("SADD slow a")
     slow_down(monkeypatch, leader, b"slow", READ_LIMIT_S)

@@ -10,15 +10,16 @@ from typing import Any
 
 import pytest
 
-from ironkv.client.connection import encode
-from ironkv.commands.patterns import CACHED_BYTES, matcher
+from ironkv.admin.client.connection import encode
 from ironkv.errors import CommandError
 from ironkv.features.blocking import blocking
 from ironkv.features.memory import machine_memory
 from ironkv.features.pubsub import pubsub
 from ironkv.features.tracking.mode import TrackingMode, joined
-from ironkv.replication import entry_codec, proposals
+from ironkv.replication import proposals
 from ironkv.server.admission import ENTRY_WORK_NS
+from ironkv.state.commands.patterns import CACHED_BYTES, matcher
+from ironkv.state.machine import entry_codec
 from tests.node.virtual import Cluster, Maker, VirtualNode
 from tests.server.test_call_counts import calls_in
 
@@ -111,7 +112,7 @@ def test_entry_is_not_encoded_without_memory_for_it(
 def test_deletes_of_a_script_need_memory_for_their_effects(
     leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ironkv.commands.scripting.redis_call.HELD_FREE", 100_000, raising=False)
+    monkeypatch.setattr("ironkv.state.commands.scripting.redis_call.HELD_FREE", 100_000, raising=False)
     monkeypatch.setattr(machine_memory, "available_bytes", lambda unused: MB)
     script = "redis.call('set', 'a', 1) return redis.call('del', 'a', ('k'):rep(1e6))"
     client = leader.client()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ironkv.commands.table import TABLE
+from ironkv.state.commands.table import TABLE
 from tests.node.virtual import Client, Cluster, Maker
 
 UNAVAILABLE = "-CLUSTERDOWN no leader is known: an election is under way or too few nodes are up"

@@ -9,7 +9,7 @@ import tracemalloc
 
 import pytest
 
-from ironkv.client.connection import encode
+from ironkv.admin.client.connection import encode
 from ironkv.features.limits.timeouts import close_idle
 from ironkv.server.client import OUT_SLICE, PENDING_MAX, QUEUE_BYTES
 from ironkv.server.connection import Connection

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from ironkv.client.connection import encode
+from ironkv.admin.client.connection import encode
 from ironkv.server import read_ahead
 from tests.node.virtual import Client, Cluster, Maker
 

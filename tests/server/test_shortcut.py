@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from ironkv.commands.admin.slowlog import NEVER
-from ironkv.commands.table import every
 from ironkv.server.shortcut import Shortcut
+from ironkv.state.commands.admin.slowlog import NEVER
+from ironkv.state.commands.table import every
 from tests.node.virtual import Client, Maker, VirtualNode, encode
 from tests.sim.whole.checks import state_of
 

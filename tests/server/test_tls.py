@@ -16,12 +16,12 @@ from typing import Any
 import pytest
 import trustme
 
-from ironkv.client.connection import encode
-from ironkv.local.processes import Process
-from ironkv.peers import links
+from ironkv.admin.client.connection import encode
+from ironkv.admin.local.processes import Process
+from ironkv.replication.peers import links
 from ironkv.system import tls
 from ironkv.testing import Server, free_ports
-from tests.peers.test_links import TIMEOUT_S, End, run, until
+from tests.replication.peers.test_links import TIMEOUT_S, End, run, until
 
 PING = b"PING\r\n"
 

@@ -10,16 +10,16 @@ from pathlib import Path
 import pytest
 
 import ironkv
-from ironkv.commands.costs.model import Cost
-from ironkv.commands.scripting.effects import EVICT
 from ironkv.errors import MACHINE_IS_FULL, OUT_OF_MEMORY
 from ironkv.features.memory import eviction, machine_memory
 from ironkv.replication.batch import ReplyReceiver
 from ironkv.replication.group import Group
-from ironkv.replication.items import Effects, Item
 from ironkv.replication.proposals import Proposals
 from ironkv.server import admission
 from ironkv.server.admission import Need
+from ironkv.state.commands.costs.model import Cost
+from ironkv.state.commands.scripting.effects import EVICT
+from ironkv.state.machine.items import Effects, Item
 from tests.node.virtual import Maker, VirtualNode
 
 PACKAGE = Path(ironkv.__file__).parent

@@ -21,14 +21,14 @@ from typing import Any, Final
 
 import hiredis
 
-from ironkv.client import shards
-from ironkv.client.leader import Leader
-from ironkv.keyspace.slots import slot_of
-from ironkv.local.cluster import Sections
+from ironkv.admin.client import shards
+from ironkv.admin.client.leader import Leader
+from ironkv.admin.local.cluster import Sections
+from ironkv.state.slots import slot_of
 from ironkv.testing import Cluster, Node, ShardedCluster
 from tests.chaos import clients as chaos
-from tests.migration.source_server import running_source
-from tests.migration.workload import _CREATE, CHUNK, _ask, _command, _contents
+from tests.features.migration.source_server import running_source
+from tests.features.migration.workload import _CREATE, CHUNK, _ask, _command, _contents
 from tests.shards.router import UNKNOWN, Command, Router, ironkv, tag_of
 from tests.sim.whole.history import Op
 

@@ -14,7 +14,7 @@ from typing import Any, Final, Self
 import hiredis
 
 from ironkv.cli.__main__ import main
-from ironkv.keyspace.slots import SLOTS, slot_of
+from ironkv.state.slots import SLOTS, slot_of
 
 UNKNOWN: Final = object()
 """Reply of a command that may or may not have happened."""

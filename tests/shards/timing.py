@@ -15,10 +15,10 @@ from typing import Final
 
 from bench.cost import Server
 from bench.driver import Driver, chunk_of
-from ironkv.client import shards
-from ironkv.client.leader import Leader
-from ironkv.keyspace.shard_map import MOVE_SLOTS
-from ironkv.keyspace.slots import SLOTS, slot_of
+from ironkv.admin.client import shards
+from ironkv.admin.client.leader import Leader
+from ironkv.state.slots import SLOTS, slot_of
+from ironkv.state.tables.shard_map import MOVE_SLOTS
 from ironkv.testing import Cluster, Node, ShardedCluster, wait_for
 from tests.shards.router import UNKNOWN, Router, tag_of
 

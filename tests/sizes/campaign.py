@@ -19,8 +19,8 @@ from itertools import count
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from ironkv.client.connection import ErrorReply, info
-from ironkv.keyspace.slots import slot_of
+from ironkv.admin.client.connection import ErrorReply, info
+from ironkv.state.slots import slot_of
 from ironkv.testing import Cluster, Node, ShardedCluster, wait_for
 from tests.cluster.limited_node import TURNS
 from tests.sizes.keys import KEY, MB, Kind

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from ironkv.config.settings import SnapshotSection
-from ironkv.snapshots.policy import SnapshotPolicy
-from ironkv.snapshots.store import Manifest
+from ironkv.storage.snapshots.policy import SnapshotPolicy
+from ironkv.storage.snapshots.store import Manifest
 
 MB = 1 << 20
 

@@ -13,7 +13,7 @@ import pytest
 
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.errors import Fault
-from ironkv.snapshots import slot_codec
+from ironkv.state.keyspace import slot_codec
 from ironkv.storage.directory import DataDirectory
 from ironkv.storage.integrity_check import check_unlocked
 from ironkv.storage.lmdb_env import open_env

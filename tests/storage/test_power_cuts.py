@@ -18,8 +18,8 @@ from pathlib import Path
 import pytest
 
 from ironkv.cli.offline.data_dir import OfflineNode
-from ironkv.keyspace.keyspace import Keyspace
-from ironkv.snapshots import slot_codec
+from ironkv.state.keyspace import slot_codec
+from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.storage.journal import Journal
 from tests.node.virtual import Cluster, make_time_virtual
 from tests.profiles import scaled

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 import redis
 
-from ironkv.local.processes import Process
+from ironkv.admin.local.processes import Process
 from ironkv.testing import Cluster, Server, wait_for
 
 ROOT = Path(__file__).resolve().parents[2]

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from ironkv.commands import registry  # noqa: F401  (importing fills the table)
-from ironkv.commands.command_info import documentation
-from ironkv.commands.table import Command, Route, every
+from ironkv.state.commands import registry  # noqa: F401  (importing fills the table)
+from ironkv.state.commands.command_info import documentation
+from ironkv.state.commands.table import Command, Route, every
 
 ABSENT: Final = {
     "MIGRATE": "nodes do not connect to other servers: use DUMP and RESTORE, or `ironkv export`",

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Self
 
-from ironkv.http.metrics import Collected
+from ironkv.node.http.metrics import Collected
 from tools.docs.markdown import escaped, table
 
 HEAD = """\

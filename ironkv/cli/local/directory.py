@@ -16,10 +16,10 @@ from pathlib import Path
 from typing import Final
 
 from ironkv import exit_status
+from ironkv.admin.local.cluster import NodeSet, Sections, TomlValue, node_file
+from ironkv.admin.local.nodes import HTTP_ABOVE, Node, Settings
+from ironkv.admin.local.processes import port_is_free
 from ironkv.cli.failure import Refused, WrongUsage
-from ironkv.local.cluster import NodeSet, Sections, TomlValue, node_file
-from ironkv.local.nodes import HTTP_ABOVE, Node, Settings
-from ironkv.local.processes import port_is_free
 from ironkv.system.process_info import port_holder
 
 VARIABLE: Final = "IRONKV_START_DIR"

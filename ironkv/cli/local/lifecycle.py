@@ -9,13 +9,13 @@ import time
 from collections.abc import Sequence
 
 from ironkv import exit_status
+from ironkv.admin.client.connection import ErrorReply
+from ironkv.admin.local.cluster import NeverHappened, NodeSet, wait_for
+from ironkv.admin.local.nodes import Node
+from ironkv.admin.local.processes import port_is_free
 from ironkv.cli.failure import Refused
 from ironkv.cli.local.directory import ClusterDirectory, share_secret
 from ironkv.cli.local.status import leader_elsewhere, loading_nodes, wrong_password
-from ironkv.client.connection import ErrorReply
-from ironkv.local.cluster import NeverHappened, NodeSet, wait_for
-from ironkv.local.nodes import Node
-from ironkv.local.processes import port_is_free
 from ironkv.system.process_info import port_holder
 
 GRACE_S = 15.0

@@ -10,15 +10,15 @@ import itertools
 from collections.abc import Collection
 
 from ironkv import exit_status
+from ironkv.admin.client import shards
+from ironkv.admin.client.access import Access
+from ironkv.admin.client.leader import Leader
+from ironkv.admin.local.cluster import NeverHappened, NodeSet, wait_for
 from ironkv.cli.failure import Refused
 from ironkv.cli.local import lifecycle
 from ironkv.cli.local.directory import ClusterDirectory, shard_name
 from ironkv.cli.online import shard_changes, shard_plan
-from ironkv.client import shards
-from ironkv.client.access import Access
-from ironkv.client.leader import Leader
-from ironkv.keyspace.shard_map import format_slots
-from ironkv.local.cluster import NeverHappened, NodeSet, wait_for
+from ironkv.state.tables.shard_map import format_slots
 
 
 def access(directory: ClusterDirectory) -> Access:

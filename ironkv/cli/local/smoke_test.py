@@ -13,10 +13,10 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any
 
-from ironkv.client.connection import Client, ErrorReply, ProtocolFault
-from ironkv.keyspace.slots import slot_of
-from ironkv.local.cluster import NeverHappened, NodeSet, wait_for
-from ironkv.local.nodes import Node
+from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault
+from ironkv.admin.local.cluster import NeverHappened, NodeSet, wait_for
+from ironkv.admin.local.nodes import Node
+from ironkv.state.slots import slot_of
 
 TIMEOUT = 5.0
 

@@ -11,14 +11,14 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NoReturn
 
 from ironkv import exit_status
+from ironkv.admin.local.cluster import NodeSet
+from ironkv.admin.local.nodes import Node
 from ironkv.cli import arguments
 from ironkv.cli.arguments import add_command
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.local import lifecycle, smoke_test, status
 from ironkv.cli.local.directory import DEFAULT, VARIABLE, ClusterDirectory
 from ironkv.cli.local.lifecycle import GRACE_S
-from ironkv.local.cluster import NodeSet
-from ironkv.local.nodes import Node
 
 PORT: Final = 6379
 NODES: Final = 3

@@ -10,9 +10,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from ironkv import exit_status
-from ironkv.client.connection import ErrorReply, info
-from ironkv.local.cluster import NodeSet
-from ironkv.local.nodes import CANDIDATE, FOLLOWER, LEADER, LOADING, LOCKED, Facts, Node
+from ironkv.admin.client.connection import ErrorReply, info
+from ironkv.admin.local.cluster import NodeSet
+from ironkv.admin.local.nodes import CANDIDATE, FOLLOWER, LEADER, LOADING, LOCKED, Facts, Node
 from ironkv.system.process_info import port_holder
 
 ELECTION_TIMEOUT = 2.0

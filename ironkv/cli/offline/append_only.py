@@ -14,16 +14,16 @@ from typing import BinaryIO, Final
 from ironkv.cli.offline.create import load_libraries
 from ironkv.cli.offline.export_rdb import items
 from ironkv.cli.output import Report
-from ironkv.commands.admin import source_commands
-from ironkv.commands.arguments import database_index
-from ironkv.commands.scripting.redis_call import Context
-from ironkv.commands.table import Args, find
 from ironkv.errors import CommandError
-from ironkv.keyspace import feature_level
-from ironkv.rdb import append_only, file
-from ironkv.rdb.corrupt import Corrupt, Truncated
-from ironkv.rdb.reader import Source
-from ironkv.replication.state_machine import StateMachine
+from ironkv.state.commands.admin import source_commands
+from ironkv.state.commands.arguments import database_index
+from ironkv.state.commands.scripting.redis_call import Context
+from ironkv.state.commands.table import Args, find
+from ironkv.state.machine.state_machine import StateMachine
+from ironkv.state.rdb import append_only, file
+from ironkv.state.rdb.corrupt import Corrupt, Truncated
+from ironkv.state.rdb.reader import Source
+from ironkv.state.tables import feature_level
 
 _HEAD_BYTES: Final = 4096
 _PREAMBLES: Final = (b"aof-base\xc0\x01", b"aof-preamble\xc0\x01")
@@ -44,7 +44,7 @@ def is_append_only(path: Path) -> bool:
 
 
 class AppendOnlyReading:
-    """Contents of an append-only directory or file. It has the attributes of `rdb.file.Reading`."""
+    """Contents of an append-only directory or file. It has the attributes of `state.rdb.file.Reading`."""
 
     def __init__(
         self, path: Path, on_unsupported: Callable[[file.UnsupportedKey], object] | None, report: Report

@@ -23,7 +23,7 @@ from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.output import Report, as_json, line, size
 from ironkv.errors import IronKVError
 from ironkv.raft.messages import Entry, Persist, WriteId
-from ironkv.snapshots import slot_codec
+from ironkv.state.keyspace import slot_codec
 from ironkv.storage.flush import sync_directory
 from ironkv.storage.journal import Journal
 

@@ -21,19 +21,19 @@ from typing import Final
 import lmdb
 
 from ironkv.cli.output import Report
-from ironkv.commands.scripting.function_libraries import function_load
-from ironkv.commands.scripting.redis_call import Context
 from ironkv.errors import Fault, IronKVError
-from ironkv.keyspace.keyspace import Keyspace
-from ironkv.keyspace.sharding import Sharding
 from ironkv.raft.configuration import ALONE, Configuration
-from ironkv.replication.state_machine import StateMachine
-from ironkv.snapshots import slot_codec
-from ironkv.snapshots.capture import Capture
-from ironkv.snapshots.chunks import Chunker, Digests, extras
-from ironkv.snapshots.store import Chunk, Manifest, Record, SnapshotStore
+from ironkv.state.commands.scripting.function_libraries import function_load
+from ironkv.state.commands.scripting.redis_call import Context
+from ironkv.state.keyspace import slot_codec
+from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.machine.state_machine import StateMachine
+from ironkv.state.tables.sharding import Sharding
 from ironkv.storage.directory import locked, release, write_identity
 from ironkv.storage.journal import Journal
+from ironkv.storage.snapshots.capture import Capture
+from ironkv.storage.snapshots.chunks import Chunker, Digests, extras
+from ironkv.storage.snapshots.store import Chunk, Manifest, Record, SnapshotStore
 
 BATCH: Final = 32
 """Snapshot chunks in one transaction."""

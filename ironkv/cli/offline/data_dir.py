@@ -20,12 +20,12 @@ from ironkv.cli.files import must_exist
 from ironkv.cli.output import Report
 from ironkv.errors import Fault
 from ironkv.raft.messages import Entry
-from ironkv.replication.state_machine import StateMachine
-from ironkv.snapshots.journal_check import find_mismatch
-from ironkv.snapshots.store import Manifest, SnapshotStore
+from ironkv.state.machine.state_machine import StateMachine
 from ironkv.storage.directory import FORMAT, first_of, locked, release
 from ironkv.storage.integrity_check import check_files
 from ironkv.storage.journal import AFTER_A_LOSS, Journal
+from ironkv.storage.snapshots.journal_check import find_mismatch
+from ironkv.storage.snapshots.store import Manifest, SnapshotStore
 
 
 def _silent(doing: str, done: float | None) -> None:

@@ -13,21 +13,21 @@ from datetime import UTC, datetime
 from itertools import islice
 from typing import Any
 
+from ironkv.admin.client.connection import encode
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.offline import key_listing, shard_listing
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.offline.key_listing import Key
 from ironkv.cli.output import as_json, out, quoted, shown, styled, table
-from ironkv.client.connection import encode
-from ironkv.commands.admin.slowlog import without_secrets
-from ironkv.commands.scripting.effects import EFFECTS, as_redis_commands
-from ironkv.keyspace.keyspace import DATABASES
 from ironkv.raft.configuration import Configuration
 from ironkv.raft.messages import Entry, EntryKind
-from ironkv.replication import entry_codec
-from ironkv.replication.state_machine import StateMachine
-from ironkv.shards.effects import SHARD
+from ironkv.state.commands.admin.slowlog import without_secrets
+from ironkv.state.commands.scripting.effects import EFFECTS, as_redis_commands
+from ironkv.state.keyspace.keyspace import DATABASES
+from ironkv.state.machine import entry_codec
+from ironkv.state.machine.shards.effects import SHARD
+from ironkv.state.machine.state_machine import StateMachine
 
 NO_LIMIT = 1 << 62
 BIGGEST = 10

@@ -18,10 +18,10 @@ from ironkv.cli.files import Destination
 from ironkv.cli.offline import key_listing
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.output import Report
-from ironkv.keyspace.keyspace import Keyspace
-from ironkv.rdb import file
-from ironkv.rdb.file import Item
-from ironkv.rdb.values import FORMATS, VERSION, VERSION_FIELDS, VERSION_MAX, VERSION_VALKEY
+from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.rdb import file
+from ironkv.state.rdb.file import Item
+from ironkv.state.rdb.values import FORMATS, VERSION, VERSION_FIELDS, VERSION_MAX, VERSION_VALKEY
 
 
 def items(keyspace: Keyspace) -> Iterator[Item]:

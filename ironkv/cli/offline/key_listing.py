@@ -9,18 +9,18 @@ from math import isfinite
 from typing import Any
 
 from ironkv.cli.output import quoted
-from ironkv.commands.patterns import matcher
-from ironkv.commands.streams.stream_ids import id_text
-from ironkv.keyspace.hashes import Hash
-from ironkv.keyspace.keyspace import Keyspace
-from ironkv.keyspace.lists import List
-from ironkv.keyspace.sets import Set
-from ironkv.keyspace.stream_blocks import ID_MAX
-from ironkv.keyspace.value_types import type_of
-from ironkv.keyspace.values import Value, encoding, type_name
-from ironkv.keyspace.zsets import SortedSet
-from ironkv.rdb import payload
 from ironkv.resp.doubles import format_float
+from ironkv.state.commands.patterns import matcher
+from ironkv.state.commands.streams.stream_ids import id_text
+from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.rdb import payload
+from ironkv.state.types.hashes import Hash
+from ironkv.state.types.lists import List
+from ironkv.state.types.sets import Set
+from ironkv.state.types.stream_blocks import ID_MAX
+from ironkv.state.types.value_types import type_of
+from ironkv.state.types.values import Value, encoding, type_name
+from ironkv.state.types.zsets import SortedSet
 
 BATCH = 100
 """Maximum elements in one command of `commands`."""

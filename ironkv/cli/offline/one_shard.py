@@ -15,15 +15,16 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from ironkv.admin.client.connection import ErrorReply, mapped
+from ironkv.admin.client.shards import current_status, first_leader, wait_until_known
 from ironkv.cli.failure import Refused
 from ironkv.cli.offline.create import new_history_id
 from ironkv.cli.online import connection
-from ironkv.client.connection import ErrorReply, mapped
-from ironkv.client.shards import current_status, first_leader, wait_until_known
-from ironkv.commands.cluster.shards import decode_map
-from ironkv.keyspace.feature_level import SHARD_HISTORIES
-from ironkv.keyspace.keyspace import Keyspace
-from ironkv.keyspace.shard_map import (
+from ironkv.message_pack import unpacker_of
+from ironkv.state.commands.cluster.shards import decode_map
+from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.tables.feature_level import SHARD_HISTORIES
+from ironkv.state.tables.shard_map import (
     ALL_SLOTS,
     ShardMap,
     bits_of,
@@ -31,8 +32,7 @@ from ironkv.keyspace.shard_map import (
     ranges_of,
     slots_in,
 )
-from ironkv.keyspace.sharding import ShardHistory, Sharding
-from ironkv.message_pack import unpacker_of
+from ironkv.state.tables.sharding import ShardHistory, Sharding
 
 ALL_TOGETHER = "restore all shards together (docs/guides/backup.md#with-shards)"
 _decode_histories: Final = unpacker_of(tuple[ShardHistory, ...])

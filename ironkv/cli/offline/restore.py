@@ -16,20 +16,20 @@ from itertools import takewhile
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from ironkv.archive.backup_file import Header, Reader, sharding_of
-from ironkv.archive.bucket import is_url
-from ironkv.archive.catalog import UNLIMITED, Catalog
-from ironkv.archive.objects import Archive, stamp_of
+from ironkv.admin.archive.backup_file import Header, Reader, sharding_of
+from ironkv.admin.archive.bucket import is_url
+from ironkv.admin.archive.catalog import UNLIMITED, Catalog
+from ironkv.admin.archive.objects import Archive, stamp_of
 from ironkv.cli import arguments, backups, output
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.offline import one_shard, restore_shards
 from ironkv.cli.offline.create import founders, lay_out, must_be_empty, of_history, scratch_in, write_snapshot
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.output import Report, as_json, counted, line
-from ironkv.keyspace.sharding import Sharding
 from ironkv.raft.messages import Entry
-from ironkv.replication.state_machine import StateMachine
-from ironkv.snapshots.store import EXTRAS, Manifest, SnapshotStore
+from ironkv.state.machine.state_machine import StateMachine
+from ironkv.state.tables.sharding import Sharding
+from ironkv.storage.snapshots.store import EXTRAS, Manifest, SnapshotStore
 
 
 class Limit(NamedTuple):

@@ -1,7 +1,7 @@
 """`ironkv restore` for all shards of a cluster, from their archives, backup files or data directories.
 
 Each shard is replayed twice, so only one is in memory at a time. The first pass finds what each shard owned,
-and `archive.cuts` chooses a copy of every slot. The second pass writes the shards with one new map.
+and `admin.archive.cuts` chooses a copy of every slot. The second pass writes the shards with one new map.
 """
 
 from __future__ import annotations
@@ -19,25 +19,25 @@ from itertools import takewhile
 from pathlib import Path
 from typing import NamedTuple, TypeAlias
 
-from ironkv.archive import backup_file, cuts, histories
-from ironkv.archive.catalog import UNLIMITED, Catalog, OutOfReach, Snapshot, shown_time
-from ironkv.archive.encryption import Keys
-from ironkv.archive.objects import Archive, stamp_of
+from ironkv.admin.archive import backup_file, cuts, histories
+from ironkv.admin.archive.catalog import UNLIMITED, Catalog, OutOfReach, Snapshot, shown_time
+from ironkv.admin.archive.encryption import Keys
+from ironkv.admin.archive.objects import Archive, stamp_of
 from ironkv.cli import arguments, backups, output
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.offline.create import build, founders, new_history_id, of_history, remove_parts
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.offline.one_shard import keep_slots
 from ironkv.cli.output import Report, counted, line
-from ironkv.commands.cluster.raft import NAME
-from ironkv.keyspace.feature_level import SHARD_HISTORIES
-from ironkv.keyspace.keyspace import Keyspace
-from ironkv.keyspace.shard_map import Member, Shard, ShardMap, format_ranges, format_slots, ranges_of
-from ironkv.keyspace.sharding import ShardHistory, Sharding
 from ironkv.raft.messages import Entry
-from ironkv.replication.state_machine import StateMachine
-from ironkv.shards import parts
-from ironkv.shards.shared_state import SharedState
+from ironkv.state.commands.cluster.raft import NAME
+from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.machine.shards import parts
+from ironkv.state.machine.shards.shared_state import SharedState
+from ironkv.state.machine.state_machine import StateMachine
+from ironkv.state.tables.feature_level import SHARD_HISTORIES
+from ironkv.state.tables.shard_map import Member, Shard, ShardMap, format_ranges, format_slots, ranges_of
+from ironkv.state.tables.sharding import ShardHistory, Sharding
 
 Addresses: TypeAlias = dict[str, tuple[str, int, int]]
 """Host, client port and cluster port by SHARD/ID."""

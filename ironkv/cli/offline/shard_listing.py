@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
-from ironkv.keyspace.keyspace import Keyspace
-from ironkv.keyspace.shard_map import format_ranges
-from ironkv.keyspace.sharding import Sharding
 from ironkv.message_pack import Mismatch
-from ironkv.shards import effects, parts
+from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.machine.shards import effects, parts
+from ironkv.state.tables.shard_map import format_ranges
+from ironkv.state.tables.sharding import Sharding
 
 
 def facts(keyspace: Keyspace) -> dict[str, dict[str, object]]:

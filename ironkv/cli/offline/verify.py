@@ -17,8 +17,8 @@ from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.offline.skip import skipped_checksum
 from ironkv.cli.output import Report, as_json, counted, out, styled
 from ironkv.errors import Fault
-from ironkv.keyspace.keyspace import Keyspace
-from ironkv.snapshots import slot_codec
+from ironkv.state.keyspace import slot_codec
+from ironkv.state.keyspace.keyspace import Keyspace
 
 EPILOG = """\
 examples:

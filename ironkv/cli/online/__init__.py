@@ -6,7 +6,7 @@ report it. They get the list of members from one node, and then query all member
     connection      the options that name a node and a login
     node_status     the state of every node, queried at the same time
     status          a live table of the nodes
-    doctor          the findings of `ironkv.diagnosis`, and a measurement of a disk (`disk`)
+    doctor          the findings of `ironkv.admin.diagnosis`, and a measurement of a disk (`disk`)
     members         list, add, remove and promote members; transfer leadership
     shards          show and change shards (`shard_changes`, `shard_plan`, `shard_checks`)
     snapshot        take snapshots now

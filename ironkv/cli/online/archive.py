@@ -16,24 +16,24 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 from ironkv import exit_status
-from ironkv.archive import verification
-from ironkv.archive.bucket import Bucket
-from ironkv.archive.catalog import Catalog, OutOfReach, Point, shown_time
-from ironkv.archive.encryption import Keys
-from ironkv.archive.objects import Archive
-from ironkv.archive.shards import ShardFinder, Uploaders, folder_of, log_of
-from ironkv.archive.source import Source
-from ironkv.archive.upkeep import Policy
-from ironkv.archive.uploader import INTERVAL_S
+from ironkv.admin.archive import verification
+from ironkv.admin.archive.bucket import Bucket
+from ironkv.admin.archive.catalog import Catalog, OutOfReach, Point, shown_time
+from ironkv.admin.archive.encryption import Keys
+from ironkv.admin.archive.objects import Archive
+from ironkv.admin.archive.shards import ShardFinder, Uploaders, folder_of, log_of
+from ironkv.admin.archive.source import Source
+from ironkv.admin.archive.upkeep import Policy
+from ironkv.admin.archive.uploader import INTERVAL_S
+from ironkv.admin.client.access import Access
+from ironkv.admin.client.connection import ErrorReply
+from ironkv.admin.client.shards import status_of
 from ironkv.cli import arguments, backups, output
 from ironkv.cli.arguments import add_command
 from ironkv.cli.failure import Refused
 from ironkv.cli.offline import restore, restore_shards
 from ironkv.cli.online import connection
 from ironkv.cli.output import counted, line, size
-from ironkv.client.access import Access
-from ironkv.client.connection import ErrorReply
-from ironkv.client.shards import status_of
 from ironkv.system import log_format
 
 log = logging.getLogger(__name__)

@@ -7,19 +7,19 @@ import time
 from contextlib import suppress
 
 from ironkv import exit_status
-from ironkv.archive import backup_file
-from ironkv.archive.encryption import encrypting
+from ironkv.admin.archive import backup_file
+from ironkv.admin.archive.encryption import encrypting
+from ironkv.admin.client.access import Access
+from ironkv.admin.client.connection import ErrorReply
+from ironkv.admin.client.shards import Status, status_of
 from ironkv.cli import arguments, backups, output
 from ironkv.cli.failure import Refused
 from ironkv.cli.files import Destination
 from ironkv.cli.online import backup_shards
 from ironkv.cli.online.connection import access, add_options
 from ironkv.cli.output import counted, size
-from ironkv.client.access import Access
-from ironkv.client.connection import ErrorReply
-from ironkv.client.shards import Status, status_of
-from ironkv.keyspace.keyspace import Keyspace
-from ironkv.snapshots.store import Manifest
+from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.storage.snapshots.store import Manifest
 
 EPILOG = """\
 examples:

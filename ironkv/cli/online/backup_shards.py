@@ -1,7 +1,7 @@
 """`ironkv backup` for a sharded cluster: a folder with one backup file for each shard.
 
 All shards take their snapshots at the same moment. If a slot changes its owner just then, no file may have
-its keys (`archive.cuts`), and the backup is repeated.
+its keys (`admin.archive.cuts`), and the backup is repeated.
 """
 
 from __future__ import annotations
@@ -18,22 +18,22 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from ironkv import exit_status
-from ironkv.archive import backup_file, cuts
-from ironkv.archive.encryption import Keys, encrypting
+from ironkv.admin.archive import backup_file, cuts
+from ironkv.admin.archive.encryption import Keys, encrypting
+from ironkv.admin.client.access import Access, Unreachable
+from ironkv.admin.client.connection import Client, ErrorReply
+from ironkv.admin.client.shards import Shard, Status, status_of
 from ironkv.cli import backups, output
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.files import must_exist
 from ironkv.cli.online import shard_changes
 from ironkv.cli.output import Report, counted, line, size
-from ironkv.client.access import Access, Unreachable
-from ironkv.client.connection import Client, ErrorReply
-from ironkv.client.shards import Shard, Status, status_of
-from ironkv.keyspace.keyspace import Keyspace
-from ironkv.keyspace.shard_map import format_slots
-from ironkv.keyspace.sharding import Sharding
-from ironkv.snapshots.store import Manifest
+from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.tables.shard_map import format_slots
+from ironkv.state.tables.sharding import Sharding
 from ironkv.storage.directory import replacing
 from ironkv.storage.flush import sync_directory
+from ironkv.storage.snapshots.store import Manifest
 
 ATTEMPTS: Final = 5
 

@@ -13,10 +13,10 @@ from typing import Final, NamedTuple
 from urllib.parse import unquote, urlsplit
 
 from ironkv import exit_status
+from ironkv.admin.client.access import Access
+from ironkv.admin.client.connection import PASSWORDS
 from ironkv.cli import arguments
 from ironkv.cli.failure import Refused, WrongUsage
-from ironkv.client.access import Access
-from ironkv.client.connection import PASSWORDS
 
 DEFAULTS: Final[dict[str, object]] = {
     "host": "127.0.0.1", "port": 6379, "user": "", "password": None, "askpass": False, "tls": False,

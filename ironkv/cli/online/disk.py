@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from ironkv.diagnosis.findings import Finding, fine, trouble, warning
-from ironkv.diagnosis.host_checks import IN_MEMORY, filesystem, quick
+from ironkv.admin.diagnosis.findings import Finding, fine, trouble, warning
+from ironkv.admin.diagnosis.host_checks import IN_MEMORY, filesystem, quick
 from ironkv.storage.disk_space import mount
 from ironkv.storage.flush import flush
 

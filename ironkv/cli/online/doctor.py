@@ -8,6 +8,9 @@ from typing import Final
 
 from rich.markup import escape
 
+from ironkv.admin.client.access import Unreachable
+from ironkv.admin.diagnosis import cluster_checks, host_checks, shard_checks
+from ironkv.admin.diagnosis.findings import Finding, Level, trouble
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import WrongUsage, is_rejected_login
 from ironkv.cli.files import must_exist
@@ -15,9 +18,6 @@ from ironkv.cli.online import disk
 from ironkv.cli.online.connection import access, add_options
 from ironkv.cli.online.node_status import read_status
 from ironkv.cli.online.shard_status import read_shards
-from ironkv.client.access import Unreachable
-from ironkv.diagnosis import cluster_checks, host_checks, shard_checks
-from ironkv.diagnosis.findings import Finding, Level, trouble
 
 SECTIONS: Final = ("default", "host")
 PARAMETERS: Final = (*cluster_checks.PARAMETERS, *host_checks.PARAMETERS)

@@ -26,9 +26,9 @@ from ironkv.cli.online.connection import access, add_options
 from ironkv.cli.online.import_target import BATCH_KEYS, Cluster, Import
 from ironkv.cli.output import Report
 from ironkv.errors import CommandError
-from ironkv.rdb import file
-from ironkv.rdb.corrupt import Corrupt, Unsupported
-from ironkv.replication.state_machine import StateMachine
+from ironkv.state.machine.state_machine import StateMachine
+from ironkv.state.rdb import file
+from ironkv.state.rdb.corrupt import Corrupt, Unsupported
 
 SHOWN_MAX: Final = 100
 """Maximum skipped keys that are listed. All are counted."""

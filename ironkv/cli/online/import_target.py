@@ -17,19 +17,19 @@ from dataclasses import replace
 from itertools import chain, count
 from typing import Final
 
+from ironkv.admin.client.access import Access, Unreachable
+from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault, mapped, maps
+from ironkv.admin.client.repeated import RepeatedCommands, is_final
 from ironkv.cli.failure import Refused
 from ironkv.cli.offline.key_listing import field_deadlines
-from ironkv.client.access import Access, Unreachable
-from ironkv.client.connection import Client, ErrorReply, ProtocolFault, mapped, maps
-from ironkv.client.repeated import RepeatedCommands, is_final
-from ironkv.keyspace.hashes import Hash
-from ironkv.keyspace.sets import Set
-from ironkv.keyspace.slots import slot_of
-from ironkv.keyspace.value_types import type_of
-from ironkv.keyspace.values import Value, type_name
-from ironkv.rdb import file, payload
-from ironkv.rdb.corrupt import Corrupt
-from ironkv.rdb.values import VERSION_72
+from ironkv.state.rdb import file, payload
+from ironkv.state.rdb.corrupt import Corrupt
+from ironkv.state.rdb.values import VERSION_72
+from ironkv.state.slots import slot_of
+from ironkv.state.types.hashes import Hash
+from ironkv.state.types.sets import Set
+from ironkv.state.types.value_types import type_of
+from ironkv.state.types.values import Value, type_name
 
 BATCH_KEYS: Final = 500
 BATCH_BYTES: Final = 1 << 20

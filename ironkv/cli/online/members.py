@@ -8,6 +8,10 @@ from typing import Any
 
 from rich.markup import escape
 
+from ironkv.admin.client.access import Access, Unreachable
+from ironkv.admin.client.connection import ErrorReply, maps
+from ironkv.admin.diagnosis.node_status import leader_of
+from ironkv.admin.local.cluster import NeverHappened, wait_for
 from ironkv.cli import arguments, output
 from ironkv.cli.arguments import add_command
 from ironkv.cli.failure import Refused, confirm
@@ -15,11 +19,7 @@ from ironkv.cli.online import connection
 from ironkv.cli.online.connection import access, add_options
 from ironkv.cli.online.node_status import call_leader, read_status
 from ironkv.cli.online.shard_status import shard_of
-from ironkv.client.access import Access, Unreachable
-from ironkv.client.connection import ErrorReply, maps
-from ironkv.diagnosis.node_status import leader_of
-from ironkv.diagnosis.progress import progress_of
-from ironkv.local.cluster import NeverHappened, wait_for
+from ironkv.system.progress import progress_of
 
 TIMEOUT_S = 30.0
 

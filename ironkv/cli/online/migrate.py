@@ -1,6 +1,7 @@
 """`ironkv migrate`: takes over the data of a running Redis server.
 
-The cluster does the work (`ironkv.migration`). This tool starts it, shows the progress, and makes the switch:
+The cluster does the work (`ironkv.features.migration`). This tool starts it, shows the progress, and makes
+the switch:
 
 1. The source delays all writes (CLIENT PAUSE).
 2. The cluster receives the rest of the stream.
@@ -20,15 +21,15 @@ from dataclasses import replace
 from typing import Any, Final
 from urllib.parse import quote
 
+from ironkv.admin.client.access import Access, StillLoading, Unreachable
+from ironkv.admin.client.connection import Argument, Client, ErrorReply, info, mapped, maps
+from ironkv.admin.client.repeated import RepeatedCommands, is_final
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.online import connection, migrate_shards, redis_cluster, scan_source
 from ironkv.cli.online.connection import access, add_options
 from ironkv.cli.online.import_target import Cluster
 from ironkv.cli.online.source_fence import CATCH_UP_S, NEAR_BYTES, Fence, offset_of, raised, release
-from ironkv.client.access import Access, StillLoading, Unreachable
-from ironkv.client.connection import Argument, Client, ErrorReply, info, mapped, maps
-from ironkv.client.repeated import RepeatedCommands, is_final
 
 PASSWORD: Final = "IRONKV_SOURCE_PASSWORD"
 LEADER_S: Final = 30.0

@@ -5,7 +5,7 @@ have caught up, and only then any shard accepts writes.
 
 The slots must stay where they are. The tool compares them while it runs, and again during the pause. A slot
 that moves away and back in between does no harm unless it has keys, and at its first key the shard of the
-primary that receives it stops (`commands.admin.follow`).
+primary that receives it stops (`state.commands.admin.follow`).
 """
 
 from __future__ import annotations
@@ -15,6 +15,10 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
+from ironkv.admin.client import shards
+from ironkv.admin.client.access import Access
+from ironkv.admin.client.connection import Argument, Client, ErrorReply, info
+from ironkv.admin.client.leader import Leader
 from ironkv.cli import output
 from ironkv.cli.failure import Refused
 from ironkv.cli.online import redis_cluster
@@ -27,11 +31,7 @@ from ironkv.cli.online.source_fence import (
     offset_of,
     raised,
 )
-from ironkv.client import shards
-from ironkv.client.access import Access
-from ironkv.client.connection import Argument, Client, ErrorReply, info
-from ironkv.client.leader import Leader
-from ironkv.keyspace.shard_map import Ranges, format_ranges
+from ironkv.state.tables.shard_map import Ranges, format_ranges
 
 LOOK_EVERY_S: Final = 1.0
 """Interval in which the slots of the source are compared, and every second time the progress is shown."""

@@ -8,8 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from typing import Any, Final
 
-from ironkv.client.access import Access, StillLoading, Unreachable
-from ironkv.client.connection import (
+from ironkv.admin.client.access import Access, StillLoading, Unreachable
+from ironkv.admin.client.connection import (
     Argument,
     Client,
     ErrorReply,
@@ -19,7 +19,7 @@ from ironkv.client.connection import (
     mapped,
     maps,
 )
-from ironkv.diagnosis.node_status import NodeStatus
+from ironkv.admin.diagnosis.node_status import NodeStatus
 
 ANSWER_S: Final = 3.0
 

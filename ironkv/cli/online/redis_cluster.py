@@ -8,10 +8,11 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import Final, NamedTuple
 
+from ironkv.admin.client.access import Access, Unreachable
+from ironkv.admin.client.connection import Client, ErrorReply, info, maps
 from ironkv.cli.failure import Refused
-from ironkv.client.access import Access, Unreachable
-from ironkv.client.connection import Client, ErrorReply, info, maps
-from ironkv.keyspace.shard_map import (
+from ironkv.state.rdb import payload
+from ironkv.state.tables.shard_map import (
     ALL_SLOTS,
     Ranges,
     bits_of,
@@ -20,7 +21,6 @@ from ironkv.keyspace.shard_map import (
     parse_ranges,
     ranges_of,
 )
-from ironkv.rdb import payload
 
 _OPEN_SLOT: Final = re.compile(r"\[(\d+)-[<>]-")
 _ENDED: Final = ("completed", "canceled", "cancelled", "success", "failed")

@@ -19,15 +19,15 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 
+from ironkv.admin.client.access import Access, Unreachable
+from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault, info, mapped
 from ironkv.cli import output
 from ironkv.cli.online.import_target import Cluster
 from ironkv.cli.online.source_fence import Fence, raised
-from ironkv.client.access import Access, Unreachable
-from ironkv.client.connection import Client, ErrorReply, ProtocolFault, info, mapped
-from ironkv.keyspace.keyspace import DATABASES
-from ironkv.keyspace.streams import Stream
-from ironkv.rdb import payload, streams
-from ironkv.rdb.corrupt import Corrupt
+from ironkv.state.keyspace.keyspace import DATABASES
+from ironkv.state.rdb import payload, streams
+from ironkv.state.rdb.corrupt import Corrupt
+from ironkv.state.types.streams import Stream
 
 MARK: Final = b"ironkv:migration"
 """Key that names the source, so that another run may continue. The switch deletes it."""

@@ -13,17 +13,17 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Final
 
+from ironkv.admin.client import shards
+from ironkv.admin.client.access import Access
+from ironkv.admin.client.connection import Client, ErrorReply, info
+from ironkv.admin.client.leader import Leader, NoLeader
+from ironkv.admin.client.shards import Status
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, confirm
 from ironkv.cli.online import shard_checks, shard_plan
 from ironkv.cli.online.shard_checks import Contents
 from ironkv.cli.online.shard_plan import Transfer
-from ironkv.client import shards
-from ironkv.client.access import Access
-from ironkv.client.connection import Client, ErrorReply, info
-from ironkv.client.leader import Leader, NoLeader
-from ironkv.client.shards import Status
-from ironkv.keyspace.shard_map import bits_of, format_slots
+from ironkv.state.tables.shard_map import bits_of, format_slots
 
 POLL_S: Final = 0.1
 SHOWN_MAX: Final = 40

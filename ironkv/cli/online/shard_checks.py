@@ -8,18 +8,18 @@ from collections.abc import Iterator, Sequence
 from itertools import product
 from typing import Any, Final, NamedTuple
 
+from ironkv.admin.client.access import Access
+from ironkv.admin.client.connection import ErrorReply, mapped
+from ironkv.admin.client.leader import Leader
+from ironkv.admin.client.shards import wait_for_level
+from ironkv.admin.diagnosis.host_checks import FULL
+from ironkv.admin.diagnosis.node_status import NodeStatus, fields, leader_of
 from ironkv.cli import output
 from ironkv.cli.online.node_status import read_status
-from ironkv.client.access import Access
-from ironkv.client.connection import ErrorReply, mapped
-from ironkv.client.leader import Leader
-from ironkv.client.shards import wait_for_level
-from ironkv.diagnosis.host_checks import FULL
-from ironkv.diagnosis.node_status import NodeStatus, fields, leader_of
-from ironkv.keyspace.feature_level import SHARDS
-from ironkv.keyspace.shard_map import ranges_of, slots_in
-from ironkv.keyspace.sharding import import_limit
-from ironkv.keyspace.slots import SLOTS
+from ironkv.state.slots import SLOTS
+from ironkv.state.tables.feature_level import SHARDS
+from ironkv.state.tables.shard_map import ranges_of, slots_in
+from ironkv.state.tables.sharding import import_limit
 
 LEVEL_S: Final = 5.0
 """Seconds in which a cluster that has just started, or has just been upgraded, raises its feature level."""

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple, TypeAlias
 
-from ironkv.client.shards import Status
-from ironkv.keyspace.shard_map import bits_of, ranges_of, slots_in
-from ironkv.keyspace.slots import SLOTS
+from ironkv.admin.client.shards import Status
+from ironkv.state.slots import SLOTS
+from ironkv.state.tables.shard_map import bits_of, ranges_of, slots_in
 
 Owners: TypeAlias = Mapping[str, int]
 """Slots of each shard by its name, in the order of the map."""

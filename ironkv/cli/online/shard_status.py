@@ -6,12 +6,12 @@ from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
+from ironkv.admin.client.access import Access, Unreachable
+from ironkv.admin.client.connection import ErrorReply, ProtocolFault
+from ironkv.admin.client.shards import Shard, Status, status_of
+from ironkv.admin.diagnosis.node_status import LEADER, NodeStatus
+from ironkv.admin.diagnosis.shard_checks import AllShards
 from ironkv.cli.online.node_status import ANSWER_S, ask_node
-from ironkv.client.access import Access, Unreachable
-from ironkv.client.connection import ErrorReply, ProtocolFault
-from ironkv.client.shards import Shard, Status, status_of
-from ironkv.diagnosis.node_status import LEADER, NodeStatus
-from ironkv.diagnosis.shard_checks import AllShards
 
 AT_ONCE: Final = 64
 """Maximum number of nodes that are queried at the same time."""

@@ -12,6 +12,12 @@ from dataclasses import asdict, replace
 from typing import Any, Final
 
 from ironkv import exit_status
+from ironkv.admin.client import shards
+from ironkv.admin.client.access import Access
+from ironkv.admin.client.connection import ErrorReply, info
+from ironkv.admin.client.leader import Leader, NoLeader
+from ironkv.admin.client.shards import Shard, Status
+from ironkv.admin.diagnosis.node_status import NodeStatus
 from ironkv.cli import arguments, output
 from ironkv.cli.arguments import add_command
 from ironkv.cli.failure import Refused, WrongUsage, confirm
@@ -20,14 +26,8 @@ from ironkv.cli.local.directory import ClusterDirectory
 from ironkv.cli.online import connection, shard_changes, shard_checks, shard_plan
 from ironkv.cli.online.node_status import ANSWER_S
 from ironkv.cli.online.shard_changes import Change, say, short
-from ironkv.client import shards
-from ironkv.client.access import Access
-from ironkv.client.connection import ErrorReply, info
-from ironkv.client.leader import Leader, NoLeader
-from ironkv.client.shards import Shard, Status
-from ironkv.diagnosis.node_status import NodeStatus
 from ironkv.errors import CommandError
-from ironkv.keyspace.shard_map import bits_of, format_ranges, format_slots, parse_ranges
+from ironkv.state.tables.shard_map import bits_of, format_ranges, format_slots, parse_ranges
 
 EPILOG: Final = """\
 examples:

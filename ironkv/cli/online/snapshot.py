@@ -6,10 +6,10 @@ import argparse
 import time
 from dataclasses import replace
 
+from ironkv.admin.client.connection import Client, ErrorReply, maps
+from ironkv.admin.client.shards import status_of
 from ironkv.cli import arguments, output
 from ironkv.cli.online.connection import access, add_options
-from ironkv.client.connection import Client, ErrorReply, maps
-from ironkv.client.shards import status_of
 
 TIMEOUT_S = 600.0
 

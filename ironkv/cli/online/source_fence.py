@@ -11,8 +11,8 @@ import time
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from ironkv.admin.client.connection import Client, ErrorReply, info, mapped
 from ironkv.cli import output
-from ironkv.client.connection import Client, ErrorReply, info, mapped
 
 FENCE: Final = 1_000_000_000
 """Added to `min-replicas-to-write`, so that the source refuses all writes and the old value is not lost."""

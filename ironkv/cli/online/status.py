@@ -15,17 +15,17 @@ from rich.markup import escape
 from rich.table import Table
 from rich.text import Text
 
+from ironkv.admin.client.access import Access, Unreachable
+from ironkv.admin.client.shards import count
+from ironkv.admin.diagnosis import shard_checks
+from ironkv.admin.diagnosis.findings import Level
+from ironkv.admin.diagnosis.node_status import LEADER, NodeStatus, fields, leader_of, refused_scripts, remark
+from ironkv.admin.diagnosis.shard_checks import AllShards
 from ironkv.cli import arguments, output
 from ironkv.cli.online import migrate
 from ironkv.cli.online.connection import access, add_options
 from ironkv.cli.online.node_status import read_status
 from ironkv.cli.online.shard_status import read_shards
-from ironkv.client.access import Access, Unreachable
-from ironkv.client.shards import count
-from ironkv.diagnosis import shard_checks
-from ironkv.diagnosis.findings import Level
-from ironkv.diagnosis.node_status import LEADER, NodeStatus, fields, leader_of, refused_scripts, remark
-from ironkv.diagnosis.shard_checks import AllShards
 
 COLUMNS: Final = (
     "node", "address", "role", ">term", ">applied", ">lag", ">ops/s", ">clients", ">keys", ">memory",

@@ -11,14 +11,9 @@ import logging
 import time
 from typing import Final
 
-from ironkv.commands.acl.permissions import Denial, Permissions, Reason, permissions_of
-from ironkv.commands.acl.users import Accounts
-from ironkv.commands.admin.config import is_logged_item
-from ironkv.commands.table import Args, Command, find
 from ironkv.errors import CommandError, ReplyError
 from ironkv.features.acl.stale_logins import StaleLogins
 from ironkv.features.pubsub.subscriptions import Kind, Subscriptions
-from ironkv.keyspace.users import DEFAULT_NAME, User
 from ironkv.replication.events import Event
 from ironkv.resp.quoting import decode_text
 from ironkv.server.client import Client
@@ -27,6 +22,11 @@ from ironkv.server.console_client import ConsoleClient
 from ironkv.server.feature import Feature, reports
 from ironkv.server.server import Fields, Server
 from ironkv.server.states import Gate, State
+from ironkv.state.commands.acl.permissions import Denial, Permissions, Reason, permissions_of
+from ironkv.state.commands.acl.users import Accounts
+from ironkv.state.commands.admin.config import is_logged_item
+from ironkv.state.commands.table import Args, Command, find
+from ironkv.state.tables.users import DEFAULT_NAME, User
 
 log = logging.getLogger(__name__)
 

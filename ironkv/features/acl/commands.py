@@ -1,22 +1,22 @@
-"""ACL commands that show users and denied requests. `commands.acl.acl` has those that change users."""
+"""ACL commands that show users and denied requests. `state.commands.acl.acl` has those that change users."""
 
 from __future__ import annotations
 
 from typing import Final
 
-from ironkv.commands.acl.permissions import permissions_of
-from ironkv.commands.acl.users import Accounts
-from ironkv.commands.arguments import integer
-from ironkv.commands.containers import wrong_subcommand
-from ironkv.commands.table import Args, find
 from ironkv.errors import CommandError
 from ironkv.interruption import interruptible
-from ironkv.keyspace.users import Selector, User
 from ironkv.resp.quoting import decode_text
 from ironkv.resp.replies import OK, Members, Reply, Status
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
+from ironkv.state.commands.acl.permissions import permissions_of
+from ironkv.state.commands.acl.users import Accounts
+from ironkv.state.commands.arguments import integer
+from ironkv.state.commands.containers import wrong_subcommand
+from ironkv.state.commands.table import Args, find
+from ironkv.state.tables.users import Selector, User
 
 LOG_SHOWN: Final = 10
 

@@ -11,11 +11,11 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 
-from ironkv.commands.acl.users import Accounts
-from ironkv.keyspace.users import DEFAULT_NAME, User
 from ironkv.resp.quoting import decode_text
 from ironkv.server.console_client import ConsoleClient
 from ironkv.server.server import Server
+from ironkv.state.commands.acl.users import Accounts
+from ironkv.state.tables.users import DEFAULT_NAME, User
 
 log = logging.getLogger(__name__)
 

@@ -5,15 +5,15 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from ironkv.commands.arguments import integer
-from ironkv.commands.reply_future import ReplyFuture
-from ironkv.commands.table import Args
 from ironkv.errors import CommandError
 from ironkv.replication.archive_marks import MARKS_MAX, ArchiveMarks
 from ironkv.resp.replies import OK, Reply
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports, serves
 from ironkv.server.server import Fields, Server
+from ironkv.state.commands.arguments import integer
+from ironkv.state.commands.reply_future import ReplyFuture
+from ironkv.state.commands.table import Args
 
 _NAME: Final = re.compile(rb"[!-+\--~]{1,1024}")
 

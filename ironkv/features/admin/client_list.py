@@ -5,11 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-from ironkv.commands.acl.users import Accounts
-from ironkv.commands.arguments import INT64_MAX, INT64_MIN, integer, integer_between
-from ironkv.commands.blocking import UNBLOCKED
-from ironkv.commands.containers import wrong_subcommand
-from ironkv.commands.table import Args
 from ironkv.errors import CommandError, NotInteger, SyntaxFault
 from ironkv.features.pubsub.subscriptions import Subscriptions
 from ironkv.interruption import interruptible
@@ -19,6 +14,11 @@ from ironkv.server.client import Client
 from ironkv.server.client_line import line_of
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
+from ironkv.state.commands.acl.users import Accounts
+from ironkv.state.commands.arguments import INT64_MAX, INT64_MIN, integer, integer_between
+from ironkv.state.commands.blocking import UNBLOCKED
+from ironkv.state.commands.containers import wrong_subcommand
+from ironkv.state.commands.table import Args
 
 TYPES: Final = {b"NORMAL": "normal", b"MASTER": "master", b"REPLICA": "replica", b"SLAVE": "replica",
                 b"PUBSUB": "pubsub"}  # fmt: skip

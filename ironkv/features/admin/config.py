@@ -5,17 +5,17 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 
-from ironkv.commands.acl.users import Accounts
-from ironkv.commands.admin.config import Wanted, changes_of, logged_item, parameters_named, parse_set
-from ironkv.commands.admin.config_parameters import Password, Threshold
-from ironkv.commands.reply_future import ReplyFuture
-from ironkv.commands.table import Args, every
 from ironkv.errors import CommandError, IronKVError
 from ironkv.interruption import interruptible
 from ironkv.resp.replies import OK, Reply
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
+from ironkv.state.commands.acl.users import Accounts
+from ironkv.state.commands.admin.config import Wanted, changes_of, logged_item, parameters_named, parse_set
+from ironkv.state.commands.admin.config_parameters import Password, Threshold
+from ironkv.state.commands.reply_future import ReplyFuture
+from ironkv.state.commands.table import Args, every
 from ironkv.system.open_files import raise_open_files_limit
 
 

@@ -4,20 +4,20 @@ from __future__ import annotations
 
 from typing import Final
 
-from ironkv.commands.arguments import database_index, integer
-from ironkv.commands.client.connection import REDIS_VERSION
-from ironkv.commands.table import Args
 from ironkv.errors import CommandError, NotInteger, SyntaxFault
 from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.admin.no_touch import NoTouch
 from ironkv.features.cluster.status import is_master, raft_status
 from ironkv.features.pubsub.subscriptions import Subscriptions
-from ironkv.keyspace.users import DEFAULT_NAME
 from ironkv.resp.quoting import decode_text
 from ironkv.resp.replies import OK, PONG, Reply, Status
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
+from ironkv.state.commands.arguments import database_index, integer
+from ironkv.state.commands.client.connection import REDIS_VERSION
+from ironkv.state.commands.table import Args
+from ironkv.state.tables.users import DEFAULT_NAME
 
 _WRONG_PASSWORD: Final = "WRONGPASS invalid username-password pair or user is disabled."
 _RESET: Final = Status(b"RESET")

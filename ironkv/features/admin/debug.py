@@ -6,15 +6,7 @@ import logging
 import time
 from typing import Final
 
-from ironkv.commands.arguments import integer
-from ironkv.commands.containers import help_of, wrong_subcommand
-from ironkv.commands.patterns import matcher
-from ironkv.commands.strings import long_double
-from ironkv.commands.table import Args
 from ironkv.errors import CommandError, ReplyError
-from ironkv.keyspace.packing import readable
-from ironkv.keyspace.values import encoding
-from ironkv.rdb.payload import dump
 from ironkv.resp.quoting import decode_text
 from ironkv.resp.replies import OK, Attributed, BigNumber, Members, Push, Reply, Status, Verbatim
 from ironkv.server.client import Client
@@ -22,7 +14,15 @@ from ironkv.server.client_line import is_on_unix_socket
 from ironkv.server.feature import Feature, serves
 from ironkv.server.loop import LocalHandler
 from ironkv.server.server import Server
-from ironkv.snapshots import slot_codec
+from ironkv.state.commands.arguments import integer
+from ironkv.state.commands.containers import help_of, wrong_subcommand
+from ironkv.state.commands.patterns import matcher
+from ironkv.state.commands.strings import long_double
+from ironkv.state.commands.table import Args
+from ironkv.state.keyspace import slot_codec
+from ironkv.state.rdb.payload import dump
+from ironkv.state.types.packing import readable
+from ironkv.state.types.values import encoding
 
 log = logging.getLogger(__name__)
 REFUSED: Final = (

@@ -13,10 +13,6 @@ from pathlib import Path
 from typing import Final
 
 from ironkv import version
-from ironkv.commands.arguments import integer
-from ironkv.commands.client.connection import REDIS_VERSION
-from ironkv.commands.command_info import listed
-from ironkv.commands.table import Args, every
 from ironkv.config.validation import PREVIOUS_SECRETS
 from ironkv.features.admin.host_info import fingerprint, host_info
 from ironkv.interruption import interruptible
@@ -25,6 +21,10 @@ from ironkv.resp.replies import Reply, Verbatim
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports, serves
 from ironkv.server.server import Fields, Server
+from ironkv.state.commands.arguments import integer
+from ironkv.state.commands.client.connection import REDIS_VERSION
+from ironkv.state.commands.command_info import listed
+from ironkv.state.commands.table import Args, every
 
 DAY_S: Final = 86_400
 TITLES: Final = (

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import time
 
-from ironkv.commands.admin.latency import EVENTS, Event
-from ironkv.commands.table import Args, Command, every
 from ironkv.errors import CommandError
 from ironkv.interruption import interruptible
 from ironkv.resp.quoting import decode_text
@@ -13,6 +11,8 @@ from ironkv.resp.replies import Reply, Verbatim
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
+from ironkv.state.commands.admin.latency import EVENTS, Event
+from ironkv.state.commands.table import Args, Command, every
 
 
 class LatencyMonitor(Feature):

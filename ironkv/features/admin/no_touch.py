@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from ironkv.commands.table import Args, Command
 from ironkv.server.client import Client
 from ironkv.server.server import Server
 from ironkv.server.states import Gate, Verdict
+from ironkv.state.commands.table import Args, Command
 
 
 class NoTouch(Gate):

@@ -16,17 +16,17 @@ from dataclasses import dataclass
 from itertools import compress
 from typing import ClassVar, Final, TypeAlias
 
-from ironkv.commands.reply_future import ReplyFuture
 from ironkv.errors import CommandError, IronKVError
-from ironkv.keyspace.keyspace import Keyspace
-from ironkv.rdb import file
-from ironkv.rdb.values import FORMATS, VERSION_FIELDS
 from ironkv.resp.replies import Reply
 from ironkv.server.client import Client
 from ironkv.server.server import Server
 from ironkv.server.states import State
-from ironkv.snapshots import slot_codec
-from ironkv.snapshots.store import EXTRAS, Manifest, SnapshotStore, open_record
+from ironkv.state.commands.reply_future import ReplyFuture
+from ironkv.state.keyspace import slot_codec
+from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.rdb import file
+from ironkv.state.rdb.values import FORMATS, VERSION_FIELDS
+from ironkv.storage.snapshots.store import EXTRAS, Manifest, SnapshotStore, open_record
 
 log = logging.getLogger(__name__)
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from ironkv.commands.arguments import integer
-from ironkv.commands.table import Args
 from ironkv.errors import CommandError, NotInteger, SyntaxFault
 from ironkv.features.cluster.status import is_master, is_transferring, raft_status
 from ironkv.features.scripts.scripts import Scripts
@@ -15,6 +13,8 @@ from ironkv.resp.replies import OK, Reply
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
+from ironkv.state.commands.arguments import integer
+from ironkv.state.commands.table import Args
 
 SHUTDOWN_OPTIONS: Final = frozenset((b"NOSAVE", b"SAVE", b"NOW", b"FORCE", b"ABORT"))
 

@@ -7,14 +7,14 @@ from __future__ import annotations
 
 from itertools import islice
 
-from ironkv.commands.admin.slowlog import CommandLog
-from ironkv.commands.arguments import INT64_MAX
-from ironkv.commands.numkeys import number_between
-from ironkv.commands.table import Args
 from ironkv.errors import CommandError
 from ironkv.resp.replies import OK, Reply
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves
+from ironkv.state.commands.admin.slowlog import CommandLog
+from ironkv.state.commands.arguments import INT64_MAX
+from ironkv.state.commands.numkeys import number_between
+from ironkv.state.commands.table import Args
 
 
 class CommandLogs(Feature):

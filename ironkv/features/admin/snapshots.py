@@ -6,14 +6,14 @@ trimmed.
 
 from __future__ import annotations
 
-from ironkv.commands.arguments import integer
-from ironkv.commands.table import Args
 from ironkv.errors import OUT_OF_MEMORY, CommandError, SyntaxFault
 from ironkv.replication.comparison import ReplicaComparison
 from ironkv.resp.replies import Reply, Status
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports, serves
 from ironkv.server.server import Fields, Server
+from ironkv.state.commands.arguments import integer
+from ironkv.state.commands.table import Args
 
 
 class Snapshots(Feature):

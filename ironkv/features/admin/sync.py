@@ -9,14 +9,14 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from ironkv.commands.arguments import integer
-from ironkv.commands.reply_future import ReplyFuture
-from ironkv.commands.table import Args
 from ironkv.errors import CommandError, SyntaxFault
 from ironkv.features.admin.rdb_transfer import RdbTransfer, SyncOptions
 from ironkv.resp.replies import OK, Pushes, Reply
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves
+from ironkv.state.commands.arguments import integer
+from ironkv.state.commands.reply_future import ReplyFuture
+from ironkv.state.commands.table import Args
 
 NO_STREAM: Final = (
     "ERR IronKV sends its state as an RDB file, but no changes after it, so a Redis server cannot be a "

@@ -16,19 +16,19 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final, TypeAlias
 
-from ironkv.commands.table import Args, Command, every
 from ironkv.errors import ReplyError
 from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.audit.audit_file import STANDARD_OUTPUT, AuditFile
 from ironkv.features.scripts.runner import Runner
 from ironkv.features.transactions.queue import TransactionQueue
-from ironkv.keyspace.feature_level import AUDITED_DENIALS
 from ironkv.replication import messages
 from ironkv.resp.spans import items_of
 from ironkv.server.client import Client, Encoded
 from ironkv.server.feature import Feature
 from ironkv.server.server import Server
 from ironkv.server.states import Step
+from ironkv.state.commands.table import Args, Command, every
+from ironkv.state.tables.feature_level import AUDITED_DENIALS
 
 Record: TypeAlias = dict[str, object]
 

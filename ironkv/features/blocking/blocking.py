@@ -20,26 +20,26 @@ from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from typing import Final
 
-from ironkv.commands.blocking import wait_ms, with_less_time
-from ironkv.commands.costs.meter import TooCostly
-from ironkv.commands.costs.model import FREE, UNKNOWN, Cost, Sizes, cost_of_state
-from ironkv.commands.reply_future import WouldBlock
-from ironkv.commands.slot_checks import SLOT_IS_MOVING
-from ironkv.commands.streams.stream_reads import parse_read
-from ironkv.commands.table import READ, SHORT_REQUEST, WRITE, Args, Command, Filled, Key, command_named
 from ironkv.errors import CommandError, NoRoom, NotAvailable, ReplyError, WrongType, reply_for
 from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.blocking.pacing import SHORT_PATIENCE_MS, Pacing
 from ironkv.features.blocking.waiter import Waiter
 from ironkv.features.limits.client_memory import ClientMemory
-from ironkv.keyspace.keyspace import Database
-from ironkv.keyspace.slots import slot_of
-from ironkv.keyspace.streams import Stream
-from ironkv.replication.items import Deferred
 from ironkv.resp.replies import NULL_ARRAY, Reply, size_of
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports
 from ironkv.server.server import Fields, Server
+from ironkv.state.commands.blocking import wait_ms, with_less_time
+from ironkv.state.commands.costs.meter import TooCostly
+from ironkv.state.commands.costs.model import FREE, UNKNOWN, Cost, Sizes, cost_of_state
+from ironkv.state.commands.reply_future import WouldBlock
+from ironkv.state.commands.slot_checks import SLOT_IS_MOVING
+from ironkv.state.commands.streams.stream_reads import parse_read
+from ironkv.state.commands.table import READ, SHORT_REQUEST, WRITE, Args, Command, Filled, Key, command_named
+from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.machine.items import Deferred
+from ironkv.state.slots import slot_of
+from ironkv.state.types.streams import Stream
 
 STEPPED_DOWN: Final = NotAvailable(
     "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)"

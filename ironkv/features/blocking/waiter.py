@@ -5,19 +5,19 @@ from __future__ import annotations
 from asyncio import TimerHandle
 from typing import TYPE_CHECKING
 
-from ironkv.commands.blocking import same_request
-from ironkv.commands.costs.meter import Limits, check_read
-from ironkv.commands.reply_future import ReplyFuture
-from ironkv.commands.streams.stream_ids import id_text
-from ironkv.commands.streams.stream_reads import ReadRequest, new_entries
-from ironkv.commands.table import Args, Command
 from ironkv.interruption import interruptible
-from ironkv.keyspace.keyspace import Keyspace
-from ironkv.keyspace.value_types import VALUE_TYPES
 from ironkv.replication.batch import ReplyReceiver
-from ironkv.replication.items import Item
 from ironkv.resp.replies import Reply
 from ironkv.server.client import Client
+from ironkv.state.commands.blocking import same_request
+from ironkv.state.commands.costs.meter import Limits, check_read
+from ironkv.state.commands.reply_future import ReplyFuture
+from ironkv.state.commands.streams.stream_ids import id_text
+from ironkv.state.commands.streams.stream_reads import ReadRequest, new_entries
+from ironkv.state.commands.table import Args, Command
+from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.machine.items import Item
+from ironkv.state.types.value_types import VALUE_TYPES
 
 if TYPE_CHECKING:
     from ironkv.features.blocking.blocking import Blocking

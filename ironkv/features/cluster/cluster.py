@@ -11,19 +11,19 @@ from collections.abc import Callable, Collection
 from itertools import chain, compress, islice
 from typing import Final
 
-from ironkv.commands.arguments import integer, next_word
-from ironkv.commands.containers import help_of
-from ironkv.commands.numkeys import number_between
-from ironkv.commands.table import Args
 from ironkv.errors import CommandError, SyntaxFault
 from ironkv.features.cluster.peers import Peer, ShardView, node_id, shard_id
 from ironkv.features.cluster.status import raft_status
-from ironkv.keyspace.shard_map import bits_of, format_ranges
-from ironkv.keyspace.slots import SLOTS, slot_of
 from ironkv.resp.replies import OK, Reply
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
+from ironkv.state.commands.arguments import integer, next_word
+from ironkv.state.commands.containers import help_of
+from ironkv.state.commands.numkeys import number_between
+from ironkv.state.commands.table import Args
+from ironkv.state.slots import SLOTS, slot_of
+from ironkv.state.tables.shard_map import bits_of, format_ranges
 
 LAST: Final = SLOTS - 1
 HELP: Final = help_of(
@@ -182,7 +182,8 @@ class ClusterCommands(Feature):
     def links(self, client: Client, args: Args) -> Reply:
         """Reply with a map for the connection to each other node, and next to it for that from the node.
 
-        A node also accepts a connection for probes (`peers.probes`). Only the fuller of the two is shown.
+        A node also accepts a connection for probes (`replication.peers.probes`). Only the fuller of the two
+        is shown.
         """
         self._check_enabled()
         fullest_last = sorted(self.group.links.view(), key=lambda link: (link.unsent, -link.made_ms))

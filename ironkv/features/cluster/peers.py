@@ -10,8 +10,8 @@ import hashlib
 from typing import NamedTuple
 
 from ironkv.features.cluster.status import is_master, raft_status
-from ironkv.keyspace.shard_map import ALL_SLOTS, Ranges
 from ironkv.replication.group import Group
+from ironkv.state.tables.shard_map import ALL_SLOTS, Ranges
 
 
 class Peer(NamedTuple):

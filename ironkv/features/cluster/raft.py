@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from ironkv.commands.cluster.raft import check_request
-from ironkv.commands.reply_future import ReplyFuture
-from ironkv.commands.table import Args
 from ironkv.errors import CommandError, SyntaxFault
 from ironkv.features.cluster.status import Member, is_transferring, raft_status
 from ironkv.replication.group import Group
 from ironkv.resp.replies import Reply
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves
+from ironkv.state.commands.cluster.raft import check_request
+from ironkv.state.commands.reply_future import ReplyFuture
+from ironkv.state.commands.table import Args
 
 
 class RaftCommands(Feature):

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from ironkv.commands.table import Args
 from ironkv.features.cluster.status import Member, RaftStatus, is_master, is_transferring, raft_status
 from ironkv.resp.replies import Reply
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports, serves
 from ironkv.server.server import Fields
+from ironkv.state.commands.table import Args
 
 
 class Roles(Feature):

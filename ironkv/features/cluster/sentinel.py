@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from ironkv.commands.table import Args
 from ironkv.config.settings import Settings
 from ironkv.errors import CommandError
 from ironkv.features.cluster.peers import Peer, has_leader, node_id, peers
@@ -17,6 +16,7 @@ from ironkv.features.cluster.status import raft_status
 from ironkv.resp.replies import NULL_ARRAY, Reply, Status
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves
+from ironkv.state.commands.table import Args
 
 USUAL_NAME: Final = b"mymaster"
 

@@ -16,12 +16,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from ironkv.commands.acl.acl import check_setuser
-from ironkv.commands.admin.config import password_and_rule, sets_shared
-from ironkv.commands.costs.meter import ReadMeter
-from ironkv.commands.reply_future import ReplyFuture
-from ironkv.commands.table import LOCAL, TABLE, WRITE, Args, Command, every, find
-from ironkv.commands.transactions import Unlogged
 from ironkv.errors import CommandError
 from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.forwarding.forwarded_client import ForwardedClient, Run
@@ -38,6 +32,12 @@ from ironkv.server.client import Client
 from ironkv.server.feature import Feature
 from ironkv.server.server import Server
 from ironkv.server.states import Step
+from ironkv.state.commands.acl.acl import check_setuser
+from ironkv.state.commands.admin.config import password_and_rule, sets_shared
+from ironkv.state.commands.costs.meter import ReadMeter
+from ironkv.state.commands.reply_future import ReplyFuture
+from ironkv.state.commands.table import LOCAL, TABLE, WRITE, Args, Command, every, find
+from ironkv.state.commands.transactions import Unlogged
 
 SETUSER: Final = "ACL|SETUSER"
 

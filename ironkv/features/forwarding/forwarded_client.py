@@ -6,17 +6,17 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from ironkv.commands.table import READ, Args, Command
-from ironkv.commands.transactions import Unlogged
 from ironkv.features.forwarding.runs import writes
 from ironkv.features.transactions.queue import TransactionQueue
-from ironkv.keyspace.sessions import Ticket
 from ironkv.repetition import NO_TERMS, Terms
 from ironkv.replication import messages
 from ironkv.replication.messages import Message
 from ironkv.resp.replies import Reply
 from ironkv.server.client import Client
 from ironkv.server.states import State
+from ironkv.state.commands.table import READ, Args, Command
+from ironkv.state.commands.transactions import Unlogged
+from ironkv.state.tables.sessions import Ticket
 
 
 @dataclass(slots=True, eq=False)

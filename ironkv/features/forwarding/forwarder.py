@@ -22,16 +22,12 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from ironkv.commands.arguments import database_index
-from ironkv.commands.blocking import with_less_time
 from ironkv.errors import UNKNOWN, CommandError, OutcomeUnknown, reply_for
 from ironkv.features.forwarding.forwarded_client import ForwardedClient, Run
 from ironkv.features.forwarding.own_session import OwnSession
 from ironkv.features.forwarding.runs import without_refusals, writes
 from ironkv.features.tracking.tracked_client import TrackedClient
 from ironkv.features.transactions.queue import TransactionQueue
-from ironkv.keyspace.feature_level import BLOCKED_NOTICES
-from ironkv.keyspace.sessions import Kept
 from ironkv.repetition import NOT_READ, NOT_REPEATED, is_exhausted, log_refusal
 from ironkv.replication import messages
 from ironkv.replication.messages import Message
@@ -39,6 +35,10 @@ from ironkv.resp.replies import NULL_ARRAY, Reply, encode
 from ironkv.resp.spans import items_of
 from ironkv.server.client import Client
 from ironkv.server.server import Server
+from ironkv.state.commands.arguments import database_index
+from ironkv.state.commands.blocking import with_less_time
+from ironkv.state.tables.feature_level import BLOCKED_NOTICES
+from ironkv.state.tables.sessions import Kept
 
 NUMBERS: Final = 1 << 62
 NO_USER: Final = b" "

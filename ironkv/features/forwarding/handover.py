@@ -15,7 +15,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import TypeAlias
 
-from ironkv.commands.table import Args, Command, find
 from ironkv.features.blocking.waiter import Waiter
 from ironkv.features.forwarding.forwarded_client import Run
 from ironkv.features.forwarding.forwarder import Forwarder
@@ -23,13 +22,14 @@ from ironkv.features.forwarding.runs import REQUESTS_MAX, may_forward
 from ironkv.features.tracking.tracked_client import CachedRead, TrackedClient, keys_read
 from ironkv.repetition import NO_TERMS, Terms
 from ironkv.replication.batch import TAKEN, Batch, ReplyReceiver
-from ironkv.replication.items import Deferred, Item
 from ironkv.resp.replies import NULL_ARRAY
 from ironkv.server.client import Client
 from ironkv.server.console_client import ConsoleClient
 from ironkv.server.server import Server
 from ironkv.server.states import Gate, Verdict
 from ironkv.server.writes import FutureReceiver
+from ironkv.state.commands.table import Args, Command, find
+from ironkv.state.machine.items import Deferred, Item
 
 RunOf: TypeAlias = Callable[[Client, list[tuple[Command, Args]], int, Callable[[], None]], Run]
 """(client, commands of a transaction, database, what follows its reply) -> its run."""

@@ -11,16 +11,12 @@ from collections.abc import Iterator
 from functools import partial
 from typing import TYPE_CHECKING, cast
 
-from ironkv.commands.blocking import UNBLOCKED
-from ironkv.commands.table import Args
-from ironkv.commands.transactions import EXEC
 from ironkv.errors import CommandError, NoRoom, NotAvailable
 from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.forwarding.follower import Forwarding
 from ironkv.features.sessions.runs import DividedRun
 from ironkv.features.sessions.sessions import NO_SESSION, Sessions
 from ironkv.features.transactions.transactions import Transactions
-from ironkv.keyspace.sessions import Ticket
 from ironkv.replication.messages import (
     ACK,
     BLOCKED,
@@ -50,6 +46,10 @@ from ironkv.server.client import OUT_SLICE, Client
 from ironkv.server.connection import Connection
 from ironkv.server.feature import Feature
 from ironkv.server.server import Server
+from ironkv.state.commands.blocking import UNBLOCKED
+from ironkv.state.commands.table import Args
+from ironkv.state.commands.transactions import EXEC
+from ironkv.state.tables.sessions import Ticket
 
 if TYPE_CHECKING:
     import asyncio

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from ironkv.keyspace.feature_level import SESSIONS
-from ironkv.keyspace.sessions import Ticket
 from ironkv.replication import messages
 from ironkv.replication.group import Group
+from ironkv.state.tables.feature_level import SESSIONS
+from ironkv.state.tables.sessions import Ticket
 
 WITHOUT_MS: Final = 1_000.0
 """Time for which runs go without a session after the leader had no room for one. Deletes may free it."""

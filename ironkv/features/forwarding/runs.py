@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from ironkv.commands.table import LOCAL, WRITE, Args, Command, find
 from ironkv.errors import CommandError
 from ironkv.features.attachment import Attached
-from ironkv.keyspace.sessions import RUN_MAX
 from ironkv.server.client import Client
+from ironkv.state.commands.table import LOCAL, WRITE, Args, Command, find
+from ironkv.state.tables.sessions import RUN_MAX
 
 CONFIG_SET = "CONFIG|SET"
 REQUESTS_MAX: Final = RUN_MAX

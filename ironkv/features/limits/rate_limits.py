@@ -19,13 +19,13 @@ from enum import Enum
 from itertools import takewhile
 from typing import Final, NamedTuple
 
-from ironkv.commands.table import Args, Refused, meant_by
 from ironkv.errors import CommandError
 from ironkv.resp.parser import wire_size
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports
 from ironkv.server.server import Fields, Server
 from ironkv.server.states import State
+from ironkv.state.commands.table import Args, Refused, meant_by
 
 SETTINGS: Final = (
     "limits.rate_limit_address_commands",

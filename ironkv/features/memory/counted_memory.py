@@ -1,9 +1,9 @@
 """Counted memory: the memory that `limits.maxmemory` limits. It is that of the process without its buffers.
 
-A measurement of the whole process (`commands.admin.process_memory`) takes long, and contains small buffers
-that come and go with some 100 kB. So a limit could not be close to the memory in use. If there are few keys,
-their estimated sizes count instead, which follow each write as in Redis. What the process needs besides them
-counts as constant, until a measurement differs by `FLUCTUATION`.
+A measurement of the whole process (`state.commands.admin.process_memory`) takes long, and contains small
+buffers that come and go with some 100 kB. So a limit could not be close to the memory in use. If there are
+few keys, their estimated sizes count instead, which follow each write as in Redis. What the process needs
+besides them counts as constant, until a measurement differs by `FLUCTUATION`.
 """
 
 from __future__ import annotations
@@ -13,11 +13,11 @@ from itertools import chain
 from sys import getsizeof
 from typing import TYPE_CHECKING, Final
 
-from ironkv.commands.admin.memory import DEADLINE_BYTES, KEY_BYTES, SAMPLES, footprint
-from ironkv.commands.admin.process_memory import USUAL, process_memory
+from ironkv.state.commands.admin.memory import DEADLINE_BYTES, KEY_BYTES, SAMPLES, footprint
+from ironkv.state.commands.admin.process_memory import USUAL, process_memory
 
 if TYPE_CHECKING:
-    from ironkv.keyspace.keyspace import Keyspace
+    from ironkv.state.keyspace.keyspace import Keyspace
 
 KEYS_MAX: Final = 2_000
 """Maximum number of keys that are counted. That takes about 1 ms."""

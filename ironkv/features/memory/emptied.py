@@ -15,11 +15,11 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING, Any, Final
 
-from ironkv.commands.admin.process_memory import SELDOM, process_memory
-from ironkv.commands.table import every
 from ironkv.errors import Fault
 from ironkv.features.memory.buffers import drop_log_caches
-from ironkv.keyspace.recent import forget_recent
+from ironkv.state.commands.admin.process_memory import SELDOM, process_memory
+from ironkv.state.commands.table import every
+from ironkv.state.types.recent import forget_recent
 
 if TYPE_CHECKING:
     from ironkv.server.server import Server

@@ -6,9 +6,9 @@ Followers never evict by themselves.
 Few keys are counted after each batch that may exceed the limit (`features.memory.counted_memory`).
 
 With more keys, measuring the memory in use takes too long to do it for each batch. Between two measurements
-(`commands.admin.process_memory`), the leader estimates it: each logged byte adds `_growth` bytes, and each
-evicted key frees its estimated size. Each measurement corrects the estimate, and the factor. So after each
-batch, about as much is evicted as the batch has added.
+(`state.commands.admin.process_memory`), the leader estimates it: each logged byte adds `_growth` bytes, and
+each evicted key frees its estimated size. Each measurement corrects the estimate, and the factor. So after
+each batch, about as much is evicted as the batch has added.
 
 The caches of the log and the buffers of clients do not count (`features.memory.buffers`).
 """
@@ -22,20 +22,20 @@ from math import ceil
 from sys import getsizeof
 from typing import Final
 
-from ironkv.commands.admin.memory import DEADLINE_BYTES, KEY_BYTES, SAMPLES, footprint
-from ironkv.commands.costs.model import FREE
-from ironkv.commands.scripting.effects import EVICT, EVICT_VOLATILE
 from ironkv.errors import ReplyError
 from ironkv.features.memory.counted_memory import CountedMemory
-from ironkv.keyspace.accesses import AccessFrequencies, AccessTimes, ModificationTimes
-from ironkv.keyspace.keyspace import DATABASES, Database
-from ironkv.keyspace.slots import slot_of
-from ironkv.keyspace.victims import POLICIES, VictimChooser, Victims
 from ironkv.replication.batch import ReplyReceiver
 from ironkv.replication.group import Group
 from ironkv.replication.item_keys import named_among
-from ironkv.replication.items import Effect, Effects
 from ironkv.resp.replies import Reply
+from ironkv.state.commands.admin.memory import DEADLINE_BYTES, KEY_BYTES, SAMPLES, footprint
+from ironkv.state.commands.costs.model import FREE
+from ironkv.state.commands.scripting.effects import EVICT, EVICT_VOLATILE
+from ironkv.state.keyspace.accesses import AccessFrequencies, AccessTimes, ModificationTimes
+from ironkv.state.keyspace.keyspace import DATABASES, Database
+from ironkv.state.keyspace.victims import POLICIES, VictimChooser, Victims
+from ironkv.state.machine.items import Effect, Effects
+from ironkv.state.slots import slot_of
 from ironkv.system import clock
 
 SETTINGS: Final = (

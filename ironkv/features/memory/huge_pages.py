@@ -18,8 +18,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from ironkv.commands.admin.process_memory import process_memory
 from ironkv.features.admin.host_info import THP
+from ironkv.state.commands.admin.process_memory import process_memory
 
 HUGE: Final = 2 << 20
 """Size of a huge page in bytes."""

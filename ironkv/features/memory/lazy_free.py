@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from ironkv.commands.admin.process_memory import process_memory
-from ironkv.keyspace.keyspace import SWEEP_SLOTS
+from ironkv.state.commands.admin.process_memory import process_memory
+from ironkv.state.keyspace.keyspace import SWEEP_SLOTS
 
 if TYPE_CHECKING:
-    from ironkv.keyspace.keyspace import Keyspace
     from ironkv.replication.scheduler import Scheduler
+    from ironkv.state.keyspace.keyspace import Keyspace
 
 INTERVAL_S: Final = 0.005
 

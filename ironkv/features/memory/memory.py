@@ -6,8 +6,6 @@ import os
 from functools import partial
 from typing import Final, NamedTuple
 
-from ironkv.commands.admin.process_memory import process_memory
-from ironkv.commands.table import Args
 from ironkv.errors import MACHINE_IS_FULL, OUT_OF_MEMORY, NoRoom
 from ironkv.features.memory import buffers, machine_memory
 from ironkv.features.memory.counted_memory import CountedMemory
@@ -16,13 +14,15 @@ from ironkv.features.memory.eviction import SETTINGS, Eviction
 from ironkv.features.memory.huge_pages import HugePages
 from ironkv.features.memory.lazy_free import LazyFree
 from ironkv.features.memory.room import RoomForWrites
-from ironkv.keyspace.packing import shared_copy
 from ironkv.replication.group import STORAGE_INTERVAL_S
 from ironkv.resp.replies import OK, Reply, Verbatim
 from ironkv.server.admission import Room
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports, serves
 from ironkv.server.server import Fields, Server
+from ironkv.state.commands.admin.process_memory import process_memory
+from ironkv.state.commands.table import Args
+from ironkv.state.types.packing import shared_copy
 
 HUGE_PAGES_INTERVAL_S: Final = 5.0
 DOCTOR_SHARE: Final = 0.8

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from ironkv.commands.admin.process_memory import URGENT, USUAL, process_memory
 from ironkv.errors import OUT_OF_MEMORY, NoRoom, NotAvailable
 from ironkv.features.memory import machine_memory
-from ironkv.keyspace.sharding import import_limit
 from ironkv.server.admission import Room
+from ironkv.state.commands.admin.process_memory import URGENT, USUAL, process_memory
+from ironkv.state.tables.sharding import import_limit
 
 if TYPE_CHECKING:
     from ironkv.config.settings import Settings

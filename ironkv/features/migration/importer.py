@@ -13,27 +13,27 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
-from ironkv.commands.admin import sealed_password, source_commands
-from ironkv.commands.admin.follow import SOURCE, Kind, has_own_libraries, seal_password
-from ironkv.commands.costs.model import FREE, Cost
-from ironkv.commands.scripting import redis_call
-from ironkv.commands.table import Args, Command, find
 from ironkv.errors import CommandError, ReplyError, reply_for
+from ironkv.features.migration.memory import Writes
+from ironkv.features.migration.source import Received, Session
 from ironkv.features.pubsub.pubsub import PubSub
 from ironkv.features.scripts.scripts import Scripts
-from ironkv.keyspace import feature_level
-from ironkv.keyspace.draft import Draft
-from ironkv.keyspace.migration import Phase
-from ironkv.migration.memory import Writes
-from ironkv.migration.source import Received, Session
 from ironkv.replication.batch import ReplyReceiver
 from ironkv.replication.group import ITEM_MAX, STORAGE_INTERVAL_S
-from ironkv.replication.items import Effects
 from ironkv.resp.replies import Reply
 from ironkv.server.admission import Need
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports
 from ironkv.server.server import Fields, Server
+from ironkv.state.commands.admin import sealed_password, source_commands
+from ironkv.state.commands.admin.follow import SOURCE, Kind, has_own_libraries, seal_password
+from ironkv.state.commands.costs.model import FREE, Cost
+from ironkv.state.commands.scripting import redis_call
+from ironkv.state.commands.table import Args, Command, find
+from ironkv.state.keyspace.draft import Draft
+from ironkv.state.machine.items import Effects
+from ironkv.state.tables import feature_level
+from ironkv.state.tables.migration import Phase
 
 log = logging.getLogger(__name__)
 

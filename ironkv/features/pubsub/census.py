@@ -12,11 +12,11 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Final, TypeAlias, TypeVar
 
-from ironkv.commands.patterns import compile_ns, matcher
 from ironkv.features.pubsub.subscriptions import Kind, Subscriber
-from ironkv.keyspace.feature_level import SUBSCRIBER_COUNTS
 from ironkv.replication.group import Group
 from ironkv.replication.messages import COUNTED, RECOUNT, SUBSCRIBERS, Message
+from ironkv.state.commands.patterns import compile_ns, matcher
+from ironkv.state.tables.feature_level import SUBSCRIBER_COUNTS
 
 BEAT_S: Final = 0.5
 """Seconds between the messages by which a node with subscribers shows that it runs."""

@@ -10,9 +10,9 @@ import random
 from collections.abc import Callable
 from typing import Final
 
-from ironkv.peers import wire
 from ironkv.replication.events import Event
 from ironkv.replication.group import Group
+from ironkv.replication.peers import wire
 from ironkv.resp.positions import FIRST_PROCESS, UNNUMBERED, Position
 
 ANNOUNCE_S: Final = 1.0

@@ -13,7 +13,6 @@ import logging
 from itertools import takewhile
 from typing import Final
 
-from ironkv.commands.table import Args
 from ironkv.errors import LOADING, CommandError
 from ironkv.features.acl.authorization import NOAUTH
 from ironkv.features.pubsub.pubsub import PubSub
@@ -23,6 +22,7 @@ from ironkv.resp.replies import OK, Reply
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
+from ironkv.state.commands.table import Args
 
 log = logging.getLogger(__name__)
 

@@ -17,10 +17,6 @@ from collections.abc import Callable, Mapping, Sized
 from functools import partial
 from typing import Final, TypeAlias
 
-from ironkv.commands.containers import wrong_subcommand
-from ironkv.commands.costs.meter import check_local
-from ironkv.commands.patterns import match_ns, matcher
-from ironkv.commands.table import Args, Command
 from ironkv.features.pubsub.census import Census
 from ironkv.features.pubsub.exchange import Exchange
 from ironkv.features.pubsub.subscriptions import (
@@ -33,12 +29,16 @@ from ironkv.features.pubsub.subscriptions import (
 )
 from ironkv.interruption import interruptible
 from ironkv.replication.events import Event
-from ironkv.replication.items import Deferred
 from ironkv.resp.positions import LOG, Position
 from ironkv.resp.replies import Push, Pushes, Reply, encode
 from ironkv.server.client import HELD, Client
 from ironkv.server.feature import Feature, reports, serves
 from ironkv.server.server import Fields, Server
+from ironkv.state.commands.containers import wrong_subcommand
+from ironkv.state.commands.costs.meter import check_local
+from ironkv.state.commands.patterns import match_ns, matcher
+from ironkv.state.commands.table import Args, Command
+from ironkv.state.machine.items import Deferred
 
 Audience: TypeAlias = dict[bytes, dict[Client, bool]]
 """Subscribers by channel or pattern, and whether each is a feed. Redis also serves them oldest first."""

@@ -6,11 +6,11 @@ from collections.abc import Callable
 from enum import Enum
 from typing import Final, TypeAlias
 
-from ironkv.commands.patterns import COMPILED_BYTES
-from ironkv.commands.table import Args, Command
 from ironkv.errors import CommandError
 from ironkv.server.client import Client
 from ironkv.server.states import Gate, State, Verdict
+from ironkv.state.commands.patterns import COMPILED_BYTES
+from ironkv.state.commands.table import Args, Command
 
 Subscriber: TypeAlias = int | bytes
 """Id of a client on its node, or the name under which a proxy subscribes for one client at several nodes."""

@@ -9,12 +9,12 @@ from __future__ import annotations
 import hashlib
 from time import perf_counter_ns
 
-from ironkv.commands.scripting.call_stats import CallStats
-from ironkv.commands.scripting.redis_call import Abandoned, Context
-from ironkv.commands.table import Args, Command
 from ironkv.errors import CommandError
 from ironkv.server.client import Client
 from ironkv.server.states import Gate, Verdict
+from ironkv.state.commands.scripting.call_stats import CallStats
+from ironkv.state.commands.scripting.redis_call import Abandoned, Context
+from ironkv.state.commands.table import Args, Command
 
 
 class BusyScript(Gate):

@@ -35,11 +35,11 @@ from pathlib import Path
 from typing import Final
 
 from ironkv.features.scripts.script_activity import Run, ScriptActivity
-from ironkv.keyspace import feature_level
-from ironkv.peers import wire
-from ironkv.peers.events import LinkEvents
-from ironkv.peers.links import Links
-from ironkv.peers.probes import LEADER_LIMIT_S
+from ironkv.replication.peers import wire
+from ironkv.replication.peers.events import LinkEvents
+from ironkv.replication.peers.links import Links
+from ironkv.replication.peers.probes import LEADER_LIMIT_S
+from ironkv.state.tables import feature_level
 from ironkv.storage.flush import flush, sync_directory
 from ironkv.system import tls
 from ironkv.system.process_info import processor_time_s

@@ -14,18 +14,18 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from ironkv.commands.scripting.refused_scripts import refused
-from ironkv.commands.table import Args
 from ironkv.features.scripts.crash_reporter import FILE
 from ironkv.features.scripts.script_activity import ClusterAccess, ScriptActivity
-from ironkv.peers import wire
 from ironkv.replication.batch import ReplyReceiver
 from ironkv.replication.group import STORAGE_INTERVAL_S
-from ironkv.replication.items import cost_of_size
+from ironkv.replication.peers import wire
 from ironkv.resp.replies import Reply
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports, serves
 from ironkv.server.server import Fields, Server
+from ironkv.state.commands.scripting.refused_scripts import refused
+from ironkv.state.commands.table import Args
+from ironkv.state.machine.items import cost_of_size
 
 log = logging.getLogger(__name__)
 

@@ -12,20 +12,6 @@ from collections.abc import Callable
 from functools import partial
 from time import perf_counter, perf_counter_ns
 
-from ironkv.commands.costs.meter import LacksMemory, TooCostly, WriteMeter
-from ironkv.commands.named_keys import named_keys
-from ironkv.commands.scripting import redis_call
-from ironkv.commands.scripting.call_stats import CallStats
-from ironkv.commands.scripting.redis_call import (
-    Abandoned,
-    Context,
-    EndOfRun,
-    PassedOn,
-    ScriptActivity,
-    carry_out_write,
-)
-from ironkv.commands.table import Args, Command, find
-from ironkv.commands.transactions import Unlogged, aborted, execute
 from ironkv.errors import CommandError, NotAvailable, ReplyError, internal_error
 from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.monitor import Monitors
@@ -33,11 +19,7 @@ from ironkv.features.pubsub.pubsub import PubSub
 from ironkv.features.scripts.busy import BusyScript
 from ironkv.features.scripts.window import NOTED_BYTES, Window
 from ironkv.features.tracking.tracked_client import CachedRead
-from ironkv.keyspace import encoding_limits
-from ironkv.keyspace.draft import Draft
-from ironkv.keyspace.keyspace import Database, ExpiryNotLogged
 from ironkv.replication.events import Event
-from ironkv.replication.items import Later, NeedsState, Outcome, Prepared, Transaction
 from ironkv.resp.replies import Reply, size_of
 from ironkv.server import budget
 from ironkv.server.admission import Shortage
@@ -45,7 +27,25 @@ from ironkv.server.budget import Budget
 from ironkv.server.client import Client
 from ironkv.server.read_timer import ReadTimer
 from ironkv.server.server import Server
-from ironkv.shards import fence
+from ironkv.state.commands.costs.meter import LacksMemory, TooCostly, WriteMeter
+from ironkv.state.commands.named_keys import named_keys
+from ironkv.state.commands.scripting import redis_call
+from ironkv.state.commands.scripting.call_stats import CallStats
+from ironkv.state.commands.scripting.redis_call import (
+    Abandoned,
+    Context,
+    EndOfRun,
+    PassedOn,
+    ScriptActivity,
+    carry_out_write,
+)
+from ironkv.state.commands.table import Args, Command, find
+from ironkv.state.commands.transactions import Unlogged, aborted, execute
+from ironkv.state.keyspace.draft import Draft
+from ironkv.state.keyspace.keyspace import Database, ExpiryNotLogged
+from ironkv.state.machine.items import Later, NeedsState, Outcome, Prepared, Transaction
+from ironkv.state.machine.shards import fence
+from ironkv.state.tables import encoding_limits
 
 
 class TakesLong(EndOfRun):
@@ -123,7 +123,7 @@ class Result(Prepared):
 
 
 class Runner:
-    """Runner for this node's clients. Implements `commands.scripting.redis_call.ScriptEnv`."""
+    """Runner for this node's clients. Implements `state.commands.scripting.redis_call.ScriptEnv`."""
 
     def __init__(
         self,

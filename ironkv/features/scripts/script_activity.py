@@ -18,7 +18,7 @@ import sys
 import threading
 from typing import Final, NamedTuple
 
-from ironkv.commands.scripting.redis_call import IDLE, IN_COMMAND, IN_LUA, STATE
+from ironkv.state.commands.scripting.redis_call import IDLE, IN_COMMAND, IN_LUA, STATE
 from ironkv.system.tls import Files
 
 ACTIVITY, THREAD, IDENTITY, SIZE = range(1, 5)
@@ -57,7 +57,7 @@ class ClusterAccess(NamedTuple):
 
 
 class ScriptActivity:
-    """Record of the running script. Implements `commands.scripting.redis_call.ScriptActivity`.
+    """Record of the running script. Implements `state.commands.scripting.redis_call.ScriptActivity`.
 
     The thread that runs Lua calls `begin` and `end`, and `alive` in between.
     """

@@ -8,13 +8,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from ironkv.commands.costs.model import FREE
-from ironkv.commands.reply_future import ReplyFuture
-from ironkv.commands.scripting.eval import asks_to_debug, lua
-from ironkv.commands.scripting.fcall import needs_no_log
-from ironkv.commands.scripting.function_libraries import ENGINE
-from ironkv.commands.scripting.redis_call import ScriptActivity
-from ironkv.commands.table import READ, WRITE, Args, Command
 from ironkv.errors import CommandError, ReplyError
 from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.memory import machine_memory
@@ -23,14 +16,21 @@ from ironkv.features.pubsub.pubsub import PubSub
 from ironkv.features.scripts.busy import BusyScript
 from ironkv.features.scripts.runner import Result, Run, Runner, TakesLong
 from ironkv.features.scripts.window import FIRST, Window
-from ironkv.keyspace.draft import Draft
-from ironkv.keyspace.keyspace import ExpiryNotLogged
-from ironkv.replication.items import Later, Transaction
 from ironkv.resp.replies import OK, Reply
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
 from ironkv.server.states import Gate, Verdict
+from ironkv.state.commands.costs.model import FREE
+from ironkv.state.commands.reply_future import ReplyFuture
+from ironkv.state.commands.scripting.eval import asks_to_debug, lua
+from ironkv.state.commands.scripting.fcall import needs_no_log
+from ironkv.state.commands.scripting.function_libraries import ENGINE
+from ironkv.state.commands.scripting.redis_call import ScriptActivity
+from ironkv.state.commands.table import READ, WRITE, Args, Command
+from ironkv.state.keyspace.draft import Draft
+from ironkv.state.keyspace.keyspace import ExpiryNotLogged
+from ironkv.state.machine.items import Later, Transaction
 
 NO_DEBUGGER: Final = (
     "ERR the script was not run, because SCRIPT DEBUG is not supported. Send SCRIPT DEBUG NO to run scripts "

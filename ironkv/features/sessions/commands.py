@@ -9,17 +9,17 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from ironkv.commands.arguments import integer
-from ironkv.commands.reply_future import ReplyFuture
-from ironkv.commands.table import Args, Command, heads_run
 from ironkv.errors import NO_PROXY, UNKNOWN, CommandError, OutcomeUnknown, ReplyError, SyntaxFault
 from ironkv.features.acl.authorization import NOAUTH
 from ironkv.features.sessions.sessions import Sessions
-from ironkv.keyspace.sessions import Ticket
 from ironkv.resp.replies import OK, Reply
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
+from ironkv.state.commands.arguments import integer
+from ironkv.state.commands.reply_future import ReplyFuture
+from ironkv.state.commands.table import Args, Command, heads_run
+from ironkv.state.tables.sessions import Ticket
 
 
 class SessionCommands(Feature):

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from ironkv.commands.table import Args, Command
 from ironkv.errors import NotAvailable
-from ironkv.keyspace.sessions import Place, Ticket, names_in
-from ironkv.replication.receipts import Recorder
 from ironkv.server.client import Client
 from ironkv.server.states import Gate, State, Verdict
+from ironkv.state.commands.table import Args, Command
+from ironkv.state.machine.receipts import Recorder
+from ironkv.state.tables.sessions import Place, Ticket, names_in
 
 DIVIDED: Final = NotAvailable("TRYAGAIN too many writes in one run")
 """Refusal of the rest of a run. Proxies of version 0.3 repeat a request only after a text that begins so."""

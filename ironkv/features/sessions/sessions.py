@@ -22,21 +22,21 @@ from functools import partial
 from math import inf
 from typing import Final
 
-from ironkv.commands.scripting.effects import SESSION_END, SESSION_OPEN
-from ironkv.commands.table import Args, Command, every
 from ironkv.errors import LOADING, CommandError, NotAvailable, ReplyError
 from ironkv.features.sessions.runs import DividedRun, RecordedRuns
-from ironkv.keyspace.feature_level import FAIR_SESSIONS, SESSIONS
-from ironkv.keyspace.sessions import RUN_MAX, SLOTS, Ticket, names_in
 from ironkv.replication.batch import Batch, ReplyReceiver
-from ironkv.replication.items import Deferred, Effects
-from ironkv.replication.receipts import Recorder
 from ironkv.resp.replies import OK, Reply
 from ironkv.server.admission import Need
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports
 from ironkv.server.server import Fields, Server
 from ironkv.server.states import Step
+from ironkv.state.commands.scripting.effects import SESSION_END, SESSION_OPEN
+from ironkv.state.commands.table import Args, Command, every
+from ironkv.state.machine.items import Deferred, Effects
+from ironkv.state.machine.receipts import Recorder
+from ironkv.state.tables.feature_level import FAIR_SESSIONS, SESSIONS
+from ironkv.state.tables.sessions import RUN_MAX, SLOTS, Ticket, names_in
 
 NO_SESSION: Final = CommandError("NOSESSION the session has ended")
 FORGOTTEN: Final = CommandError("ERR the outcome of the run is no longer known")

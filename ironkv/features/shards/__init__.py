@@ -1,8 +1,8 @@
 """Shards at run time: what the nodes of a sharded cluster say to each other, and what their leaders log.
 
-`ironkv.shards` has the rules that keep the data safe. Nothing here is needed for that: messages may be lost,
-repeated or late, and any node may forget all of this. Each part only compares the state with what it has
-heard, and takes the next step. A cluster without shards runs none of them.
+`ironkv.state.machine.shards` has the rules that keep the data safe. Nothing here is needed for that: messages
+may be lost, repeated or late, and any node may forget all of this. Each part only compares the state with
+what it has heard, and takes the next step. A cluster without shards runs none of them.
 
 Read `shards` first, then `messages`, `directory` and `gate`. `export`, `importer` and `coordinator` make a
 move. `shared` changes users and functions, and `distribution` brings them to all shards. `replica_reads`

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from ironkv.commands.acl.users import Accounts
-from ironkv.commands.table import Args
 from ironkv.config.access import access_settings
 from ironkv.features.admin.host_info import fingerprint
 from ironkv.resp.replies import Reply
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
+from ironkv.state.commands.acl.users import Accounts
+from ironkv.state.commands.table import Args
 
 
 class AccessReport(Feature):

@@ -12,10 +12,10 @@ from ironkv.features.shards.directory import Directory
 from ironkv.features.shards.histories import HistoryCheck
 from ironkv.features.shards.messages import Envelope, Heartbeat, MapNews
 from ironkv.features.shards.own_log import OwnLog
-from ironkv.keyspace.feature_level import RESTARTED_MOVES, SHARD_HISTORIES
-from ironkv.keyspace.shard_map import Member, Move
 from ironkv.server.admission import Need
-from ironkv.shards.effects import Finish, Learn, Members, Restart
+from ironkv.state.machine.shards.effects import Finish, Learn, Members, Restart
+from ironkv.state.tables.feature_level import RESTARTED_MOVES, SHARD_HISTORIES
+from ironkv.state.tables.shard_map import Member, Move
 
 log = logging.getLogger(__name__)
 

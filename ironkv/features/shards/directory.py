@@ -22,10 +22,10 @@ from ironkv.features.shards.messages import (
     decode_envelope,
 )
 from ironkv.features.shards.own_log import OwnLog
-from ironkv.keyspace.shard_map import Member, Shard
 from ironkv.message_pack import Mismatch, pack_fast
-from ironkv.peers.shard_links import ShardLinks
-from ironkv.peers.wire import WireError
+from ironkv.replication.peers.shard_links import ShardLinks
+from ironkv.replication.peers.wire import WireError
+from ironkv.state.tables.shard_map import Member, Shard
 
 HEARTBEAT_MS: Final = 1_000.0
 FANOUT: Final = 15

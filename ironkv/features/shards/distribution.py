@@ -18,24 +18,24 @@ from __future__ import annotations
 import logging
 from typing import Final, NamedTuple
 
-from ironkv.commands.acl.users import Accounts
 from ironkv.features.shards.directory import Directory
 from ironkv.features.shards.messages import Compare, Envelope, Heartbeat, Holdings
 from ironkv.features.shards.own_log import OwnLog
-from ironkv.keyspace.feature_level import SHARED_IN_PIECES
-from ironkv.keyspace.shard_map import Member
 from ironkv.message_pack import UnpackError
-from ironkv.replication.items import cost_of_size
 from ironkv.server.admission import Admission, Need
-from ironkv.shards.effects import Share
-from ironkv.shards.shared_state import SharedState
+from ironkv.state.commands.acl.users import Accounts
+from ironkv.state.machine.items import cost_of_size
+from ironkv.state.machine.shards.effects import Share
+from ironkv.state.machine.shards.shared_state import SharedState
+from ironkv.state.tables.feature_level import SHARED_IN_PIECES
+from ironkv.state.tables.shard_map import Member
 
 log = logging.getLogger(__name__)
 
 PIECE_BYTES: Final = 1 << 20
 """Bytes of libraries after which a `Share` is full. A single library may be larger."""
 SHARE_MAX: Final = 64 << 20
-"""Maximum bytes of a `Share`. Only a state of 0.3, which had no `keyspace.size_limits`, can come near it."""
+"""Maximum bytes of a `Share`. Only a state of 0.3, which had no `tables.size_limits`, can come near it."""
 RESEND_MS: Final = 500.0
 """Time after which an exchange without an effect begins again."""
 RESEND_BYTES_PER_MS: Final = 2_000

@@ -16,22 +16,22 @@ from dataclasses import dataclass, replace
 from itertools import count
 from typing import Final
 
-from ironkv.commands.admin.memory import slot_bytes
-from ironkv.commands.named_keys import named_keys
 from ironkv.errors import Fault
 from ironkv.features.memory.memory import human
 from ironkv.features.shards.directory import Directory
 from ironkv.features.shards.messages import Envelope, Offer, Progress, Receipt, needs_level
 from ironkv.features.shards.own_log import OwnLog
-from ironkv.keyspace.feature_level import MOVES_IN_PIECES, SHARDS
-from ironkv.keyspace.shard_map import Member, Move, slots_in
-from ironkv.keyspace.sharding import Attempt
 from ironkv.replication.batch import Batch
 from ironkv.replication.group import ITEM_MAX
-from ironkv.replication.items import commands_of
 from ironkv.server.admission import Need
-from ironkv.shards import parts
-from ironkv.shards.effects import Freeze, Part, PartWithPiece, attempt_after, size_of_part
+from ironkv.state.commands.admin.memory import slot_bytes
+from ironkv.state.commands.named_keys import named_keys
+from ironkv.state.machine.items import commands_of
+from ironkv.state.machine.shards import parts
+from ironkv.state.machine.shards.effects import Freeze, Part, PartWithPiece, attempt_after, size_of_part
+from ironkv.state.tables.feature_level import MOVES_IN_PIECES, SHARDS
+from ironkv.state.tables.shard_map import Member, Move, slots_in
+from ironkv.state.tables.sharding import Attempt
 from ironkv.system.clock import seconds_to_lose
 
 log = logging.getLogger(__name__)

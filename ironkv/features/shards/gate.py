@@ -10,19 +10,19 @@ from collections.abc import Iterable
 from functools import partial
 from typing import Final
 
-from ironkv.commands.named_keys import keys_of
-from ironkv.commands.slot_checks import ONE_DATABASE, SLOT_IS_MOVING
-from ironkv.commands.table import LOCAL, WRITE, Args, Command
 from ironkv.errors import CommandError, NotAvailable, ReplyError
 from ironkv.features.shards.directory import Directory
 from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.features.transactions.transactions import Transactions
-from ironkv.keyspace.shard_map import Move, bits_of, table_of
-from ironkv.keyspace.sharding import Sharding
-from ironkv.keyspace.slots import BRACE, SLOTS, slot_of
 from ironkv.server.client import Client
 from ironkv.server.clients import Clients
 from ironkv.server.states import Gate, Verdict
+from ironkv.state.commands.named_keys import keys_of
+from ironkv.state.commands.slot_checks import ONE_DATABASE, SLOT_IS_MOVING
+from ironkv.state.commands.table import LOCAL, WRITE, Args, Command
+from ironkv.state.slots import BRACE, SLOTS, slot_of
+from ironkv.state.tables.shard_map import Move, bits_of, table_of
+from ironkv.state.tables.sharding import Sharding
 
 HOLD_MS: Final = 3_000.0
 """Time for which requests wait for the end of a hand-over. After that they get TRYAGAIN."""

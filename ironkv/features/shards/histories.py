@@ -26,8 +26,8 @@ import msgspec
 from ironkv.features.shards.directory import Directory
 from ironkv.features.shards.messages import Envelope, Evidence, Heartbeat, Objection, ShownMap
 from ironkv.features.shards.own_log import OwnLog
-from ironkv.keyspace.shard_map import ShardMap, format_slots
-from ironkv.keyspace.sharding import ShardHistory, Sharding
+from ironkv.state.tables.shard_map import ShardMap, format_slots
+from ironkv.state.tables.sharding import ShardHistory, Sharding
 from ironkv.storage.directory import replacing
 
 log = logging.getLogger(__name__)

@@ -9,19 +9,17 @@ from __future__ import annotations
 import logging
 from typing import Final
 
-from ironkv.commands.costs.model import Cost
 from ironkv.errors import Fault
 from ironkv.features.memory.memory import human
 from ironkv.features.shards.directory import Directory
 from ironkv.features.shards.messages import Envelope, Offer, Receipt, needs_level
 from ironkv.features.shards.own_log import OwnLog
-from ironkv.keyspace.keyspace import Database
-from ironkv.keyspace.shard_map import Member, Move
-from ironkv.keyspace.sharding import Attempt, Import
 from ironkv.replication.group import ITEM_MAX
 from ironkv.server.admission import Admission, Need
-from ironkv.shards import pieces
-from ironkv.shards.effects import (
+from ironkv.state.commands.costs.model import Cost
+from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.machine.shards import pieces
+from ironkv.state.machine.shards.effects import (
     Part,
     PartWithPiece,
     Sweep,
@@ -30,6 +28,8 @@ from ironkv.shards.effects import (
     leftover_slots,
     size_of_part,
 )
+from ironkv.state.tables.shard_map import Member, Move
+from ironkv.state.tables.sharding import Attempt, Import
 
 log = logging.getLogger(__name__)
 

@@ -10,11 +10,11 @@ from typing import Final, TypeAlias
 
 from msgspec import Struct
 
-from ironkv.keyspace.feature_level import SHARDS
-from ironkv.keyspace.shard_map import Member, ShardMap
-from ironkv.keyspace.sharding import Import, ShardHistory
 from ironkv.message_pack import unpacker_of
-from ironkv.shards.effects import Part, PartWithPiece, Share
+from ironkv.state.machine.shards.effects import Part, PartWithPiece, Share
+from ironkv.state.tables.feature_level import SHARDS
+from ironkv.state.tables.shard_map import Member, ShardMap
+from ironkv.state.tables.sharding import Import, ShardHistory
 
 
 class Progress(Struct, frozen=True, array_like=True):

@@ -5,17 +5,17 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Hashable
 
-from ironkv.commands.costs.model import Cost
 from ironkv.errors import NoRoom, ReplyError
-from ironkv.keyspace.shard_map import Member
-from ironkv.keyspace.sharding import Sharding
 from ironkv.replication.batch import ReplyReceiver
 from ironkv.replication.group import Group
-from ironkv.replication.items import Effects
 from ironkv.resp.replies import Reply
 from ironkv.server.admission import Admission, Need
-from ironkv.shards.effects import Step, effect_of
-from ironkv.shards.shared_state import SharedState
+from ironkv.state.commands.costs.model import Cost
+from ironkv.state.machine.items import Effects
+from ironkv.state.machine.shards.effects import Step, effect_of
+from ironkv.state.machine.shards.shared_state import SharedState
+from ironkv.state.tables.shard_map import Member
+from ironkv.state.tables.sharding import Sharding
 
 
 class OwnLog(ReplyReceiver):

@@ -7,7 +7,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
-from ironkv.commands.table import Args, Command, every
 from ironkv.errors import CommandError
 from ironkv.features.attachment import Attached
 from ironkv.features.shards.contact import Contact
@@ -24,21 +23,22 @@ from ironkv.features.shards.replica_reads import ReplicaReads
 from ironkv.features.shards.shared import FirstShardCommands, SharedCommands
 from ironkv.features.shards.unjoined import Unjoined
 from ironkv.features.shards.watch import Watch
-from ironkv.keyspace.shard_map import format_ranges
-from ironkv.keyspace.slots import SLOTS, slot_of
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature
 from ironkv.server.server import Server
 from ironkv.server.states import Step
+from ironkv.state.commands.table import Args, Command, every
+from ironkv.state.slots import SLOTS, slot_of
+from ironkv.state.tables.shard_map import format_ranges
 
 if TYPE_CHECKING:
-    from ironkv.commands.acl.users import Accounts
     from ironkv.features.acl.stale_logins import StaleLogins
     from ironkv.features.admin.config import ConfigCommands
     from ironkv.features.blocking.blocking import Blocking
     from ironkv.features.pubsub.pubsub import PubSub
     from ironkv.features.tracking.tracking import Tracking
     from ironkv.features.transactions.transactions import Transactions
+    from ironkv.state.commands.acl.users import Accounts
 
 log = logging.getLogger(__name__)
 

@@ -18,23 +18,23 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from ironkv.commands.acl.permissions import permissions_of
-from ironkv.commands.acl.users import Accounts
-from ironkv.commands.reply_future import ReplyFuture
-from ironkv.commands.scripting.function_libraries import library_exists, parse_load
-from ironkv.commands.table import Args, Command, find
 from ironkv.errors import CommandError, NotAvailable, OutcomeUnknown
 from ironkv.features.acl.authorization import refusal_from_node
 from ironkv.features.shards.directory import Directory
 from ironkv.features.shards.distribution import Distribution
 from ironkv.features.shards.messages import Envelope, Request, Response
 from ironkv.features.shards.own_log import OwnLog
-from ironkv.keyspace.users import DEFAULT_NAME, User
 from ironkv.resp.replies import Reply, Status
 from ironkv.server.client import Client
 from ironkv.server.console_client import ConsoleClient
 from ironkv.server.server import Server
 from ironkv.server.states import Step
+from ironkv.state.commands.acl.permissions import permissions_of
+from ironkv.state.commands.acl.users import Accounts
+from ironkv.state.commands.reply_future import ReplyFuture
+from ironkv.state.commands.scripting.function_libraries import library_exists, parse_load
+from ironkv.state.commands.table import Args, Command, find
+from ironkv.state.tables.users import DEFAULT_NAME, User
 
 SPREAD_MS: Final = 2_000.0
 """Maximum time for which a reply waits for the other shards."""
@@ -45,7 +45,7 @@ RETRY_MS: Final = 200.0
 ANSWER_MS: Final = 6_000.0
 """Time after which a command without an answer has an unknown outcome."""
 REQUEST_MAX: Final = 16 << 20
-"""Maximum bytes of a command. A longer one could not pass `keyspace.size_limits`."""
+"""Maximum bytes of a command. A longer one could not pass `state.tables.size_limits`."""
 
 NO_LEADER: Final = NotAvailable("TRYAGAIN the first shard, which holds users and functions, has no leader")
 NO_ANSWER: Final = "UNKNOWN the first shard has not answered: the change may or may not have happened"

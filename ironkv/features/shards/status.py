@@ -4,20 +4,28 @@ from __future__ import annotations
 
 from typing import Any
 
-from ironkv.commands.admin.memory import slot_bytes
-from ironkv.commands.cluster.shards import NOT_SHARDED
-from ironkv.commands.table import Args
 from ironkv.errors import CommandError
 from ironkv.features.admin.host_info import machine_id
 from ironkv.features.cluster.peers import Peer, ShardView, node_id, own_view
 from ironkv.features.shards.messages import Heartbeat
 from ironkv.features.shards.shards import ShardNode, Shards
-from ironkv.keyspace.shard_map import MOVE_SLOTS, Move, Shard, bits_of, format_ranges, parse_ranges, slots_in
 from ironkv.message_pack import pack_fast
 from ironkv.resp.replies import Reply
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports, serves
 from ironkv.server.server import Fields, Server
+from ironkv.state.commands.admin.memory import slot_bytes
+from ironkv.state.commands.cluster.shards import NOT_SHARDED
+from ironkv.state.commands.table import Args
+from ironkv.state.tables.shard_map import (
+    MOVE_SLOTS,
+    Move,
+    Shard,
+    bits_of,
+    format_ranges,
+    parse_ranges,
+    slots_in,
+)
 
 
 class ShardStatus(Feature):

@@ -9,11 +9,11 @@ from __future__ import annotations
 import logging
 from typing import Final
 
-from ironkv.commands.table import Args, Command
 from ironkv.features.shards.gate import NO_OWNER, needs_slots
 from ironkv.server.client import Client
 from ironkv.server.clients import Clients
 from ironkv.server.states import Gate, Verdict
+from ironkv.state.commands.table import Args, Command
 
 log = logging.getLogger(__name__)
 

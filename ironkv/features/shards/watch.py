@@ -8,7 +8,7 @@ from typing import Final
 from ironkv.features.shards.directory import Directory
 from ironkv.features.shards.messages import Envelope, Heartbeat
 from ironkv.features.shards.own_log import OwnLog
-from ironkv.keyspace.shard_map import Member
+from ironkv.state.tables.shard_map import Member
 
 log = logging.getLogger(__name__)
 

@@ -6,9 +6,9 @@ from collections.abc import Container
 from itertools import pairwise
 from typing import Final, NamedTuple
 
-from ironkv.commands.arguments import integer
 from ironkv.errors import CommandError, SyntaxFault
 from ironkv.resp.quoting import decode_text
+from ironkv.state.commands.arguments import integer
 
 _OTHER_MODE: Final = (
     "before disabling tracking for this client, and then re-enabling it with a different mode."

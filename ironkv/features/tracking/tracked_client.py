@@ -5,17 +5,17 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Final
 
-from ironkv.commands.scripting.redis_call import Context
-from ironkv.commands.table import READ, Args, Command
-from ironkv.commands.traits import Traits
 from ironkv.errors import CommandError
 from ironkv.features.pubsub.subscriptions import Subscriptions
 from ironkv.features.tracking.mode import TrackingMode
 from ironkv.interruption import interruptible
-from ironkv.keyspace.keyspace import Database
 from ironkv.resp.replies import Push, Reply, encode
 from ironkv.server.client import Client
 from ironkv.server.states import Gate
+from ironkv.state.commands.scripting.redis_call import Context
+from ironkv.state.commands.table import READ, Args, Command
+from ironkv.state.commands.traits import Traits
+from ironkv.state.keyspace.keyspace import Database
 
 if TYPE_CHECKING:
     from ironkv.features.tracking.tracking import Tracking

@@ -23,18 +23,18 @@ from collections.abc import Sequence
 from heapq import heappop, heappush
 from typing import Final
 
-from ironkv.commands.table import Args
 from ironkv.errors import CommandError, SyntaxFault
 from ironkv.features.tracking.mode import TrackingMode, joined, parse_mode
 from ironkv.features.tracking.tracked_client import TrackedClient, memory_of_prefixes
-from ironkv.keyspace.events import UNTOUCHED
-from ironkv.keyspace.field_expiry import NEVER
-from ironkv.keyspace.keyspace import Database
 from ironkv.replication.batch import ReplyReceiver
+from ironkv.resp.keyspace_events import UNTOUCHED
 from ironkv.resp.replies import OK, Members, Reply
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports, serves
 from ironkv.server.server import Fields, Server
+from ironkv.state.commands.table import Args
+from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.types.field_expiry import NEVER
 
 EVICTED_SHARE: Final = 1024
 """A full table gives up one in so many keys at a time, because finding the oldest key takes long."""

@@ -6,17 +6,17 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from ironkv.commands.costs.meter import ReadMeter
-from ironkv.commands.reply_future import ReplyFuture, WouldBlock
-from ironkv.commands.scripting.redis_call import LONG_READ_NS, Context
-from ironkv.commands.slot_checks import refusal_of_request
-from ironkv.commands.table import Args, Command
-from ironkv.commands.transactions import Unlogged
 from ironkv.errors import CommandError, internal_error
-from ironkv.keyspace.keyspace import Database, ExpiryNotLogged
 from ironkv.resp.replies import NULL_ARRAY, Reply
 from ironkv.server.client import Client
 from ironkv.server.server import Server
+from ironkv.state.commands.costs.meter import ReadMeter
+from ironkv.state.commands.reply_future import ReplyFuture, WouldBlock
+from ironkv.state.commands.scripting.redis_call import LONG_READ_NS, Context
+from ironkv.state.commands.slot_checks import refusal_of_request
+from ironkv.state.commands.table import Args, Command
+from ironkv.state.commands.transactions import Unlogged
+from ironkv.state.keyspace.keyspace import Database, ExpiryNotLogged
 
 NOT_INSIDE: Final = "ERR Command not allowed inside a transaction"
 LONG_READ_WORDS: Final = 1_000

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from ironkv.commands.table import Args, Command, Route
 from ironkv.server.client import Client
 from ironkv.server.states import Gate, Step, Verdict
+from ironkv.state.commands.table import Args, Command, Route
 
 COMMAND_BYTES: Final = 200
 ARGUMENT_BYTES: Final = 50

@@ -13,12 +13,6 @@ from functools import partial
 from time import perf_counter_ns
 from typing import Final
 
-from ironkv.commands.arguments import database_index
-from ironkv.commands.costs.meter import READS_ESTIMATED_NS, ReadMeter, TooCostly
-from ironkv.commands.costs.model import FREE
-from ironkv.commands.scripting.eval import asks_to_debug
-from ironkv.commands.table import LOCAL, READ, TABLE, WRITE, Args, Command, find
-from ironkv.commands.transactions import ABORTED, EXEC, Part, Unlogged, aborted, apply_part, execute
 from ironkv.errors import MACHINE_IS_FULL, OUT_OF_MEMORY, CommandError, ReplyError
 from ironkv.features.acl.authorization import Authorizer, Guard
 from ironkv.features.pubsub.subscriptions import Subscriptions
@@ -27,17 +21,23 @@ from ironkv.features.tracking.tracked_client import TrackedClient
 from ironkv.features.transactions.parts import NOT_INSIDE, LocalCommand, Read, Refusal
 from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.features.transactions.watched_keys import KEY_BYTES, Watch, WatchedKeys, Watching
-from ironkv.keyspace.keyspace import ExpiryNotLogged
 from ironkv.replication.batch import Decision, ReplyReceiver
 from ironkv.replication.events import Event
 from ironkv.replication.item_keys import may_touch
-from ironkv.replication.items import Transaction
 from ironkv.resp.replies import NULL_ARRAY, OK, Reply, Status
 from ironkv.server.admission import LARGE_BYTES
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
 from ironkv.server.writes import FutureReceiver
+from ironkv.state.commands.arguments import database_index
+from ironkv.state.commands.costs.meter import READS_ESTIMATED_NS, ReadMeter, TooCostly
+from ironkv.state.commands.costs.model import FREE
+from ironkv.state.commands.scripting.eval import asks_to_debug
+from ironkv.state.commands.table import LOCAL, READ, TABLE, WRITE, Args, Command, find
+from ironkv.state.commands.transactions import ABORTED, EXEC, Part, Unlogged, aborted, apply_part, execute
+from ironkv.state.keyspace.keyspace import ExpiryNotLogged
+from ironkv.state.machine.items import Transaction
 
 QUEUED: Final = Status(b"QUEUED")
 

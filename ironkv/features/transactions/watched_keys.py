@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from ironkv.commands.table import Key
-from ironkv.keyspace.events import UNTOUCHED
-from ironkv.keyspace.field_expiry import NEVER, ExpiringHash
-from ironkv.keyspace.keyspace import Database
-from ironkv.keyspace.slots import slot_of
 from ironkv.replication.group import Group
+from ironkv.resp.keyspace_events import UNTOUCHED
 from ironkv.server.client import Client
 from ironkv.server.states import State
+from ironkv.state.commands.table import Key
+from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.slots import slot_of
+from ironkv.state.types.field_expiry import NEVER, ExpiringHash
 
 KEY_BYTES: Final = 300
 """Memory for a watched key, beside its name."""

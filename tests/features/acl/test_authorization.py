@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from ironkv.client.connection import encode
+from ironkv.admin.client.connection import encode
 from ironkv.features.acl.protected_mode import DENIED
 from ironkv.server.connection import Connection
-from ironkv.snapshots import slot_codec
+from ironkv.state.keyspace import slot_codec
 from tests.node.virtual import Client, Cluster, Maker, Transport, VirtualNode
 
 NOAUTH = "-NOAUTH Authentication required."

@@ -7,12 +7,12 @@ from collections.abc import Iterator
 
 import pytest
 
-from ironkv.commands.acl.rules import CATEGORIES
-from ironkv.commands.table import commands
-from tests.commands.oracle import Oracle, running_oracle
-from tests.commands.wire import meaning
+from ironkv.state.commands.acl.rules import CATEGORIES
+from ironkv.state.commands.table import commands
 from tests.features.session import Session
 from tests.node.virtual import VirtualNode
+from tests.state.commands.oracle import Oracle, running_oracle
+from tests.state.commands.wire import meaning
 
 
 @pytest.fixture(scope="module")

@@ -14,11 +14,11 @@ from typing import Any
 
 import pytest
 
-from ironkv import commands
-from ironkv.client.connection import encode
-from ironkv.commands.scripting import effects
-from ironkv.commands.table import Args, Command, every
-from ironkv.replication import entry_codec
+from ironkv.admin.client.connection import encode
+from ironkv.state import commands
+from ironkv.state.commands.scripting import effects
+from ironkv.state.commands.table import Args, Command, every
+from ironkv.state.machine import entry_codec
 from tests.node.virtual import Client, Cluster, Maker
 from tests.proxy.virtual import Application, VirtualProxy
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from tests.commands.oracle import Oracle
-from tests.commands.wire import meaning
 from tests.features.session import Session
 from tests.node.virtual import VirtualNode
+from tests.state.commands.oracle import Oracle
+from tests.state.commands.wire import meaning
 
 
 def fields(line: bytes) -> dict[str, str]:

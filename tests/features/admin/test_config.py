@@ -8,17 +8,17 @@ from pathlib import Path
 
 import pytest
 
-from ironkv.commands.admin.config_parameters import PARAMETERS, Password, Threshold
 from ironkv.config.parameters import ALIASES, OutputLimit, Setting
 from ironkv.config.redis_conf import line_of
 from ironkv.config.settings import Settings
 from ironkv.config.sources import load
 from ironkv.config.validation import SECRETS, keys
-from ironkv.keyspace.encoding_limits import EncodingLimits
 from ironkv.node.ports import CERTIFICATES
-from tests.commands.oracle import Oracle
-from tests.commands.wire import meaning
+from ironkv.state.commands.admin.config_parameters import PARAMETERS, Password, Threshold
+from ironkv.state.tables.encoding_limits import EncodingLimits
 from tests.features.session import Session
+from tests.state.commands.oracle import Oracle
+from tests.state.commands.wire import meaning
 
 
 @pytest.fixture(autouse=True)

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from ironkv.commands.client.connection import REDIS_VERSION
-from tests.commands.oracle import Oracle
-from tests.commands.wire import meaning
+from ironkv.state.commands.client.connection import REDIS_VERSION
 from tests.features.session import Session
 from tests.node.virtual import Cluster, VirtualNode
+from tests.state.commands.oracle import Oracle
+from tests.state.commands.wire import meaning
 
 SAME = [
     "PING", "PING hello", "ping a b", "PING ", "ECHO hello", "ECHO", "ECHO a b",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ironkv.client.connection import encode
+from ironkv.admin.client.connection import encode
 from ironkv.config.settings import Settings
 from tests.node.virtual import Cluster, Maker, VirtualNode
 

@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from ironkv.client.connection import encode
-from ironkv.commands.admin.process_memory import process_memory
+from ironkv.admin.client.connection import encode
+from ironkv.state.commands.admin.process_memory import process_memory
 from ironkv.version import full_version
-from tests.commands.oracle import Oracle
-from tests.commands.wire import meaning
 from tests.features.session import Session
 from tests.node.virtual import Cluster
+from tests.state.commands.oracle import Oracle
+from tests.state.commands.wire import meaning
 
 OF_OUR_OWN = ("ironkv_", "raft_", "errorstat_")
 FROM_REDIS_ELSEWHERE = {

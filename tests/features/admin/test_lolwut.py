@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from ironkv.commands.client.connection import REDIS_VERSION
-from tests.commands.oracle import Oracle
+from ironkv.state.commands.client.connection import REDIS_VERSION
 from tests.features.session import Session
+from tests.state.commands.oracle import Oracle
 
 
 @pytest.mark.parametrize("line", ["LOLWUT", "LOLWUT VERSION 5 1 2 3", "lolwut version", "LOLWUT nonsense"])

@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from ironkv.rdb import file
-from ironkv.rdb.values import encode
+from ironkv.state.rdb import file
+from ironkv.state.rdb.values import encode
 from tests.node.virtual import Client, Cluster, Maker, VirtualNode
-from tests.rdb.keys import making
+from tests.state.rdb.keys import making
 
 LIBRARY = b"#!lua name=lib\nredis.register_function('f', function() return 1 end)"
 ANNOUNCED = ("REPLCONF capa eof", "REPLCONF rdb-only 1")

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from ironkv.client.connection import encode
+from ironkv.admin.client.connection import encode
 from ironkv.config.settings import Settings
 from ironkv.errors import Fault
 from ironkv.features.audit import audit_file

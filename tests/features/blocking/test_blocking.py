@@ -13,12 +13,12 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from ironkv.client.connection import encode
-from ironkv.keyspace.packing import readable
-from ironkv.keyspace.slots import slot_of
-from tests.commands.oracle import Oracle, running_oracle
+from ironkv.admin.client.connection import encode
+from ironkv.state.slots import slot_of
+from ironkv.state.types.packing import readable
 from tests.node.beside_redis import Beside
 from tests.node.virtual import Client, Cluster, Maker, VirtualNode, clusters
+from tests.state.commands.oracle import Oracle, running_oracle
 
 EXAMPLES = int(os.environ.get("IRONKV_EXAMPLES", "25"))
 STEPPED_DOWN = "-UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)"

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from ironkv.commands.table import find
 from ironkv.config.settings import Settings
 from ironkv.config.sources import load
-from ironkv.peers.links import LinkView
 from ironkv.replication.address_book import AddressBook
+from ironkv.replication.peers.links import LinkView
 from ironkv.replication.redirects import Redirects
+from ironkv.state.commands.table import find
 from tests.features.session import Session
 from tests.node.virtual import Cluster, Maker, VirtualNode
 

@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from ironkv.client.connection import encode
+from ironkv.admin.client.connection import encode
 from ironkv.errors import UNKNOWN
 from ironkv.features.sessions import sessions
 from ironkv.replication import proposals
-from ironkv.snapshots.slot_codec import digest_of_keyspace
+from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from tests.node.virtual import Client, Cluster, Maker
 
 SCRIPT = "EVAL redis.call('incr','n');return(redis.call('time')and(redis.call('get','n'))) 0"

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from ironkv.errors import OUT_OF_MEMORY
-from ironkv.http.node_stats import forwarded
-from ironkv.keyspace.feature_level import SESSIONS
+from ironkv.node.http.node_stats import forwarded
+from ironkv.state.tables.feature_level import SESSIONS
 from tests.node.virtual import Client, Cluster, Maker
 
 UNKNOWN = "-UNKNOWN leadership moved while this write was in flight: it may or may not have happened"

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from ironkv.client.connection import encode
+from ironkv.admin.client.connection import encode
 from ironkv.features.blocking import pacing
 from ironkv.server.client import Client as ServerClient
 from tests.node.virtual import Client, Cluster, Maker

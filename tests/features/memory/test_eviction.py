@@ -9,16 +9,16 @@ from typing import Any
 
 import pytest
 
-from ironkv.client.connection import encode
-from ironkv.commands.bulk import runs
+from ironkv.admin.client.connection import encode
 from ironkv.features.memory import buffers, counted_memory
 from ironkv.features.memory.counted_memory import FLUCTUATION
-from ironkv.keyspace.migration import Migration
 from ironkv.replication.item_keys import named_among
-from ironkv.snapshots import slot_codec
-from tests.commands.compare import meaning
-from tests.commands.oracle import Oracle, running_oracle
+from ironkv.state.commands.bulk import runs
+from ironkv.state.keyspace import slot_codec
+from ironkv.state.tables.migration import Migration
 from tests.node.virtual import Client, Cluster, VirtualNode
+from tests.state.commands.compare import meaning
+from tests.state.commands.oracle import Oracle, running_oracle
 
 BASE = 50 << 20
 KEY_BYTES = 500

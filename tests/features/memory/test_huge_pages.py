@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from ironkv.commands.admin.process_memory import process_memory
 from ironkv.features.memory import huge_pages
 from ironkv.features.memory.huge_pages import (
     GROWTH_MIN,
@@ -20,6 +19,7 @@ from ironkv.features.memory.huge_pages import (
     move_to_huge_pages,
     own_regions,
 )
+from ironkv.state.commands.admin.process_memory import process_memory
 
 
 def region(first: int, size: int, resident: int, kind: str = "rw-p 00000000 00:00 0 ") -> str:

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from ironkv.client.connection import encode
-from ironkv.snapshots import slot_codec
-from tests.commands.oracle import Oracle, running_oracle
+from ironkv.admin.client.connection import encode
+from ironkv.state.keyspace import slot_codec
 from tests.node.beside_redis import Beside
 from tests.node.virtual import Maker, clusters
+from tests.state.commands.oracle import Oracle, running_oracle
 
 WRITES = "redis.call('set',KEYS[1],1);return(1)"
 DELETES_FIRST = "redis.call('del',KEYS[1]);redis.call('set',KEYS[1],7);return(redis.call('get',KEYS[1]))"

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from ironkv.keyspace.accesses import ModificationTimes
-from ironkv.keyspace.slots import slot_of
+from ironkv.state.keyspace.accesses import ModificationTimes
+from ironkv.state.slots import slot_of
 from tests.node.conftest import Maker
 
 

@@ -6,12 +6,12 @@ from typing import Any
 
 import pytest
 
-from ironkv.client.connection import encode
-from ironkv.commands.costs.model import FREE
-from ironkv.commands.scripting.effects import MESSAGE, as_redis_commands
-from ironkv.commands.scripting.redis_call import Context
-from ironkv.commands.table import find
+from ironkv.admin.client.connection import encode
 from ironkv.features.scripts.runner import Runner
+from ironkv.state.commands.costs.model import FREE
+from ironkv.state.commands.scripting.effects import MESSAGE, as_redis_commands
+from ironkv.state.commands.scripting.redis_call import Context
+from ironkv.state.commands.table import find
 from tests.node.virtual import Client, Cluster, Maker
 
 SCRIPT = ["EVAL", "return redis.call('publish', 'c', 'm')", "0"]

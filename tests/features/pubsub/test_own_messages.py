@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ironkv.client.connection import encode
+from ironkv.admin.client.connection import encode
 from tests.node.virtual import Client, Maker, VirtualNode
 
 SCRIPT = "redis.call('publish', 'c', 'one') redis.call('publish', 'c', 'two') return 'done'"

@@ -11,10 +11,10 @@ from typing import Any
 
 import pytest
 
-from ironkv.client.connection import encode
-from tests.commands.oracle import running_oracle
-from tests.commands.wire import meaning, read_reply
+from ironkv.admin.client.connection import encode
 from tests.node.virtual import Client, Cluster, Maker
+from tests.state.commands.oracle import running_oracle
+from tests.state.commands.wire import meaning, read_reply
 
 CLIENTS = 4
 STEPS = 250

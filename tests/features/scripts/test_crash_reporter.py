@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from ironkv.local.processes import Process
+from ironkv.admin.local.processes import Process
 from tests.programs import UNSHARE
 
 SHA = "5ca1ab1e" * 5
@@ -23,7 +23,7 @@ HANG_S, HANG_CPU_S = 0.5, 0.2
 PRELUDE = f"""
 import ctypes, os, signal, sys, threading, time
 from pathlib import Path
-from ironkv.commands.scripting.redis_call import IN_COMMAND, STATE
+from ironkv.state.commands.scripting.redis_call import IN_COMMAND, STATE
 from ironkv.features.scripts import crash_reporter
 crash_reporter.HANG_S, crash_reporter.HANG_CPU_S = {HANG_S}, {HANG_CPU_S}
 crash_reporter.CHECK_EVERY_S = 0.05
@@ -45,7 +45,7 @@ def overflow_the_stack():
     LuaRuntime().execute("string.find(string.rep('a', 1e6), string.rep('a?', 5e5))")
 
 def exhaust_memory():
-    from ironkv.scripting.interpreter import Interpreter
+    from ironkv.state.lua.interpreter import Interpreter
     interpreter = Interpreter("7.2.4")
     watch.begin(SHA)
     tables = []

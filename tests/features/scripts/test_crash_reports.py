@@ -6,14 +6,14 @@ import json
 
 import pytest
 
-from ironkv.commands.scripting.refused_scripts import check_refused, refused
 from ironkv.errors import CommandError
 from ironkv.features.scripts.crash_reporter import FILE
-from ironkv.keyspace.keyspace import Keyspace
-from ironkv.peers import wire
-from ironkv.snapshots import slot_codec
-from tests.commands.local import Local
+from ironkv.replication.peers import wire
+from ironkv.state.commands.scripting.refused_scripts import check_refused, refused
+from ironkv.state.keyspace import slot_codec
+from ironkv.state.keyspace.keyspace import Keyspace
 from tests.node.virtual import Cluster, Maker, VirtualNode
+from tests.state.commands.local import Local
 
 SHA = b"5ca1ab1e" * 5
 REPORT = b"Segmentation fault on node1 at 2026-12-20T03:04:05.678+00:00"

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from ironkv.client.connection import encode
-from ironkv.commands.table import TABLE
+from ironkv.admin.client.connection import encode
 from ironkv.errors import CommandError
+from ironkv.state.commands.table import TABLE
 from tests.features.scripts.test_scripts import all_equal
 from tests.node.virtual import Client, Cluster, VirtualNode
 

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from ironkv.client.connection import encode
-from ironkv.commands.scripting.eval import lua
-from ironkv.snapshots import slot_codec
+from ironkv.admin.client.connection import encode
+from ironkv.state.commands.scripting.eval import lua
+from ironkv.state.keyspace import slot_codec
 from tests.node.virtual import Client, Cluster, Maker, VirtualNode
 
 TAIL = {"trailing_log_entries": 5, "trailing_log_bytes": 0}

@@ -10,25 +10,25 @@ from typing import Any
 
 import pytest
 
-from ironkv.client.connection import encode
-from ironkv.commands.scripting import redis_call
-from ironkv.commands.scripting.effects import EFFECTS
-from ironkv.commands.table import TABLE
+from ironkv.admin.client.connection import encode
 from ironkv.errors import Fault
 from ironkv.features.memory import machine_memory
-from ironkv.keyspace import feature_level
 from ironkv.raft.messages import Entry, EntryKind
-from ironkv.replication import entry_codec
-from ironkv.replication.state_machine import StateMachine
 from ironkv.server.budget import TURN_NS, Budget
-from ironkv.snapshots import slot_codec
+from ironkv.state.commands.scripting import redis_call
+from ironkv.state.commands.scripting.effects import EFFECTS
+from ironkv.state.commands.table import TABLE
+from ironkv.state.keyspace import slot_codec
+from ironkv.state.machine import entry_codec
+from ironkv.state.machine.state_machine import StateMachine
+from ironkv.state.tables import feature_level
 from tests.node.virtual import Client, Cluster, Maker, VirtualNode
 
 LONG = "for i = 1, 16000000 do end "
 """Prefix that makes a script run in a thread.
 
 The host reads the clock once per millisecond of processor time, and each reading advances the clock by 2 ms.
-While a timer for processor time runs (`peers.probes`), Linux counts this time in steps of 4 ms.
+While a timer for processor time runs (`replication.peers.probes`), Linux counts this time in steps of 4 ms.
 """
 
 
@@ -436,7 +436,7 @@ def test_memory_of_lua_follows_the_limit_of_the_process(
     cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     limits: list[int] = []
-    monkeypatch.setattr("ironkv.commands.scripting.eval.lua.fit_into", limits.append)
+    monkeypatch.setattr("ironkv.state.commands.scripting.eval.lua.fit_into", limits.append)
     monkeypatch.setattr(machine_memory, "below_limits", lambda: 100 << 20)
     cluster.advance(1_100)
     assert set(limits) == {100 << 20}

@@ -9,10 +9,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ironkv.features.sessions import sessions
-from ironkv.keyspace import sessions as table
-from ironkv.keyspace.sessions import Sessions, Ticket
 from ironkv.message_pack import pack, unpack
-from ironkv.replication import entry_codec, proposals, receipts
+from ironkv.replication import proposals
+from ironkv.state.machine import entry_codec, receipts
+from ironkv.state.tables import sessions as table
+from ironkv.state.tables.sessions import Sessions, Ticket
 from tests.node.virtual import Client, Cluster, Maker
 from tests.proxy.virtual import VirtualProxy
 

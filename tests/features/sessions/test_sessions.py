@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from ironkv.features.sessions import sessions
-from ironkv.keyspace import sessions as table
-from ironkv.keyspace.sessions import Sessions, Ticket
-from ironkv.replication import receipts
+from ironkv.state.machine import receipts
+from ironkv.state.tables import sessions as table
+from ironkv.state.tables.sessions import Sessions, Ticket
 from tests.node.virtual import Client, Cluster, Maker
 
 

@@ -9,8 +9,8 @@ import pytest
 from ironkv.features.acl.authorization import Guard
 from ironkv.features.shards.messages import Heartbeat
 from ironkv.features.shards.shared import STALE
-from ironkv.keyspace.users import User
-from ironkv.shards.effects import Share
+from ironkv.state.machine.shards.effects import Share
+from ironkv.state.tables.users import User
 from tests.features.shards.test_obstacles import parts_of
 from tests.features.shards.virtual import Shard, Shards
 from tests.node.virtual import Client

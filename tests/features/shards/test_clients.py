@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from ironkv.features.shards import replica_reads
-from ironkv.keyspace.slots import slot_of
+from ironkv.state.slots import slot_of
 from tests.features.shards.test_moves import A, moved_to
 from tests.features.shards.virtual import Shard, Shards
 

@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
-from ironkv.commands.scripting import function_libraries
 from ironkv.features.shards import distribution
 from ironkv.features.shards.messages import Envelope, Holdings
-from ironkv.keyspace.feature_level import SHARED_IN_PIECES
 from ironkv.message_pack import pack
-from ironkv.shards.effects import Share
-from ironkv.shards.shared_state import SharedState
+from ironkv.state.commands.scripting import function_libraries
+from ironkv.state.machine.shards.effects import Share
+from ironkv.state.machine.shards.shared_state import SharedState
+from ironkv.state.tables.feature_level import SHARED_IN_PIECES
 from tests.features.shards.test_obstacles import parts_of
 from tests.features.shards.virtual import Shard, Shards
 from tests.features.test_size_limits import library

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from ironkv.client.connection import info
+from ironkv.admin.client.connection import info
 from ironkv.features.shards.messages import Heartbeat, MapNews, Published
-from ironkv.keyspace import sharding
-from ironkv.keyspace.slots import slot_of
 from ironkv.message_pack import unpack
+from ironkv.state.slots import slot_of
+from ironkv.state.tables import sharding
 from tests.features.shards.virtual import Shard, Shards
 from tests.node.virtual import VirtualNode
 

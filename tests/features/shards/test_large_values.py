@@ -9,16 +9,17 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from ironkv.commands.admin.memory import slot_bytes
 from ironkv.features.memory import room
 from ironkv.features.shards import export, gate, importer
 from ironkv.features.shards.messages import Envelope, Offer
-from ironkv.keyspace import feature_level, value_types
-from ironkv.keyspace.keyspace import Keyspace
-from ironkv.keyspace.slots import slot_of
-from ironkv.shards import parts, pieces
-from ironkv.shards.effects import PartWithPiece, size_of_part
-from ironkv.snapshots.slot_codec import encode_slot
+from ironkv.state.commands.admin.memory import slot_bytes
+from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.keyspace.slot_codec import encode_slot
+from ironkv.state.machine.shards import parts, pieces
+from ironkv.state.machine.shards.effects import PartWithPiece, size_of_part
+from ironkv.state.slots import slot_of
+from ironkv.state.tables import feature_level
+from ironkv.state.types import value_types
 from tests.features.shards.test_moves import A, assert_replicas_agree, begin, resume, without_last_part
 from tests.features.shards.test_obstacles import parts_of
 from tests.features.shards.virtual import Shard, Shards

@@ -8,9 +8,9 @@ import pytest
 
 from ironkv.features.shards import export, gate
 from ironkv.features.shards.messages import Envelope, Heartbeat, MapNews, Offer, Receipt
-from ironkv.keyspace.slots import slot_of
-from ironkv.shards import parts
-from ironkv.snapshots.slot_codec import digest_of_keyspace
+from ironkv.state.keyspace.slot_codec import digest_of_keyspace
+from ironkv.state.machine.shards import parts
+from ironkv.state.slots import slot_of
 from tests.features.shards.virtual import Shard, Shards
 
 A = slot_of(b"a")

@@ -6,16 +6,16 @@ import re
 
 import pytest
 
-from ironkv.commands.costs.model import FREE
-from ironkv.commands.scripting.effects import EVICT
 from ironkv.errors import OUT_OF_MEMORY
 from ironkv.features.shards import export
 from ironkv.features.shards.messages import Envelope, Receipt
 from ironkv.features.shards.shards import ShardNode
-from ironkv.keyspace.victims import POLICIES, VictimChooser
-from ironkv.replication.items import Effects
-from ironkv.shards import parts
-from ironkv.shards.effects import Share
+from ironkv.state.commands.costs.model import FREE
+from ironkv.state.commands.scripting.effects import EVICT
+from ironkv.state.keyspace.victims import POLICIES, VictimChooser
+from ironkv.state.machine.items import Effects
+from ironkv.state.machine.shards import parts
+from ironkv.state.machine.shards.effects import Share
 from tests.features.shards.test_moves import (
     MOVING,
     begin,

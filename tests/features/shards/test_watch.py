@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from ironkv.client.connection import info
+from ironkv.admin.client.connection import info
 from ironkv.features.shards.messages import Heartbeat, Receipt
-from ironkv.http.key_survey import KeySurvey
+from ironkv.node.http.key_survey import KeySurvey
 from tests.features.shards.virtual import Shard, Shards
 
 

@@ -12,9 +12,9 @@ import pytest
 
 from ironkv.features.shards import directory
 from ironkv.features.shards.messages import Envelope, decode_envelope
-from ironkv.keyspace.sharding import Sharding
-from ironkv.peers.links import Address, Links
-from ironkv.peers.wire import WireError
+from ironkv.replication.peers.links import Address, Links
+from ironkv.replication.peers.wire import WireError
+from ironkv.state.tables.sharding import Sharding
 from tests.node.virtual import STARTED_MS, Client, Cluster, VirtualNode, make_time_virtual
 
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from ironkv.client.connection import encode
+from ironkv.admin.client.connection import encode
 from tests.node.virtual import Client, Cluster, Maker, VirtualNode
 
 ALL = [b"invalidate", None]

@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from tests.commands.oracle import running_oracle
 from tests.features.pubsub.test_pubsub_against_redis import CLIENTS, Ours, Theirs, _replies
 from tests.node.virtual import Cluster, Maker
+from tests.state.commands.oracle import running_oracle
 
 STEPS = 200
 

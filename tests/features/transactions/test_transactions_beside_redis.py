@@ -11,9 +11,9 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from tests.commands.oracle import Oracle, running_oracle
 from tests.node.beside_redis import Beside
 from tests.node.virtual import Maker, clusters
+from tests.state.commands.oracle import Oracle, running_oracle
 
 EXAMPLES = int(os.environ.get("IRONKV_EXAMPLES", "30"))
 

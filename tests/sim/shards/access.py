@@ -5,13 +5,13 @@ from __future__ import annotations
 from itertools import count, product
 from typing import TYPE_CHECKING, Final
 
-from ironkv.commands.acl.rules import hashed
 from ironkv.features.shards import distribution
 from ironkv.features.shards.messages import Body
-from ironkv.keyspace import size_limits
-from ironkv.keyspace.keyspace import Keyspace
 from ironkv.message_pack import unpack
-from ironkv.shards.effects import Share
+from ironkv.state.commands.acl.rules import hashed
+from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.machine.shards.effects import Share
+from ironkv.state.tables import size_limits
 from tests.sim.checks import must
 from tests.sim.shards.machine import Machine, Task
 

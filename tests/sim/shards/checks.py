@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from ironkv.commands.table import TABLE
-from ironkv.keyspace.field_expiry import ExpiringHash
-from ironkv.keyspace.hashes import Hash
-from ironkv.keyspace.keyspace import Keyspace
-from ironkv.keyspace.packing import PackedValue
-from ironkv.keyspace.shard_map import ShardMap, bits_of
-from ironkv.keyspace.sharding import Sharding
-from ironkv.keyspace.slots import SLOTS, slot_of
-from ironkv.shards.shared_state import SharedState
-from ironkv.snapshots.slot_codec import digest_of_keyspace
+from ironkv.state.commands.table import TABLE
+from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.keyspace.slot_codec import digest_of_keyspace
+from ironkv.state.machine.shards.shared_state import SharedState
+from ironkv.state.slots import SLOTS, slot_of
+from ironkv.state.tables.shard_map import ShardMap, bits_of
+from ironkv.state.tables.sharding import Sharding
+from ironkv.state.types.field_expiry import ExpiringHash
+from ironkv.state.types.hashes import Hash
+from ironkv.state.types.packing import PackedValue
 from tests.sim.checks import must
 from tests.sim.shards.clients import SLOTS_IN_USE
 from tests.sim.shards.machine import Machine, Process, Task

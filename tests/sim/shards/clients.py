@@ -13,8 +13,8 @@ from math import inf
 from string import ascii_lowercase
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from ironkv.commands.slot_checks import SLOT_IS_MOVING
-from ironkv.keyspace.slots import slot_of
+from ironkv.state.commands.slot_checks import SLOT_IS_MOVING
+from ironkv.state.slots import slot_of
 from tests.node.virtual import Error
 from tests.sim.checks import must
 from tests.sim.shards.machine import Machine, Task

@@ -19,8 +19,8 @@ from unittest import mock
 
 from ironkv.config.settings import Settings, validate
 from ironkv.features.shards.messages import Body, MapNews, Request, decode_envelope
-from ironkv.peers.links import Address
-from ironkv.peers.wire import WireError
+from ironkv.replication.peers.links import Address
+from ironkv.replication.peers.wire import WireError
 from tests.node.exceptions import Unexpected
 from tests.sim.checks import Violation, must
 from tests.sim.shards.access import Access
@@ -39,11 +39,11 @@ from tests.sim.whole.script_time import ScriptTime
 from tests.sim.whole.world import Memory, World
 
 OF_SHARDS: Final[Table] = {
-    "keyspace.shard_map.MOVE_SLOTS": (1, 2),
-    "shards.parts.PART_KEYS": (2, 4, 8),
-    "shards.parts.PART_BYTES": (150, 600),
-    "shards.pieces.PIECE_BYTES": (100, 200, 600),
-    "shards.pieces.BATCH_ELEMENTS": (1, 3),
+    "state.tables.shard_map.MOVE_SLOTS": (1, 2),
+    "state.machine.shards.parts.PART_KEYS": (2, 4, 8),
+    "state.machine.shards.parts.PART_BYTES": (150, 600),
+    "state.machine.shards.pieces.PIECE_BYTES": (100, 200, 600),
+    "state.machine.shards.pieces.BATCH_ELEMENTS": (1, 3),
     "features.shards.export.LARGE_RETRIES": (0, 1),
     "features.shards.export.RETRY_MS": (5.0, 50.0),
     "features.shards.importer.DISCARD_MS": (3.0, 30.0),
@@ -68,17 +68,19 @@ OF_SHARDS: Final[Table] = {
     "features.shards.distribution.RESEND_MS": (20.0, 100.0),
     "features.shards.distribution.BYTES_PER_MS": (5, 100),
     "features.shards.distribution.BURST_MS": (0.0,),
-    "keyspace.size_limits.USERS_BYTES": (1_500, 3_000),
-    "keyspace.size_limits.LIBRARIES_BYTES": (2_000, 8_000),
+    "state.tables.size_limits.USERS_BYTES": (1_500, 3_000),
+    "state.tables.size_limits.LIBRARIES_BYTES": (2_000, 8_000),
     "features.shards.replica_reads.BUSY_STREAK": (0, 3),
     "features.shards.watch.STRAY_MS": (50.0,),
     "features.shards.unjoined.LOOK_S": (0.0,),
 }
 """Thresholds of shards. A seed replaces most of them, and a few of those that `OF_NODES` selects."""
 OF_NODES: Final = (
-    "server.budget.SLICE", "replication.proposals.", "replication.preparation.", "replication.state_machine.",
-    "replication.driver.", "commands.bulk.", "server.shortcut.", "keyspace.expiry.", "keyspace.field_expiry.",
-    "keyspace.packing.", "keyspace.lists.", "keyspace.zsets.", "snapshots.slot_codec.",
+    "server.budget.SLICE", "replication.proposals.", "replication.preparation.",
+    "state.machine.state_machine.",
+    "replication.driver.", "state.commands.bulk.", "server.shortcut.", "state.expiry.",
+    "state.types.field_expiry.",
+    "state.types.packing.", "state.types.lists.", "state.types.zsets.", "state.keyspace.slot_codec.",
 )  # fmt: skip
 LAYOUTS: Final = ((1, 3), (3, 1), (3, 3), (1, 3, 1), (1, 1, 3), (3, 1, 1), (1, 3, 3), (1, 1, 1), (1, 1, 3, 1))
 """Numbers of nodes of the shards of a run."""
@@ -97,7 +99,10 @@ class Thresholds(Knobs):
         self._share = 0.65
         self.constants |= self._draw(OF_SHARDS)
         # Otherwise no journal would be trimmed, and no snapshot sent, while a move lasts.
-        self.constants |= {"snapshots.policy.MARK_BYTES": 1, "replication.group.STORAGE_INTERVAL_S": 0.03}
+        self.constants |= {
+            "storage.snapshots.policy.MARK_BYTES": 1,
+            "replication.group.STORAGE_INTERVAL_S": 0.03,
+        }
         self.constants["features.shards.export.RETRY_MAX_MS"] = 1_000.0  # a run does not last a minute
         self.settings = {}
         self.encodings = {}
@@ -162,7 +167,7 @@ class Cluster:
         self.evicts = chance.random() < 0.5
         policy = chance.choice(("volatile-lru", "volatile-ttl")) if self.evicts else "noeviction"
         self.limits: dict[str, Any] = {"maxmemory": MAXMEMORY, "maxmemory_policy": policy}
-        piece_bytes = int(self.knobs.constants.get("shards.pieces.PIECE_BYTES", 200))
+        piece_bytes = int(self.knobs.constants.get("state.machine.shards.pieces.PIECE_BYTES", 200))
         self.large_bytes = int(piece_bytes * chance.choice((0.9, 1.5, 4)))
         """Approximate size of a large value, and of a long element."""
         self.delay_ms, self.disk_ms = chance.choice((0.2, 1.0, 2.0)), chance.choice((0.2, 1.0))

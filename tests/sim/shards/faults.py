@@ -10,9 +10,9 @@ from unittest import mock
 
 from ironkv.features.shards.export import SKEW_MAX_MS
 from ironkv.features.shards.own_log import OwnLog
-from ironkv.keyspace.shard_map import Move, slots_in
-from ironkv.shards.effects import Finish, Freeze, Part, PartWithPiece, Step, Sweep
-from ironkv.shards.parts import Backlog, Copies
+from ironkv.state.machine.shards.effects import Finish, Freeze, Part, PartWithPiece, Step, Sweep
+from ironkv.state.machine.shards.parts import Backlog, Copies
+from ironkv.state.tables.shard_map import Move, slots_in
 from tests.node.exceptions import Planted, PlantedMemoryError
 from tests.sim.checks import must
 from tests.sim.shards.machine import CLUSTER_PORTS, HOST, Machine, Task

@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 import hiredis
 
 from ironkv.errors import Fault
-from ironkv.keyspace import feature_level
-from ironkv.peers import wire
 from ironkv.raft.messages import Message, Persist
 from ironkv.replication.environment import Environment
+from ironkv.replication.peers import wire
 from ironkv.replication.recovery import recover
 from ironkv.server.connection import Connection
+from ironkv.state.tables import feature_level
 from ironkv.storage import codec
 from ironkv.storage.io_thread import Done
 from tests.node.virtual import Error, OpenNode, Transport

@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ironkv.features.shards import export
 from ironkv.features.shards.messages import Body, Offer
-from ironkv.keyspace.shard_map import format_ranges
-from ironkv.shards.effects import Part
+from ironkv.state.machine.shards.effects import Part
+from ironkv.state.tables.shard_map import format_ranges
 from tests.node.virtual import Error
 from tests.sim.checks import must
 from tests.sim.shards.clients import MOVING_SLOTS, tag_of

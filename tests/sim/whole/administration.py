@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from ironkv.features.scripts.crash_reporter import FILE
-from ironkv.peers import wire
+from ironkv.replication.peers import wire
 from tests.sim.whole.scenes import Stage
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ import coverage
 
 ROOT: Final = Path(__file__).resolve().parents[3]
 PLACE: Final = ROOT / "build" / "sim-coverage"
-PACKAGES: Final = ("replication", "server", "features")
+PACKAGES: Final = ("replication", "server", "features", "state/machine")
 
 
 def _measurement(*, of_a_process: bool) -> coverage.Coverage:

@@ -13,13 +13,13 @@ from zlib import crc32
 
 from ironkv.errors import CommandError, Fault, NoRoom, NotAvailable
 from ironkv.features.forwarding.forwarder import Forwarder
-from ironkv.keyspace import sessions
-from ironkv.keyspace.keyspace import Keyspace
-from ironkv.keyspace.sessions import KEPT_MS
 from ironkv.raft.configuration import Configuration
 from ironkv.raft.messages import AppendReply, Entry, EntryKind, Message, Persist, TimeoutNow, Vote, VoteReply
 from ironkv.raft.voters import majority
-from ironkv.snapshots.slot_codec import encode_globals, encode_slot
+from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.keyspace.slot_codec import encode_globals, encode_slot
+from ironkv.state.tables import sessions
+from ironkv.state.tables.sessions import KEPT_MS
 from ironkv.storage import codec
 from tests import versions
 from tests.sim.checks import must

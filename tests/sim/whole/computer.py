@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from ironkv.config.settings import Settings
 from ironkv.errors import Fault
-from ironkv.keyspace import feature_level
-from ironkv.peers import wire
 from ironkv.raft.configuration import Configuration
 from ironkv.raft.core import RaftCore
 from ironkv.raft.messages import Message, Role
 from ironkv.replication.environment import Environment
+from ironkv.replication.peers import wire
 from ironkv.replication.recovery import recover
+from ironkv.state.tables import feature_level
 from ironkv.storage import codec
 from tests import versions
 from tests.node.virtual import OpenNode

@@ -29,43 +29,43 @@ CONSTANTS: Final[Table] = {
     # scripts
     "server.budget.SLICE_NS": (1, 2 * MS, 40 * MS),
     "server.budget.TURN_NS": (40 * MS, 60 * MS),  # not below SLICE_NS
-    "commands.scripting.call_stats.RECENT_MAX": (0, 2),
+    "state.commands.scripting.call_stats.RECENT_MAX": (0, 2),
     # batches and entries
     "replication.proposals.ENTRY_COMMANDS": (1, 2, 3, 8),
     "replication.proposals.ENTRY_BYTES": (1, 60, 400),
     "replication.preparation.EFFECTS_PER_ENTRY": (1, 60, 400),
     "replication.item_keys.CHECKED_COMMANDS_MAX": (0, 3),
-    "replication.state_machine.PURGE_MAX": (1, 2, 5),
+    "state.machine.state_machine.PURGE_MAX": (1, 2, 5),
     "replication.driver.APPLY_AT_ONCE": (1, 3),
     "replication.driver.SLICE_MS": (0.0,),
     "replication.driver.SLOW_COMMIT_MS": (0.0, 1.0, 200.0),
     "replication.driver.WRITTEN_LATER_MAX": (1, 3),
     "replication.driver.WRITTEN_LATER_BYTES": (1, 300),
-    "peers.probes.LEADER_LIMIT_S": (0.2, 0.7),
+    "replication.peers.probes.LEADER_LIMIT_S": (0.2, 0.7),
     "replication.priority.STABLE_MS": (200.0, 700.0),
     "replication.priority.FORGIVEN_MS": (300.0,),
     "replication.raft_core.APPLY_BYTES": (1, 200),
-    "commands.bulk.RUN_MIN": (2, 3),
-    "commands.bulk.WORDS_MAX": (3, 5),
+    "state.commands.bulk.RUN_MIN": (2, 3),
+    "state.commands.bulk.WORDS_MAX": (3, 5),
     # costs
     "server.admission.ENTRY_WORK_NS": (1, 20_000),
     "server.admission.TRIALS_MAX": (1, 2),
     "server.admission.LARGE_BYTES": (0, 20),
     "server.admission.CREDIT_MAX": (0, 2_000),
-    "commands.table.SHORT_REQUEST": (0, 4),
-    "commands.costs.meter.HELD_FREE": (0,),
+    "state.commands.table.SHORT_REQUEST": (0, 4),
+    "state.commands.costs.meter.HELD_FREE": (0,),
     "server.admission.RESERVED_MIN": (0,),
     "features.memory.eviction.AHEAD_KEYS_MAX": (1, 2),
-    "commands.costs.estimates.FEW": (0, 2),
-    "commands.costs.stream_estimates.FEW": (0, 2),
-    "commands.scripting.redis_call.LONG_WRITE_NS": (0,),
-    "commands.scripting.redis_call.SMALL_BYTES": (0,),
+    "state.commands.costs.estimates.FEW": (0, 2),
+    "state.commands.costs.stream_estimates.FEW": (0, 2),
+    "state.commands.scripting.redis_call.LONG_WRITE_NS": (0,),
+    "state.commands.scripting.redis_call.SMALL_BYTES": (0,),
     # long reads
     "server.read_timer.READ_LIMIT_S": (0.0, 30.0),
     "server.read_timer.BLAMED_SHARE": (0.5,),
     "server.reads.ENCODED_FROM": (0, 2),
-    "commands.costs.meter.READS_ESTIMATED_NS": (0, 20_000),
-    "commands.scripting.redis_call.LONG_READ_NS": (-1,),
+    "state.commands.costs.meter.READS_ESTIMATED_NS": (0, 20_000),
+    "state.commands.scripting.redis_call.LONG_READ_NS": (-1,),
     "features.transactions.parts.LONG_READ_WORDS": (1,),
     # the cluster clock
     "system.clock.AHEAD_MIN_MS": (20.0,),
@@ -102,16 +102,16 @@ CONSTANTS: Final[Table] = {
     # sessions
     "features.attachment.SEARCHED_BYTES": (1, 300),
     "features.attachment.WATCHED_MAX": (0,),
-    "keyspace.sessions.KEPT_BYTES": (1_500, 4_000),
-    "keyspace.sessions.KEPT_MS": (1, 300),
-    "keyspace.sessions.RUN_MAX": (
+    "state.tables.sessions.KEPT_BYTES": (1_500, 4_000),
+    "state.tables.sessions.KEPT_MS": (1, 300),
+    "state.tables.sessions.RUN_MAX": (
         1,
         2,
         4,
     ),  # if the senders' limits are higher, the leader divides their runs
     "features.forwarding.runs.REQUESTS_MAX": (1, 3),
     "proxy.requests.REQUESTS_MAX": (1, 3),
-    "replication.receipts.LOGGED_REPLIES": (0, 1),
+    "state.machine.receipts.LOGGED_REPLIES": (0, 1),
     "features.sessions.sessions.IDLE_MS": (-1_000_000, 0),
     "features.sessions.sessions.CHECK_S": (0.1,),
     "features.sessions.sessions.SESSIONS_MAX": (0, 1, 2, 5),
@@ -130,32 +130,32 @@ CONSTANTS: Final[Table] = {
     "proxy.client_socket.INPUT_MAX": (1, 100),
     "proxy.client_socket.OUTPUT_MAX": (1, 100),
     # the keyspace
-    "keyspace.keyspace.SWEEP_WORTH": (0, 2),
-    "keyspace.expiry.CROWD": (1, 3),
-    "keyspace.expiry.FEW": (0, 2),
-    "keyspace.field_expiry.FEW": (0, 1),
-    "keyspace.field_expiry.COUNTED": (1, 3),
-    "keyspace.overlay.FEW": (0, 2),
-    "keyspace.overlay.PART": (1, 3),
-    "keyspace.packing.ELEMENTS_MAX": (0, 1, 3),
-    "keyspace.packing.SCORED_MAX": (0, 1, 3),
-    "keyspace.packing.BYTES_MAX": (4, 30),
-    "keyspace.packing.UNPACKED_MAX": (0, 0, 2),
-    "keyspace.packing.PACKED_AT_ONCE": (0, 1),
-    "keyspace.lists.BLOCK": (4, 8),
-    "keyspace.zsets.BLOCK": (4, 8),
-    "keyspace.stream_blocks.FRESH_MAX": (0, 2),
+    "state.keyspace.keyspace.SWEEP_WORTH": (0, 2),
+    "state.expiry.CROWD": (1, 3),
+    "state.expiry.FEW": (0, 2),
+    "state.types.field_expiry.FEW": (0, 1),
+    "state.types.field_expiry.COUNTED": (1, 3),
+    "state.types.overlay.FEW": (0, 2),
+    "state.types.overlay.PART": (1, 3),
+    "state.types.packing.ELEMENTS_MAX": (0, 1, 3),
+    "state.types.packing.SCORED_MAX": (0, 1, 3),
+    "state.types.packing.BYTES_MAX": (4, 30),
+    "state.types.packing.UNPACKED_MAX": (0, 0, 2),
+    "state.types.packing.PACKED_AT_ONCE": (0, 1),
+    "state.types.lists.BLOCK": (4, 8),
+    "state.types.zsets.BLOCK": (4, 8),
+    "state.types.stream_blocks.FRESH_MAX": (0, 2),
     "features.memory.eviction.KEYS_MAX": (1, 2),
     "features.memory.eviction.NAMES_BYTES": (1, 20),
     # snapshots
-    "snapshots.chunks.CHUNK_BYTES": (1, 200),
-    "snapshots.writer.ORDER_BYTES": (1, 300),
-    "snapshots.writer.QUEUED_MAX": (600,),
-    "snapshots.store.PRUNE_KEYS": (2, 10),
-    "snapshots.slot_codec.PART_BYTES": (40, 200),
-    "snapshots.slot_codec.PIECE_ITEMS": (2, 4),
-    "snapshots.slot_codec.PART_KEYS": (1, 2),
-    "snapshots.transfer.FETCH_BYTES": (
+    "storage.snapshots.chunks.CHUNK_BYTES": (1, 200),
+    "storage.snapshots.writer.ORDER_BYTES": (1, 300),
+    "storage.snapshots.writer.QUEUED_MAX": (600,),
+    "storage.snapshots.store.PRUNE_KEYS": (2, 10),
+    "state.keyspace.slot_codec.PART_BYTES": (40, 200),
+    "state.keyspace.slot_codec.PIECE_ITEMS": (2, 4),
+    "state.keyspace.slot_codec.PART_KEYS": (1, 2),
+    "storage.snapshots.transfer.FETCH_BYTES": (
         300,
         2_000,
     ),  # not PART_BYTES: parts need a network that keeps the order
@@ -231,12 +231,12 @@ class Knobs:
     def concern(self, *words: str) -> bool:
         """Return whether a drawn limit that may drop replies has one of these words in its name."""
         names = {*self.constants, *self.settings} - {
-            "keyspace.sessions.RUN_MAX"
+            "state.tables.sessions.RUN_MAX"
         }  # a divided run loses nothing
         return any(word in name for name in names for word in words)
 
     def _draw(self, table: Table) -> dict[str, float | str]:
-        chances = {name: self.chance(name) for name in table}
+        chances = {name: self.chance(first_name(name)) for name in table}
         return {
             name: each.choice(table[name]) for name, each in chances.items() if each.random() < self._share
         }
@@ -253,6 +253,33 @@ class Knobs:
                 for module in holders(path):
                     stack.enter_context(mock.patch.object(module, path.rpartition(".")[2], value))
             yield
+
+
+FIRST_NAMES: Final = {
+    "state.machine.shards.": "shards.",
+    "state.machine.": "replication.",
+    "state.keyspace.slot_codec.": "snapshots.slot_codec.",
+    "state.keyspace.": "keyspace.",
+    "state.types.": "keyspace.",
+    "state.tables.": "keyspace.",
+    "state.expiry.": "keyspace.expiry.",
+    "state.commands.": "commands.",
+    "state.lua.": "scripting.",
+    "replication.peers.": "peers.",
+    "storage.snapshots.": "snapshots.",
+}
+"""Start of a threshold's name -> what it was before the threshold moved or was renamed."""
+
+
+def first_name(name: str) -> str:
+    """Return the name that determines a threshold's random numbers.
+
+    A threshold keeps that name when it moves. Otherwise the seeds that once failed would draw other values.
+    """
+    for start, first in FIRST_NAMES.items():
+        if name.startswith(start):
+            return first + name.removeprefix(start)
+    return name
 
 
 @cache

@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING, Any
 from unittest import mock
 
 from ironkv.interruption import reader_of
-from ironkv.keyspace.draft import DraftDatabase
-from ironkv.keyspace.keyspace import Database
 from ironkv.resp.replies import Reply
 from ironkv.server.reads import Reads
+from ironkv.state.keyspace.draft import DraftDatabase
+from ironkv.state.keyspace.keyspace import Database
 from tests.server.long_reads import is_ended, signal
 from tests.sim.whole import seeds
 from tests.sim.whole.computer import Broken

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from tests.sim.whole.cluster import Cluster
     from tests.sim.whole.proxies import Proxies
 
-CONSTANTS = {"peers.probes.LEADER_LIMIT_S": 0.2}
+CONSTANTS = {"replication.peers.probes.LEADER_LIMIT_S": 0.2}
 """With the real patience for a busy leader, a storm would be too short for three stalls."""
 STALL_MS = 1_200.0
 UNTIL_MS = 3_500.0

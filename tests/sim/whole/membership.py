@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from ironkv.client.connection import maps
+from ironkv.admin.client.connection import maps
 from ironkv.node.join import parse_members
 from ironkv.raft.configuration import Configuration
 from tests.node.virtual import Error

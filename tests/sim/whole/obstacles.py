@@ -9,10 +9,10 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from ironkv.commands.table import TABLE
 from ironkv.features.limits.rate_limits import Allowance
 from ironkv.features.scripts.busy import BusyScript
 from ironkv.server.connection import TOO_MANY_CLIENTS, Connection
+from ironkv.state.commands.table import TABLE
 from tests.node.virtual import Error
 from tests.sim.checks import must
 from tests.sim.whole.subscribers import SequentialClient

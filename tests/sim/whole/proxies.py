@@ -16,14 +16,14 @@ from typing import TYPE_CHECKING, Any
 
 import hiredis
 
-from ironkv.commands.table import TABLE
-from ironkv.keyspace.keyspace import Database
-from ironkv.keyspace.sessions import KEPT_MS
 from ironkv.proxy.client import ProxyClient
 from ironkv.proxy.link import Address
 from ironkv.proxy.proxy import Options, Proxy
 from ironkv.proxy.replies import is_not_served
 from ironkv.server.connection import Connection
+from ironkv.state.commands.table import TABLE
+from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.tables.sessions import KEPT_MS
 from tests.node.virtual import Error
 from tests.proxy.sockets import End, joined
 from tests.sim.checks import must

@@ -11,11 +11,11 @@ import random
 from collections.abc import Iterator
 from unittest import mock
 
-from ironkv.commands.scripting import redis_call
-from ironkv.commands.scripting.redis_call import IN_COMMAND, POLL_S, STATE, ScriptCalls
-from ironkv.commands.table import Args
 from ironkv.features.scripts import runner
 from ironkv.resp.replies import Reply
+from ironkv.state.commands.scripting import redis_call
+from ironkv.state.commands.scripting.redis_call import IN_COMMAND, POLL_S, STATE, ScriptCalls
+from ironkv.state.commands.table import Args
 
 SLOW_CALLS_MS = (2, 4, 8, 30, 70)
 """Durations of a slow call. Each is above `POLL_S`, so the call itself polls."""

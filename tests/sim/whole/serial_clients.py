@@ -6,7 +6,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from ironkv.keyspace.feature_level import LEVEL
+from ironkv.state.tables.feature_level import LEVEL
 from tests.node.virtual import Error
 from tests.serial import replay
 from tests.serial.grammar import Scale

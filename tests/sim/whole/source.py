@@ -8,9 +8,9 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 from unittest import mock
 
-from ironkv.commands.admin.follow import Kind
-from ironkv.keyspace.migration import Phase
-from ironkv.migration.source import Received, Session
+from ironkv.features.migration.source import Received, Session
+from ironkv.state.commands.admin.follow import Kind
+from ironkv.state.tables.migration import Phase
 
 if TYPE_CHECKING:
     from tests.sim.whole.cluster import Cluster

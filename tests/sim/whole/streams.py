@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from ironkv.peers import wire
+from ironkv.replication.peers import wire
 
 if TYPE_CHECKING:
     from tests.sim.whole.cluster import Cluster

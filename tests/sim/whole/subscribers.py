@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Any
 import hiredis
 
 from ironkv.features.pubsub.subscriptions import Kind
-from ironkv.keyspace.feature_level import SUBSCRIBER_COUNTS
 from ironkv.proxy.client import ProxyClient
 from ironkv.resp.positions import Position
+from ironkv.state.tables.feature_level import SUBSCRIBER_COUNTS
 from tests.node.virtual import Error
 from tests.proxy.sockets import End, joined
 from tests.sim.checks import must

@@ -35,7 +35,7 @@ class Timer:
 
 
 class Memory:
-    """Replacement for `commands.admin.process_memory`."""
+    """Replacement for `state.commands.admin.process_memory`."""
 
     def __init__(self, used: Callable[[], int], of_machine: int) -> None:
         self.of_machine = of_machine
@@ -99,8 +99,11 @@ class World:
             "ironkv.system.clock.boot_s": lambda: self.steady_ms() / 1000.0,
             "ironkv.system.clock.wall_ms": self.wall_ms,
             "ironkv.features.memory.counted_memory.process_memory": memory,
-            "ironkv.commands.admin.process_memory._resident": lambda: (1 << 26, 0),  # for INFO and MEMORY
-            "ironkv.commands.admin.process_memory.process_memory._allocators": None,
+            "ironkv.state.commands.admin.process_memory._resident": lambda: (
+                1 << 26,
+                0,
+            ),  # for INFO and MEMORY
+            "ironkv.state.commands.admin.process_memory.process_memory._allocators": None,
             "ironkv.features.memory.machine_memory.available_bytes": lambda unused: memory.of_machine,
             "ironkv.features.memory.buffers.log_bytes": lambda _: 0,
             "ironkv.features.memory.buffers.client_bytes": lambda _: 0,
@@ -111,7 +114,7 @@ class World:
             "ironkv.storage.journal.lmdb": lmdb,
             "ironkv.storage.journal.WriteAheadLog": lmdb.write_ahead_log,
             "ironkv.storage.journal.HighWaterMark": lmdb.high_water_mark,
-            "ironkv.snapshots.store.lmdb": lmdb,
+            "ironkv.storage.snapshots.store.lmdb": lmdb,
             "ironkv.storage.disk_space.os": SimpleNamespace(statvfs=statvfs),
             "ironkv.replication.persistence.JournalWriter": writer,
             "ironkv.replication.persistence.IoThread": worker,

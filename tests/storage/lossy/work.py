@@ -16,7 +16,7 @@ import pytest
 
 from ironkv.cli.offline import compact
 from ironkv.cli.offline.data_dir import OfflineNode
-from ironkv.snapshots import slot_codec
+from ironkv.state.keyspace import slot_codec
 from tests.node.virtual import Client, Cluster, VirtualNode, make_time_virtual
 from tests.replication.test_recovery import TAIL, talk
 

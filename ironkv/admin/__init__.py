@@ -1,0 +1,9 @@
+"""Administration: all that sees a cluster from outside, through its ports or the files of a stopped node.
+
+    client      a small blocking Redis client, and the search for a leader
+    local       nodes on this machine: their files, processes and status
+    diagnosis   the findings of `ironkv doctor` and of the console
+    archive     backup files, and continuous backup to an object store
+
+The programs in `cli` and the fixtures in `testing` are built from these parts.
+"""

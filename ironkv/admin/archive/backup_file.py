@@ -1,0 +1,210 @@
+"""Backup file format: the records of one snapshot. A reader rejects an incomplete or damaged file.
+
+file    = "IRONKV BACKUP 1\\n" | frame …
+frame   = length u32 | crc32 u32 | body                    (big-endian; the crc covers the body)
+bodies  = msgpack {manifest, cluster, version, made_ms}    first body
+          msgpack [key, record, key, record, …]            any number, with the records of the images table
+          msgpack {records, sha256}                        last body: record count, hash of all bodies before
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from hashlib import sha256
+from itertools import chain, groupby
+from pathlib import Path
+from struct import Struct
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
+
+from isal.isal_zlib import crc32
+
+from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault
+from ironkv.errors import Fault
+from ironkv.message_pack import UnpackError, pack, unpack
+from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.keyspace.slot_codec import GROUPS, sharding_in
+from ironkv.state.tables.sharding import Sharding
+from ironkv.storage.snapshots.store import (
+    EXTRAS,
+    Group,
+    Manifest,
+    Record,
+    SnapshotStore,
+    check_whole,
+    loading,
+    open_record,
+)
+
+if TYPE_CHECKING:
+    from _typeshed import SupportsRead, SupportsWrite
+
+Report: TypeAlias = Callable[[str, float | None], None]
+"""Receiver of progress, as in `cli.output`."""
+TIMEOUT_S: Final = 600.0
+"""Maximum seconds that a node may take for a snapshot."""
+MAGIC: Final = b"IRONKV BACKUP 1\n"
+_HEAD: Final = Struct(">II")
+FRAME_MAX: Final = 1 << 30
+
+
+@dataclass(frozen=True, slots=True)
+class Header:
+    manifest: Manifest
+    cluster: str
+    version: str
+    """Version of the node that was backed up."""
+    made_ms: int
+    """Wall-clock time in ms. It only tells people when the backup was made."""
+
+
+class Writer:
+    """Backup writer: writes frames to a stream. The file is complete after `finish`."""
+
+    def __init__(self, out: SupportsWrite[bytes], header: Header) -> None:
+        self._out = out
+        self._out.write(MAGIC)
+        self._sum, self.records = sha256(), 0
+        self._frame(
+            {
+                "manifest": header.manifest.packed(),
+                "cluster": header.cluster,
+                "version": header.version,
+                "made_ms": header.made_ms,
+            }
+        )
+
+    def _frame(self, content: object) -> None:
+        body: bytes = pack(content)
+        self._sum.update(body)
+        self._out.write(_HEAD.pack(len(body), crc32(body)) + body)
+
+    def add(self, flat: list[bytes]) -> None:
+        """Write one frame of records: key, record, key, record …."""
+        self.records += len(flat) // 2
+        self._frame(flat)
+
+    def finish(self) -> None:
+        self._frame({"records": self.records, "sha256": self._sum.digest()})
+
+
+class Reader:
+    """Backup reader: verifies every frame. Raises Fault if the file is damaged or incomplete.
+
+    It reads `stream` once and in order, so that may be a pipe. `name` is for messages.
+    """
+
+    def __init__(self, stream: SupportsRead[bytes], name: str) -> None:
+        self.name = name
+        self._file = stream
+        self._sum = sha256()
+        if stream.read(len(MAGIC)) != MAGIC:
+            raise Fault(f"{name} is not an IronKV backup")
+        self.offset = len(MAGIC)
+        """Number of bytes that have been read."""
+        self.header = self._header(self._frame())
+
+    def _frame(self) -> Any:
+        at = self.offset
+        head = self._file.read(_HEAD.size)
+        if len(head) < _HEAD.size:
+            raise Fault(f"{self.name} is cut short at byte {at}: the backup is incomplete")
+        length, crc = _HEAD.unpack(head)
+        body = self._file.read(length) if length <= FRAME_MAX else b""
+        self.offset += _HEAD.size + len(body)
+        if len(body) < length or crc32(body) != crc:
+            raise Fault(f"{self.name} is damaged at byte {at} (checksum)")
+        try:
+            content = unpack(body)
+        except (ValueError, UnpackError) as error:  # the crc of an empty frame matches zeros
+            raise Fault(f"{self.name} is damaged at byte {at}: {error}") from error
+        if type(content) is not dict or "sha256" not in content:
+            self._sum.update(body)
+        return content
+
+    def _header(self, plain: Any) -> Header:
+        try:
+            manifest = Manifest.unpacked(plain["manifest"])
+            return Header(manifest, plain["cluster"], plain["version"], plain["made_ms"])
+        except (TypeError, LookupError) as error:
+            raise Fault(f"{self.name} does not begin with a backup header") from error
+
+    def records(self) -> Iterator[list[Record]]:
+        """Yield all records in batches. Raises Fault after the last batch if the file is not complete."""
+        count = 0
+        while True:
+            content = self._frame()
+            if type(content) is dict:
+                break
+            count += len(content) // 2
+            yield list(zip(content[::2], content[1::2], strict=True))
+        if content.get("records") != count or content.get("sha256") != self._sum.digest():
+            raise Fault(f"{self.name} is incomplete: the record count or the hash at its end does not match")
+        if self._file.read(1):
+            raise Fault(f"{self.name} holds more data after its last frame")
+
+
+def fetch(client: Client, out: SupportsWrite[bytes], report: Report) -> tuple[Manifest, Sharding | None]:
+    """Let a node take a snapshot, and write it as a backup. Raises ErrorReply, ProtocolFault, OSError."""
+    report("waiting for the snapshot", None)
+    begun = _begin(client)
+    if not isinstance(begun, list) or len(begun) != 3:
+        raise ProtocolFault(f"not a reply to IRONKV BACKUP: {begun!r:.80}")
+    packed, cluster, version = begun
+    manifest = Manifest.unpacked(packed)
+    writer = Writer(out, Header(manifest, cluster.decode(), version.decode(), time.time_ns() // 1_000_000))
+    after = b""
+    extras: list[Record] = []
+    while True:
+        flat: Any = client.call("IRONKV", "RECORDS", manifest.index, after)
+        if not flat:
+            break
+        writer.add(flat)
+        extras += (each for each in zip(flat[::2], flat[1::2], strict=True) if _is_extra(each))
+        after = flat[-2]
+        report("reading the snapshot", min(0.99, after[0] / 255 + int.from_bytes(after[1:3], "big") / 2048))
+    writer.finish()
+    return manifest, sharding_of(Path(cluster.decode()), extras)
+
+
+def _is_extra(record: Record) -> bool:
+    return SnapshotStore.group_of(record[0]) == EXTRAS
+
+
+def sharding_of(path: Path, extras: list[Record]) -> Sharding | None:
+    """Return the place in its cluster that a snapshot has, from its records outside the slots."""
+    return sharding_in(b"".join(part for record in extras for part in open_record(path, *record)[1::2]))
+
+
+def read_sharding(reader: Reader) -> Sharding | None:
+    """Return the place in its cluster that a backup has, without loading its keys. Raises Fault."""
+    records = chain.from_iterable(reader.records())
+    return sharding_of(Path(reader.name), [*filter(_is_extra, records)])
+
+
+def _begin(client: Client) -> Any:
+    deadline = time.monotonic() + TIMEOUT_S
+    while True:
+        try:
+            return client.call("IRONKV", "BACKUP")
+        except ErrorReply as error:
+            if "in progress" not in str(error) or time.monotonic() > deadline:
+                raise
+        time.sleep(0.2)
+
+
+def load(reader: Reader, keyspace: Keyspace, report: Report) -> None:
+    """Fill an empty keyspace from a backup, and check its digest. Raises Fault."""
+    manifest, path = reader.header.manifest, Path(reader.name)
+    images = groupby(chain.from_iterable(reader.records()), lambda record: SnapshotStore.group_of(record[0]))
+    held = (_whole(path, group, list(records)) for group, records in images)
+    for done in loading(path, manifest, held, keyspace, {}):
+        report("verifying", min(0.99, done / (GROUPS * max(len(keyspace.used()), 1))))
+    if (keys := sum(map(len, keyspace.used()))) != manifest.keys:
+        raise Fault(f"{reader.name} holds {keys} keys, but was made with {manifest.keys}")
+
+
+def _whole(path: Path, group: Group, records: list[Record]) -> list[Record]:
+    check_whole(path, group, records)
+    return records

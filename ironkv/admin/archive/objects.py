@@ -1,0 +1,243 @@
+"""Objects of an archive: their format, and how they are written, checked and read.
+
+    object  = "IRONKV ARCHIVE 1\\n" | (length u32 | crc32 u32 | msgpack(Frame)) …        (big-endian)
+    data    = zstd(msgpack([[index, term, kind, data], …]))       in a segment
+              a piece of a backup file                            in a part of a snapshot
+
+Only `Frame.data` is encrypted. So an uploader can check objects and join segments with no private key.
+"""
+
+from __future__ import annotations
+
+import os
+import secrets
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from struct import Struct
+from typing import IO, Final
+
+import msgspec
+import zstandard
+from isal.isal_zlib import crc32
+
+from ironkv.admin.archive import backup_file, encryption
+from ironkv.admin.archive.bucket import Bucket, Missing
+from ironkv.admin.archive.catalog import DESCRIPTION, Catalog, Point, Segment, Snapshot
+from ironkv.admin.archive.encryption import Joined, Keys
+from ironkv.errors import Fault
+from ironkv.message_pack import Mismatch, pack_fast, unpacker_of
+from ironkv.raft.messages import BATCH, Entry
+from ironkv.state.machine import entry_codec
+
+FORMAT: Final = 1
+MAGIC: Final = b"IRONKV ARCHIVE %d\n" % FORMAT
+OBJECT_BYTES: Final = 8 << 20
+"""Size of a snapshot's parts, and about the maximum of a segment. One entry may be larger."""
+_HEAD: Final = Struct(">II")
+
+
+class Description(msgspec.Struct):
+    """Content of archive.json."""
+
+    format: int
+    cluster_id: str
+    encrypted: bool
+    has_entry: int = 0
+    """An entry that the archive has, at most a minute behind the newest. It reveals a lost end of the log."""
+    map_id: str = ""
+    """Id of the map of a sharded cluster. It tells whose archive this is while the first shard is down."""
+
+
+class Frame(msgspec.Struct, array_like=True):
+    cluster_id: str
+    place: tuple[int, int] | str
+    """First and last entry in a segment; the object's own name in a snapshot."""
+    after_ms: int
+    """Timestamp of the entry before the first; 0 if unknown. It tells apart the logs of diverged copies."""
+    encrypted: bool
+    data: bytes
+
+
+_unpack_frame: Final = unpacker_of(Frame)
+unpack_entries: Final = unpacker_of(list[Entry])
+
+
+def stamp_of(entry: Entry) -> int:
+    """Return the timestamp of an entry in ms; 0 if it is not a batch, and so has none."""
+    return entry_codec.decode(entry.data)[0] if entry.kind is BATCH else 0
+
+
+class Archive:
+    """Archive in a bucket. Methods raise BucketError, and Fault with the name of an object that is wrong."""
+
+    def __init__(self, bucket: Bucket, *, recipients: Keys = (), identities: Keys = ()) -> None:
+        self.bucket = bucket
+        self.recipients, self._identities = recipients, identities
+        self.cluster_id = ""
+        """Id of the cluster, from archive.json or else from the first object that is read."""
+        self.description: Description | None = None
+        """Content of archive.json at the last call of `catalog`; None if it is missing or damaged."""
+
+    def catalog(self) -> Catalog:
+        """List the objects."""
+        description = None
+        with suppress(Missing, Mismatch, ValueError):
+            description = msgspec.json.decode(self.bucket.get(DESCRIPTION), type=Description)
+        if description is not None and description.format != FORMAT:
+            raise Fault(f"{self.bucket.url} has format {description.format}, this ironkv reads {FORMAT}")
+        self.description = description
+        self.cluster_id = self.cluster_id or (description.cluster_id if description else "")
+        known = description.has_entry if description else 0
+        catalog = Catalog(self.bucket.sizes(), known)
+        # A listing is not atomic: it may miss both some segments and the one that replaces them meanwhile.
+        return Catalog(self.bucket.sizes(), known) if catalog.problems() else catalog
+
+    # -- writing
+
+    def describe(self, has_entry: int, map_id: str = "") -> None:
+        """Write archive.json, if that changes it. Without `map_id`, the recorded one stays."""
+        if not map_id and self.description is not None:
+            map_id = self.description.map_id
+        description = Description(FORMAT, self.cluster_id, bool(self.recipients), has_entry, map_id)
+        if description != self.description:
+            self.bucket.put(DESCRIPTION, msgspec.json.encode(description) + b"\n")
+            self.description = description
+
+    def put_entries(self, after: Point, after_ms: int, entries: Sequence[Entry]) -> Point:
+        """Write the entries that follow a point as one segment, and return its end. See `Frame.after_ms`."""
+        time_ms = max(after.time_ms, next(filter(None, map(stamp_of, reversed(entries))), 0))
+        segment = Segment(after.entry + 1, Point(entries[-1].index, entries[-1].term, time_ms))
+        data = zstandard.compress(pack_fast(entries), level=1)
+        self._put(segment.name, [self._frame((segment.first, segment.end.entry), after_ms, data)])
+        return segment.end
+
+    def put_joined(self, run: Sequence[Segment], frames: Sequence[Frame]) -> None:
+        """Write the frames of adjacent segments as one."""
+        self._put(Segment(run[0].first, run[-1].end).name, frames)
+
+    def snapshot_parts(self, point: Point, file: IO[bytes], *, is_start: bool) -> list[Callable[[], None]]:
+        """Return functions that write a backup file's parts. Call them in order; each may be repeated."""
+        count = -(-file.seek(0, os.SEEK_END) // OBJECT_BYTES)
+        snapshot = Snapshot(point, is_start, secrets.token_hex(4), count)
+
+        def writer(number: int) -> Callable[[], None]:
+            def write() -> None:
+                file.seek((number - 1) * OBJECT_BYTES)
+                name = snapshot.part(number)
+                self._put(name, [self._frame(name, 0, file.read(OBJECT_BYTES))])
+
+            return write
+
+        return [writer(number) for number in range(1, count + 1)]
+
+    def _frame(self, place: tuple[int, int] | str, after_ms: int, data: bytes) -> Frame:
+        data = encryption.encrypt(data, self.recipients) if self.recipients else data
+        return Frame(self.cluster_id, place, after_ms, bool(self.recipients), data)
+
+    def _put(self, name: str, frames: Sequence[Frame]) -> None:
+        pieces = [MAGIC]
+        for body in map(pack_fast, frames):
+            pieces += _HEAD.pack(len(body), crc32(body)), body
+        self.bucket.put(name, b"".join(pieces))
+
+    # -- checking, which needs no key
+
+    def _frames(self, name: str, size: int) -> list[Frame]:
+        data, where = memoryview(self.bucket.get(name, size)), self.bucket.where(name)
+        if data[: len(MAGIC)] != MAGIC:
+            raise Fault(f"{where} is damaged, or is not an object of an IronKV archive")
+        frames: list[Frame] = []
+        at = len(MAGIC)
+        while at < len(data) or not frames:
+            length, crc = _HEAD.unpack_from(data, at) if at + _HEAD.size <= len(data) else (0, -1)
+            body = data[at + _HEAD.size : at + _HEAD.size + length]
+            if len(body) < length or crc32(body) != crc:
+                raise Fault(f"{where} is damaged at byte {at} (checksum)")
+            try:
+                frames.append(_unpack_frame(body))
+            except (ValueError, Mismatch) as error:  # the crc of an empty frame matches zeros
+                raise Fault(f"{where} is damaged at byte {at}: {error}") from None
+            self.cluster_id = self.cluster_id or frames[-1].cluster_id
+            if frames[-1].cluster_id != self.cluster_id:
+                raise Fault(
+                    f"{where} is of cluster {frames[-1].cluster_id}, the archive of {self.cluster_id}"
+                )
+            at += _HEAD.size + length
+        return frames
+
+    def segment_frames(self, segment: Segment) -> list[Frame]:
+        """Return the frames of a segment, after checking that they hold the entries that its name says."""
+        frames, reached = self._frames(segment.name, segment.size), segment.first - 1
+        for frame in frames:
+            if isinstance(frame.place, str) or frame.place[0] > reached + 1:
+                raise Fault(f"{self.bucket.where(segment.name)} is out of place: it holds {_shown(frame)}")
+            reached = max(reached, frame.place[1])
+        if reached != segment.end.entry:
+            raise Fault(
+                f"{self.bucket.where(segment.name)} is out of place: it ends with {_shown(frames[-1])}"
+            )
+        return frames
+
+    def part_frame(self, snapshot: Snapshot, number: int) -> Frame:
+        name = snapshot.part(number)
+        frames = self._frames(name, snapshot.sizes[number])
+        if [frame.place for frame in frames] != [name]:
+            raise Fault(f"{self.bucket.where(name)} is out of place: it holds {_shown(frames[-1])}")
+        return frames[0]
+
+    # -- reading
+
+    def _plain(self, frame: Frame, name: str) -> bytes:
+        if not frame.encrypted:
+            return frame.data
+        return encryption.decrypt(frame.data, self._identities, self.bucket.where(name))
+
+    def backup(self, snapshot: Snapshot) -> backup_file.Reader:
+        """Return a reader that downloads a snapshot part by part."""
+        numbers = range(1, snapshot.count + 1)
+        parts = (self._plain(self.part_frame(snapshot, number), snapshot.part(number)) for number in numbers)
+        return backup_file.Reader(Joined(parts), self.bucket.where(snapshot.name))
+
+    def entries(self, catalog: Catalog, after: int, last: int) -> Iterator[Entry]:
+        """Yield the entries after the index `after`, up to `last`."""
+        previous: Entry | None = None
+        relisted_at = -1
+        while after < last:
+            try:
+                for segment in catalog.chain(after):
+                    for frame in self.segment_frames(segment):
+                        for entry in self._entries_of(frame, segment, after, previous):
+                            yield entry
+                            previous, after = entry, entry.index
+                            if after == last:
+                                return
+                raise Fault(f"{self.bucket.where('log')}/{after + 1:016}-* is missing")
+            except Missing:  # an uploader has joined it with its neighbours
+                if relisted_at == after:
+                    raise
+                catalog, relisted_at = self.catalog(), after
+
+    def _entries_of(self, frame: Frame, segment: Segment, after: int, previous: Entry | None) -> list[Entry]:
+        """Return the entries of a frame that follow the index `after`, whose entry may be known."""
+        assert not isinstance(frame.place, str)
+        (first, last), where = frame.place, self.bucket.where(segment.name)
+        if last <= after:
+            return []
+        try:
+            entries = unpack_entries(zstandard.decompress(self._plain(frame, segment.name)))
+        except (zstandard.ZstdError, ValueError, Mismatch) as error:
+            raise Fault(f"{where} is damaged: {error}") from None
+        if [entry.index for entry in entries] != [*range(first, last + 1)]:
+            raise Fault(f"{where} is damaged: it does not hold {_shown(frame)}")
+        overlap = after + 1 - first
+        if previous is not None:
+            fits = entries[overlap - 1] == previous if overlap else frame.after_ms in (0, stamp_of(previous))
+            if not fits:
+                raise Fault(
+                    f"{where} does not continue entry {after}: it is of a diverged copy of the cluster"
+                )
+        return entries[overlap:]
+
+
+def _shown(frame: Frame) -> str:
+    return frame.place if isinstance(frame.place, str) else "the entries from {} to {}".format(*frame.place)

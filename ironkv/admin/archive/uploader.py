@@ -1,0 +1,227 @@
+"""Uploader: each second, it copies the newly committed entries from any node to the archive.
+
+It keeps no state of its own: the bucket tells where to continue, and the nodes keep the entries after that
+point (`replication.archive_marks`). If they no longer have them, the archive begins again with a snapshot.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from collections.abc import Callable
+from typing import Final
+
+from ironkv.admin.archive.bucket import BucketError
+from ironkv.admin.archive.catalog import UNLIMITED, Catalog, Point
+from ironkv.admin.archive.objects import OBJECT_BYTES, Archive, stamp_of
+from ironkv.admin.archive.source import NodeError, Source, WrongCluster
+from ironkv.admin.archive.upkeep import Policy, Stopped, Upkeep, persistently
+from ironkv.admin.client.access import Access
+from ironkv.raft.log import size_of
+from ironkv.raft.messages import Entry
+
+log = logging.getLogger(__name__)
+
+INTERVAL_S: Final = 1.0
+RETRY_MAX_S: Final = 5.0
+"""Maximum seconds between two attempts while the bucket fails. Each one reads the entries again."""
+COMPLAIN_EVERY_S: Final = 30.0
+
+
+class Uploader:
+    """Uploader for one archive. The constructor raises BucketError, so that a wrong URL shows at once."""
+
+    def __init__(self, archive: Archive, make_source: Callable[[], Source], policy: Policy) -> None:
+        self.archive = archive
+        self.source = make_source()
+        self.stopping = threading.Event()
+        self.upkeep = Upkeep(archive, make_source(), policy, self.stopping)
+        self.position: Point | None = None
+        """Newest point of the archive; None if it has none."""
+        self._found: Catalog | None = archive.catalog()
+        """Listing from which the next round continues; None to continue from `position`."""
+        self._stamp_ms = 0
+        """Timestamp of the entry at `position`; 0 if it has none, or if it is not known."""
+        self._checked = 0
+        """Number of the last connection whose node was found to have the archive's log."""
+
+    @property
+    def has_resumed(self) -> bool:
+        """Whether the archive was found to be empty or that of the nodes."""
+        return self._found is None
+
+    def run(self, interval_s: float = INTERVAL_S) -> None:
+        """Upload until `stopping` is set. Raises WrongCluster, a rejected login, or any unexpected error."""
+        failing_since, complain_at, pause_s = 0.0, 0.0, 0.0
+        try:
+            while True:
+                is_last, began = self.stopping.wait(pause_s), time.monotonic()
+                self.upkeep.raise_error()
+                try:
+                    is_complete = self.upload()
+                except (NodeError, BucketError) as error:
+                    if is_last or (isinstance(error, NodeError) and error.is_rejected_login):
+                        raise
+                    failing_since = failing_since or began
+                    if began >= complain_at:
+                        log.warning("not uploading for %.0f s: %s", time.monotonic() - failing_since, error)
+                        complain_at = began + COMPLAIN_EVERY_S
+                    waited = min((began - failing_since) / 4, RETRY_MAX_S)
+                    pause_s = max(interval_s / 4, waited if isinstance(error, BucketError) else 0.0)
+                    continue
+                if failing_since:
+                    log.info("uploading again after %.0f s, at %s", began - failing_since, self.position)
+                    failing_since = complain_at = 0.0
+                if is_last:
+                    assert self.position is not None
+                    self.archive.describe(self.position.entry)
+                    return
+                self.upkeep.start()
+                pause_s = max(began + interval_s - time.monotonic(), 0.0) if is_complete else 0.0
+        except Stopped:
+            pass
+
+    def run_once(self) -> None:
+        """Upload what is committed now, and do the chores that are due. Raises as `upload` does."""
+        self.upkeep.wait_for_entries = self.upload
+        while not self.upload():
+            pass
+        for error in self.upkeep.do_chores(time.time_ns() // 1_000_000):
+            raise error
+
+    def close(self) -> None:
+        self.stopping.set()
+        self.source.close()
+        self.upkeep.close()
+
+    def upload(self) -> bool:
+        """Upload one segment, or the snapshot with which the archive begins. Return False if more waits.
+
+        Raises BucketError, WrongCluster, Stopped, and NodeError if no node can serve.
+        """
+        if self.upkeep.found_loss.is_set():
+            self._found = self.archive.catalog()
+            self.upkeep.found_loss.clear()
+        tried: set[str] = set()
+        failures: list[NodeError] = []
+        trimmed: Access | None = None
+        before = self.position
+        while self.source.address not in tried:
+            tried.add(self.source.address)
+            try:
+                if self._found is not None:
+                    self._resume(self._found)
+                    before = self.position
+                if self.position is None:
+                    return self._begin()
+                if (is_complete := self._copy_entries(self.position)) is not None:
+                    return is_complete
+                trimmed = self.source.nodes[0]
+            except NodeError as error:
+                failures.append(error)
+            self.source.switch()
+        if trimmed is None:
+            raise max(failures, key=lambda error: error.is_rejected_login)
+        catalog = self.archive.catalog()
+        if catalog.end != before:  # another node still had entries, or another uploader has gone on
+            self._found = catalog
+            return False
+        self.source.nodes.appendleft(trimmed)
+        return self._begin()
+
+    def _resume(self, catalog: Catalog) -> None:
+        """Continue from the end of the archive, unless it is that of another cluster."""
+        archive, url = self.archive, self.archive.bucket.url
+        self.source.read(UNLIMITED)
+        described = archive.description
+        if described is None and not archive.cluster_id:  # the objects tell whose archive it is
+            if catalog.ranges:
+                archive.part_frame(catalog.ranges[-1].snapshots[-1], 1)
+            elif catalog.size:
+                raise WrongCluster(f"{url} is neither empty nor an archive: choose a new prefix")
+        owner = described.cluster_id if described else archive.cluster_id
+        if owner not in ("", self.source.cluster_id):
+            raise WrongCluster(
+                f"{url} is the archive of cluster {owner}, but {self.source.address} is of cluster "
+                f"{self.source.cluster_id}. A new or restored cluster needs a new prefix"
+            )
+        if described is not None and described.encrypted and not archive.recipients:
+            raise WrongCluster(f"{url} is encrypted: name a public key with --recipient")
+        archive.cluster_id = self.upkeep.source.cluster_id = self.source.cluster_id
+        archive.describe(described.has_entry if described else 0, self.source.map_id)
+        for problem in catalog.problems():
+            log.error("%s: %s", url, problem)
+        self._move_to(catalog.end)
+        self._found, self._checked = None, 0
+        if self.position is not None:
+            log.info("continuing %s after %s", url, self.position)
+
+    def _move_to(self, position: Point | None, stamp_ms: int = 0) -> None:
+        self.position, self._stamp_ms = position, stamp_ms
+        self.upkeep.uploaded = position.entry if position else 0
+
+    def _copy_entries(self, position: Point) -> bool | None:
+        """Upload the entries after `position`, as `upload` does. Return None if the node has trimmed them."""
+        source = self.source
+        reading = source.read(position.entry + 1)
+        if reading.is_current and reading.applied < position.entry:
+            raise self._forked(position)
+        if reading.first_index > position.entry + 1:
+            return None
+        if self._checked != source.connections and reading.applied >= position.entry:
+            for entry in source.read(position.entry).entries[:1]:
+                # If the nodes' disks were set back, what they wrote since is younger than the archive.
+                self._stamp_ms = stamp_of(entry)
+                if entry.term != position.term or self._stamp_ms > position.time_ms:
+                    raise self._forked(position)
+            self._checked = source.connections
+        entries: list[Entry] = []
+        more, size = reading.entries, 0
+        while more:
+            entries += more
+            size += size_of(more)
+            if entries[-1].index >= reading.applied or size >= OBJECT_BYTES:
+                break
+            more = source.read(entries[-1].index + 1).entries
+        if entries:
+            position = self.archive.put_entries(position, self._stamp_ms, entries)
+            self._move_to(position, stamp_of(entries[-1]))
+        if (described := self.archive.description) is not None and source.map_id not in (
+            "",
+            described.map_id,
+        ):
+            self.archive.describe(described.has_entry, source.map_id)  # the cluster has become a shard
+        self._report(position.entry)
+        if not reading.is_current:  # it may be cut off, and would then have nothing new for ever
+            raise NodeError(f"{source.address} does not reach a leader")
+        return position.entry >= reading.applied
+
+    def _forked(self, position: Point) -> WrongCluster:
+        return WrongCluster(
+            f"the log of {self.source.address} does not have {position}, with which the archive ends. "
+            "Were the nodes' disks set back to an older copy? Such a cluster needs a new prefix"
+        )
+
+    def _report(self, needed: int) -> None:
+        self.source.call("IRONKV", "ARCHIVED", self.archive.bucket.url, self.upkeep.uploaded, needed)
+
+    def _begin(self) -> bool:
+        """Begin the archive with a snapshot, or begin it again after a gap."""
+        reading, before = self.source.read(UNLIMITED), self.position
+        if not reading.is_current:
+            raise NodeError(f"{self.source.address} does not reach a leader")
+        if before is not None:
+            log.error(
+                "the archive has a gap after %s: the nodes have dropped later entries, because these "
+                "exceeded journal.max_archive_backlog or the disk. Beginning again with a snapshot",
+                before,
+            )
+        self._report(reading.applied)
+        point, file = self.source.snapshot()
+        with file:
+            for write in self.archive.snapshot_parts(point, file, is_start=True):
+                persistently(write, self.stopping)
+        log.info("%s can be restored from %s on", self.archive.bucket.url, point)
+        self._move_to(point)
+        return False

@@ -1,0 +1,257 @@
+"""Shards from outside: their status, their leaders, and the steps that make a cluster a shard.
+
+Each step may be repeated, also after it was interrupted.
+"""
+
+from __future__ import annotations
+
+import secrets
+import time
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any, Final
+
+from ironkv.admin.client.access import Access
+from ironkv.admin.client.connection import Client, ErrorReply, Reply, mapped, maps
+from ironkv.admin.client.leader import PATIENCE_S, PAUSE_S, Leader, NoLeader
+from ironkv.message_pack import unpacker_of
+from ironkv.state.tables.feature_level import SHARDS
+from ironkv.state.tables.shard_map import Ranges, ShardMap, parse_ranges
+
+WITHOUT_SHARDS: Final = ("ERR this cluster has no shards", "ERR unknown command")
+"""Beginnings of the replies to SHARDS STATUS from a cluster without shards, and from an older server."""
+ELECTION_S: Final = 15.0
+"""Seconds after which a shard without a leader counts as down."""
+SPREAD_S: Final = 5.0
+"""Maximum seconds for which `wait_until_known` waits."""
+
+
+@dataclass(frozen=True, slots=True)
+class Member:
+    """Node of a shard, with its address for clients."""
+
+    id: str
+    host: str
+    port: int
+    is_leader: bool
+    online: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Shard:
+    """One shard, as another one or itself knows it."""
+
+    name: str
+    slots: Ranges
+    up: bool
+    """True if its leader has been heard of lately."""
+    version: int
+    """Version of the map that its leader has last reported."""
+    members: tuple[Member, ...]
+    """Its nodes, the last known leader first. A new shard has none until its first heartbeat."""
+    history: str = ""
+    """Name of its history if it was restored; empty for its original log."""
+
+    @property
+    def slot_count(self) -> int:
+        return count(self.slots)
+
+    @property
+    def leader(self) -> Member | None:
+        return next((each for each in self.members if each.is_leader), None)
+
+
+@dataclass(frozen=True, slots=True)
+class Move:
+    """Slots on their way to another shard."""
+
+    id: int
+    source: str
+    target: str
+    slots: Ranges
+    state: str
+    """`waiting` for earlier moves, `copying`, or `frozen` for the hand-over."""
+    copied: int
+    keys: int
+    """Keys in these slots; 0 until the copy has begun."""
+    obstacle: str
+    """Reason why the move does not go on; empty without one."""
+
+
+@dataclass(frozen=True, slots=True)
+class Status:
+    """Reply to SHARDS STATUS."""
+
+    shard: str
+    """Name of the shard of the node that has answered."""
+    token: bytes
+    in_map: bool
+    """False if that shard has joined and is not added yet, or has been removed."""
+    version: int
+    shards: tuple[Shard, ...]
+    """Shards in the order in which they were added. The first holds the map."""
+    moves: tuple[Move, ...]
+
+    @classmethod
+    def of(cls, reply: Any) -> Status:
+        """Decode a reply. Raises ProtocolFault."""
+        fields = mapped(reply)
+        token = reply[b"token"] if isinstance(reply, dict) else reply[reply.index(b"token") + 1]
+        shards = tuple(map(_shard, maps(fields["shards"])))
+        moves = tuple(map(_move, maps(fields["moves"])))
+        return cls(fields["shard"], token, bool(fields["in_map"]), fields["version"], shards, moves)
+
+    def named(self, name: str) -> Shard | None:
+        return next((each for each in self.shards if each.name == name), None)
+
+    @property
+    def is_settled(self) -> bool:
+        """True if no slots move, and the leaders of all shards have this map."""
+        return not self.moves and all(each.up and each.version >= self.version for each in self.shards)
+
+
+def count(slots: Ranges) -> int:
+    """Return the number of slots in these ranges."""
+    return sum(last + 1 - first for first, last in slots)
+
+
+def _ranges(text: str) -> Ranges:
+    return parse_ranges(text) if text else ()
+
+
+def _shard(fields: dict[str, Any]) -> Shard:
+    members = tuple(
+        Member(each["id"], each["host"], each["port"], each["role"] == "leader", bool(each["online"]))
+        for each in maps(fields["members"])
+    )
+    slots = _ranges(fields["slots"])
+    history = fields.get("history", "")  # nodes of 0.3 have none
+    return Shard(fields["name"], slots, bool(fields["up"]), fields["version"], members, history)
+
+
+def _move(fields: dict[str, Any]) -> Move:
+    rest = (fields[name] for name in ("state", "copied", "keys", "obstacle"))
+    return Move(fields["id"], fields["source"], fields["target"], _ranges(fields["slots"]), *rest)
+
+
+def status_of(node: Client | Leader) -> Status | None:
+    """Return what a node knows of the shards; None if its cluster has none. Raises OSError, ErrorReply."""
+    try:
+        return Status.of(node.call("SHARDS", "STATUS"))
+    except ErrorReply as error:
+        if str(error).startswith(WITHOUT_SHARDS):
+            return None
+        raise
+
+
+def current_status(leader: Leader) -> Status | None:
+    """Return a status with all that this shard has committed. At the first shard, its map is the newest."""
+    leader.call("DBSIZE")  # a new leader answers a read once it has applied the earlier entries
+    return status_of(leader)
+
+
+def leader_of(shard: Shard, access: Access, patience_s: float = PATIENCE_S) -> Leader:
+    """Return the leader of a shard, with the login of `access`. It connects at its first call."""
+    if not shard.members:
+        raise NoLeader(f"the nodes of {shard.name} are not known yet")
+    members = [(each.id, each.host, each.port) for each in shard.members]
+    return Leader(access, members, shard.name, patience_s)
+
+
+def first_leader(access: Access, patience_s: float = PATIENCE_S) -> Leader:
+    """Return the leader of the first shard, or of the cluster if it has no shards. Raises Unreachable."""
+    with access.connect() as client:
+        status = status_of(client)
+    if status is None or status.shard == status.shards[0].name:
+        return Leader(access, patience_s=patience_s)
+    return leader_of(status.shards[0], access, patience_s)
+
+
+def wait_for_level(leader: Leader) -> None:
+    """Wait until a cluster that has just started has the feature level of shards. Raises Unreachable."""
+    deadline = time.monotonic() + leader.patience_s
+    while mapped(leader.call("RAFT", "STATUS"))["feature_level"] < SHARDS:
+        if time.monotonic() > deadline:
+            raise NoLeader(f"{leader.name} has not reached feature level {SHARDS}")
+        time.sleep(PAUSE_S)
+
+
+def found(first: Leader) -> Status:
+    """Make a cluster the first shard, unless it is a shard. Raises Unreachable, ErrorReply."""
+    return _become_shard(first, "INIT")
+
+
+def join(first: Leader, new: Leader) -> Status:
+    """Make an empty cluster a further shard, without slots. Return the status once the map has its nodes.
+
+    Raises Unreachable, ErrorReply.
+    """
+    deadline = time.monotonic() + first.patience_s
+
+    def wait(reason: str) -> None:
+        if time.monotonic() > deadline:
+            raise NoLeader(f"{reason} after {first.patience_s:g} s")
+        time.sleep(PAUSE_S)
+
+    found(first)
+    while (known := first.call("SHARDS", "MAP")) and not _names_members(known):
+        wait(f"the map does not name the nodes of {first.name}")
+    assert isinstance(known, bytes)
+    own = _become_shard(new, "JOIN", known)
+    if not belong_together(first, new):
+        raise ErrorReply(f"ERR {own.shard} is a shard of another cluster")
+    first.call("SHARDS", "ADD", own.shard, own.token)
+    while True:
+        status = current_status(first)
+        assert status is not None
+        shard = status.named(own.shard)
+        if shard is not None and shard.up and shard.version >= status.version:
+            return status
+        wait(
+            f"{own.shard} is in the map, but the shards must share the cluster secret and reach each other's "
+            f"cluster ports: {first.name} has not heard from it"
+        )
+
+
+def belong_together(one: Leader, other: Leader) -> bool:
+    """Return whether two shards have the map of the same cluster. Raises Unreachable, ErrorReply."""
+    return _decoded(one.call("SHARDS", "MAP")).id == _decoded(other.call("SHARDS", "MAP")).id
+
+
+def wait_until_known(newest: Status, access: Access) -> None:
+    """Wait a few seconds at most until each node that answers has this map, and knows the leaders."""
+    deadline, up = time.monotonic() + SPREAD_S, {shard.name for shard in newest.shards if shard.up}
+    for node in (each for shard in newest.shards if shard.up for each in shard.members if each.online):
+        if time.monotonic() > deadline:
+            return
+        with suppress(OSError, ErrorReply), access.connect(node.host, node.port, node.id, SPREAD_S) as client:
+            while time.monotonic() < deadline:
+                status = status_of(client)
+                if (
+                    status
+                    and status.version >= newest.version
+                    and up <= {s.name for s in status.shards if s.up}
+                ):
+                    break
+                time.sleep(PAUSE_S)
+
+
+def _decoded(reply: Reply) -> ShardMap:
+    assert isinstance(reply, bytes)
+    return unpacker_of(ShardMap)(reply)
+
+
+def _names_members(reply: Reply) -> bool:
+    return bool(_decoded(reply).shards[0].members)
+
+
+def _become_shard(leader: Leader, how: str, *more: bytes) -> Status:
+    if (status := current_status(leader)) is None:
+        try:
+            leader.call("SHARDS", how, leader.name, secrets.token_hex(16), *more)
+        except ErrorReply:
+            if current_status(leader) is None:  # else the command ran twice, because a reply was lost
+                raise
+        status = current_status(leader)
+    assert status is not None
+    return status

@@ -1,0 +1,89 @@
+"""Checks of certificates and secrets: expiry, differences between nodes, and unfinished rotations."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import combinations
+from typing import Final
+
+from ironkv.admin.diagnosis.findings import Finding, fine, trouble, warning
+from ironkv.admin.diagnosis.node_status import NodeStatus
+
+SECRETS: Final = (
+    ("cluster.secret", "cluster_secret", "Nodes with different secrets do not connect"),
+    ("http.token", "http_token", "The console cannot ask nodes with another token"),
+)
+"""Secrets that all nodes must share: setting, name in INFO, and what follows from a difference."""
+DAY_S: Final = 86_400
+SOON_S: Final = 14 * DAY_S
+SOON_SHARE: Final = 0.2
+"""Share of its lifetime below which a short-lived certificate is overdue. Tools renew at a third."""
+
+
+def judge(there: Sequence[NodeStatus]) -> Iterator[Finding]:
+    yield from _secrets(there)
+    yield from _rotation(there)
+    yield from _certificates(there)
+
+
+def _secrets(there: Sequence[NodeStatus]) -> Iterator[Finding]:
+    """Compare secrets by their fingerprints. During a rotation, two nodes need one in common."""
+    for name, field, result in SECRETS:
+        marks = {node.id: mark for node in there if (mark := node.info.get(f"host_{field}"))}
+        accepted = [
+            {marks[node.id]} | {node.info.get(f"host_previous_{field}", "none")} - {"none"}
+            for node in there
+            if node.id in marks
+        ]
+        if any(one.isdisjoint(other) for one, other in combinations(accepted, 2)):
+            groups = [
+                ", ".join(node for node in marks if marks[node] == mark) for mark in sorted({*marks.values()})
+            ]
+            yield trouble(
+                "secrets",
+                f"{name} is not the same on {' and on '.join(groups)}. {result}. Set the same on all nodes",
+            )
+
+
+def _rotation(there: Sequence[NodeStatus]) -> Iterator[Finding]:
+    for node in there:
+        if names := node.info.get("host_previous_settings"):
+            yield warning(
+                "secrets",
+                f"{node.id} still accepts {names.replace(',', ', ')}. Once all nodes and clients have the "
+                "new values, remove the previous ones",
+            )
+
+
+def _certificates(there: Sequence[NodeStatus]) -> Iterator[Finding]:
+    lasting = []
+    is_due = False
+    for node in there:
+        if error := node.info.get("host_tls_reload_error"):
+            yield trouble("certificates", f"{node.id} keeps its old certificates: {error}")
+        for field, what in (("certificate", "its certificate"), ("authority", "its certificate authority")):
+            begin, end = (node.number(f"host_tls_{field}_not_{side}") for side in ("before", "after"))
+            left = end - node.number("host_clock_usec") / 1e6
+            if end < 0:
+                continue
+            is_soon = left < min(SOON_S, SOON_SHARE * (end - begin))
+            is_due |= is_soon
+            if left <= 0:
+                yield trouble(
+                    "certificates",
+                    f"{node.id}: {what} expired {_period(-left)} ago, so connections fail. Replace the files",
+                )
+            elif is_soon:
+                yield warning(
+                    "certificates", f"{node.id}: {what} expires in {_period(left)}. Replace the files"
+                )
+            else:
+                lasting.append(left)
+    if lasting and not is_due:
+        yield fine("certificates", f"the next one expires in {_period(min(lasting))}")
+
+
+def _period(seconds: float) -> str:
+    if seconds >= 2 * DAY_S:
+        return f"{seconds / DAY_S:,.0f} days"
+    return f"{seconds / 3600:.0f} hours" if seconds >= 7200 else f"{seconds / 60:.0f} min"

@@ -1,0 +1,215 @@
+"""Checks of the nodes' machines, from the facts in INFO host."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import Final
+
+from ironkv.admin.diagnosis.findings import Finding, fine, trouble, warning
+from ironkv.admin.diagnosis.node_status import NodeStatus
+from ironkv.storage.disk_space import NETWORK
+from ironkv.system.open_files import clients_within
+from ironkv.system.units import size
+
+PARAMETERS: Final = ("raft.election_timeout_ms", "raft.heartbeat_ms")
+IN_MEMORY: Final = frozenset({"tmpfs", "ramfs", "devtmpfs"})
+LAYERED: Final = frozenset({"overlay", "aufs"})
+UNFLUSHED: Final = frozenset({"nobarrier", "barrier=0"})
+"""Mount options with which a flush does not reach the disk."""
+USUAL_CLIENTS: Final = 10_000
+"""Default of `maxclients`. A node lowers the setting if it may not open enough files."""
+ENOUGH: Final = 100
+"""Minimum number of journal writes for meaningful latencies."""
+QUICK_US: Final = 30
+"""Microseconds below which a journal write implies a cache in the disk."""
+SLOW_US: Final = 50_000
+LATE_US: Final = 100_000
+BACKLOG: Final = 511
+FULL: Final = 0.85
+SWAPPED: Final = 16 << 20
+
+
+def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
+    """Run all checks: yield the problems by node, or one positive finding for a check without problems."""
+    reporting = [node for node in nodes if "host_cores" in node.info]
+    for subject, check in CHECKS.items():
+        found = [finding for node in reporting for finding in check(node)]
+        yield from found
+        if reporting and not found:
+            yield fine(subject, _all_clear(subject, reporting))
+
+
+def _all_clear(subject: str, reporting: Sequence[NodeStatus]) -> str:
+    if subject == "disk speed":
+        measured = [node for node in reporting if node.number("host_journal_writes") >= ENOUGH]
+        if not measured:
+            return f"not measured yet: that needs {ENOUGH} writes"
+        worst = max(node.number("host_journal_p99_usec") for node in measured)
+        return f"99 % of the journal's writes took {worst / 1000:.1f} ms or less, flushes included"
+    if subject == "disk space":
+        fullest = min(reporting, key=lambda node: node.number("host_disk_free"))
+        return f"at least {size(fullest.number('host_disk_free'))} free, of which {size(_reserve(fullest))} is reserved"
+    return {"limits": "open files and address space are sufficient", "memory": "sufficient, and not swapped out",
+            "disk": "/".join(sorted({node.info.get("host_disk_filesystem", "unknown") for node in reporting})),
+            "kernel": "settings are suitable", "event loop": "no node is blocked"}[subject]  # fmt: skip
+
+
+def _limits(node: NodeStatus) -> Iterator[Finding]:
+    files, clients = node.number("host_open_files"), node.number("maxclients")
+    if files >= 0 and clients >= clients_within(files) < USUAL_CLIENTS:
+        yield warning(
+            "limits", f"{node.id} may open {files:,} files, enough for no more than {clients_within(files):,} clients. "
+            "Raise the limit (LimitNOFILE=, ulimit -n)",
+        )  # fmt: skip
+    space = node.number("host_address_space")
+    if space >= 0:
+        yield warning(
+            "limits",
+            f"{node.id}'s address space is limited to {size(space)}, but the journal maps all of journal.map_size. Remove "
+            "the limit (ulimit -v)",
+        )
+
+
+def _memory(node: NodeStatus) -> Iterator[Finding]:
+    used, whole = node.number("used_memory_rss"), node.number("total_system_memory")
+    limit = node.number("host_memory_limit")
+    maximum = min(each for each in (limit, whole) if each > 0) if max(limit, whole) > 0 else 0
+    if maximum and used > FULL * maximum:
+        yield trouble(
+            "memory",
+            f"{node.id} uses {size(used)} of {size(maximum)}. The system kills it when none is left. "
+            "Lower maxmemory, delete keys, or give the node more memory",
+        )
+    if node.number("host_memory_swapped") > SWAPPED:
+        yield warning(
+            "memory",
+            f"{size(node.number('host_memory_swapped'))} of {node.id} are swapped out. Commands that need them wait for the disk",
+        )
+
+
+def _disk(node: NodeStatus) -> Iterator[Finding]:
+    kind, options = node.info.get("host_disk_filesystem", ""), node.info.get("host_disk_options", "")
+    yield from filesystem(node.id, kind, options)
+
+
+def filesystem(place: str, kind: str, options: str) -> Iterator[Finding]:
+    """Yield the problems of a file system as a place for data. `place` is the node or the directory."""
+    if kind in IN_MEMORY:
+        yield trouble(
+            "disk",
+            f"{place}'s data is in memory ({kind}): a restart of the machine loses all of it, acknowledged writes included",
+        )
+    if kind in NETWORK:
+        yield trouble(
+            "disk",
+            f"{place}'s data is on a network file system ({kind}), where LMDB's locks and flushes are unreliable. Use a local disk",
+        )
+    if kind in LAYERED:
+        yield warning(
+            "disk",
+            f"{place}'s data is in the container's writable layer ({kind}) and is deleted with the container. Use a volume",
+        )
+    if lies := UNFLUSHED & set(options.split(",")):
+        yield trouble(
+            "disk",
+            f"{place}'s file system is mounted with {', '.join(sorted(lies))}: a power cut may lose acknowledged writes",
+        )
+
+
+def _speed(node: NodeStatus) -> Iterator[Finding]:
+    if node.number("host_journal_writes") < ENOUGH:
+        return
+    middle, worst = node.number("host_journal_p50_usec"), node.number("host_journal_p99_usec")
+    timeout_us = 1000 * int(node.config.get("raft.election_timeout_ms", 0))
+    if timeout_us and worst > timeout_us:
+        yield trouble(
+            "disk speed", f"{node.id}'s journal: 1 % of the writes take {worst / 1e6:.1f} s or more, longer than an election "
+            "timeout. A leader with such a disk gives up the leadership. Find out what else uses the disk",
+        )  # fmt: skip
+    elif worst > SLOW_US:
+        yield warning(
+            "disk speed",
+            f"{node.id}'s journal: 1 % of the writes take {worst / 1000:.0f} ms or more. Find out what else uses the disk",
+        )
+    if middle < QUICK_US and node.info.get("host_disk_filesystem") not in IN_MEMORY:
+        yield quick(node.id, middle)
+
+
+def quick(place: str, us: float) -> Finding:
+    """Return a warning about flushes that are too fast for a disk without a protected cache."""
+    return warning(
+        "disk speed", f"{place}: a flush takes {us:.0f} µs. Either the disk's cache survives a power cut (capacitors, a "
+        "battery), or flushes return before the data is safe (a virtual disk with cache=unsafe, a drive that lies). Find out which",
+    )  # fmt: skip
+
+
+def _room(node: NodeStatus) -> Iterator[Finding]:
+    free, whole = node.number("host_disk_free"), node.number("host_disk_total")
+    held = max(node.number("ironkv_snapshot_bytes"), 0)
+    reserve = _reserve(node)
+    if free < 0:
+        return
+    if free < 2 * reserve:
+        yield trouble(
+            "disk space",
+            f"{node.id} has {size(free)} left. Below {size(reserve)} it rejects commands that add data",
+        )
+    elif free < held + reserve:
+        yield warning(
+            "disk space",
+            f"{node.id} has {size(free)} left. The next snapshot may need {size(held)} before the last one is deleted",
+        )
+    elif free < 0.1 * whole:
+        yield warning(
+            "disk space", f"{node.id} has {size(free)} left, {100 * free / whole:.0f} % of the disk"
+        )
+
+
+def _reserve(node: NodeStatus) -> int:
+    """Return the bytes that the node keeps free. On a small disk this is less than `disk.reserve`."""
+    return max(node.number("host_disk_reserve"), 0)
+
+
+def _kernel(node: NodeStatus) -> Iterator[Finding]:
+    """Check kernel settings.
+
+    Redis warns about overcommit and huge pages because it forks. A node never does, so fewer warnings remain.
+    """
+    if node.info.get("host_overcommit_memory") == "2":
+        yield warning(
+            "kernel",
+            f"{node.id}: vm.overcommit_memory is 2, so allocations can fail while memory is free. Set it to 0 or 1",
+        )
+    if node.info.get("host_thp") == "always" and node.info.get("host_thp_defrag") == "always":
+        yield warning(
+            "kernel",
+            f"{node.id}: the kernel stops processes to create huge pages. Set transparent_hugepage/defrag to madvise",
+        )
+    backlog = node.number("host_somaxconn")
+    if 0 <= backlog < BACKLOG:
+        yield warning(
+            "kernel",
+            f"{node.id}: net.core.somaxconn is {backlog}, so connections may be dropped when many clients connect at once. Set it "
+            "to 4096",
+        )
+
+
+def _loop(node: NodeStatus) -> Iterator[Finding]:
+    late = node.number("host_loop_late_p99_usec")
+    if late > LATE_US:
+        yield warning(
+            "event loop",
+            f"{node.id}'s event loop is often blocked for {late / 1000:.0f} ms or more. Look for slow commands (SLOWLOG GET) or a "
+            "lack of processor time",
+        )
+
+
+CHECKS: Final[dict[str, Callable[[NodeStatus], Iterator[Finding]]]] = {
+    "limits": _limits,
+    "memory": _memory,
+    "disk": _disk,
+    "disk speed": _speed,
+    "disk space": _room,
+    "kernel": _kernel,
+    "event loop": _loop,
+}

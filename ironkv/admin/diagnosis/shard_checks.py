@@ -1,0 +1,247 @@
+"""Checks across shards: their leaders, the map, moves, and how evenly they share the work."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+from ironkv.admin.diagnosis import cluster_checks, host_checks
+from ironkv.admin.diagnosis.findings import Finding, Level, fine, trouble, warning
+from ironkv.admin.diagnosis.node_status import NodeStatus, fields, leader_of
+from ironkv.system.units import duration, size
+
+if TYPE_CHECKING:
+    from ironkv.admin.client.shards import Status
+
+HELD_S: Final = 3
+"""Seconds of a hand-over after which its requests are refused."""
+MAP_LAG_S: Final = 5
+"""Seconds within which every shard should have recorded a new map."""
+UNEVEN_SLOTS: Final = 0.2
+"""Share by which the slots of a shard may differ from the mean."""
+UNEVEN_MEMORY: Final = 2
+UNEVEN_BYTES: Final = 256 << 20
+"""Factor and bytes by which the memory of two shards must differ for a warning."""
+
+
+@dataclass(frozen=True, slots=True)
+class AllShards:
+    """Facts about a sharded cluster."""
+
+    status: Status
+    nodes: Mapping[str, Sequence[NodeStatus]]
+    """Nodes by the name of their shard, which may be missing from the map. The console has only its own."""
+
+    @property
+    def leaders(self) -> dict[str, NodeStatus]:
+        """Leaders that have answered, by the name of their shard in the map."""
+        found = {each.name: leader_of(self.nodes.get(each.name, ())) for each in self.status.shards}
+        return {name: leader for name, leader in found.items() if leader is not None}
+
+
+def judge_each(cluster: AllShards) -> Iterator[Finding]:
+    """Run the checks of a cluster for each shard. A shard without a problem gets a single finding."""
+    for name, nodes in cluster.nodes.items():
+        found = [*cluster_checks.judge(nodes), *host_checks.judge(nodes)] if nodes else []
+        wrong = [each for each in found if each.level is not Level.FINE]
+        yield from (each._replace(subject=f"{name} {each.subject}") for each in wrong)
+        if not wrong and (leader := leader_of(nodes)):
+            yield fine(name, f"{leader.id} leads, and its {len(nodes)} nodes pass all checks")
+
+
+def judge(cluster: AllShards) -> Iterator[Finding]:
+    """Run all checks across the shards."""
+    yield from state(cluster)
+    for check in (_mode, _versions, _slots, _memory, _machines, _archives):
+        yield from check(cluster)
+
+
+def state(cluster: AllShards) -> Iterator[Finding]:
+    """Run the checks that `ironkv status` shows, too."""
+    for check in (_stopped, _leaders, _map, _strays, _moves):
+        yield from check(cluster)
+
+
+def _stopped(cluster: AllShards) -> Iterator[Finding]:
+    for name, nodes in cluster.nodes.items():
+        if stopped := [node for node in nodes if node.info.get("shard_stopped")]:
+            yield trouble(
+                "history",
+                f"{name} has stopped serving at {', '.join(node.id for node in stopped)}: "
+                f"{stopped[0].info['shard_stopped']}. See docs/guides/repair.md#a-shard-has-stopped",
+            )
+
+
+def _leaders(cluster: AllShards) -> Iterator[Finding]:
+    status, leaders = cluster.status, cluster.leaders
+    if status.shard in leaders and leaders[status.shard].info.get("shard_stopped"):
+        return  # it no longer listens to the others
+    down = [shard for shard in status.shards if not shard.up]
+    advice = "Check that the shards have the same cluster secret, and reach each other's cluster ports"
+    for shard in down:
+        if shard.name in leaders:
+            leader = leaders[shard.name]
+            # Otherwise `_map` or `_stopped` gives the reason.
+            if leader.number("shard_map_version") >= 0 and not leader.info.get("shard_stopped"):
+                yield trouble(
+                    "shards", f"{shard.name} has a leader, but {status.shard} does not hear it. {advice}"
+                )
+            continue
+        more = ". Moves and changes of users or functions wait for it" if shard is status.shards[0] else ""
+        yield trouble(
+            "shards", f"{shard.name} has no leader, so its {shard.slot_count:,} slots are not served{more}"
+        )
+    for name, leader in leaders.items():
+        unheard = leader.number("shard_count_down") - len(down)
+        if unheard > 0 and not leader.info.get("shard_stopped"):
+            yield warning("shards", f"{name} does not hear {unheard} of the running shards. {advice}")
+    if not down and len(leaders) == len(status.shards):
+        yield fine("shards", f"each of the {len(leaders)} shards has a leader")
+
+
+def _map(cluster: AllShards) -> Iterator[Finding]:
+    versions = {name: leader.number("shard_map_version") for name, leader in cluster.leaders.items()}
+    newest = max(versions.values(), default=0)
+    informed = [each for name, each in cluster.leaders.items() if versions[name] == newest]
+    age_s = max((each.number("shard_map_age_seconds") for each in informed), default=0)
+    for name, version in versions.items():
+        if version < 0:
+            yield trouble(
+                "map",
+                f"{name} is in the map, but the cluster at its addresses is not a shard. It has probably "
+                "lost all its disks: stop its nodes, and restore it (docs/guides/repair.md#with-shards)",
+            )
+        elif version < newest and age_s > MAP_LAG_S and not cluster.leaders[name].info.get("shard_stopped"):
+            yield warning(
+                "map",
+                f"{name} has version {version} of the map, but version {newest} is {duration(age_s)} old. "
+                "Check that it can write, and that the first shard reaches its cluster ports",
+            )
+
+
+def _strays(cluster: AllShards) -> Iterator[Finding]:
+    """Find shards that run outside the map. They keep reporting to the first shard."""
+    strays: dict[str, str] = {}
+    for name, nodes in cluster.nodes.items():
+        for node in nodes:
+            strays |= fields(node.info.get("shard_strays", ""))
+            if cluster.status.named(name) is None:
+                strays.setdefault(name, f"{node.host}:{node.port}")
+    for name, address in sorted(strays.items()):
+        yield warning(
+            "map",
+            f"{name} runs at {address}, but is not in the map. If it was removed, stop its nodes. If it is "
+            f"new, run `ironkv shards add {address}`",
+        )
+
+
+def _moves(cluster: AllShards) -> Iterator[Finding]:
+    for name, nodes in cluster.nodes.items():
+        node = leader_of(nodes) or max(
+            nodes, key=lambda each: each.number("shard_held_seconds"), default=None
+        )
+        if node is not None and (held_s := node.number("shard_held_seconds")) >= HELD_S:
+            yield trouble(
+                "moves",
+                f"{node.number('shard_slots_held'):,} slots of {name} have been frozen for "
+                f"{duration(held_s)}, and their requests get TRYAGAIN. The move ends once its source, its "
+                "target and the first shard have leaders. If the target stays down, run `ironkv shards "
+                "cancel`",
+            )
+    for move in cluster.status.moves:
+        if move.obstacle:
+            yield warning(
+                "moves",
+                f"move {move.id} from {move.source} to {move.target} waits: {move.obstacle}. It continues "
+                "by itself once that is solved, or `ironkv shards cancel` ends it",
+            )
+
+
+def _mode(cluster: AllShards) -> Iterator[Finding]:
+    for name, nodes in cluster.nodes.items():
+        for node in nodes:
+            if (mode := node.config.get("server.on_follower_write", "redirect")) != "redirect":
+                yield trouble(
+                    "settings",
+                    f"{node.id} of {name} has server.on_follower_write = {mode}, so cluster clients cannot "
+                    "use it. Set redirect, and restart the node",
+                )
+
+
+def _versions(cluster: AllShards) -> Iterator[Finding]:
+    versions = {name: each.info.get("ironkv_version", "unknown") for name, each in cluster.leaders.items()}
+    if len({*versions.values()}) > 1:
+        shown = cluster_checks.by_value(versions)
+        yield warning(
+            "versions", f"the shards differ: {shown}. This is normal only during an upgrade: finish it"
+        )
+
+
+def _slots(cluster: AllShards) -> Iterator[Finding]:
+    shards = sorted(cluster.status.shards, key=lambda each: each.slot_count)
+    least, most, mean = shards[0], shards[-1], sum(each.slot_count for each in shards) / len(shards)
+    if cluster.status.moves:
+        yield fine("slots", f"moves under way: {len(cluster.status.moves)}")
+    elif max(most.slot_count - mean, mean - least.slot_count) > UNEVEN_SLOTS * mean:
+        yield warning(
+            "slots",
+            f"{most.name} has {most.slot_count:,} slots, and {least.name} has {least.slot_count:,}. `ironkv "
+            "shards rebalance` makes them even",
+        )
+    else:
+        yield fine(
+            "slots",
+            f"each shard has {' to '.join(f'{n:,}' for n in sorted({least.slot_count, most.slot_count}))}",
+        )
+
+
+def _memory(cluster: AllShards) -> Iterator[Finding]:
+    owners = {shard.name for shard in cluster.status.shards if shard.slots}
+    used = sorted(
+        (each.number("used_memory"), name) for name, each in cluster.leaders.items() if name in owners
+    )
+    if used and not cluster.status.moves:
+        (little, least), (much, most) = used[0], used[-1]
+        if much > max(UNEVEN_MEMORY * little, little + UNEVEN_BYTES):
+            yield warning(
+                "memory",
+                f"{most} uses {size(much)}, and {least} only {size(little)}. Look for large keys or a "
+                "frequent hash tag (redis-cli --memkeys), or move some slots with `ironkv shards move`",
+            )
+
+
+def _machines(cluster: AllShards) -> Iterator[Finding]:
+    """Find a leader that could move to a machine with at least two leaders fewer."""
+
+    def machine(node: NodeStatus) -> str:
+        return node.info.get("shard_machine") or node.host
+
+    leaders = cluster.leaders
+    counts = Counter(map(machine, leaders.values()))
+    for name, leader in reversed(leaders.items()):
+        voters = {each["id"] for each in leader.members if each.get("vote", "voter") == "voter"}
+        able = [node for node in cluster.nodes[name] if node.id in voters and node.role == "follower"]
+        idle = min(able, key=lambda node: counts[machine(node)], default=None)
+        if idle is not None and counts[machine(leader)] >= counts[machine(idle)] + 2:
+            piled = ", ".join(shard for shard, each in leaders.items() if machine(each) == machine(leader))
+            yield warning(
+                "leaders",
+                f"the leaders of {piled} run on one machine ({leader.host}), which does most of the "
+                f"work. Give {idle.id} of {name} the highest raft.priority of its shard",
+            )
+            return
+
+
+def _archives(cluster: AllShards) -> Iterator[Finding]:
+    has_archive = {
+        name: any("ironkv_archive0" in node.info for node in cluster.nodes[name]) for name in cluster.leaders
+    }
+    if any(has_archive.values()) and (missing := [name for name, has in has_archive.items() if not has]):
+        yield trouble(
+            "archive",
+            f"other shards have an archive, but there is none for {', '.join(missing)}, so the cluster "
+            "cannot be restored from it. Read the log of `ironkv archive`, and check that it reaches all "
+            "shards",
+        )

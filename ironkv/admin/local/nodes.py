@@ -1,0 +1,330 @@
+"""One node from outside: its settings, its process and its INFO fields."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import ssl
+import subprocess
+import sys
+import tomllib
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import IO, Any
+from urllib.parse import quote
+
+from ironkv.admin.client.access import Access
+from ironkv.admin.client.connection import PASSWORDS, Client, ErrorReply, ProtocolFault, info, info_of_loading
+from ironkv.admin.local.processes import Process
+from ironkv.system.progress import progress_of
+
+HTTP_ABOVE = 2000
+"""Offset of the default HTTP port from the client port."""
+LEADER, FOLLOWER, CANDIDATE = "leader", "follower", "candidate"
+LOADING = "loading"
+"""Role of a node that loads its state and serves nothing yet."""
+SECTIONS = ("server", "persistence", "raft")
+"""Sections of INFO that the tools query, often many times a second. All sections take much longer."""
+LOCKED = "locked"
+"""Role of a node that rejects the login: the password is missing or wrong."""
+
+
+@dataclass(frozen=True, slots=True)
+class Settings:
+    """Settings of a node's file that the tools need."""
+
+    node_id: str
+    host: str
+    port: int
+    cluster_port: int
+    data_dir: str
+    config: Path
+    http_port: int | None
+    """HTTP port; None: the node has none."""
+    password: str = ""
+    tls: Mapping[str, str] | None = None
+    """Section [tls] if the client port accepts only TLS, else None."""
+    members: tuple[str, ...] = ()
+    """Ids of the cluster's initial members; empty for a standalone node."""
+    has_secret: bool = False
+    """True if the file sets the cluster's secret or its file."""
+    priority: int = 0
+    cluster_name: str = ""
+
+    @classmethod
+    def read(cls, path: Path) -> Settings:
+        document = tomllib.loads(path.read_text(encoding="utf-8"))
+        node, server, cluster = (document.get(name, {}) for name in ("node", "server", "cluster"))
+        bind = server.get("bind", "127.0.0.1").split()[0].removeprefix("-")
+        node_id = node.get("id", path.stem)
+        members = cluster.get("nodes", []) if cluster.get("enabled") else []
+        http, tls = document.get("http", {}), document.get("tls", {})
+        me: dict[str, Any] = next((member for member in members if member.get("id") == node_id), {})
+        port = server.get("port", me.get("port", 6379))
+        http_port = http.get("port", me.get("http_port", port + HTTP_ABOVE))
+        return cls(
+            node_id=node_id,
+            # A server that listens on every address can be reached on the loopback address.
+            host={"0.0.0.0": "127.0.0.1", "*": "127.0.0.1", "::": "::1", "::*": "::1"}.get(bind, bind),
+            port=port,
+            cluster_port=cluster.get("port", me.get("cluster_port", 6380)),
+            data_dir=node.get("data_dir", f"data/{node_id}"),
+            config=path,
+            http_port=http_port if http.get("enabled", True) else None,
+            password=server.get("requirepass", ""),
+            tls=tls if tls.get("port") == port else None,
+            members=tuple(member.get("id", "") for member in members),
+            has_secret=bool(cluster.get("secret") or cluster.get("secret_file")),
+            priority=document.get("raft", {}).get("priority", 0),
+            cluster_name=str(cluster.get("name", "ironkv")),
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class Facts:
+    """State that a node reports in INFO. Numbers are -1 where the field is missing."""
+
+    role: str
+    term: int
+    commit: int
+    applied: int
+    recovering: bool
+    """True while a node that started empty recovers: it does not vote or count for a majority yet."""
+    all: Mapping[str, str]
+
+    @property
+    def leader(self) -> tuple[str | None, int]:
+        """Id of the leader that the node follows, and its term."""
+        return self.all.get("raft_leader"), self.term
+
+    @property
+    def progress(self) -> str:
+        """Progress of a loading node, such as `loading, 62 %, 8 s left`; empty for other nodes."""
+        return progress_of(self.all)
+
+    @classmethod
+    def of(cls, fields: Mapping[str, str]) -> Facts:
+        def number(name: str) -> int:
+            value = fields.get(name, "")
+            return int(value) if value.isdigit() else -1
+
+        return cls(
+            role=LOADING if fields.get("loading") == "1" else fields.get("raft_role", "unknown"),
+            term=number("raft_term"),
+            commit=number("raft_commit_index"),
+            applied=number("raft_applied_index"),
+            recovering=fields.get("raft_fresh") == "1",
+            all=fields,
+        )
+
+    @classmethod
+    def locked(cls) -> Facts:
+        """Return the facts of a node that rejects the login: it runs, and nothing else is known."""
+        return cls(role=LOCKED, term=-1, commit=-1, applied=-1, recovering=False, all={})
+
+
+class Node:
+    """A node on this machine. `directory` is its working directory, with its log and its pid file.
+
+    Its process joins `process_group`. Without one, it gets its own session, and so outlives the terminal.
+    """
+
+    def __init__(
+        self,
+        settings: Settings,
+        directory: Path,
+        *,
+        command: Sequence[str] = (sys.executable, "-m", "ironkv"),
+        environment: Mapping[str, str] | None = None,
+        process_group: int | None = None,
+    ) -> None:
+        self._process_group = process_group
+        self.settings = settings
+        self.directory = directory
+        self.command = tuple(command)
+        self.environment = environment
+        self.log_path = directory / f"ironkv_{settings.node_id}.log"
+        self.pid_path = directory / f"ironkv_{settings.node_id}.pid"
+        self._child: subprocess.Popen[bytes] | None = None
+        self.last_status = 0
+        """Exit status of the process that this object started last, once `process` has seen its end."""
+
+    def __repr__(self) -> str:
+        return f"<{self.id} {self.address}>"
+
+    @property
+    def id(self) -> str:
+        return self.settings.node_id
+
+    @property
+    def host(self) -> str:
+        return self.settings.host
+
+    @property
+    def port(self) -> int:
+        return self.settings.port
+
+    @property
+    def address(self) -> str:
+        """Client address, `host:port`."""
+        return f"{self.settings.host}:{self.settings.port}"
+
+    @property
+    def url(self) -> str:
+        """URL for a Redis client, with the password if there is one: `redis://127.0.0.1:6379`."""
+        login = f":{quote(self.password, safe='')}@" if self.password else ""
+        host = f"[{self.host}]" if ":" in self.host else self.host
+        return f"{'redis' if self.settings.tls is None else 'rediss'}://{login}{host}:{self.port}"
+
+    @property
+    def data_dir(self) -> Path:
+        return self.directory / self.settings.data_dir
+
+    # The process
+
+    def process(self) -> Process | None:
+        """Return the node's process; None if it does not run or was not started from this directory."""
+        if self._child is not None and (status := self._child.poll()) is not None:
+            self._child, self.last_status = None, status
+        return Process.load(self.pid_path)
+
+    def start(self) -> Process:
+        """Start the node. Return before it listens. Raises RuntimeError if it ends at once."""
+        config = self.settings.config
+        with contextlib.suppress(ValueError):
+            config = config.relative_to(self.directory)
+        with self.log_path.open("ab") as log:
+            self._child = self._launch([*self.command, "--config", str(config)], log)
+        process = Process.seen(self._child.pid)
+        if process is None:
+            raise RuntimeError(f"{self.id} ended at once\n{self.log_tail()}")
+        process.save(self.pid_path)
+        return process
+
+    def _launch(self, words: Sequence[str], log: IO[bytes]) -> subprocess.Popen[bytes]:
+        return subprocess.Popen(
+            words,
+            cwd=self.directory,
+            env=self.environment,
+            stdin=subprocess.DEVNULL,
+            stdout=log,
+            stderr=subprocess.STDOUT,
+            start_new_session=self._process_group is None,
+            process_group=self._process_group,
+        )
+
+    def kill(self) -> None:
+        """Kill the node with SIGKILL and wait until it has ended."""
+        self.stop(signal.SIGKILL)
+
+    def pause(self) -> None:
+        self._signal(signal.SIGSTOP)
+
+    def resume(self) -> None:
+        self._signal(signal.SIGCONT)
+
+    def terminate(self) -> None:
+        """Send SIGTERM and return at once."""
+        self._signal(signal.SIGTERM)
+
+    def stop(self, first: signal.Signals = signal.SIGTERM, grace: float = 10.0) -> bool:
+        """Stop the node with the signal `first`, and with SIGKILL after `grace` seconds.
+
+        Returns False if the node did not run. Raises RuntimeError if it survives SIGKILL for 30 s.
+        """
+        process = self.process()
+        if process is not None:
+            process.send(first)
+            if not process.wait_gone(grace):
+                process.send(signal.SIGKILL)
+                if not process.wait_gone(30):
+                    raise RuntimeError(f"{self.id}: pid {process.pid} still runs 30 s after SIGKILL")
+        if self._child is not None:
+            self._child.wait()
+            self._child = None
+        self.pid_path.unlink(missing_ok=True)
+        return process is not None
+
+    def exit_status(self, timeout: float = 10.0) -> int:
+        """Wait until a node that this object started ends by itself, and return its exit status."""
+        if self._child is None:
+            raise RuntimeError(f"{self.id} was not started here")
+        return self._child.wait(timeout)
+
+    def _signal(self, number: signal.Signals) -> None:
+        process = self.process()
+        if process is not None:
+            process.send(number)
+
+    # The socket
+
+    def connect(self, timeout: float = 10.0) -> Client:
+        """Open a connection, authenticated with the password from the environment or the node's settings.
+
+        Raises OSError, and ErrorReply if the password is wrong.
+        """
+        client = Client(self.settings.host, self.settings.port, timeout, self._context())
+        if self.password:
+            try:
+                client.authenticate(self.password)
+            except BaseException:
+                client.close()
+                raise
+        return client
+
+    @property
+    def access(self) -> Access:
+        """Address and login of the node, which also hold for the other nodes of its cluster."""
+        return Access(self.host, self.port, "", self.password or None, self._context(), name=self.id)
+
+    @property
+    def password(self) -> str:
+        """Password from the environment, else from the node's file: CONFIG SET may have changed it since."""
+        given = os.environ if self.environment is None else self.environment
+        names = (*PASSWORDS, "IRONKV_SERVER_REQUIREPASS")
+        return next((given[name] for name in names if given.get(name)), self.settings.password)
+
+    def _context(self) -> ssl.SSLContext | None:
+        """Return the TLS context for a port that accepts only TLS, else None.
+
+        The client uses the node's own certificate, which the cluster trusts. The host name is not checked,
+        because the certificate may be for a different name than this machine's.
+        """
+        section = self.settings.tls
+        if section is None:
+            return None
+        files = {name: str(self.directory / file) for name, file in section.items() if name.endswith("_file")}
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
+        if "ca_cert_file" in files:
+            context.load_verify_locations(files["ca_cert_file"])
+            context.verify_mode = ssl.CERT_REQUIRED
+        context.load_cert_chain(files.get("cert_file", ""), files.get("key_file"))
+        return context
+
+    def facts(self, timeout: float = 2.0) -> Facts | None:
+        """Query INFO; None if the node does not answer within `timeout` seconds."""
+        try:
+            with self.connect(timeout) as client:
+                return Facts.of(info(client.call("INFO", *SECTIONS)))
+        except ErrorReply as error:
+            if error.code == "LOADING":
+                return self._loading_facts(timeout)
+            return Facts.locked() if error.code in ("NOAUTH", "WRONGPASS", "NOPERM") else None
+        except (OSError, ProtocolFault):
+            return None
+
+    def _loading_facts(self, timeout: float) -> Facts | None:
+        try:
+            with Client(self.settings.host, self.settings.port, timeout, self._context()) as client:
+                return Facts.of(info_of_loading(client))
+        except (OSError, ProtocolFault):
+            return None
+
+    def log_tail(self, lines: int = 20) -> str:
+        with contextlib.suppress(OSError):
+            return "\n".join(self.log_path.read_text(errors="replace").splitlines()[-lines:])
+        return ""

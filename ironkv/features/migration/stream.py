@@ -1,0 +1,156 @@
+"""Replication stream: divides the source's commands into parts that are applied as a whole.
+
+A part ends at a command boundary, and never within a transaction. Offsets count the bytes of the stream, as
+Redis counts them. `state.commands.admin.source_commands` knows the forms of the writes.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterator
+from typing import Any, Final, NamedTuple
+
+from ironkv.errors import CommandError
+from ironkv.resp.parser import Parser, wire_size
+from ironkv.state.commands.admin import source_commands
+from ironkv.state.commands.arguments import integer
+from ironkv.state.commands.scripting.effects import SCRIPT
+from ironkv.state.commands.table import TABLE, Args, find
+from ironkv.state.keyspace.keyspace import DATABASES
+
+CHUNK: Final = 64 << 10
+"""Maximum bytes to feed at once. They are one part, which all nodes apply without a pause."""
+TRANSACTION_BYTES: Final = 128 << 20
+"""Maximum bytes of a transaction. It must fit into one log entry."""
+IDLE_BYTES: Final = 64 << 10
+"""Bytes without a write after which a part only moves the offset."""
+_OF_SLOT_MOVES: Final = (b"RESTORE-ASKING", b"TRIMSLOTS", b"CLUSTER")
+"""Commands that Redis Cluster and Valkey send to their replicas only for a move of slots."""
+
+
+class Unusable(Exception):
+    """Data of the source that IronKV cannot apply. The migration must stop."""
+
+
+class Part(NamedTuple):
+    """Part of the stream."""
+
+    begin: int
+    end: int
+    database: int
+    """Database that is selected at `end`."""
+    items: list[Any]
+    """Writes, and indexes of databases for the following writes."""
+    messages: list[Args]
+    """PUBLISH and SPUBLISH commands."""
+    has_code: bool = False
+    """Whether an item loads function libraries, whose code the leader must run first."""
+
+    @property
+    def size(self) -> int:
+        """Bytes in the stream."""
+        return self.end - self.begin
+
+
+class Stream:
+    """The stream from an offset on."""
+
+    def __init__(self, offset: int, database: int = 0) -> None:
+        self.offset = offset
+        """Offset after the last complete command."""
+        self.wants_ack = False
+        """Whether the source has asked for the offset since this was last reset."""
+        self._begin = offset
+        self._received = offset
+        self._parser = Parser()
+        self._writes = {
+            name: command
+            for name, command in TABLE.items()
+            if source_commands.is_write(command) and not command.subcommands
+        }
+        """The usual commands, by name."""
+        self._database = self._written = database
+        """Database that the stream has selected, and the one of the last item."""
+        self._items: list[Any] = []
+        self._messages: list[Args] = []
+        self._has_code = False
+        self._in_transaction = False
+
+    @property
+    def settled(self) -> int:
+        """Offset up to which everything was returned by `feed`."""
+        return self._begin if self._items or self._messages or self._in_transaction else self.offset
+
+    def feed(self, data: bytes) -> Iterator[Part]:
+        """Yield the parts that `data` completes, up to `CHUNK` bytes. Raises Unusable."""
+        requests = self._parser.feed(data)
+        self._received += len(data)
+        end = self.offset + wire_size(requests)
+        if self._parser.idle and end != self._received and self._parser.error is None:
+            raise Unusable(f"after offset {self.offset} of the stream: a command in an unknown form")
+        writes, normalized = self._writes, source_commands.normalized
+        for place, args in enumerate(requests):
+            try:
+                command = writes.get(args[0])
+                if command is None or not command.minimum <= len(args) <= command.maximum:
+                    self._add(args)
+                else:
+                    self._append(normalized(command, args))
+            except CommandError as error:
+                name = args[0][:64].decode("utf-8", "replace")
+                offset = self.offset + wire_size(requests[:place])
+                raise Unusable(f"{name} at offset {offset} of the stream: {error}") from None
+        self.offset = end
+        if self._parser.error is not None:
+            text = str(self._parser.error).removeprefix("ERR ")
+            raise Unusable(f"after offset {end} of the stream: {text}")
+        if self._in_transaction:
+            if self._received - self._begin > TRANSACTION_BYTES:
+                raise Unusable(
+                    f"a transaction after offset {self._begin} has over {TRANSACTION_BYTES >> 20} MB"
+                )
+        elif self._items or self._messages or end - self._begin > IDLE_BYTES:
+            yield self._cut()
+
+    def _cut(self) -> Part:
+        part = Part(self._begin, self.offset, self._database, self._items, self._messages, self._has_code)
+        self._begin = self.offset
+        self._items, self._messages, self._has_code = [], [], False
+        self._written = self._database
+        return part
+
+    def _add(self, args: Args) -> None:
+        """Add a command that `_writes` does not have. Raises CommandError."""
+        name = args[0] = args[0].upper()
+        if name == b"PING":
+            return
+        if name == b"REPLCONF":
+            self.wants_ack |= len(args) > 1 and args[1].upper() == b"GETACK"
+            return
+        if name in _OF_SLOT_MOVES:
+            raise CommandError("the source moves slots between its primaries")
+        command = find(args)
+        if name == b"SELECT":
+            self._database = integer(args[1])
+            if not 0 <= self._database < DATABASES:
+                raise CommandError(f"IronKV has {DATABASES} databases")
+        elif name == b"MULTI" or name == b"EXEC":
+            if self._in_transaction is (name == b"MULTI"):
+                raise CommandError("it is nested, or has no MULTI")
+            self._in_transaction = name == b"MULTI"
+        elif command.publishes:
+            self._messages.append(args)
+        elif command.name == "SCRIPT|LOAD":
+            sha = hashlib.sha1(args[2], usedforsecurity=False).hexdigest().encode()
+            self._append([SCRIPT, sha, args[2], True])
+        elif source_commands.is_write(command) or source_commands.loads_library(command):
+            self._append(source_commands.normalized(command, args))
+            self._has_code |= source_commands.loads_library(command)
+        else:
+            raise CommandError("IronKV cannot apply this command")
+
+    def _append(self, item: list[Any]) -> None:
+        if self._written != self._database:
+            self._written = self._database
+            self._items.append(self._database)
+        self._items.append(item)

@@ -1,0 +1,79 @@
+"""Access control of the HTTP port: which requests need a token."""
+
+from __future__ import annotations
+
+import hmac
+from ipaddress import ip_address
+from typing import TYPE_CHECKING, Final
+
+from aiohttp import web
+from aiohttp.typedefs import Handler, Middleware
+
+from ironkv.system.tls import is_loopback
+
+if TYPE_CHECKING:
+    from ironkv.config.settings import HttpSection
+    from ironkv.node.http.node_api import NodeApi
+
+PROBES: Final = frozenset({"/livez", "/readyz", "/leader"})
+"""Probes, open to supervisors and load balancers. They reveal almost nothing."""
+TABS: Final = ("/", "/keys", "/commands", "/cluster", "/shell")
+"""Addresses of the console's tabs. All of them serve the same static page."""
+PAGE: Final = ("/console/",)
+"""Prefix of the console's static files, which hold no data. The page fetches the data with the token."""
+
+
+def auth_middleware(settings: HttpSection, source: NodeApi) -> Middleware:
+    """Return a middleware that checks the token, if one is set.
+
+    Without a token, remote callers see metrics and status only. Local callers do so too, once Redis clients
+    need a password or lack a permission. So HTTP never shows data that the Redis port would refuse.
+    """
+    headers = [b"Bearer " + token.encode() for token in settings.tokens]
+    exposed = not is_loopback(settings.bind)
+
+    @web.middleware
+    async def check(request: web.Request, handler: Handler) -> web.StreamResponse:
+        path = request.path
+        if path in PROBES or path in TABS or path.startswith(PAGE):
+            return await handler(request)
+        if headers:
+            given = request.headers.get("Authorization", "").encode("utf-8", "surrogateescape")
+            if not any(hmac.compare_digest(given, each) for each in headers):
+                if given:
+                    source.note_wrong_token(f"console:{request.remote}")
+                raise web.HTTPUnauthorized(
+                    text="this request needs the token from the setting http.token\n",
+                    headers={"WWW-Authenticate": 'Bearer realm="ironkv"'},
+                )
+        elif path.startswith("/api/"):
+            _reject_unauthenticated(request, exposed)
+            if not source.is_open():
+                raise web.HTTPForbidden(
+                    text="clients need a password or lack permissions: set http.token to see data here\n"
+                )
+        return await handler(request)
+
+    return check
+
+
+def _reject_unauthenticated(request: web.Request, exposed: bool) -> None:
+    """Reject a request for data from another machine, or from another site's page in a local browser."""
+    if exposed:
+        raise web.HTTPForbidden(
+            text="the console shows data only if http.token is set or http.bind is a loopback address\n"
+        )
+    host = request.url.host or ""
+    # DNS rebinding: a site could let its own name point to 127.0.0.1, and its pages could read this server.
+    if host != "localhost" and not _is_address(host):
+        raise web.HTTPMisdirectedRequest(
+            text="without http.token, the host in the URL must be an IP address or localhost\n"
+        )
+
+
+def _is_address(host: str) -> bool:
+    try:
+        ip_address(host)
+    except ValueError:
+        return False
+    return True

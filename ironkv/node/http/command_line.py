@@ -1,0 +1,100 @@
+"""Command line of the console: which commands need a token, and replies as redis-cli prints them."""
+
+from __future__ import annotations
+
+from functools import cache
+from typing import Final
+
+from ironkv.errors import CommandError
+from ironkv.node.http.replies import Decoded, ErrorReply, Value
+from ironkv.resp.inline import split_words
+from ironkv.resp.quoting import quoted
+from ironkv.state.commands.command_info import documentation
+from ironkv.state.commands.table import Args, Route, every, find
+
+LINE_MAX: Final = 32 << 10
+"""Maximum bytes of a line."""
+
+
+class Unsuitable(Exception):
+    """A line that is not run. The message is for the user."""
+
+
+def parse(line: str, *, may_write: bool) -> Args:
+    """Return the words of a line. Raises Unsuitable."""
+    words = split_words(line.encode("utf-8", "surrogateescape"))
+    if words is None:
+        raise Unsuitable("Invalid argument(s)")
+    if not words:
+        raise Unsuitable("")
+    check(words, may_write=may_write)
+    return words
+
+
+def check(words: Args, *, may_write: bool) -> None:
+    """Raise Unsuitable if the console must not run a command."""
+    try:
+        command = find(words)
+    except CommandError:
+        return  # the node replies with the error
+    if command.needs_connection:
+        raise Unsuitable(
+            f"(error) {command.name.replace('|', ' ')} needs a connection that lasts: use redis-cli"
+        )
+    reads = command.route is Route.READ and "write" not in command.flags and not command.runs_lua
+    if not (may_write or reads or command.harmless):
+        name = command.name.replace("|", " ")
+        raise Unsuitable(f"(error) {name} needs the setting http.token: without it, the console only reads")
+
+
+def is_raw(args: Args) -> bool:
+    """Return whether redis-cli prints the reply to a command without quotes."""
+    try:
+        return find(args).text_reply
+    except CommandError:
+        return False
+
+
+@cache
+def usages() -> dict[str, dict[str, str]]:
+    """Return the syntax, summary and complexity of each command, by its name as typed: `CONFIG GET`."""
+    docs = documentation()
+    commands = [command for command in every() if not command.subcommands or command.name in docs]
+    return {
+        command.name.replace("|", " "): {
+            part: str(docs.get(command.name, {}).get(part, ""))
+            for part in ("syntax", "summary", "complexity")
+        }
+        for command in commands
+    }
+
+
+# -- replies
+
+
+def printed(reply: Decoded, *, raw: bool = False) -> str:
+    """Return a reply as redis-cli prints it, or a notice if the reply was cut off."""
+    if not reply.complete:
+        return "(error) the reply is too long for the console: use redis-cli"
+    if raw and isinstance(reply.value, bytes):
+        return reply.value.decode("utf-8", "replace").rstrip("\r\n")
+    return _printed(reply.value, "")
+
+
+def _printed(value: Value, indent: str) -> str:
+    match value:
+        case str():
+            return value
+        case ErrorReply():
+            return f"(error) {value}"
+        case int():
+            return f"(integer) {value}"
+        case bytes():
+            return quoted(value)
+        case list():
+            # Nested lists begin on the line of their number, as in redis-cli.
+            width = len(str(len(value)))
+            inner = indent + " " * (width + 2)
+            lines = [f"{number:>{width}}) {_printed(each, inner)}" for number, each in enumerate(value, 1)]
+            return f"\n{indent}".join(lines) or "(empty array)"
+    return "(nil)"

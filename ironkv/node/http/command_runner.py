@@ -1,0 +1,84 @@
+"""Runner of the console's commands: the shell, the key browser and the editor all use it.
+
+A command runs on this node as that of a client, so a read is linearizable. What only the leader can do is
+sent to the leader's HTTP port. A follower would forward it with the permissions of the default user.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Annotated, Final
+
+from aiohttp import web
+from msgspec import Meta, Struct, to_builtins
+
+from ironkv.node.http import command_line
+from ironkv.node.http.json_api import DatabaseIndex, body_of, json_response
+from ironkv.node.http.replies import Decoded, ErrorReply, decode
+
+if TYPE_CHECKING:
+    from ironkv.node.http.node_api import Ask, NodeApi
+    from ironkv.node.http.peer_client import PeerClient
+
+PATH: Final = "/api/run"
+TIMEOUT_S: Final = 30.0
+"""Seconds after which the console gives up a command, such as a blocking one."""
+FOR_LEADER: Final = (b"-NOTLEADER", b"-MOVED", b"-READONLY")
+"""Replies of a node that has not run the command, because only the leader can."""
+
+
+class Call(Struct):
+    """Command with its database."""
+
+    words: Annotated[list[bytes], Meta(min_length=1)]
+    db: DatabaseIndex
+
+
+class CommandRunner:
+    """Runner of commands without restrictions. Its callers check whether the console may write."""
+
+    def __init__(self, source: NodeApi, ask: Ask, peers: PeerClient, *, may_write: bool) -> None:
+        self._source = source
+        self._ask = ask
+        self._peers = peers
+        self.may_write = may_write
+
+    async def run(self, call: Call, request: web.Request) -> tuple[Decoded, int]:
+        """Return the reply to a command, and the database that is selected afterwards. Raises Busy."""
+        wire, database = await self._run_here(call, request)
+        if wire.startswith(FOR_LEADER) and (answer := await self._ask_leader(call)) is not None:
+            if "error" in answer:
+                reason = f"the leader's HTTP port did not answer ({answer['error']})"
+                return Decoded(ErrorReply(f"UNKNOWN {reason}: the command may have run"), True), database
+            wire = base64.b64decode(str(answer["reply"]))
+        return decode(wire), database
+
+    async def serve(self, request: web.Request) -> web.Response:
+        """Run a command for the console of another node, and return its reply in RESP2."""
+        call = await body_of(request, Call)
+        try:
+            command_line.check(call.words, may_write=self.may_write)
+        except command_line.Unsuitable as refused:
+            raise web.HTTPForbidden(text=f"{refused}\n") from None
+        wire, _ = await self._run_here(call, request)
+        return json_response({"reply": wire})
+
+    async def _run_here(self, call: Call, request: web.Request) -> tuple[bytes, int]:
+        client = f"console:{request.remote}"
+        running = await self._ask(lambda: self._source.run_command(list(call.words), call.db, client))
+        try:
+            wire, database = await asyncio.wait_for(asyncio.wrap_future(running), TIMEOUT_S)
+        except TimeoutError:
+            return b"-UNKNOWN no reply within %d s: the command may have run\r\n" % TIMEOUT_S, call.db
+        return wire or b"-UNKNOWN the node closed the connection: the command may have run\r\n", database
+
+    async def _ask_leader(self, call: Call) -> Mapping[str, object] | None:
+        """Return the answer of the leader, or None if no other node is known to lead."""
+        stats = await self._ask(self._source.stats)
+        for each in stats["nodes"]:
+            if each["id"] == stats["raft"]["leader"] != stats["id"]:
+                where = each["id"], each["peer_host"], each["http_port"]
+                return await self._peers.ask(*where, PATH, to_builtins(call), TIMEOUT_S + 1)
+        return None

@@ -1,0 +1,100 @@
+"""Routes of the console that run commands: the shell, and reading and editing keys.
+
+All of them take POST with JSON. So the names of keys stay out of URLs and logs, and no page of another site
+can make a browser send such a request.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Annotated, Final, Protocol, TypeVar
+
+from aiohttp import web
+from msgspec import Meta, Struct
+
+from ironkv.node.http import command_line, command_runner, key_browser, key_editor
+from ironkv.node.http.command_runner import Call, CommandRunner
+from ironkv.node.http.json_api import DatabaseIndex, body_of, json_response
+from ironkv.node.http.replies import Decoded, ErrorReply
+
+UNAVAILABLE: Final = ("BUSY", "CLUSTERDOWN", "LOADING", "NOTLEADER", "TRYAGAIN", "UNKNOWN")
+"""Errors that get status 503, because the request itself was in order."""
+
+
+class _InDatabase(Protocol):
+    db: int
+
+
+Body = TypeVar("Body", bound=_InDatabase)
+
+
+class Line(Struct):
+    line: Annotated[str, Meta(max_length=command_line.LINE_MAX)]
+    db: DatabaseIndex = 0
+
+
+class DataRoutes:
+    """Handlers of the routes."""
+
+    def __init__(self, runner: CommandRunner) -> None:
+        self._runner = runner
+
+    def routes(self) -> list[web.RouteDef]:
+        return [
+            web.get("/api/commands", self._commands),
+            web.post("/api/command", self._command),
+            web.post(command_runner.PATH, self._runner.serve),
+            web.post("/api/keys", self._keys),
+            web.post("/api/types", self._types),
+            web.post("/api/value", self._value),
+            web.post("/api/edit", self._edit),
+        ]
+
+    async def _commands(self, request: web.Request) -> web.Response:
+        return json_response(command_line.usages())
+
+    async def _command(self, request: web.Request) -> web.Response:
+        """Run a line of the shell. Return its reply as text, and the database that is selected afterwards."""
+        typed = await body_of(request, Line)
+        try:
+            words = command_line.parse(typed.line, may_write=self._runner.may_write)
+        except command_line.Unsuitable as refused:
+            return json_response({"reply": str(refused), "db": typed.db})
+        reply, database = await self._runner.run(Call(words, typed.db), request)
+        text = command_line.printed(reply, raw=command_line.is_raw(words))
+        return json_response({"reply": text, "db": database})
+
+    async def _keys(self, request: web.Request) -> web.Response:
+        return await self._answer(request, key_browser.KeysRequest, key_browser.scan)
+
+    async def _types(self, request: web.Request) -> web.Response:
+        return await self._answer(request, key_browser.TypesRequest, key_browser.types)
+
+    async def _value(self, request: web.Request) -> web.Response:
+        return await self._answer(request, key_browser.ValueRequest, key_browser.describe)
+
+    async def _edit(self, request: web.Request) -> web.Response:
+        if not self._runner.may_write:
+            raise web.HTTPForbidden(text="changes from the console need the setting http.token\n")
+        return await self._answer(request, key_editor.EditRequest, key_editor.edit)
+
+    async def _answer(
+        self,
+        request: web.Request,
+        kind: type[Body],
+        work: Callable[[key_browser.Run, Body], Awaitable[object]],
+    ) -> web.Response:
+        """Answer with the result of `work`, whose commands run in the database of the request."""
+        asked = await body_of(request, kind)
+
+        async def run(words: list[bytes]) -> Decoded:
+            reply, _ = await self._runner.run(Call(words, asked.db), request)
+            return reply
+
+        try:
+            return json_response(await work(run, asked))
+        except key_browser.NoSuchKey:
+            raise web.HTTPNotFound(text="the key does not exist\n") from None
+        except (key_editor.Conflict, ErrorReply) as error:
+            status = web.HTTPServiceUnavailable if str(error).startswith(UNAVAILABLE) else web.HTTPConflict
+            raise status(text=f"{error}\n") from None

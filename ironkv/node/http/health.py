@@ -1,0 +1,87 @@
+"""Health checks, derived from the node's stats.
+
+Live: the process works. If not, restart it. A full disk or a missing majority does not count, because a
+restart repairs neither. Ready: the node can serve clients. Leading: the node is ready and is the leader.
+Healthy: the node is ready and needs no operator.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from ironkv.system.progress import progress
+
+SILENT_S: Final = 30.0
+"""Seconds without a turn after which the node's loop counts as stuck."""
+
+Checks = dict[str, str]
+"""Result by check: an empty string if passed, otherwise the problem."""
+
+
+def liveness(silent_s: float) -> Checks:
+    """Check that the node's loop runs. `silent_s` is the time since its last turn, in seconds."""
+    stuck = f"the node's loop has not answered for {silent_s:.0f} s" if silent_s > SILENT_S else ""
+    return {"loop": stuck}
+
+
+def readiness(stats: Mapping[str, Any]) -> Checks:
+    """Check whether the node can serve clients."""
+    raft = stats["raft"]
+    if stats["loading"]:
+        return {"loaded": progress(100 * stats["recovered"], stats["loading_left_s"])}
+    return {
+        "loaded": stats["snapshot"]["difference"] if stats["snapshot"]["suspect"] else "",
+        "running": "stopping" if stats["stopping"] else "",
+        "leader": ""
+        if raft["leader"]
+        else "no leader is known: an election is under way or too few nodes are up",
+        "complete": "recovering: the disk was lost or is new, and the node has not caught up with the leader"
+        if raft["fresh"]
+        else "",
+        **_history(stats),
+    }
+
+
+def _history(stats: Mapping[str, Any]) -> Checks:
+    """Check that a node of a shard has not stopped serving."""
+    shards = stats.get("shards")
+    return {"history": shards["stopped"]} if shards else {}
+
+
+def leadership(stats: Mapping[str, Any]) -> Checks:
+    """Check whether a load balancer should send writes to this node."""
+    leads = stats["raft"]["role"] == "leader"
+    return {
+        **readiness(stats),
+        "role": "" if leads else f"the leader is {stats['raft']['leader'] or 'unknown'}",
+    }
+
+
+def health(stats: Mapping[str, Any]) -> Checks:
+    """Check whether the node needs an operator."""
+    snapshot = stats["snapshot"]
+    # A node connects to the others only when it has loaded its state.
+    away = [each["id"] for each in stats["nodes"] if not (each["online"] or stats["loading"])]
+    return {
+        **readiness(stats),
+        "disk": snapshot["lacking"] or "",
+        "memory": "maxmemory is reached: commands that add data are refused"
+        if stats["memory"]["full"]
+        else "",
+        "snapshot": f"the last snapshot failed: {snapshot['error']}" if snapshot["error"] else "",
+        "replicas": snapshot["difference"],
+        "peers": f"unreachable: {', '.join(away)}" if away else "",
+    }
+
+
+def failures(checks: Checks) -> Checks:
+    """Return the failed checks."""
+    return {name: why for name, why in checks.items() if why}
+
+
+def report(what: str, checks: Checks) -> str:
+    """Return the checks in the format of Kubernetes' `?verbose`."""
+    lines = [f"[-]{name} failed: {why}" if why else f"[+]{name} ok" for name, why in checks.items()]
+    verdict = "failed" if failures(checks) else "passed"
+    return "\n".join([*lines, f"{what} check {verdict}", ""])

@@ -1,0 +1,267 @@
+"""Key browser of the console: keys and values in pages, read with ordinary commands.
+
+Each page costs a bounded number of commands, and each reply has at most a megabyte. A page of large elements
+therefore has fewer of them, and only the beginning of a larger element is shown.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Annotated, Final, TypeVar
+
+from msgspec import Meta, Struct
+
+from ironkv.node.http.json_api import DatabaseIndex
+from ironkv.node.http.replies import Decoded, ErrorReply, Fragment, Value
+from ironkv.state.types.value_types import VALUE_TYPES
+
+T = TypeVar("T")
+
+SCAN_COUNT: Final = 1_000
+"""Keys that one request visits."""
+NAME_MAX: Final = 64 << 10
+"""Maximum bytes of a key's name. Longer ones are counted, but not listed."""
+PAGE_ROWS: Final = 100
+PAGE_BYTES: Final = 256 << 10
+"""Bytes on a page of a string, and the aim for a page of elements."""
+ROWS_MAX: Final = 1_000
+"""Maximum rows of a page. A scan ignores COUNT if the collection has a compact encoding."""
+SCANS_MAX: Final = 50
+"""Maximum number of scans for one page of matching elements."""
+AT_ONCE: Final = 8
+"""Keys whose commands run together. Each command counts as a client while it runs."""
+LENGTHS: Final = {name.decode(): each.length_command for name, each in VALUE_TYPES.items()}
+SCANS: Final = {"hash": b"HSCAN", "set": b"SSCAN", "zset": b"ZSCAN"}
+
+Run = Callable[[list[bytes]], Awaitable[Decoded]]
+"""Function that runs a command in the database of the request."""
+Cell = bytes | Fragment
+Row = list[Cell]
+
+
+class KeysRequest(Struct):
+    db: DatabaseIndex = 0
+    cursor: Annotated[str, Meta(pattern=r"^[0-9]{1,20}\Z")] = "0"
+    match: Annotated[bytes, Meta(max_length=NAME_MAX)] = b"*"
+    type: str = ""
+
+
+class TypesRequest(Struct):
+    keys: Annotated[list[bytes], Meta(max_length=PAGE_ROWS)]
+    db: DatabaseIndex = 0
+
+
+class ValueRequest(Struct):
+    key: bytes
+    db: DatabaseIndex = 0
+    at: Annotated[str, Meta(pattern=r"^([0-9]{1,20}(-[0-9]{1,20})?)?\Z")] = ""
+    """Start of the page: `next` of the page before, an offset in a string, a list or a sorted set, or ""."""
+    match: Annotated[bytes, Meta(max_length=NAME_MAX)] = b""
+    """Pattern for the fields of a hash, or the members of a set or a sorted set."""
+    reverse: bool | None = None
+    """True for the highest scores, or the newest entries, first. By default only a stream is reversed."""
+
+
+class Page(Struct):
+    """Part of a value. In JSON a cell is a string in base64, or [beginning, bytes of the whole]."""
+
+    rows: list[Row]
+    """[text], [element], [field, value], [member], [member, score] or [id, field, value, …]."""
+    next: str | None
+    offset: int | None = None
+    """Index of the first byte or element, if the type has indexes."""
+    complete: bool = True
+    """False if elements between this page and the next one could not be shown."""
+
+
+class NoSuchKey(Exception):
+    """Error: the key does not exist."""
+
+
+async def call(run: Run, kind: type[T], *words: bytes) -> T:
+    """Return the reply to a command on an existing key. Raises ErrorReply, or NoSuchKey for a null reply."""
+    return _as(kind, (await run(list(words))).value)
+
+
+def _as(kind: type[T], value: Value) -> T:
+    if isinstance(value, ErrorReply):
+        raise value
+    if not isinstance(value, kind):
+        raise NoSuchKey
+    return value
+
+
+def _items(value: Value) -> list[Value]:
+    return _as(list, value)
+
+
+def _cells(value: Value) -> Row:
+    return [each for each in _items(value) if isinstance(each, bytes | Fragment)]
+
+
+async def _fitting(run: Run, count: int, *words: bytes) -> tuple[Decoded, int]:
+    """Run a command with COUNT, and lower the count until the reply fits. Return the reply and the count."""
+    while True:
+        reply = await run([*words, b"COUNT", b"%d" % count])
+        if reply.complete or count == 1:
+            return reply, count
+        count = max(count // 8, 1)
+
+
+# -- keys
+
+
+async def scan(run: Run, asked: KeysRequest) -> dict[str, object]:
+    """Return the next cursor ("0" at the end), the matching keys, and how many keys were visited."""
+    of_type = [b"TYPE", asked.type.encode()] if asked.type else []
+    reply, count = await _fitting(
+        run, SCAN_COUNT, b"SCAN", asked.cursor.encode(), b"MATCH", asked.match, *of_type
+    )
+    cursor, found = _items(reply.value)
+    names = [each for each in _items(found) if isinstance(each, bytes) and len(each) <= NAME_MAX]
+    unlisted = len(_items(found)) - len(names)
+    return {"cursor": _as(bytes, cursor).decode(), "keys": names, "visited": count, "unlisted": unlisted}
+
+
+async def types(run: Run, asked: TypesRequest) -> list[tuple[str, int]]:
+    """Return the replies to TYPE and PTTL for each key."""
+    found: list[tuple[str, int]] = []
+    for start in range(0, len(asked.keys), AT_ONCE):
+        found += await asyncio.gather(*(_listed(run, key) for key in asked.keys[start : start + AT_ONCE]))
+    return found
+
+
+async def _listed(run: Run, key: bytes) -> tuple[str, int]:
+    """Return TYPE and PTTL of a key that a scan has found. One that has left this shard since is missing."""
+    try:
+        return await _type_and_ttl(run, key)
+    except ErrorReply as error:
+        if str(error).startswith("MOVED "):
+            return "none", -2
+        raise
+
+
+async def _type_and_ttl(run: Run, key: bytes) -> tuple[str, int]:
+    return await call(run, str, b"TYPE", key), await call(run, int, b"PTTL", key)
+
+
+# -- values
+
+
+async def describe(run: Run, asked: ValueRequest) -> dict[str, object]:
+    """Return the properties of a key and one page of its value. Raises NoSuchKey, ErrorReply."""
+    key = asked.key
+    kind, ttl_ms = await _type_and_ttl(run, key)
+    if kind not in LENGTHS:
+        raise NoSuchKey
+    samples = 5 if kind == "stream" else PAGE_ROWS  # a sample of a stream is a block of entries
+    length, memory, encoding = await asyncio.gather(
+        call(run, int, LENGTHS[kind], key),
+        call(run, int, b"MEMORY", b"USAGE", key, b"SAMPLES", b"%d" % samples),
+        call(run, bytes, b"OBJECT", b"ENCODING", key),
+    )
+    if asked.reverse is None:
+        asked.reverse = kind == "stream"
+    count = min(max(PAGE_BYTES * length // max(memory, 1), 1), PAGE_ROWS)
+    if kind == "string":
+        page, count = await _string_page(run, asked, length), PAGE_BYTES
+    elif kind == "stream":
+        page = await _stream_page(run, asked, count)
+    elif kind == "list" or (kind == "zset" and not asked.match):
+        page = await _range_page(run, asked, kind, length, count)
+    else:
+        page = await _scan_page(run, asked, kind, count)
+    return {
+        "type": kind, "ttl_ms": ttl_ms, "length": length, "memory": memory, "encoding": encoding.decode(),
+        "page": page, "page_size": count, "reverse": asked.reverse,
+        "field_ttls_ms": await _field_ttls(run, key, page.rows) if kind == "hash" else [],
+        "groups": await _groups(run, key) if kind == "stream" else [],
+    }  # fmt: skip
+
+
+def _offset(asked: ValueRequest, length: int, count: int) -> int:
+    """Return the offset of the page. Beyond the end, as after deletions, it is that of the last page."""
+    offset = int(asked.at.partition("-")[0] or 0)
+    return offset if offset < length else max(length - 1, 0) // count * count
+
+
+async def _string_page(run: Run, asked: ValueRequest, length: int) -> Page:
+    start = _offset(asked, length, PAGE_BYTES)
+    # One more byte shows whether the string continues. Its length may have changed meanwhile.
+    data = await call(run, bytes, b"GETRANGE", asked.key, b"%d" % start, b"%d" % (start + PAGE_BYTES))
+    return Page([[data[:PAGE_BYTES]]], str(start + PAGE_BYTES) if len(data) > PAGE_BYTES else None, start)
+
+
+async def _range_page(run: Run, asked: ValueRequest, kind: str, length: int, count: int) -> Page:
+    start = _offset(asked, length, count)
+    bounds = [asked.key, b"%d" % start, b"%d" % (start + count - 1)]
+    if kind == "list":
+        rows = _grouped((await run([b"LRANGE", *bounds])).value, 1)
+    else:
+        name = b"ZREVRANGE" if asked.reverse else b"ZRANGE"
+        rows = _grouped((await run([name, *bounds, b"WITHSCORES"])).value, 2)
+    if len(rows) > 1 and _is_partial(rows[-1], len(rows[0])):
+        rows.pop()  # it begins the next page, where it may fit
+    end = start + len(rows)
+    return Page(rows, str(end) if rows and end < length else None, start)
+
+
+async def _scan_page(run: Run, asked: ValueRequest, kind: str, count: int) -> Page:
+    cursor = asked.at.encode() or b"0"
+    matching = [b"MATCH", asked.match] if asked.match else []
+    rows: list[Row] = []
+    for scans in range(SCANS_MAX):
+        step = count if rows or not scans else 8 * count  # matches are rare
+        reply, fitted = await _fitting(run, step, SCANS[kind], asked.key, cursor, *matching)
+        following, found = _items(reply.value)
+        cursor = _as(bytes, following)
+        rows += _grouped(found, 1 if kind == "set" else 2)
+        if cursor == b"0" or fitted < step or len(rows) >= count or _size(rows) > PAGE_BYTES // 2:
+            break
+    # A cursor of 0 from a cut reply may hide the rest of a compact collection.
+    complete = len(rows) <= ROWS_MAX and (reply.complete or cursor != b"0")
+    return Page(rows[:ROWS_MAX], None if cursor == b"0" else cursor.decode(), complete=complete)
+
+
+async def _stream_page(run: Run, asked: ValueRequest, count: int) -> Page:
+    name, first, last = (b"XREVRANGE", b"+", b"-") if asked.reverse else (b"XRANGE", b"-", b"+")
+    start = b"(" + asked.at.encode() if asked.at else first
+    # One more entry shows whether the stream continues.
+    reply, fitted = await _fitting(run, count + 1, name, asked.key, start, last)
+    rows: list[Row] = [[_as(bytes, each[0]), *_cells(each[1])] for each in map(_items, _items(reply.value))]
+    if len(rows) < fitted:
+        return Page(rows, None)
+    rows = rows[:-1] or rows
+    return Page(rows, _as(bytes, rows[-1][0]).decode(), complete=reply.complete)
+
+
+def _grouped(value: Value, width: int) -> list[Row]:
+    cells = _cells(value)
+    return [cells[start : start + width] for start in range(0, len(cells), width)]
+
+
+def _is_partial(row: Row, width: int) -> bool:
+    return len(row) < width or isinstance(row[-1], Fragment)
+
+
+def _size(rows: list[Row]) -> int:
+    return sum(len(cell if isinstance(cell, bytes) else cell.data) for row in rows for cell in row)
+
+
+async def _field_ttls(run: Run, key: bytes, rows: list[Row]) -> list[Value]:
+    """Return the reply to HPTTL for the rows. Only the last field can be a fragment."""
+    fields = [row[0] for row in rows if isinstance(row[0], bytes)]
+    if not fields:
+        return []
+    return _items((await run([b"HPTTL", key, b"FIELDS", b"%d" % len(fields), *fields])).value)
+
+
+async def _groups(run: Run, key: bytes) -> list[dict[str, Value]]:
+    """Return the first consumer groups of a stream, with the fields of XINFO GROUPS."""
+    reply = await run([b"XINFO", b"GROUPS", key])
+    groups = _items(reply.value)[: None if reply.complete else -1][:PAGE_ROWS]
+    return [
+        {_as(bytes, name).decode(): value for name, value in zip(each[::2], each[1::2], strict=True)}
+        for each in map(_items, groups)
+    ]

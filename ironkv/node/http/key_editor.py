@@ -1,0 +1,185 @@
+"""Key editor of the console: each edit is one atomic command.
+
+An edit of a value names what the page showed, and is refused if that has changed. So it never overwrites the
+write of another client, hits another element of a list that has moved, or brings an expired key back without
+its time to live. Keys and hash fields keep their time to live.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Final, Literal, NamedTuple, assert_never
+from uuid import uuid4
+
+from msgspec import Meta, Struct
+
+from ironkv.node.http.json_api import DatabaseIndex
+from ironkv.node.http.key_browser import Run
+from ironkv.node.http.replies import ErrorReply
+
+CHANGED: Final = "the value has changed since it was loaded, so nothing was written"
+GONE: Final = "the key does not exist any more"
+GUARDED: Final = b"""-- IronKV console: run commands only if the first one returns ARGV[1].
+local reply, at = nil, 2
+while at <= #ARGV do
+  local last = at + ARGV[at]
+  reply = redis.pcall(ARGV[at + 1], KEYS[1], unpack(ARGV, at + 2, last))
+  if type(reply) == 'table' and reply.err then return reply end
+  if at == 2 and not (reply and tostring(reply) == ARGV[1]) then return false end
+  at = last + 1
+end
+return reply
+"""
+"""Script for an edit with a condition. Each command is its number of words, and the words without the key."""
+
+Kind = Literal["string", "list", "hash", "set", "zset", "stream"]
+Milliseconds = Annotated[int, Meta(ge=1)]
+Words = list[bytes]
+
+
+class Element(Struct):
+    """Element of a value, in the same form for all types.
+
+    `name` is a list index, a hash field, a member, or a stream id. `value` is the string, the list element,
+    the field's value, or the score. `fields` are the fields and values of a stream entry.
+    """
+
+    name: bytes = b""
+    value: bytes = b""
+    fields: Annotated[Words, Meta(max_length=2_000)] = []
+
+
+class Create(Struct, tag="create", tag_field="do"):
+    type: Kind
+    new: Element
+    ttl_ms: Milliseconds | None = None
+
+
+class Add(Struct, tag="add", tag_field="do"):
+    type: Literal["list", "hash", "set", "zset", "stream"]
+    new: Element
+    at_head: bool = False
+
+
+class Replace(Struct, tag="replace", tag_field="do"):
+    type: Literal["string", "list", "hash", "set", "zset"]
+    old: Element
+    new: Element
+
+
+class Remove(Struct, tag="remove", tag_field="do"):
+    type: Literal["list", "hash", "set", "zset", "stream"]
+    old: Element
+
+
+class Expire(Struct, tag="expire", tag_field="do"):
+    ttl_ms: Milliseconds | None
+    """New time to live; None removes it."""
+
+
+class Rename(Struct, tag="rename", tag_field="do"):
+    to: bytes
+
+
+class Delete(Struct, tag="delete", tag_field="do"):
+    pass
+
+
+class EditRequest(Struct):
+    key: bytes
+    edit: Create | Add | Replace | Remove | Expire | Rename | Delete
+    db: DatabaseIndex = 0
+
+
+class Plan(NamedTuple):
+    """Command of an edit, and the reasons for a null reply and for the reply 0. "" means success."""
+
+    words: Words
+    if_null: str = ""
+    if_zero: str = ""
+
+
+class Conflict(Exception):
+    """Error: the edit was not made, because the key is not as the page showed it."""
+
+
+async def edit(run: Run, asked: EditRequest) -> None:
+    """Make an edit. Raises Conflict, ErrorReply."""
+    plan = _plan(asked)
+    reply = (await run(plan.words)).value
+    if isinstance(reply, ErrorReply):
+        raise reply
+    if reason := plan.if_null if reply is None else plan.if_zero if reply == 0 else "":
+        raise Conflict(reason)
+
+
+def _plan(asked: EditRequest) -> Plan:
+    key = asked.key
+    match asked.edit:
+        case Create(kind, new, ttl_ms):
+            # PEXPIRE fails for a time that overflows. Before the key exists, it only checks the time.
+            expire = [] if ttl_ms is None else [[b"PEXPIRE", b"%d" % ttl_ms]]
+            words = _guarded(key, [b"EXISTS"], b"0", *expire, _adding(kind, new), *expire)
+            return Plan(words, "a key with this name already exists")
+        case Add(kind, new, at_head):
+            words = _guarded(key, [b"EXISTS"], b"1", _adding(kind, new, at_head=at_head))
+            return Plan(words, GONE, f"this {'field' if kind == 'hash' else 'member'} already exists")
+        case Replace() as change:
+            return Plan(_replacing(key, change), CHANGED)
+        case Remove() as change:
+            return Plan(_removing(key, change), CHANGED, CHANGED)
+        case Expire(ttl_ms):
+            if ttl_ms is None:
+                return Plan(_guarded(key, [b"EXISTS"], b"1", [b"PERSIST"]), GONE)
+            return Plan([b"PEXPIRE", key, b"%d" % ttl_ms], if_zero=GONE)
+        case Rename(to):
+            return Plan([b"RENAMENX", key, to], if_zero="a key with this name already exists")
+        case Delete():
+            return Plan([b"UNLINK", key])
+        case unknown:
+            assert_never(unknown)
+
+
+def _guarded(key: bytes, check: Words, expected: bytes, *commands: Words) -> Words:
+    """Return an EVAL that runs commands on a key if `check` returns `expected`, or else replies null."""
+    counted = [word for each in (check, *commands) for word in (b"%d" % len(each), *each)]
+    return [b"EVAL", GUARDED, b"1", key, expected, *counted]
+
+
+def _adding(kind: Kind, new: Element, *, at_head: bool = False) -> Words:
+    return {
+        "string": [b"SET", new.value],
+        "list": [b"LPUSH" if at_head else b"RPUSH", new.value],
+        "hash": [b"HSETNX", new.name, new.value],
+        "set": [b"SADD", new.name],
+        "zset": [b"ZADD", b"NX", new.value, new.name],
+        "stream": [b"XADD", new.name or b"*", *new.fields],
+    }[kind]
+
+
+def _replacing(key: bytes, change: Replace) -> Words:
+    old, new = change.old, change.new
+    match change.type:
+        case "string":
+            return [b"SET", key, new.value, b"IFEQ", old.value, b"KEEPTTL"]
+        case "list":
+            return _guarded(key, [b"LINDEX", old.name], old.value, [b"LSET", old.name, new.value])
+        case "hash":
+            write = [b"HSETEX", b"KEEPTTL", b"FIELDS", b"1", old.name, new.value]
+            return _guarded(key, [b"HGET", old.name], old.value, write)
+        case "set":
+            # The new member comes first: an empty set would be deleted, and lose its time to live.
+            writes = [[b"SADD", new.name], [b"SREM", old.name]] if new.name != old.name else []
+            return _guarded(key, [b"SISMEMBER", old.name], b"1", *writes)
+        case "zset":
+            return _guarded(key, [b"ZSCORE", old.name], old.value, [b"ZADD", b"XX", new.value, old.name])
+
+
+def _removing(key: bytes, change: Remove) -> Words:
+    old = change.old
+    if change.type == "list":
+        # No command removes by index, so the element first gets a value that no other has.
+        mark = uuid4().hex.encode()
+        return _guarded(
+            key, [b"LINDEX", old.name], old.value, [b"LSET", old.name, mark], [b"LREM", b"1", mark]
+        )
+    return [{"hash": b"HDEL", "set": b"SREM", "zset": b"ZREM", "stream": b"XDEL"}[change.type], key, old.name]

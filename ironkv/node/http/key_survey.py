@@ -1,0 +1,105 @@
+"""Survey of the keys: the biggest ones, and counts and memory by prefix.
+
+It advances only while a console is open. One pass visits each slot once, in an order that is unrelated to
+names. So what it has seen at any time is a random sample, and the counts are projected from it until the pass
+is complete.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Iterable
+from sys import getsizeof
+from time import perf_counter_ns
+from typing import Any, Final
+
+from ironkv.state.commands.admin.memory import KEY_BYTES, footprint
+from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.slots import SLOTS, slot_of
+
+STEP_NS: Final = 3_000_000
+"""Time of one step, once a second. Clients wait for it."""
+STRIDE: Final = 6_481
+"""Distance between two visited slots. It is odd, so a pass reaches all of them."""
+SAMPLES: Final = 5
+"""Elements by which the memory of a collection is estimated, as in MEMORY USAGE."""
+KEPT: Final = 10
+PREFIXES_MAX: Final = 5_000
+"""Maximum number of prefixes. Keys with others are counted together, like keys without a prefix."""
+
+Big = tuple[int, int, bytes]
+"""(bytes, database, key)."""
+
+
+class KeySurvey:
+    """Results of the last complete pass and of the current one."""
+
+    def __init__(self) -> None:
+        self._big: dict[tuple[int, bytes], int] = {}
+        self._last_big: dict[tuple[int, bytes], int] = {}
+        self._prefixes: dict[bytes, list[int]] = {}
+        """(keys, bytes) by prefix, of the current pass."""
+        self._complete: dict[bytes, list[int]] | None = None
+        self._size_min = 0
+        """Minimum size of a key that belongs to the biggest ones so far."""
+        self._visited = self._slot = 0
+
+    def scan_some(self, keyspace: Keyspace, hottest: Iterable[tuple[int, bytes]]) -> None:
+        """Visit some more slots, after the keys that are used most."""
+        until = perf_counter_ns() + STEP_NS
+        owned = keyspace.database(0).owned
+        for index, key in hottest:
+            if (value := keyspace.database(index).values[slot_of(key)].get(key)) is not None:
+                self._big[index, key] = KEY_BYTES + getsizeof(key) + footprint(value, SAMPLES)
+        databases = keyspace.used()
+        # A look at the clock costs as much as some keys.
+        while self._visited % 8 or perf_counter_ns() < until:
+            for database in databases if owned[self._slot] else ():
+                self._visit(database.index, database.values[self._slot])
+            self._slot = (self._slot + STRIDE) % SLOTS
+            self._visited += 1
+            if self._visited == SLOTS:
+                self._last_big, self._complete = self._top(), self._prefixes
+                self._big, self._prefixes, self._visited = {}, {}, 0
+                break
+        for known in (self._big, self._last_big):  # slots may have moved to another shard
+            for index, key in [each for each in known if not owned[slot_of(each[1])]]:
+                del known[index, key]
+        self._big = self._top()
+        self._size_min = min(self._big.values()) if len(self._big) == KEPT else 0
+
+    def _visit(self, index: int, values: dict[bytes, Any]) -> None:
+        prefixes, size_min = self._prefixes, self._size_min
+        for key, value in values.items():
+            size = getsizeof(value) if type(value) is bytes else footprint(value, SAMPLES)
+            size += KEY_BYTES + getsizeof(key)
+            if size > size_min:
+                self._big[index, key] = size
+            name, colon, _ = key.partition(b":")
+            if not colon or (name not in prefixes and len(prefixes) >= PREFIXES_MAX):
+                name = b""
+            if (sums := prefixes.get(name)) is None:
+                sums = prefixes[name] = [0, 0]
+            sums[0] += 1
+            sums[1] += size
+
+    def _top(self) -> dict[tuple[int, bytes], int]:
+        return dict(heapq.nlargest(KEPT, self._big.items(), key=lambda each: each[1]))
+
+    def biggest(self) -> list[Big]:
+        """Return the biggest keys, largest first."""
+        known = {**self._last_big, **self._big}
+        return heapq.nlargest(KEPT, ((size, index, key) for (index, key), size in known.items()))
+
+    def prefixes(self) -> list[tuple[bytes, int, int]]:
+        """Return (prefix, keys, bytes), most memory first. The prefix is empty for keys without a colon."""
+        found, part = self._complete, 1.0
+        if found is None:
+            found, part = self._prefixes, max(self._visited, 1) / SLOTS
+        top = heapq.nlargest(KEPT, found.items(), key=lambda each: each[1][1])
+        return [(name, round(keys / part), round(size / part)) for name, (keys, size) in top]
+
+    @property
+    def progress(self) -> float:
+        """Part of the keys that the first pass has seen, from 0 to 1."""
+        return 1.0 if self._complete is not None else self._visited / SLOTS

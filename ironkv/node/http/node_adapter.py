@@ -1,0 +1,164 @@
+"""Adapter between the node and its HTTP port."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import ssl
+import time
+from collections.abc import Callable
+from concurrent.futures import Future, InvalidStateError
+from itertools import islice
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from ironkv.errors import ReplyError
+from ironkv.features.audit.audit import result_of
+from ironkv.features.cluster import raft
+from ironkv.node.http import health
+from ironkv.node.http.findings import facts_of
+from ironkv.node.http.key_survey import KeySurvey
+from ironkv.node.http.node_stats import collect_stats
+from ironkv.state.commands.reply_future import ReplyFuture
+from ironkv.state.slots import slot_of
+
+if TYPE_CHECKING:
+    from ironkv.node.http.server import HttpServer
+    from ironkv.node.node import Node
+
+log = logging.getLogger(__name__)
+
+T = TypeVar("T")
+
+SLOW_MAX: Final = 20
+
+
+def open_http(node: Node, context: ssl.SSLContext | None) -> HttpServer | None:
+    """Start the node's HTTP server, with TLS if `context` is given. Return None if the server is disabled.
+
+    Raises OSError if the port is not available.
+    """
+    settings = node.settings.http
+    if not settings.enabled:
+        return None
+    from ironkv.node.http.server import HttpServer  # this import takes 0.2 s: skip it if HTTP is disabled
+
+    authority = node.settings.tls.ca_cert_file
+    server = HttpServer(settings, NodeAdapter(node), context, authority)
+    server.start()
+    node.features.hot_keys.start()
+    log.info("console and metrics on port %d of %s", settings.port, settings.bind)
+    return server
+
+
+class NodeAdapter:
+    """Implementation of `node.http.node_api.NodeApi`: gives the HTTP thread access to the node."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._loop = asyncio.get_running_loop()
+        self._survey = KeySurvey()
+
+    def call(self, work: Callable[[], T]) -> Future[T]:
+        future: Future[T] = Future()
+
+        def do() -> None:
+            if not future.set_running_or_notify_cancel():
+                return
+            try:
+                future.set_result(work())
+            except Exception as error:
+                future.set_exception(error)
+
+        self._loop.call_soon_threadsafe(do)
+        return future
+
+    @property
+    def id(self) -> str:
+        return self._node.settings.node.id
+
+    @property
+    def data_dir(self) -> Path:
+        return Path(self._node.settings.node.data_dir)
+
+    def facts(self) -> dict[str, Any]:
+        return facts_of(self._node)
+
+    def run_command(self, words: list[bytes], database: int, client: str) -> Future[tuple[bytes, int]]:
+        future: Future[tuple[bytes, int]] = Future()
+
+        def done(reply: bytes, selected: int) -> None:
+            with contextlib.suppress(InvalidStateError):  # the HTTP thread may cancel at any time
+                future.set_result((reply, selected))
+
+        end = self._node.run_for_console(words, database, client, done)
+        future.add_done_callback(
+            lambda _: self._loop.call_soon_threadsafe(end) if future.cancelled() else None
+        )
+        return future
+
+    def stats(self) -> dict[str, Any]:
+        return collect_stats(self._node)
+
+    def console_data(self) -> dict[str, Any]:
+        node = self._node
+        owned, survey = node.keyspace.database(0).owned, self._survey
+        hottest = [each for each in node.features.hot_keys.hottest() if owned[slot_of(each[1])]]
+        # The page shows the survey of the leader.
+        if node.group.leading:
+            survey.scan_some(node.keyspace, [(db, key) for db, key, _ in hottest])
+        slow = [
+            {
+                "number": each.number,
+                "at": each.at_s,
+                "us": each.amount,
+                "args": each.args,
+                "client": each.address,
+            }
+            for each in islice(node.server.command_stats.slow_log.entries, SLOW_MAX)
+        ]
+        now = collect_stats(node)
+        return {
+            **now,
+            "failing": health.failures(health.health(now)),
+            "databases": 1 if node.settings.redirects else 16,
+            "slow": slow,
+            "biggest": [{"bytes": size, "db": db, "key": key} for size, db, key in survey.biggest()],
+            "prefixes": [
+                {"prefix": name, "keys": keys, "bytes": size} for name, keys, size in survey.prefixes()
+            ],
+            "surveyed": survey.progress,
+            "hottest": [{"db": db, "key": key, "share": share} for db, key, share in hottest],
+            "history": list(node.group.stats.history),
+            "events": list(node.group.stats.events),
+        }
+
+    def change_members(self, words: list[str], client: str) -> Future[str]:
+        future: Future[str] = Future()
+        encoded = [word.encode("utf-8", "surrogateescape") for word in words]
+
+        def done(reply: object) -> None:
+            name = f"RAFT {words[0].upper()}"
+            self._node.features.audit.record(b"default", client, name, encoded[1:], result_of(reply))
+            future.set_result(str(reply) if isinstance(reply, ReplyError) else "")
+
+        try:
+            reply = raft.change_members(self._node.group, encoded)
+        except ReplyError as error:
+            reply = error
+        if isinstance(reply, ReplyFuture):
+            reply.then(done)
+        else:
+            done(reply)
+        return future
+
+    def note_wrong_token(self, client: str) -> None:
+        self._node.features.audit.record_refusal(b"", client, "HTTP", "WRONGPASS")
+
+    def is_open(self) -> bool:
+        return self._node.features.authorizer.accounts.wide_open
+
+    def silent_s(self) -> float:
+        """Return the seconds since the last timer. While the node loads, no timer runs: return 0 then."""
+        return 0.0 if self._node.group.loading else time.monotonic() - self._node.group.cron.now_s

@@ -1,0 +1,69 @@
+"""Interface between the HTTP port and its node."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from concurrent.futures import Future
+from pathlib import Path
+from typing import Any, Protocol, TypeVar
+
+T = TypeVar("T")
+
+
+class Busy(Exception):
+    """Error: the node's loop did not answer in time."""
+
+
+class Ask(Protocol):
+    """Function that runs `work` on the node's loop and returns its result. It raises Busy."""
+
+    def __call__(self, work: Callable[[], T]) -> Awaitable[T]: ...
+
+
+class NodeApi(Protocol):
+    """Node as seen by the HTTP server."""
+
+    def call(self, work: Callable[[], T]) -> Future[T]:
+        """Run `work` on the node's loop."""
+
+    @property
+    def id(self) -> str:
+        """Id of the node. Any thread may read it."""
+
+    @property
+    def data_dir(self) -> Path:
+        """Data directory of the node. Any thread may read it."""
+
+    def facts(self) -> dict[str, Any]:
+        """Return the facts for `findings`. Call this on the node's loop, as well as `run_command`."""
+
+    def run_command(self, words: list[bytes], database: int, client: str) -> Future[tuple[bytes, int]]:
+        """Run a command without restrictions, with `client` as the client's address.
+
+        The result is the reply in RESP2, and the database that is selected afterwards. The command ends if
+        the future is cancelled.
+        """
+
+    def stats(self) -> dict[str, Any]:
+        """Return the stats of `node.http.node_stats`. Call this on the node's loop."""
+
+    def console_data(self) -> dict[str, Any]:
+        """Return stats, slow commands, biggest and hottest keys, and the history of the last minutes.
+
+        Call this and `change_members` on the node's loop.
+        """
+
+    def change_members(self, words: list[str], client: str) -> Future[str]:
+        """Run RAFT ADD, PROMOTE, REMOVE or TRANSFER. The result is "" on success, otherwise the error.
+
+        The change may need the agreement of other nodes, so it can take long.
+        """
+
+    def note_wrong_token(self, client: str) -> None:
+        """Record a request with a wrong token in the audit log. Any thread may call this."""
+
+    def is_open(self) -> bool:
+        """Return True if clients have all permissions without a password. Any thread may call this."""
+
+    def silent_s(self) -> float:
+        """Return the seconds since the node's loop last ran its timer. Any thread may call this."""

@@ -1,0 +1,236 @@
+"""Node stats as plain data, for /status, /metrics and the console.
+
+They are collected on the node's loop, which takes well under a millisecond.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from typing import TYPE_CHECKING, Any
+
+from ironkv.config.settings import http_port_of
+from ironkv.features.cluster.status import raft_status
+from ironkv.features.pubsub.subscriptions import Subscriptions
+from ironkv.state.commands.table import every
+
+if TYPE_CHECKING:
+    from ironkv.node.node import Node
+
+
+def collect_stats(node: Node) -> dict[str, Any]:
+    """Return the node's stats. Units are seconds and bytes, unless a name says otherwise."""
+    group, statistics, loaded = node.group, node.server.statistics, node.group.persistence.progress
+    commands_s, in_s, out_s = statistics.rates()
+    shards = node.features.shard_status.stats()
+    return {
+        "id": node.settings.node.id,
+        "version": node.features.info.version,
+        "run_id": node.server.run_id,
+        "pid": os.getpid(),
+        "time": time.time(),
+        "uptime": node.features.info.uptime_s,
+        "cluster": node.settings.cluster.name if node.settings.cluster.enabled else None,
+        "loading": node.group.loading,
+        "recovered": loaded.share,
+        "loading_left_s": loaded.left_s,
+        "recovery_seconds": loaded.took_s,
+        "stopping": node.stopping,
+        "raft": _raft(node),
+        "nodes": _nodes(node),
+        "clients": _clients(node),
+        "limited": _limited(node),
+        "relayed": forwarded(node),
+        "commands": {"processed": statistics.commands_processed, "per_second": commands_s},
+        "recent": _recent(node),
+        "calls": _calls(),
+        "errors": dict(statistics.errors),
+        "obstacles": node.group.scheduler.obstacles.count,
+        "network": {
+            "in": statistics.bytes_in, "out": statistics.bytes_out,
+            "in_per_second": in_s, "out_per_second": out_s,
+        },
+        "memory": _memory(node),
+        "keys": [
+            {"db": database.index, "keys": database.key_count(), "expires": database.deadline_count()}
+            for database in node.keyspace.used()
+        ],
+        "hits": node.keyspace.hits,
+        "misses": node.keyspace.misses,
+        "expired": node.keyspace.expired,
+        "evicted": node.keyspace.evicted,
+        "journal": {**group.persistence.journal.view(), "loading": group.loading},
+        "snapshot": _snapshot(node),
+        "archives": [each._asdict() for each in node.features.archives.marks.status()],
+        "migration": _migration(node),
+        "tls": _tls(node),
+        "histograms": _histograms(node),
+        **({"shards": shards} if shards else {}),
+    }  # fmt: skip
+
+
+def _recent(node: Node) -> dict[str, int]:
+    """Return the load of the last 30 s: mean commands/s, and the commit latency in microseconds."""
+    history = list(node.group.stats.history)[-30:]
+    rates, medians, worsts = (
+        zip(*(row[1:] for row in history), strict=True) if history else ((0,), (0,), (0,))
+    )
+    return {
+        "commands_per_second": sum(rates) // len(rates),
+        "commit_median_us": sorted(medians)[len(medians) // 2],
+        "commit_p99_us": max(worsts),
+    }
+
+
+def _raft(node: Node) -> dict[str, Any]:
+    meter = node.group.stats
+    seen = {
+        name: value
+        for name, value in raft_status(node.group)._asdict().items()
+        if name not in ("nodes", "leader_address")
+    }
+    return {
+        **seen,
+        "durable": node.group.driver.core.durable_index if not node.group.loading else seen["last_index"],
+        "standby_lag_ms": node.features.standby.lag_ms,
+        "elections": meter.elections,
+        "elections_won": meter.elections_won,
+        "leader_changes": meter.leader_changes,
+        "proposals": meter.proposals,
+        "proposals_refused": meter.proposals_refused,
+        "in_flight_bytes": node.group.proposals.in_flight.bytes,
+        "lease": not node.group.loading and node.group.has_lease(),
+    }
+
+
+def _nodes(node: Node) -> list[dict[str, Any]]:
+    """Return the members. On the leader, `lag` is the number of entries that a member lacks on disk."""
+    raft = raft_status(node.group)
+    ports = {member.id: member.http_port for member in node.settings.cluster.nodes}
+    ports[node.settings.node.id] = node.settings.http.port
+    peers = node.group.address_book.peers
+    return [
+        {
+            **member._asdict(),
+            # `host` may be an announced address, which only clients can reach.
+            "peer_host": peers.get(member.id, (member.host,))[0],
+            "http_port": ports.get(member.id) or http_port_of(member.port),
+            "lag": None if member.match is None else raft.last_index - member.match,
+        }
+        for member in raft.nodes
+    ]
+
+
+def _calls() -> dict[str, dict[str, Any]]:
+    """Return the calls of each command: counts by outcome, and cumulative buckets in microseconds."""
+    return {
+        command.lower_name: {
+            "calls": command.usage.count,
+            "seconds": command.usage.ns / 1e9,
+            "rejected": command.usage.rejected,
+            "failed": command.usage.failed,
+            "shared": command.usage.shared,
+            "buckets": list(command.usage.doublings()),
+        }
+        for command in every()
+        if command.usage.counts or command.usage.rejected or command.usage.failed
+    }
+
+
+def _clients(node: Node) -> dict[str, int]:
+    statistics, clients = node.server.statistics, node.server.clients.by_id.values()
+    return {
+        "connected": len(clients),
+        "most": node.settings.limits.maxclients,
+        "blocked": sum(each.blocked for each in clients),
+        "subscribed": sum(each.state(Subscriptions) is not None for each in clients),
+        "received": statistics.connections_received,
+        "rejected": statistics.connections_rejected,
+    }
+
+
+def _limited(node: Node) -> dict[str, Any]:
+    """Return rate limits (0: none), refused requests, and the number of tracked addresses and users."""
+    rates = node.features.rate_limits
+    return {
+        "rates": rates.rates._asdict(),
+        "commands": dict(rates.limited),
+        "bytes": rates.limited_bytes,
+        "known": rates.known,
+    }
+
+
+def forwarded(node: Node) -> dict[str, int]:
+    """Return counts of forwarded requests, and of sessions here for other nodes' clients."""
+    forwarding, here = node.features.forwarding, len(node.features.forwarded)
+    if forwarding is None:
+        return {"sessions": 0, "waiting": 0, "requests": 0, "unknown": 0, "sessions_here": here}
+    return {
+        "sessions": len(forwarding.forwarder.connections),
+        "waiting": len(forwarding.forwarder.waiting),
+        "requests": forwarding.forwarder.requests,
+        "unknown": forwarding.forwarder.unknown,
+        "sessions_here": here,
+    }
+
+
+def _memory(node: Node) -> dict[str, Any]:
+    usage = node.features.memory.usage()
+    return {
+        "used": usage.used,
+        "resident": usage.resident,
+        "peak": usage.peak,
+        "limit": node.settings.limits.maxmemory,
+        "full": node.features.memory.is_full,
+    }
+
+
+def _snapshot(node: Node) -> dict[str, Any]:
+    """Return the state of the snapshots, and of the comparisons between replicas."""
+    group, comparison = node.group, node.features.comparison
+    status = group.persistence.status()._asdict()
+    return {
+        "index": status.pop("newest_index"),
+        **status,
+        "suspect": group.is_suspect,
+        "refetching": group.persistence.refetching.active,
+        "failed_effects": group.machine.failed_effects,
+        "difference": comparison.remark,
+        "differing": len(comparison.differing),
+        "differences": comparison.differences,
+        "equal_index": comparison.equal_index,
+    }
+
+
+def _migration(node: Node) -> dict[str, Any] | None:
+    """Return the state of a migration from Redis, and its progress on the leader; None without one."""
+    state = node.keyspace.migration
+    if state is None:
+        return None
+    phase, progress = state.phase.name.lower(), node.features.migration.progress()
+    return {
+        "source": state.address, "phase": phase, "keys": state.keys, "error": state.error,
+        **(progress._asdict() if progress else {}),
+    }  # fmt: skip
+
+
+def _tls(node: Node) -> dict[str, Any] | None:
+    """Return the validity of the certificates in use, and why newer files are not; None without TLS."""
+    if not node.settings.uses_tls:
+        return None
+    validity = {name: each._asdict() for name, each in node.certificates.validity.items()}
+    return {"validity": validity, "error": node.certificates.error}
+
+
+def _histograms(node: Node) -> dict[str, dict[str, Any]]:
+    meter = node.group.stats
+    return {
+        name: {"sum": histogram.total, "buckets": list(histogram.doublings())}
+        for name, histogram in (
+            ("commit_us", meter.commits),
+            ("apply_us", meter.applies),
+            ("journal_us", node.group.persistence.writer.took),
+            ("loop_late_us", meter.loop_lag),
+            ("batch_commands", meter.batches),
+        )
+    }

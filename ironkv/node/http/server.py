@@ -1,0 +1,257 @@
+"""HTTP server: a thread with its own event loop, which asks the node's loop for stats."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import socket
+import ssl
+import threading
+import time
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from aiohttp import web
+from aiohttp.typedefs import Handler, Middleware
+
+from ironkv.node.http import health, metrics
+from ironkv.node.http.auth import auth_middleware
+from ironkv.node.http.console import Console
+from ironkv.node.http.node_api import Busy
+from ironkv.node.http.peer_client import PeerClient
+from ironkv.system.open_files import HTTP_PORT_LEAVES, strangers_allowed
+from ironkv.system.tls import Port, PortLimits
+
+if TYPE_CHECKING:
+    from ironkv.config.settings import HttpSection
+    from ironkv.node.http.node_api import NodeApi
+
+log = logging.getLogger(__name__)
+
+T = TypeVar("T")
+
+ANSWER_S: Final = 5.0
+"""Timeout for an answer of the node's loop, in seconds."""
+FIRST_S: Final = 10.0
+"""Time limit for the first complete request of a connection, in seconds."""
+CONNECTIONS_MAX: Final = 100
+BODY_MAX: Final = 64 << 10
+FRESH_S: Final = 0.05
+"""Minimum age of the stats before they are collected again, in seconds."""
+
+
+class _Refused(asyncio.Protocol):
+    """Protocol that closes a connection above the limit."""
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        transport.close()
+
+
+class HttpServer:
+    """HTTP server: serves from `start` to `stop`. The node's loop creates and stops it."""
+
+    def __init__(
+        self,
+        settings: HttpSection,
+        source: NodeApi,
+        context: ssl.SSLContext | None = None,
+        authority: str = "",
+    ) -> None:
+        """Prepare the server.
+
+        `context` enables TLS. `authority` is then the CA file that must have signed other nodes'
+        certificates.
+        """
+        self._settings = settings
+        self._source = source
+        self._loop = asyncio.new_event_loop()
+        self._thread = threading.Thread(target=self._work, name="http", daemon=True)
+        self._socket: socket.socket | None = None
+        self._silent: set[object] = set()
+        """Connections without a request so far."""
+        self._asking: set[object] = set()
+        """Connections with a request in progress."""
+        self._context = context
+        self._port: Port | None = None
+        self._peers = PeerClient(settings.tokens, None if context is None else authority)
+        self._console = Console(settings, source, self._ask, self._peers)
+        self._stats: dict[str, Any] = {}
+        self._taken_at = 0.0
+        self._taking: asyncio.Task[dict[str, Any]] | None = None
+
+    def start(self) -> None:
+        """Start listening. Raises OSError if the port is not available."""
+        settings = self._settings
+        family = socket.AF_INET6 if ":" in settings.bind else socket.AF_INET
+        self._socket = socket.create_server((settings.bind, settings.port), family=family, backlog=128)
+        self._thread.start()
+
+    def stop(self) -> None:
+        """Stop serving, and wait at most 1 s for the thread."""
+        if self._socket is None:
+            return
+        with contextlib.suppress(RuntimeError):  # the loop has already ended
+            self._loop.call_soon_threadsafe(self._loop.stop)
+        self._thread.join(1.0)
+
+    def renew(self, context: ssl.SSLContext, authority: str) -> None:
+        """Use another TLS context and CA file for new connections. Raises OSError. Any thread may call it."""
+        self._peers.trust(authority)
+        self._context = context
+        if self._port is not None:
+            asyncio.run_coroutine_threadsafe(self._port.renew(context), self._loop)
+
+    # -- in the HTTP thread
+
+    def _work(self) -> None:
+        asyncio.set_event_loop(self._loop)
+        runner = web.AppRunner(self._application(), access_log=None, handle_signals=False)
+        try:
+            self._loop.run_until_complete(self._listen(runner))
+            self._loop.run_forever()
+            self._loop.run_until_complete(self._console.close())
+            self._loop.run_until_complete(runner.cleanup())
+        except Exception:
+            log.exception("the HTTP server failed")
+        finally:
+            if self._port is not None:
+                self._port.close()
+            assert self._socket is not None
+            self._socket.close()
+            self._loop.close()
+
+    def _application(self) -> web.Application:
+        middlewares: list[Middleware] = [self._note_served, auth_middleware(self._settings, self._source)]
+        application = web.Application(client_max_size=BODY_MAX, middlewares=middlewares)
+        application.add_routes(
+            [
+                web.get("/metrics", self._metrics),
+                web.get("/livez", self._livez),
+                web.get("/readyz", self._readyz),
+                web.get("/leader", self._leader),
+                web.get("/health", self._health),
+                web.get("/status", self._status),
+                *self._console.routes(),
+            ]
+        )
+        application.on_startup.append(self._console.begin)
+        return application
+
+    async def _listen(self, runner: web.AppRunner) -> None:
+        await runner.setup()
+        assert runner.server is not None
+        server = runner.server
+        make: Callable[[], web.RequestHandler] = server
+
+        def accept() -> asyncio.Protocol:
+            # aiohttp does not count connections in their TLS handshake, but they occupy a slot, too.
+            connected = (each for each in server.connections if not _is_closing(each))
+            excess = len(self._silent.union(connected)) + 1 - strangers_allowed(CONNECTIONS_MAX)
+            if not all(self._made_room(server.connections) for _ in range(excess)):
+                return _Refused()
+            handler = make()
+            self._silent.add(handler)
+            self._loop.call_later(FIRST_S, self._end_if_silent, handler)
+            return handler
+
+        assert self._socket is not None
+        self._port = Port(accept, PortLimits(HTTP_PORT_LEAVES, lambda: strangers_allowed(CONNECTIONS_MAX)))
+        await self._port.adopt(self._socket, self._context)
+
+    def _made_room(self, connections: Iterable[web.RequestHandler]) -> bool:
+        """Close the oldest connection without a request in progress. Return False if there is none.
+
+        Otherwise idle connections could occupy all slots. Then probes would fail, and a supervisor would
+        restart the node.
+        """
+        for handler in connections:
+            transport = handler.transport
+            if handler not in self._asking and transport is not None and not transport.is_closing():
+                self._silent.discard(handler)
+                transport.abort()
+                return True
+        return False
+
+    def _end_if_silent(self, handler: web.RequestHandler) -> None:
+        """Close a connection that has sent no request: it would occupy a slot forever."""
+        if handler in self._silent:
+            self._silent.discard(handler)
+            if handler.transport is not None:
+                handler.transport.abort()
+
+    @web.middleware
+    async def _note_served(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        self._silent.discard(request.protocol)
+        self._asking.add(request.protocol)
+        try:
+            return await handler(request)
+        except Busy:
+            raise web.HTTPServiceUnavailable(text="the node's loop does not answer\n") from None
+        finally:
+            self._asking.discard(request.protocol)
+
+    # -- asking the node
+
+    async def _ask(self, work: Callable[[], T]) -> T:
+        try:
+            return await asyncio.wait_for(asyncio.wrap_future(self._source.call(work)), ANSWER_S)
+        except TimeoutError:
+            raise Busy from None
+
+    async def _current(self) -> dict[str, Any]:
+        """Return stats that are at most FRESH_S old. Concurrent requests share one collection."""
+        if time.monotonic() - self._taken_at < FRESH_S:
+            return self._stats
+        if self._taking is None:
+            self._taking = self._loop.create_task(self._take())
+        return await asyncio.shield(self._taking)
+
+    async def _take(self) -> dict[str, Any]:
+        try:
+            self._stats = await self._ask(self._source.stats)
+            self._taken_at = time.monotonic()
+            return self._stats
+        finally:
+            self._taking = None
+
+    # -- answers
+
+    async def _metrics(self, request: web.Request) -> web.Response:
+        body, content_type = metrics.render(await self._current(), request.headers.get("Accept", ""))
+        return web.Response(body=body, headers={"Content-Type": content_type})
+
+    async def _livez(self, request: web.Request) -> web.Response:
+        return _verdict(request, "livez", health.liveness(self._source.silent_s()))
+
+    async def _readyz(self, request: web.Request) -> web.Response:
+        return _verdict(request, "readyz", health.readiness(await self._current()))
+
+    async def _leader(self, request: web.Request) -> web.Response:
+        return _verdict(request, "leader", health.leadership(await self._current()))
+
+    async def _health(self, request: web.Request) -> web.Response:
+        """Reply in the format of etcd: `{"health": "true", "reason": ""}`."""
+        failed = health.failures(health.health(await self._current()))
+        reason = "; ".join(failed.values())
+        answer = {"health": "false" if failed else "true", "reason": reason}
+        return web.json_response(answer, status=503 if failed else 200)
+
+    async def _status(self, request: web.Request) -> web.Response:
+        stats = await self._current()
+        checks = {
+            "ready": health.failures(health.readiness(stats)),
+            "health": health.failures(health.health(stats)),
+        }
+        return web.json_response({**stats, "failing": checks})
+
+
+def _is_closing(handler: web.RequestHandler) -> bool:
+    return handler.transport is not None and handler.transport.is_closing()
+
+
+def _verdict(request: web.Request, what: str, checks: health.Checks) -> web.Response:
+    failed = health.failures(checks)
+    if failed or "verbose" in request.query:
+        return web.Response(text=health.report(what, checks), status=503 if failed else 200)
+    return web.Response(text="ok")

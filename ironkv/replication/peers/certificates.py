@@ -1,0 +1,64 @@
+"""Peer certificates: checks that a node's certificate matches its id. Also reads a hello from a socket."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterable
+from typing import Any
+
+from ironkv.replication.peers import wire
+from ironkv.system import tls
+
+
+def check_certificate(
+    certificate: Any, name: str, hosts: Iterable[tuple[str, str]], *, proves_secret: bool = False
+) -> None:
+    """Raise WireError unless the certificate is for the node's id or for its host.
+
+    `hosts` has (id, host) of the known nodes. Nodes of different shards may have the same id.
+
+    An unknown node may show a wildcard for the hosts of known nodes. That gives it no new right, because it
+    could pass for one of these. A certificate for its id needs more, because any client with a certificate
+    could choose its name as an id: the node must prove the secret, or the certificate names a known host.
+    """
+    certificate = certificate or {}
+    nodes = list(hosts)
+    shown = ", ".join(sorted(tls.names(certificate))) or "no name"
+    if own_hosts := sorted({host for node, host in nodes if node == name}):
+        if not tls.is_for(certificate, name, *own_hosts):
+            raise wire.WireError(
+                f"its certificate is for {shown}, not for {name} or {' or '.join(own_hosts)}"
+            )
+    elif tls.is_for(certificate, name):
+        if not (proves_secret or tls.is_for(certificate, *(host for _, host in nodes))):
+            raise wire.WireError(
+                f"its certificate is for {shown}, but this node does not know {name} yet. That needs a "
+                "cluster.secret on all nodes, without cluster.allow_insecure"
+            )
+    elif not tls.is_for(certificate, *(f"*.{host.partition('.')[2]}" for _, host in nodes)):
+        raise wire.WireError(
+            f"its certificate is for {shown}, not for {name} or its host, which this node does not know yet"
+        )
+
+
+def receive_hello(sock: socket.socket) -> wire.Hello:
+    """Read the first frame from a blocking socket. Raises OSError or WireError."""
+    head = _receive(sock, wire.HEAD.size)
+    size, _ = wire.HEAD.unpack(head)
+    if size > wire.HELLO_MAX:
+        raise wire.WireError(f"a hello of {size} bytes")
+    (body,) = wire.Frames(wire.HELLO_MAX).feed(head + _receive(sock, size))
+    hello = wire.parse(body, "", "")
+    if not isinstance(hello, wire.Hello):
+        raise wire.WireError("the first frame is not a hello")
+    return hello
+
+
+def _receive(sock: socket.socket, size: int) -> bytes:
+    data = b""
+    while len(data) < size:
+        more = sock.recv(size - len(data))
+        if not more:
+            raise ConnectionResetError("closed during hello")
+        data += more
+    return data

@@ -1,0 +1,50 @@
+"""Link events: what connections with peers report. The methods do nothing until they are overridden."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from ironkv.replication.peers import wire
+
+
+class LinkEvents:
+    """Callbacks of `replication.peers.links.Links`, all called in the event loop."""
+
+    def on_connect(self, peer: str) -> None:
+        """Handle a peer that can be reached now."""
+
+    def on_disconnect(self, peer: str) -> None:
+        """Handle a broken connection."""
+
+    def on_incarnation(self, peer: str, incarnation: int) -> None:
+        """Handle a new incarnation of a peer.
+
+        No message of an older one follows, and none of this one came before.
+        """
+
+    def on_raft_messages(self, peer: str, frame: wire.RaftMessages) -> None:
+        """Handle Raft messages of a peer."""
+
+    def on_busy_heartbeat(self, peer: str, term: int) -> None:
+        """Handle a probe or its answer, which reports the term that the peer leads; 0 for none."""
+
+    def on_snapshot_part(self, peer: str, content: list[Any]) -> None:
+        """Handle a part of a snapshot transfer, which is not checked yet."""
+
+    def on_published(self, published: wire.Published) -> None:
+        """Handle messages that a peer's clients published, in the peer's order, each at most once."""
+
+    def on_membership_request(self, peer: str, request: wire.MembershipRequest) -> None:
+        """Handle a membership command that another node passes on (`replication.membership`)."""
+
+    def on_membership_reply(self, peer: str, reply: wire.MembershipReply) -> None:
+        """Handle the result of a membership command that this node passed on."""
+
+    def on_forwarded(self, peer: str, frame: wire.Forwarded | wire.Fragment) -> None:
+        """Handle forwarded requests or replies.
+
+        They are in order on each connection. None follows once a newer connection has carried some.
+        """
+
+    def on_script_crash(self, peer: str, crash: wire.ScriptCrash) -> None:
+        """Handle the report that a script ended a peer's process (`features.scripts.crash_reporter`)."""

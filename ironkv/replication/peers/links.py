@@ -1,0 +1,831 @@
+"""Links between nodes: each node dials every other node, and sends on the connection that it dialled.
+
+A second connection to each peer carries only probes (`replication.peers.probes`).
+
+Lost, delayed or repeated messages do no harm, because Raft repeats them. So nothing is queued for an
+unreachable peer, and little for one that does not read.
+
+Only one kind of late message does harm: one that a node sent before it lost its data directory, if it arrives
+after the node has restarted with an empty one. The node has forgotten that message. So each data directory
+has a random number, its incarnation (`incarnation`), which is part of hello. Once a peer has shown a new
+incarnation, all its older connections are ignored.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+import ssl
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any, Final, NamedTuple, Protocol, cast
+
+from ironkv.raft.messages import Message
+from ironkv.replication.peers import wire
+from ironkv.replication.peers.certificates import check_certificate, receive_hello
+from ironkv.replication.peers.events import LinkEvents
+from ironkv.replication.peers.probes import Probe
+from ironkv.replication.peers.secret import (
+    BINDING_LEVEL,
+    Sides,
+    channel_binding,
+    check_nonce,
+    check_proof,
+    nonce,
+    proof,
+)
+from ironkv.system import clock
+from ironkv.system.open_files import (
+    CLIENT_PORT_LEAVES,
+    PEER_PORT_LEAVES,
+    descriptor_ceiling,
+    strangers_allowed,
+)
+from ironkv.system.tls import Port, PortLimits
+
+log = logging.getLogger(__name__)
+
+HELLO_S: Final = 5.0
+UNIDENTIFIED_MAX: Final = 128
+"""Maximum connections of unidentified peers. Beyond that, the oldest one is closed."""
+INBOUND_MAX: Final = 16
+NAMES_MAX: Final = 1_000
+"""Maximum number of different nodes that may ever connect."""
+SILENT_S: Final = 5
+"""Seconds for which the other machine may leave sent bytes unacknowledged."""
+RETRY_FIRST_S: Final = 0.05
+RETRY_MAX_S: Final = 0.5
+STALE_INCARNATION_S: Final = 10.0
+"""Seconds for which a peer's stale incarnation is rejected.
+
+This is longer than a connection of the dead process can remain unread beside that of its successor. It is not
+forever, in case this node met the two in the wrong order.
+"""
+QUEUED_MAX: Final = 64 << 20
+"""Maximum bytes waiting for a peer. Beyond that, messages are dropped."""
+PUBLISHED_QUEUED_MAX: Final = 16 << 20
+"""Maximum bytes waiting when published messages are added. They must not delay Raft messages for long."""
+FORWARDED_QUEUED_MAX: Final = 4 << 20
+"""Maximum bytes waiting when forwarded requests or replies are added. The sender keeps the rest."""
+PUBLISHED_FRAME: Final = 1 << 20
+"""Approximate bytes of published messages in one frame. A longer message has a frame to itself."""
+LOG_MISSED_S: Final = 5.0
+
+Address = tuple[str, int]
+
+
+class LinkView(NamedTuple):
+    """Description of a connection with a peer, for status displays."""
+
+    peer: str
+    dialled: bool
+    """Whether this node dialled."""
+    made_ms: int
+    unsent: int
+    """Bytes waiting to be sent."""
+
+
+class OtherShards(Protocol):
+    """What the links need of a node whose cluster is a shard (`features.shards.directory`)."""
+
+    def receive(self, data: bytes, check_sender: Callable[[str, str], None] | None = None) -> None:
+        """Handle a message, after calling `check_sender` with the id and the host that it names.
+
+        Raises WireError.
+        """
+
+    def hosts(self) -> Iterable[tuple[str, str]]:
+        """Return (id, host) of the known nodes of all shards."""
+
+    def lowest_level(self) -> int:
+        """Return a feature level that all nodes of all shards are known to support."""
+
+
+class Links:
+    """All connections of this node with its peers. `events` handles what they report."""
+
+    def __init__(
+        self,
+        cluster: str,
+        node_id: str,
+        peers: Mapping[str, Address],
+        frame_max: int,
+        events: LinkEvents,
+        *,
+        leads: Callable[[], int] = lambda: 0,
+        incarnation: int = 0,
+        secret: bytes = b"",
+        previous_secret: bytes = b"",
+        allow_insecure: bool = False,
+        feature_level: int = 0,
+        level_in_use: Callable[[], int] = lambda: 0,
+    ) -> None:
+        """Prepare the links.
+
+        `leads` returns the term that this node leads, or 0, for probes and their answers. `feature_level` is
+        the highest that this node supports, and `level_in_use` returns the one that all members support.
+        """
+        self.events = events
+        self.cluster = cluster
+        self.node_id = node_id
+        self.peers = dict(peers)
+        """Addresses of the peers to dial."""
+        self.founders: Mapping[str, Address] = {}
+        """Addresses of former founders, which must learn that the cluster exists."""
+        self.hosts = {peer: host for peer, (host, _) in peers.items()}
+        """Last known host of each node, this one included. A certificate may name it instead of the id."""
+        self.frame_max = frame_max
+        self.incarnation, self.secret, self.feature_level = incarnation, secret, feature_level
+        self.previous_secret = previous_secret
+        self.proved: dict[str, bytes] = {}
+        """Newest secret that each peer shares with this node, according to its last handshake."""
+        self.cluster_id = 0
+        """Id of this node's cluster, as the applied log names it."""
+        self.feature_levels: dict[str, int] = {}
+        """Highest feature level that each peer supports, according to its last hello."""
+        self.allow_insecure = allow_insecure
+        """Whether to accept peers without a secret or with another one, so that a running cluster can get
+        one."""
+        self.dialling_tls: ssl.SSLContext | None = None
+        """TLS context for dialled connections. Accepted ones use that of the port."""
+        self.leads = leads
+        self.level_in_use = level_in_use
+        self.shards: OtherShards | None = None
+        """None while the cluster is no shard."""
+        self._port = Port(
+            lambda: _Accepted(self), PortLimits(PEER_PORT_LEAVES, lambda: strangers_allowed(UNIDENTIFIED_MAX))
+        )
+        self._dialled: dict[str, _Dialled] = {}
+        self._probing: dict[str, _Probing] = {}
+        self._inbound: dict[str, _Accepted] = {}
+        """Identified nodes that this node does not dial.
+
+        They are members that this node's log does not name yet, or removed nodes that do not know it (Raft
+        §6).
+        """
+        self._accepted: set[_Accepted] = set()
+        self._unidentified: dict[Link, None] = {}
+        """Accepted connections of unidentified peers, oldest first."""
+        self._dialers: dict[tuple[type[_Dialled], str, str, int], asyncio.Task[None]] = {}
+        self._dialling = False
+        self._logged_rejections: set[str] = set()
+        self._incarnations: dict[str, int] = {}
+        self._stale_incarnations: dict[tuple[str, int], float] = {}
+        self._links_made = 0
+        self._published_on: dict[str, int] = {}
+        self._forwarded_on: dict[str, int] = {}
+        self.missed = 0
+        """Number of published messages that were not sent to a peer because it was too far behind."""
+        self._log_missed_at = 0.0
+
+    async def listen(self, host: str, port: int, tls: ssl.SSLContext | None = None) -> None:
+        """Open the cluster port. Raises OSError."""
+        await self._port.open(host, port, tls)
+
+    async def renew(self, accepting: ssl.SSLContext | None, dialling: ssl.SSLContext | None) -> None:
+        """Use other TLS contexts for new connections."""
+        self.dialling_tls = dialling
+        await self._port.renew(accepting)
+
+    @property
+    def secrets(self) -> list[bytes]:
+        """Secrets that this node accepts, the current one first."""
+        return [each for each in (self.secret, self.previous_secret) if each] if self.secret else []
+
+    def own_hello(self) -> wire.Hello:
+        """Return a hello for one new connection."""
+        return wire.Hello(
+            wire.VERSION, self.cluster, self.node_id, self.incarnation, nonce(self.secret), self.feature_level
+        )
+
+    def introduce(self, sock: socket.socket, peer: str) -> socket.socket:
+        """Identify this node on a blocking socket, and return the socket for writing.
+
+        The crash reporter needs this, while `_Dialled` does the same in the event loop. Raises OSError or
+        WireError.
+        """
+        if self.dialling_tls is None:
+            self._greet_blocking(sock, None)
+            return sock
+        session = self.dialling_tls.wrap_socket(sock)
+        try:
+            check_certificate(session.getpeercert(), peer, self.hosts.items())
+            self._greet_blocking(session, session)
+        except BaseException:
+            session.close()  # it has taken the descriptor from the caller's socket
+            raise
+        return session
+
+    def _greet_blocking(self, sock: socket.socket, session: ssl.SSLSocket | None) -> None:
+        mine = self.own_hello()
+        sock.sendall(wire.hello(*mine[1:]))
+        if self.secret:
+            theirs = receive_hello(sock)
+            if self.allow_insecure and not theirs.nonce:
+                return
+            check_nonce(self.secret, mine, theirs)
+            binding = channel_binding(session, mine, theirs)
+            digest = proof(self.secrets, dialled=True, dialler=mine, acceptor=theirs, binding=binding)
+            sock.sendall(wire.proof(digest))
+
+    def dial(self) -> None:
+        """Start to connect to every peer, and to reconnect while this node runs."""
+        self._dialling = True
+        self.set_peers(self.peers, self.founders)
+
+    def set_peers(self, peers: Mapping[str, Address], founders: Mapping[str, Address]) -> None:
+        """Dial exactly these peers and former founders from now on."""
+        for link in self._accepted:
+            if link.peer in self.peers and link.peer not in peers:
+                # It may be the leader, which an old snapshot does not name. So its next message is a visit.
+                link.has_carried = False
+        self.peers, self.founders = dict(peers), founders
+        self.hosts.update({peer: host for peer, (host, _) in {**founders, **peers}.items()})
+        wanted = [(kind, peer, *where) for peer, where in peers.items() for kind in (_Dialled, _Probing)]
+        wanted += [(_ToFounder, founder, *where) for founder, where in founders.items()]
+        for unwanted in self._dialers.keys() - wanted:
+            self._dialers.pop(unwanted).cancel()
+        if self._dialling:
+            for new in wanted:
+                if new not in self._dialers:
+                    self._dialers[new] = asyncio.create_task(self._keep_dialled(*new))
+
+    async def _keep_dialled(self, kind: type[_Dialled], peer: str, host: str, port: int) -> None:
+        loop = asyncio.get_running_loop()
+        wait = RETRY_FIRST_S
+        while True:
+            try:
+                # Not wait_for: in Python 3.11 it may lose a cancellation.
+                async with asyncio.timeout(HELLO_S):
+                    _, link = await loop.create_connection(
+                        lambda: kind(self, peer), host, port, ssl=self.dialling_tls
+                    )
+            except (OSError, RuntimeError) as error:  # RuntimeError: no thread can be started for the look-up
+                if isinstance(error, ssl.SSLCertVerificationError):
+                    self.refuse(peer, f"its certificate is invalid: {error.verify_message}")
+                wait = min(wait * 2, RETRY_MAX_S)
+            else:
+                try:
+                    if await link.closed:
+                        wait = RETRY_FIRST_S
+                finally:
+                    link.transport.close()
+            await asyncio.sleep(wait)
+
+    def send(self, messages: Iterable[Message], cluster_ms: float) -> None:
+        """Send each message to its `to`. Messages for unreachable peers are dropped."""
+        by_peer: dict[str, list[Message]] = {}
+        for message in messages:
+            by_peer.setdefault(message.to, []).append(message)
+        frame, packed = b"", None
+        for peer, outgoing in by_peer.items():
+            link = self._dialled.get(peer) or self._inbound.get(peer)
+            if link is not None and link.can_send():
+                content = wire.plain(outgoing)
+                if content != packed:  # followers mostly get the same content
+                    frame = wire.raft_messages(content, clock.wall_ms(), cluster_ms, self.cluster_id)
+                    packed = content
+                link.transport.write(frame)
+
+    def send_snapshot_part(self, peer: str, content: list[Any]) -> None:
+        """Send a snapshot part. It is dropped if the peer is unreachable or does not read."""
+        self.send_frame(peer, wire.snapshot_part(content))
+
+    def send_frame(self, peer: str, frame: bytes) -> bool:
+        """Send a frame. Return False if the peer is unreachable or does not read."""
+        link = self._dialled.get(peer) or self._inbound.get(peer)
+        if link is None or not link.can_send():
+            return False
+        link.transport.write(frame)
+        return True
+
+    def forward(self, peer: str, frame: bytes) -> bool:
+        """Send a forwarded frame.
+
+        Return False if too much waits for the peer, which would delay Raft messages.
+        """
+        link = self._dialled.get(peer) or self._inbound.get(peer)
+        if link is None or link.transport.get_write_buffer_size() > FORWARDED_QUEUED_MAX:
+            return False
+        link.transport.write(frame)
+        return True
+
+    def publish(self, published: wire.Published) -> None:
+        """Send messages that clients have published to every peer, in order. Without any, send the numbers.
+
+        A peer that cannot be reached or does not keep up misses them.
+        """
+        messages, origin, before = published
+        for some in _of_size(messages, PUBLISHED_FRAME) if messages else [messages]:
+            frame = wire.published(some, origin, before)
+            before += len(some)
+            for peer, link in self._dialled.items():
+                if link.transport.get_write_buffer_size() >= PUBLISHED_QUEUED_MAX:
+                    self._missed(peer, len(some))
+                elif self.feature_levels[peer] >= wire.NUMBERED_LEVEL:
+                    link.transport.write(frame)
+                elif some:
+                    link.transport.write(wire.published(some))
+
+    def _missed(self, peer: str, count: int) -> None:
+        now = asyncio.get_running_loop().time()
+        self.missed += count
+        if count and now >= self._log_missed_at:
+            self._log_missed_at = now + LOG_MISSED_S
+            log.warning(
+                "%s does not keep up: published messages for it are lost (%d so far)", peer, self.missed
+            )
+
+    def is_busy(self, peer: str) -> bool:
+        """Return whether a silent peer still runs, and probe it again."""
+        probing = self._probing.get(peer)
+        return probing is not None and peer in self._dialled and probing.probe.check(time.monotonic())
+
+    def send_busy_heartbeat(self) -> None:
+        """Send a busy heartbeat to every peer that probes this node."""
+        frame = wire.busy_heartbeat(self.leads())
+        for link in [*self._accepted]:
+            if link.probes:
+                link.transport.write(frame)
+
+    def online(self, peer: str) -> bool:
+        """Return whether the peer can be reached."""
+        return peer in self._dialled or peer in self._inbound
+
+    def view(self) -> list[LinkView]:
+        """Return the connections with identified peers, those dialled by this node first."""
+        known = [*self._dialled.values(), *(link for link in self._accepted if link.peer)]
+        return [
+            LinkView(link.peer, link.dialled, link.made_ms, link.transport.get_write_buffer_size())
+            for link in sorted(known, key=lambda link: (not link.dialled, link.peer, link.number))
+        ]
+
+    def refuse(self, label: str, why: str) -> None:
+        """Log a rejected peer, once per reason, because a misconfigured one calls twice a second."""
+        why = why[:200]
+        if f"{label} {why}" not in self._logged_rejections and len(self._logged_rejections) < 1000:
+            self._logged_rejections.add(f"{label} {why}")
+            log.warning("peer %s rejected: %s", label, why)
+
+    def met(self, peer: str, incarnation: int) -> None:
+        """Handle a peer's hello. Raises WireError if a newer incarnation of the peer is known."""
+        known = self._incarnations.get(peer)
+        if incarnation == known:
+            return
+        if known is None:
+            self._incarnations[peer] = incarnation
+            self.events.on_incarnation(peer, incarnation)
+            return
+        now = asyncio.get_running_loop().time()
+        if self._stale_incarnations.get((peer, incarnation), now) > now:
+            raise wire.WireError("its data directory has been replaced by another")
+        log.warning("%s has connected with another data directory than before", peer)
+        self._stale_incarnations[peer, known] = now + STALE_INCARNATION_S
+        self._incarnations[peer] = incarnation
+        for accepted in [link for link in self._accepted if link.peer == peer]:
+            accepted.hang_up()
+        if peer in self._dialled:
+            dialled = self._dialled[peer]
+            dialled.hang_up()
+            self.down(peer, dialled)
+        if peer in self._probing:
+            self._probing.pop(peer).hang_up()
+        self.events.on_incarnation(peer, incarnation)
+
+    def up(self, peer: str, link: _Dialled) -> None:
+        self._dialled[peer] = link
+        log.info("connected to %s", peer)
+        self.events.on_connect(peer)
+
+    def probes(self, peer: str, link: _Probing) -> None:
+        self._probing[peer] = link
+
+    def stops_probing(self, peer: str, link: _Probing) -> None:
+        if self._probing.get(peer) is link:
+            del self._probing[peer]
+
+    def down(self, peer: str, link: _Dialled) -> None:
+        if self._dialled.get(peer) is link:
+            del self._dialled[peer]
+            log.info("connection to %s lost", peer)
+            self.events.on_disconnect(peer)
+
+    @property
+    def full(self) -> bool:
+        """Whether no more unknown nodes are accepted."""
+        return len(self._inbound) >= INBOUND_MAX or len(self._incarnations) >= NAMES_MAX
+
+    def joined(self, link: _Accepted) -> None:
+        self._accepted.add(link)
+        self._unidentified[link] = None
+        for oldest in [*self._unidentified][: -strangers_allowed(UNIDENTIFIED_MAX)]:
+            del self._unidentified[oldest]
+            oldest.transport.abort()
+
+    def known(self, link: Link) -> None:
+        """Remove a connection from the unidentified ones."""
+        self._unidentified.pop(link, None)
+
+    def visited(self, link: _Accepted) -> None:
+        """Handle a peer's first message on a connection.
+
+        If this node does not dial the peer, it replies there.
+        """
+        if link.peer not in self.peers:
+            if link.peer not in self._inbound:
+                log.info("%s has connected, but is not a member as far as this node knows", link.peer)
+            self._inbound[link.peer] = link
+            self.events.on_connect(link.peer)
+
+    def number(self) -> int:
+        """Return the number of a new connection. Later ones have higher numbers."""
+        self._links_made += 1
+        return self._links_made
+
+    def on_published_frame(self, link: Link, published: wire.Published) -> None:
+        """Handle messages that a member's clients have published.
+
+        Once the peer has sent some on a newer connection, those on an older one are ignored: they would be
+        out of order.
+        """
+        if link.peer in self.peers and link.number >= self._published_on.get(link.peer, 0):
+            self._published_on[link.peer] = link.number
+            self.events.on_published(published)
+
+    def on_forwarded_frame(self, link: Link, frame: wire.Forwarded | wire.Fragment) -> None:
+        if link.number >= self._forwarded_on.get(link.peer, 0):
+            self._forwarded_on[link.peer] = link.number
+            self.events.on_forwarded(link.peer, frame)
+
+    def left(self, link: _Accepted) -> None:
+        self._accepted.discard(link)
+        self._unidentified.pop(link, None)
+        if self._inbound.get(link.peer) is link:
+            del self._inbound[link.peer]
+        if link.has_carried:
+            self.events.on_disconnect(link.peer)
+
+    async def close(self) -> None:
+        """Close all connections."""
+        dialers = [*self._dialers.values()]
+        for task in dialers:
+            task.cancel()
+        await asyncio.gather(*dialers, return_exceptions=True)
+        self._port.close()
+        for dialled in [*self._dialled.values(), *self._probing.values()]:
+            dialled.transport.close()
+        for accepted in [*self._accepted]:
+            accepted.transport.close()
+
+
+def _of_size(
+    messages: Iterable[tuple[bool, bytes, bytes]], maximum: int
+) -> Iterator[list[tuple[bool, bytes, bytes]]]:
+    """Yield the messages in lists of about `maximum` bytes, with at least one message each."""
+    some: list[tuple[bool, bytes, bytes]] = []
+    size = 0
+    for message in messages:
+        if some and size + len(message[2]) > maximum:
+            yield some
+            some, size = [], 0
+        some.append(message)
+        size += len(message[1]) + len(message[2]) + 16
+    if some:
+        yield some
+
+
+def _notice_silence(sock: socket.socket) -> None:
+    """Make the kernel end a connection on which nothing is acknowledged.
+
+    A network failure closes no connection. TCP would retry for a quarter of an hour at growing intervals,
+    while a new connection would be established at once.
+    """
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    if hasattr(socket, "TCP_USER_TIMEOUT"):
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, SILENT_S * 1000)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, SILENT_S)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 1)
+
+
+class Link(asyncio.Protocol):
+    """Connection that must begin with a hello, within a time limit.
+
+    Members and nodes of other shards have the same handshake. They differ only in `_check_member` or
+    `_check_shard`, which say which nodes may call, and in the nodes that `_check_tls` knows.
+    """
+
+    transport: asyncio.Transport
+    dialled: bool
+
+    def __init__(self, links: Links) -> None:
+        self.links = links
+        self.number = links.number()
+        self.made_ms = int(clock.wall_ms())
+        self.peer = ""
+        self.is_with_shard = False
+        """Whether the other side has identified itself as a node of another shard. It is no `peer` then."""
+        self.has_carried = False
+        """Whether it carried messages. The loss of a connection that only carried probes means nothing."""
+        self._has_hung_up = False
+        self._frames = wire.Frames(links.frame_max)
+        self._hello_timer: asyncio.TimerHandle | None = None
+        self.mine = links.own_hello()
+        self.theirs: wire.Hello | None = None
+        """Hello of the other side, proven or not."""
+        self._binding = b""
+        """Identity of the TLS session, which the proofs cover (`secret.channel_binding`)."""
+        self._checked_host: str | None = None
+        """Host that the other side has named in its last message as a node of a shard."""
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = cast(asyncio.Transport, transport)
+        sock = transport.get_extra_info("socket")
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        _notice_silence(sock)
+        self._hello_timer = asyncio.get_running_loop().call_later(HELLO_S, self.transport.abort)
+
+    def can_send(self) -> bool:
+        return self.transport.get_write_buffer_size() < QUEUED_MAX
+
+    def hang_up(self) -> None:
+        """Close the connection, ignore its remaining data, and do not report its end."""
+        self._has_hung_up, self.has_carried = True, False
+        self.transport.abort()
+
+    def data_received(self, data: bytes) -> None:
+        if self._has_hung_up:
+            return
+        try:
+            for body in self._frames.feed(data):
+                frame = wire.parse(body, self.peer, self.links.node_id)
+                if type(frame) is wire.RaftMessages and self.has_carried:
+                    self.links.events.on_raft_messages(self.peer, frame)
+                elif isinstance(frame, wire.Hello):
+                    self._greeted(frame)
+                elif isinstance(frame, wire.Proof):
+                    self._proven(frame.digest)
+                elif isinstance(frame, wire.ShardMessage):
+                    if not self.is_with_shard or self.links.shards is None:
+                        raise wire.WireError("an unexpected message of a shard")
+                    self.links.shards.receive(frame.data, self._check_sender)
+                elif not self.peer:
+                    raise wire.WireError("a message before hello")
+                elif isinstance(frame, wire.BusyHeartbeat):
+                    self._on_busy_heartbeat(frame.term)
+                elif isinstance(frame, wire.SnapshotPart):
+                    self.links.events.on_snapshot_part(self.peer, frame.content)
+                elif isinstance(frame, wire.Published):
+                    self.links.on_published_frame(self, frame)
+                elif isinstance(frame, wire.MembershipRequest):
+                    self.links.events.on_membership_request(self.peer, frame)
+                elif isinstance(frame, wire.MembershipReply):
+                    self.links.events.on_membership_reply(self.peer, frame)
+                elif isinstance(frame, wire.ScriptCrash):
+                    self.links.events.on_script_crash(self.peer, frame)
+                else:
+                    if not self.has_carried:
+                        self.has_carried = True
+                        self._spoke()
+                    if isinstance(frame, wire.RaftMessages):
+                        self.links.events.on_raft_messages(self.peer, frame)
+                    else:
+                        self.links.on_forwarded_frame(self, frame)
+        except wire.WireError as error:
+            host = self.transport.get_extra_info("peername") or ("?",)
+            self.links.refuse(self.peer or str(host[0]), str(error))
+            self.transport.abort()
+
+    def _greeted(self, hello: wire.Hello) -> None:
+        links = self.links
+        if self.theirs is not None:
+            raise wire.WireError("a second hello")
+        if hello.version != wire.VERSION:
+            raise wire.WireError(
+                f"it speaks peer protocol {hello.version}, this node {wire.VERSION}: these versions cannot "
+                "run in one cluster. Stop all nodes for this upgrade, see docs/guides/upgrade.md"
+            )
+        if self._is_of_shard(hello):
+            self._check_shard()
+        else:
+            self._check_member(hello)
+        self._check_name(hello.node)
+        if (session := self.transport.get_extra_info("ssl_object")) is not None:
+            self._binding = channel_binding(session, self.mine, hello)
+            self._check_tls(hello)
+        if not links.allow_insecure:
+            check_nonce(links.secret, self.mine, hello)
+        self.theirs = hello
+        if self.proves:
+            self._go_on()
+        else:
+            self._admit(hello)
+
+    def _is_of_shard(self, hello: wire.Hello) -> bool:
+        return hello.cluster == wire.ANY_SHARD and not self.dialled
+
+    def _check_member(self, hello: wire.Hello) -> None:
+        """Raise WireError unless the hello may be that of a node of this cluster."""
+        links = self.links
+        if hello.cluster != links.cluster:
+            raise wire.WireError(f"it is of cluster {hello.cluster!r}, this is {links.cluster!r}")
+        if hello.node == links.node_id:
+            raise wire.WireError("it has this node's own id")
+        if hello.node not in links.peers and links.full:
+            raise wire.WireError(f"{hello.node!r} is not a member of this cluster")
+
+    def _check_shard(self) -> None:
+        """Raise WireError unless this node can take a connection with a node of another shard."""
+        if self.links.shards is None:
+            raise wire.WireError("it is a node of a shard, and this node is still loading or is in no shard")
+        if self.transport.get_extra_info("ssl_object") is not None and not self.links.secret:
+            raise wire.WireError("shards need a cluster.secret, because any client may have a certificate")
+        if self.transport.get_extra_info("socket").fileno() >= descriptor_ceiling(CLIENT_PORT_LEAVES):
+            raise wire.WireError("it is a node of a shard, and only reserved file descriptors are left")
+
+    def _check_tls(self, hello: wire.Hello) -> None:
+        """Raise WireError if the certificate is not that of the node, or if its proof lacks a binding."""
+        links = self.links
+        proves_secret = bool(links.secret) and not links.allow_insecure
+        shards = links.shards if self._is_of_shard(hello) else None
+        level = links.level_in_use() if shards is None else shards.lowest_level()
+        if proves_secret and not self._binding and level >= BINDING_LEVEL:
+            raise wire.WireError(
+                f"it supports feature level {hello.feature_level}, the cluster uses {level}: upgrade it"
+            )
+        if shards is not None and not self.dialled and proves_secret and self._binding:
+            # The id does not tell which shard calls, and the hosts of a shard that is just joining are
+            # unknown. Its messages name its host, and `_check_sender` compares that with the certificate.
+            return
+        certificate = self.transport.get_extra_info("peercert")
+        check_certificate(certificate, hello.node, self._hosts(shards), proves_secret=proves_secret)
+
+    def _hosts(self, shards: OtherShards | None) -> Iterable[tuple[str, str]]:
+        """Return (id, host) of the nodes that the other side may be, as a member or as one of `shards`."""
+        return self.links.hosts.items() if shards is None else shards.hosts()
+
+    def _check_sender(self, node: str, host: str) -> None:
+        """Raise WireError unless the other side is the node of a shard that a message names as its sender."""
+        assert self.theirs is not None
+        if node != self.theirs.node:
+            raise wire.WireError(f"{self.theirs.node!r} has sent a message in the name of {node!r}")
+        if host != self._checked_host and self.transport.get_extra_info("ssl_object") is not None:
+            check_certificate(self.transport.get_extra_info("peercert"), node, [(node, host)])
+        self._checked_host = host
+
+    @property
+    def proves(self) -> bool:
+        """Whether both sides have a secret, and so exchange proofs."""
+        return bool(self.links.secret and self.theirs and self.theirs.nonce)
+
+    def _prove(self) -> None:
+        assert self.theirs is not None
+        self.transport.write(wire.proof(proof(self.links.secrets, **self._sides(self.dialled))))
+
+    def _proven(self, digest: bytes) -> None:
+        links = self.links
+        if self.theirs is None or self.peer or self.is_with_shard or not links.secret:
+            raise wire.WireError("an unexpected proof")
+        if not links.allow_insecure:
+            sides = self._sides(not self.dialled)
+            secret = check_proof(links.secrets, digest, **sides)
+            if not self._is_of_shard(self.theirs):
+                links.proved[self.theirs.node] = secret
+        if not self.dialled:
+            self._prove()
+        self._admit(self.theirs)
+
+    def _sides(self, dialled: bool) -> Sides:
+        assert self.theirs is not None
+        one, other = (self.mine, self.theirs) if self.dialled else (self.theirs, self.mine)
+        return {"dialled": dialled, "dialler": one, "acceptor": other, "binding": self._binding}
+
+    def _admit(self, hello: wire.Hello) -> None:
+        """Accept the peer, whose identity is now checked."""
+        self.is_with_shard = self._is_of_shard(hello)
+        if not self.is_with_shard:
+            self.links.met(hello.node, hello.incarnation)
+            self.links.feature_levels[hello.node] = hello.feature_level
+            self.peer = hello.node
+        self._frames.trust()
+        self._stop_timer()
+        self.links.known(self)
+        self._ready()
+
+    def _check_name(self, name: str) -> None:
+        pass
+
+    def _go_on(self) -> None:
+        """Continue the handshake after the other side's hello, if a proof is needed."""
+        raise NotImplementedError
+
+    def _ready(self) -> None:
+        raise NotImplementedError
+
+    def _spoke(self) -> None:
+        """Handle the first message on this connection."""
+
+    def _on_busy_heartbeat(self, term: int) -> None:
+        """Handle a busy heartbeat: the peer reports which term it leads."""
+        self.links.events.on_busy_heartbeat(self.peer, term)
+
+    def _stop_timer(self) -> None:
+        if self._hello_timer is not None:
+            self._hello_timer.cancel()
+            self._hello_timer = None
+
+
+class _Accepted(Link):
+    """Connection that a peer dialled: the peer sends, and this node receives."""
+
+    dialled = False
+    probes = False
+    """Whether it has carried a probe."""
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        super().connection_made(transport)
+        self.links.joined(self)
+
+    def _go_on(self) -> None:
+        self.transport.write(wire.hello(*self.mine[1:]))
+
+    def _ready(self) -> None:
+        if not self.proves:
+            self.transport.write(wire.hello(*self.mine[1:]))
+
+    def _spoke(self) -> None:
+        self.links.visited(self)
+
+    def _on_busy_heartbeat(self, term: int) -> None:
+        self.probes = True
+        super()._on_busy_heartbeat(term)
+        self.transport.write(wire.busy_heartbeat(self.links.leads()))
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._stop_timer()
+        self.links.left(self)
+
+
+class _Dialled(Link):
+    """Connection that this node dialled. It sends once the peer has answered its hello."""
+
+    dialled = True
+
+    def __init__(self, links: Links, wanted: str) -> None:
+        super().__init__(links)
+        self.wanted = wanted
+        self.closed: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+        """Future that resolves when the connection has ended: True if the peer had answered."""
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        super().connection_made(transport)
+        self.transport.write(wire.hello(*self.mine[1:]))
+
+    def _check_name(self, name: str) -> None:
+        if name != self.wanted:
+            raise wire.WireError(f"{name!r} answered at the address of {self.wanted!r}")
+
+    def _go_on(self) -> None:
+        self._prove()
+
+    def _ready(self) -> None:
+        self.links.up(self.peer, self)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._stop_timer()
+        self.links.down(self.wanted, self)
+        if not self.closed.done():
+            self.closed.set_result(bool(self.peer))
+
+
+class _Probing(_Dialled):
+    """Second connection to a peer, only for probes. Behind a large frame they would be late."""
+
+    def _ready(self) -> None:
+        self.probe = Probe(self.transport.get_extra_info("socket"), self._ask)
+        self.links.probes(self.peer, self)
+        self._ask()  # so that the peer knows where to send busy heartbeats
+
+    def _ask(self) -> None:
+        self.transport.write(wire.busy_heartbeat(self.links.leads()))
+
+    def _on_busy_heartbeat(self, term: int) -> None:
+        self.probe.answered()
+        super()._on_busy_heartbeat(term)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._stop_timer()
+        self.links.stops_probing(self.wanted, self)
+        if not self.closed.done():
+            self.closed.set_result(bool(self.peer))
+
+
+class _ToFounder(_Dialled):
+    """Connection to a former founder. Its only message carries the id of the cluster.
+
+    If the founder starts again with an empty directory and its old settings, it may know no other member.
+    Without this message, it could found a second cluster.
+    """
+
+    def _ready(self) -> None:
+        self.transport.write(wire.raft_messages([], clock.wall_ms(), 0, self.links.cluster_id))

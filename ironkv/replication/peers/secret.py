@@ -1,0 +1,118 @@
+"""Cluster secret: two nodes prove to each other that they know it, without sending it.
+
+    dialler → acceptor   hello, with a random number that was never used before
+    acceptor → dialler   hello, with a random number of its own
+    dialler → acceptor   proof: an HMAC of both hellos, keyed with the secret
+    acceptor → dialler   proof in the other role
+
+During a rotation a node has two secrets. It sends a proof for each, and one that matches is enough.
+
+Both proofs cover both numbers, so a proof cannot be replayed. They also cover the roles, so a proof cannot be
+sent back to its author. All later frames are neither encrypted nor signed. Use TLS on a network that others
+can write to.
+
+With TLS, the proofs also cover the TLS session (channel binding). Otherwise an attacker with an accepted
+certificate could pass the four messages between two nodes, each in a TLS session of its own, and then use a
+connection without knowing the secret. Nodes below `BINDING_LEVEL` cannot do this. No attacker can make two
+newer nodes leave it out, because the levels are part of the hellos, and so of the proofs.
+"""
+
+from __future__ import annotations
+
+import hmac
+import secrets
+import ssl
+from collections.abc import Sequence
+from typing import Final, TypedDict
+
+from ironkv.message_pack import pack
+from ironkv.replication.peers.wire import Hello, WireError
+
+NONCE_SIZE: Final = 16
+SECRET_MIN: Final = 16
+"""Minimum bytes of a secret. An eavesdropper on a handshake can try out secrets offline."""
+PROOF_SIZE: Final = 32
+TWO_PROOFS_LEVEL: Final = 3
+"""Feature level from which a node understands two proofs in one frame."""
+BINDING_LEVEL: Final = 4
+"""Feature level from which a node binds its proofs to the TLS session."""
+
+
+class Sides(TypedDict):
+    """Both hellos, the TLS session, and which side a proof is for."""
+
+    dialled: bool
+    dialler: Hello
+    acceptor: Hello
+    binding: bytes
+
+
+def nonce(secret: bytes) -> bytes:
+    """Return a random number for a hello.
+
+    It is empty without a secret, which tells this to the other side.
+    """
+    return secrets.token_bytes(NONCE_SIZE) if secret else b""
+
+
+def channel_binding(session: ssl.SSLObject | ssl.SSLSocket | None, mine: Hello, theirs: Hello) -> bytes:
+    """Return bytes that only the two ends of this TLS session have in common.
+
+    They are empty without TLS, and if one of the nodes is too old. Raises WireError.
+
+    The bytes are the Finished message of the handshake (`tls-unique`), a MAC of the whole handshake with both
+    certificates. RFC 9266 prefers an exporter for TLS 1.3, which Python's `ssl` does not offer. The known
+    attack on `tls-unique` needs both nodes to resume a session, and a node that dials never does.
+    """
+    if session is None or min(mine.feature_level, theirs.feature_level) < BINDING_LEVEL:
+        return b""
+    binding = session.get_channel_binding("tls-unique")
+    if not binding:
+        raise WireError("the TLS session has no channel binding")
+    return binding
+
+
+def proof(
+    known: Sequence[bytes], *, dialled: bool, dialler: Hello, acceptor: Hello, binding: bytes = b""
+) -> bytes:
+    """Return the proof of the side that dialled, or of the other one. `known` has the current secret first.
+
+    A peer of an older version has not been restarted for the rotation, so it gets the previous secret.
+    """
+    if (acceptor if dialled else dialler).feature_level < TWO_PROOFS_LEVEL:
+        known = known[-1:]
+    return b"".join(_digest(secret, dialled, dialler, acceptor, binding) for secret in known)
+
+
+def _digest(secret: bytes, dialled: bool, dialler: Hello, acceptor: Hello, binding: bytes) -> bytes:
+    message = pack((b"ironkv peer", dialled, tuple(dialler), tuple(acceptor)))
+    return hmac.digest(secret, message + binding, "sha256")
+
+
+def check_nonce(secret: bytes, mine: Hello, theirs: Hello) -> None:
+    """Raise WireError if only one side has a secret, or if the other side's random number is not valid."""
+    if secret and not theirs.nonce:
+        raise WireError("it has no cluster.secret, this node has one")
+    if theirs.nonce and not secret:
+        raise WireError("it has a cluster.secret, this node has none")
+    if secret and (len(theirs.nonce) != NONCE_SIZE or theirs.nonce == mine.nonce):
+        raise WireError("its hello has an invalid or a copied nonce")
+
+
+def check_proof(
+    known: Sequence[bytes],
+    given: bytes,
+    *,
+    dialled: bool,
+    dialler: Hello,
+    acceptor: Hello,
+    binding: bytes = b"",
+) -> bytes:
+    """Return the first secret of `known` that the other side has proved. Raises WireError without one."""
+    for secret in known:
+        expected = _digest(secret, dialled, dialler, acceptor, binding)
+        if any(hmac.compare_digest(each, expected) for each in (given[:PROOF_SIZE], given[PROOF_SIZE:])):
+            return secret
+    if binding:
+        raise WireError("its cluster.secret differs from that of this node, or a third party ends its TLS")
+    raise WireError("its cluster.secret differs from that of this node")

@@ -1,0 +1,148 @@
+"""Shard links: messages to the nodes of other shards, through their cluster ports.
+
+A node dials another one when it first has a message for it, and only sends on that connection. The handshake
+is that of `replication.peers.links`, with `wire.ANY_SHARD` as the name of the cluster. A message may be lost.
+
+So a node may have two connections for each node of the other shards. They never use the file descriptors that
+are reserved for its own shard and its disk (`system.open_files`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Iterable
+from typing import Final, cast
+
+from ironkv.replication.peers import wire
+from ironkv.replication.peers.links import (
+    HELLO_S,
+    QUEUED_MAX,
+    RETRY_FIRST_S,
+    Address,
+    Link,
+    Links,
+    OtherShards,
+)
+from ironkv.system.open_files import OWN_FILES, raise_open_files_limit, unreserved
+
+log = logging.getLogger(__name__)
+
+IDLE_S: Final = 120.0
+"""Seconds without a message after which a connection is closed. Its node may have left the cluster."""
+
+
+class ShardLinks:
+    """Connections that this node has dialled to nodes of other shards."""
+
+    def __init__(self, links: Links) -> None:
+        self._links = links
+        self._to: dict[tuple[str, Address], _ToShard] = {}
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._dialling = 0
+        """Number of connections that are being made. Their sockets may not exist yet."""
+        self._wanted = 0
+        """Connections of clients and shards at the last call of `expect`."""
+
+    def expect(self, nodes: int, clients: int) -> None:
+        """Raise the limit on open files for the connections with so many nodes, beside so many clients."""
+        before, self._wanted = self._wanted, clients + 2 * nodes
+        if self._wanted != before and raise_open_files_limit(self._wanted) < self._wanted:
+            log.warning(
+                "%d clients and the %d nodes of other shards may need %d file descriptors, which the system "
+                "does not allow: increase 'ulimit -n', or lower maxclients",
+                clients,
+                nodes,
+                self._wanted + OWN_FILES,
+            )
+
+    def send(self, node: str, address: Address, data: bytes) -> None:
+        """Send a message to a node. It is dropped if the node cannot be reached, or does not read."""
+        link = self._to.get((node, address))
+        if link is None:
+            if unreserved() <= self._dialling:
+                return
+            self._dialling += 1
+            link = self._to[node, address] = _ToShard(self._links, node, address[0])
+            task = asyncio.create_task(self._dial(address, link))
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
+        link.send(wire.shard_message(data))
+
+    async def _dial(self, address: Address, link: _ToShard) -> None:
+        try:
+            await self._connect(address, link)
+        except (OSError, RuntimeError):  # RuntimeError: no thread can be started for the look-up
+            await asyncio.sleep(RETRY_FIRST_S)
+        else:
+            try:
+                while link.was_used and not link.closed.done():
+                    link.was_used = False
+                    await asyncio.wait([link.closed], timeout=IDLE_S)
+            finally:
+                link.transport.close()
+        del self._to[link.wanted, address]
+
+    async def _connect(self, address: Address, link: _ToShard) -> None:
+        loop = asyncio.get_running_loop()
+        try:
+            async with asyncio.timeout(HELLO_S):
+                await loop.create_connection(lambda: link, *address, ssl=self._links.dialling_tls)
+        finally:
+            self._dialling -= 1
+
+    async def close(self) -> None:
+        """Close all connections."""
+        tasks = [*self._tasks]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+
+class _ToShard(Link):
+    """Connection to a node of another shard. Messages wait here until the handshake has ended."""
+
+    dialled = True
+
+    def __init__(self, links: Links, wanted: str, host: str) -> None:
+        super().__init__(links)
+        self.wanted = wanted
+        self._host = host
+        self.mine = self.mine._replace(cluster=wire.ANY_SHARD)
+        self.closed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self.was_used = False
+        self._waiting: bytearray | None = bytearray()
+
+    def send(self, frame: bytes) -> None:
+        self.was_used = True
+        if self._waiting is None:
+            if self.can_send() and not self.transport.is_closing():
+                self.transport.write(frame)
+        elif len(self._waiting) < QUEUED_MAX:
+            self._waiting += frame
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        super().connection_made(transport)
+        self.transport.write(wire.hello(*self.mine[1:]))
+
+    def _is_of_shard(self, hello: wire.Hello) -> bool:
+        return True
+
+    def _check_name(self, name: str) -> None:
+        if name != self.wanted:
+            raise wire.WireError(f"{name!r} answered at the address of {self.wanted!r}")
+
+    def _hosts(self, shards: OtherShards | None) -> Iterable[tuple[str, str]]:
+        return [(self.wanted, self._host)]
+
+    def _go_on(self) -> None:
+        self._prove()
+
+    def _ready(self) -> None:
+        waiting, self._waiting = cast(bytearray, self._waiting), None
+        self.transport.write(waiting)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._stop_timer()
+        if not self.closed.done():
+            self.closed.set_result(None)

@@ -1,0 +1,18 @@
+"""The replicated state, and all that each replica computes from the log.
+
+Guarantees
+    The same entries give the same state on every replica, including encodings and the order of keys. So this
+    package uses no clock, no disk and no network, and it never waits.
+
+Reading order
+    keyspace   the databases, their drafts, and their form in a snapshot
+    types      the types of values
+    tables     the state outside the keys, such as users and sessions
+    commands   one row and one handler for each Redis command
+    machine    how a log entry is applied
+    lua        the sandbox of EVAL and FCALL
+    rdb        the file format of Redis, and DUMP payloads
+
+Two modules serve several of these parts: `slots` maps a key to its hash slot, and `expiry` orders keys and
+fields by their deadlines.
+"""

@@ -1,0 +1,174 @@
+"""ACL commands: a change of users is a write. `features.acl.commands` shows them.
+
+`rules` parses ACL rules, `permissions` checks requests, and `users` checks passwords.
+"""
+
+from __future__ import annotations
+
+import secrets
+from typing import Final
+
+from ironkv.errors import CommandError
+from ironkv.resp.quoting import decode_text
+from ironkv.resp.replies import OK, Reply
+from ironkv.state.commands.acl.rules import changed, merged, without_passwords
+from ironkv.state.commands.arguments import integer
+from ironkv.state.commands.containers import container, wrong_subcommand
+from ironkv.state.commands.table import CATEGORIES, Args, Route, command, every
+from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.tables.feature_level import SIZE_LIMITS
+from ironkv.state.tables.size_limits import USERS_BYTES, check_total
+from ironkv.state.tables.users import DEFAULT_NAME, DEFAULT_USER, User
+
+GENPASS_MAX: Final = 4096
+NO_FILE: Final = (
+    "ERR This Redis instance is not configured to use an ACL file. You may want to specify users via the ACL "
+    "SETUSER command and then issue a CONFIG REWRITE (assuming you have a Redis configuration file set) in "
+    "order to store users in the Redis configuration."
+)
+
+
+container(
+    "ACL",
+    """
+CAT [<category>]
+    List all commands that belong to <category>, or all command categories
+    when no category is specified.
+DELUSER <username> [<username> ...]
+    Delete a list of users.
+DRYRUN <username> <command> [<arg> ...]
+    Returns whether the user can execute the given command without executing the command.
+GETUSER <username>
+    Get the user's details.
+GENPASS [<bits>]
+    Generate a secure 256-bit user password. The optional `bits` argument can
+    be used to specify a different size.
+LIST
+    Show users details in config file format.
+LOAD
+    Reload users from the ACL file.
+LOG [<count> | RESET]
+    Show the ACL log entries.
+SAVE
+    Save the current config to the ACL file.
+SETUSER <username> <attribute> [<attribute> ...]
+    Create or modify a user with the specified attributes.
+USERS
+    List all the registered usernames.
+WHOAMI
+    Return the current connection username.
+""",
+    traits="+during_migration",
+    secrets_from=2,
+)
+
+
+# -- changing users
+
+
+def check_setuser(args: Args) -> None:
+    """Check an ACL SETUSER, and replace passwords in `args` by their hashes. Raises CommandError.
+
+    The log is kept for long, and other nodes read it, so it must not hold passwords.
+    """
+    if any(byte in b"\t\n\v\f\r \0" for byte in args[2]):
+        raise CommandError("ERR Usernames can't contain spaces or null characters")
+    args[3:] = without_passwords(merged(args[3:]))
+
+
+@command(
+    "ACL|SETUSER",
+    -3,
+    Route.WRITE,
+    "admin noscript loading stale +heavy +changes_users +for_all_shards +has_password +audited",
+    check=check_setuser,
+)
+def acl_setuser(db: Database, args: Args, now_ms: int) -> Reply:
+    """ACL SETUSER username [rule [rule ...]]."""
+    keyspace, name = db.keyspace, args[2]
+    known = keyspace.users.get(name, DEFAULT_USER if name == DEFAULT_NAME else User(name))
+    user = changed(known, args[3:])
+    if keyspace.feature_level >= SIZE_LIMITS:
+        _check_size(keyspace.users, user)
+    keyspace.users[name] = user
+    keyspace.notify_users()
+    return OK
+
+
+def _check_size(users: dict[bytes, User], user: User) -> None:
+    """Raise CommandError if the users would be too large with this new or changed one.
+
+    The check is part of apply, because only then are the changes in front of this one known.
+    """
+    known = users.get(user.name)
+    if known is not None and user.size <= known.size:
+        return
+    before = sum(each.size for each in users.values())
+    after = before + user.size - (0 if known is None else known.size)
+    check_total("the users", before, after, USERS_BYTES, "delete users, or shorten their rules")
+
+
+def check_deluser(args: Args) -> None:
+    """Reject the deletion of the default user. Raises CommandError."""
+    if DEFAULT_NAME in args[2:]:
+        raise CommandError("ERR The 'default' user cannot be removed")
+
+
+@command(
+    "ACL|DELUSER",
+    -3,
+    Route.WRITE,
+    "admin noscript loading stale +deletes +changes_users +for_all_shards +audited +audits_arguments",
+    check=check_deluser,
+)
+def acl_deluser(db: Database, args: Args, now_ms: int) -> Reply:
+    """ACL DELUSER username [username ...]."""
+    check_deluser(args)
+    users = db.keyspace.users
+    removed = sum(users.pop(name, None) is not None for name in args[2:])
+    if removed:
+        db.keyspace.notify_users()
+    return removed
+
+
+# -- commands that need no users
+
+
+@command("ACL|CAT", -2, Route.LOCAL, "noscript loading stale")
+def acl_cat(client: object, args: Args) -> Reply:
+    """ACL CAT [category]."""
+    if len(args) > 3:
+        raise wrong_subcommand(args)
+    if len(args) == 2:
+        return [category.encode() for category in CATEGORIES]
+    category = decode_text(args[2]).lower()
+    if category not in CATEGORIES:
+        raise CommandError(f"ERR Unknown category '{decode_text(args[2])}'")
+    return [each.lower_name.encode() for each in every() if category in each.acl_categories]
+
+
+@command("ACL|GENPASS", -2, Route.LOCAL, "noscript loading stale")
+def acl_genpass(client: object, args: Args) -> Reply:
+    """ACL GENPASS [bits]."""
+    if len(args) > 3:
+        raise wrong_subcommand(args)
+    bits = integer(args[2]) if len(args) == 3 else 256
+    if not 0 < bits <= GENPASS_MAX:
+        raise CommandError(
+            "ERR ACL GENPASS argument must be the number of bits for the output password, a positive number "
+            f"up to {GENPASS_MAX}"
+        )
+    digits = (bits + 3) // 4
+    return secrets.token_hex((digits + 1) // 2)[:digits].encode()
+
+
+@command("ACL|SAVE", 2, Route.LOCAL, "admin noscript loading stale")
+def acl_save(client: object, args: Args) -> Reply:
+    """Reject the command: there is no ACL file, because users are replicated."""
+    raise CommandError(NO_FILE)
+
+
+@command("ACL|LOAD", 2, Route.LOCAL, "admin noscript loading stale")
+def acl_load(client: object, args: Args) -> Reply:
+    """Reject the command, as `acl_save` does."""
+    raise CommandError(NO_FILE)

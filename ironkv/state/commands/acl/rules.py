@@ -1,0 +1,240 @@
+"""ACL rules: parsing of the arguments of ACL SETUSER, such as `on`, `>password`, `~key*`, `+@read`, `(…)`.
+
+A user keeps its command rules as given, without those that a later rule overrides. Redis 7.2 does the same.
+https://redis.io/docs/latest/commands/acl-setuser/
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from dataclasses import replace
+from hashlib import sha256
+from typing import Final
+
+from ironkv.errors import CommandError
+from ironkv.resp.inline import split_words
+from ironkv.resp.quoting import decode_text
+from ironkv.state.commands.table import CATEGORIES, TABLE, Command
+from ironkv.state.tables.users import READ, WRITE, Selector, User
+
+UNKNOWN: Final = "Unknown command or category name in ACL"
+SYNTAX: Final = "Syntax error"
+NO_SUBCOMMAND: Final = "Allowing first-arg of a subcommand is not supported"
+NO_SUCH_PASSWORD: Final = "The password you are trying to remove from the user does not exist"
+NO_HASH: Final = (
+    "The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters"
+)
+AFTER_ALL_KEYS: Final = (
+    "Adding a pattern after the * pattern (or the 'allkeys' flag) is not valid and does not have any effect. "
+    "Try 'resetkeys' to start with an empty list of patterns"
+)
+AFTER_ALL_CHANNELS: Final = (
+    "Adding a pattern after the * pattern (or the 'allchannels' flag) is not valid and does not have any "
+    "effect. Try 'resetchannels' to start with an empty list of channels"
+)
+_is_hash = re.compile(rb"[0-9a-f]{64}").fullmatch
+_has_password = re.compile(rb"[<>]").search
+_has_blank = re.compile(rb"[\t-\r \0]").search
+
+
+class Wrong(Exception):
+    """Error for an invalid rule, with Redis's message."""
+
+
+def hashed(password: bytes) -> bytes:
+    """Return the stored form of a password: SHA-256 in hexadecimal."""
+    return sha256(password).hexdigest().encode()
+
+
+_AS_HASH: Final = {b">": b"#", b"<": b"!"}
+
+
+def without_passwords(words: list[bytes]) -> list[bytes]:
+    """Return the same rules with hashes in place of passwords, so that they may be logged."""
+    return [_without_password_in(word) for word in words]
+
+
+def _without_password_in(word: bytes) -> bytes:
+    """Return a rule with hashes in place of passwords.
+
+    A selector cannot have passwords, so a rule with one fails. It fails only when it is applied, and
+    therefore gets into the log.
+    """
+    if word[:1] != b"(":
+        return _as_hash(word)
+    inner = split_words(word[1:-1])
+    if inner is None:  # an unclosed quote: Redis takes the selector as empty
+        return b"()"
+    # A selector within a selector fails, too. No recursion: its limit would depend on the caller's stack.
+    hidden = [b"()" if each[:1] == b"(" and _has_password(each) else _as_hash(each) for each in inner]
+    return word if hidden == inner else b"(" + b" ".join(hidden) + b")"
+
+
+def _as_hash(word: bytes) -> bytes:
+    return _AS_HASH[word[:1]] + hashed(word[1:]) if word[:1] in _AS_HASH else word
+
+
+def merged(words: list[bytes]) -> list[bytes]:
+    """Join the arguments of each selector `( … )` into one. Raises CommandError."""
+    found: list[bytes] = []
+    opened: bytes | None = None
+    first = b""
+    for word in words:
+        if word.startswith(b"(") and not word.endswith(b")"):
+            opened = first = word
+        elif opened is None:
+            found.append(word)
+        else:
+            opened += b" " + word
+            if word.endswith(b")"):
+                found.append(opened)
+                opened = None
+    if opened is not None:
+        raise CommandError(f"ERR Unmatched parenthesis in acl selector starting at '{decode_text(first)}'.")
+    return found
+
+
+def changed(user: User, words: Iterable[bytes]) -> User:
+    """Return a user with all rules applied. Raises CommandError, which names the first invalid rule."""
+    for word in words:
+        try:
+            user = _applied(user, word)
+        except Wrong as wrong:
+            raise CommandError(f"ERR Error in ACL SETUSER modifier '{decode_text(word)}': {wrong}") from None
+    return user
+
+
+def _applied(user: User, word: bytes) -> User:
+    match word.lower():
+        case b"on":
+            return replace(user, enabled=True)
+        case b"off":
+            return replace(user, enabled=False)
+        case b"nopass":
+            return replace(user, nopass=True, passwords=())
+        case b"skip-sanitize-payload":
+            return replace(user, trusted_payloads=True)
+        case b"sanitize-payload":
+            return replace(user, trusted_payloads=False)
+        case b"resetpass":
+            return replace(user, nopass=False, passwords=())
+        case b"clearselectors":
+            return replace(user, selectors=())
+        case b"reset":
+            return User(user.name)
+    if word[:1] in (b">", b"#"):
+        return _with_password(user, hashed(word[1:]) if word[:1] == b">" else word[1:])
+    if word[:1] in (b"<", b"!"):
+        return _without_password(user, hashed(word[1:]) if word[:1] == b"<" else word[1:])
+    if word[:1] == b"(":
+        if word[-1:] != b")" or len(word) < 2:
+            raise Wrong(SYNTAX)
+        selector = Selector()
+        for inner in split_words(word[1:-1]) or ():
+            selector = _selected(selector, inner)
+        return replace(user, selectors=(*user.selectors, selector))
+    return replace(user, root=_selected(user.root, word))
+
+
+def _with_password(user: User, password: bytes) -> User:
+    if not _is_hash(password):
+        raise Wrong(NO_HASH)
+    known = user.passwords if password in user.passwords else (*user.passwords, password)
+    return replace(user, nopass=False, passwords=known)
+
+
+def _without_password(user: User, password: bytes) -> User:
+    if not _is_hash(password):
+        raise Wrong(NO_HASH)
+    if password not in user.passwords:
+        raise Wrong(NO_SUCH_PASSWORD)
+    return replace(user, passwords=tuple(known for known in user.passwords if known != password))
+
+
+def _selected(selector: Selector, word: bytes) -> Selector:
+    match word.lower():
+        case b"allkeys" | b"~*":
+            return replace(selector, all_keys=True, keys=())
+        case b"resetkeys":
+            return replace(selector, all_keys=False, keys=())
+        case b"allchannels" | b"&*":
+            return replace(selector, all_channels=True, channels=())
+        case b"resetchannels":
+            return replace(selector, all_channels=False, channels=())
+        case b"allcommands" | b"+@all":
+            return replace(selector, all_commands=True, commands=())
+        case b"nocommands" | b"-@all":
+            return replace(selector, all_commands=False, commands=())
+    if word[:1] in (b"~", b"%"):
+        return _with_keys(selector, word)
+    if word[:1] == b"&":
+        return _with_channel(selector, word[1:])
+    if word[:1] in (b"+", b"-"):
+        return replace(selector, commands=_with_command(selector.commands, word.lower()))
+    raise Wrong(SYNTAX)
+
+
+def _with_keys(selector: Selector, word: bytes) -> Selector:
+    if selector.all_keys:
+        raise Wrong(AFTER_ALL_KEYS)
+    letters, tilde, pattern = word.partition(b"~")
+    letters = letters.upper()
+    if not tilde or letters not in (b"", b"%R", b"%W", b"%RW", b"%WR") or _has_blank(pattern):
+        raise Wrong(SYNTAX)
+    uses = READ * (b"R" in letters) | WRITE * (b"W" in letters) if letters else READ | WRITE
+    keys = {known: flags for flags, known in selector.keys}
+    keys[pattern] = keys.get(pattern, 0) | uses
+    return replace(selector, keys=tuple((flags, known) for known, flags in keys.items()))
+
+
+def _with_channel(selector: Selector, pattern: bytes) -> Selector:
+    if selector.all_channels:
+        raise Wrong(AFTER_ALL_CHANNELS)
+    if _has_blank(pattern):
+        raise Wrong(SYNTAX)
+    return replace(selector, channels=tuple(dict.fromkeys((*selector.channels, pattern))))
+
+
+def _with_command(commands: tuple[bytes, ...], word: bytes) -> tuple[bytes, ...]:
+    """Add a rule such as `+get`, `-config|set` or `+@read`, and drop the rules that it overrides by name."""
+    name = word[1:]
+    if name[:1] == b"@":
+        if decode_text(name[1:]) not in CATEGORIES:
+            raise Wrong(UNKNOWN)
+    else:
+        _check_name(word)
+    kept = [known for known in commands if known[1:] != name and not known[1:].startswith(name + b"|")]
+    return (*kept, word)
+
+
+def _check_name(word: bytes) -> None:
+    container, bar, rest = word[1:].partition(b"|")
+    command = TABLE.get(container.upper())
+    if command is None:
+        raise Wrong(UNKNOWN)
+    if not bar:
+        return
+    if b"|" in rest:
+        raise Wrong(NO_SUBCOMMAND if rest.partition(b"|")[0].upper() in command.subcommands else UNKNOWN)
+    if command.subcommands:
+        if rest and rest.upper() not in command.subcommands:
+            raise Wrong(UNKNOWN)
+    elif word[:1] == b"-":  # rules can allow a single first argument, but not deny one
+        raise Wrong(UNKNOWN)
+    if not rest:
+        raise Wrong(SYNTAX)
+
+
+def matches(word: bytes, command: Command, args: list[bytes]) -> bool:
+    """Return whether a rule `+…` or `-…` applies to this request."""
+    name = decode_text(word[1:])
+    if name[0] == "@":
+        return name[1:] in command.acl_categories
+    if name == command.lower_name:
+        return True
+    container, bar, _ = name.partition("|")
+    if not bar:
+        return command.lower_name.partition("|")[0] == name
+    # The first argument of a command without subcommands: `+select|0`.
+    return container == command.lower_name and len(args) > 1 and args[1].lower() == word[2 + len(container) :]

@@ -1,0 +1,148 @@
+"""Users: password checks, and the ACL log of this node.
+
+Users are part of the replicated state (`Keyspace.users`). At first, the default user needs no password. While
+that is so, a node with the setting `requirepass` asks for the password in the setting.
+"""
+
+from __future__ import annotations
+
+import hmac
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, replace
+from typing import Final
+
+from ironkv.state.commands.acl.permissions import Reason
+from ironkv.state.commands.acl.rules import hashed
+from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.tables.users import DEFAULT_NAME, DEFAULT_USER, User
+
+SAME_WITHIN_MS: Final = 60_000
+"""Milliseconds within which a repeated denial is counted in the same entry."""
+NAME_MAX: Final = 256
+"""Maximum bytes of an object's or user's name in the log."""
+
+
+@dataclass(slots=True)
+class Logged:
+    """Entry of ACL LOG."""
+
+    id: int
+    reason: Reason
+    context: bytes
+    """`toplevel`, `multi` or `lua`."""
+    object: bytes
+    user: bytes
+    client: bytes
+    """Line of the client in CLIENT LIST."""
+    created_ms: int
+    updated_ms: int
+    count: int = 1
+
+
+class AclLog:
+    """Recent denials on this node, newest first."""
+
+    def __init__(self) -> None:
+        self.entries: list[Logged] = []
+        self.maximum = 128
+        """Maximum number of entries (acllog-max-len)."""
+        self.denied = dict.fromkeys(Reason, 0)
+        self._last_id = 0
+
+    def add(
+        self, reason: Reason, context: bytes, what: bytes, user: bytes, client: bytes, now_ms: int
+    ) -> None:
+        what, user = what[:NAME_MAX], user[:NAME_MAX]
+        self.denied[reason] += 1
+        for index, entry in enumerate(self.entries[:10]):
+            same = (entry.reason, entry.context, entry.object, entry.user) == (reason, context, what, user)
+            if same and now_ms - entry.updated_ms <= SAME_WITHIN_MS:
+                entry.count += 1
+                entry.updated_ms, entry.client = now_ms, client
+                self.entries.insert(0, self.entries.pop(index))
+                return
+        self.entries.insert(0, Logged(self._last_id, reason, context, what, user, client, now_ms, now_ms))
+        self._last_id += 1
+        del self.entries[self.maximum :]
+
+    def clear(self) -> None:
+        self.entries.clear()
+
+
+class Accounts:
+    """Users as this node sees them. `configured` returns the passwords in the settings, newest first."""
+
+    def __init__(self, keyspace: Keyspace, configured: Callable[[], tuple[str, ...]]) -> None:
+        self._keyspace = keyspace
+        self._configured = configured
+        self.log = AclLog()
+        self._plain_password = ""
+
+    def remember_password(self, password: str) -> None:
+        """Remember a password from CONFIG SET requirepass, so that CONFIG GET can show it."""
+        self._plain_password = password
+
+    def password_shown(self) -> str:
+        """Return the default user's password if this node knows its plain text, else an empty string."""
+        user = self.user(DEFAULT_NAME)
+        for password in (self._plain_password, *self._configured()[:1]):
+            if password and user is not None and _hash(password) in user.passwords:
+                return password
+        return ""
+
+    def user(self, name: bytes) -> User | None:
+        """Return a user according to the entries that this node has applied, or None."""
+        user = self._keyspace.users.get(name)
+        if name != DEFAULT_NAME:
+            return user
+        user = user or DEFAULT_USER
+        if user.nopass and (passwords := self._configured()):
+            user = replace(user, nopass=False, passwords=tuple(map(_hash, passwords)))
+        return user
+
+    def everyone(self) -> list[User]:
+        """Return all users, sorted by name."""
+        names = sorted({*self._keyspace.users, DEFAULT_NAME})
+        return [user for name in names if (user := self.user(name)) is not None]
+
+    @property
+    def open(self) -> bool:
+        """Whether a new connection is the default user without authentication."""
+        user = self.user(DEFAULT_NAME)
+        return user is not None and user.enabled and user.nopass
+
+    def is_open_with(self, users: Iterable[User]) -> bool:
+        """Return what `open` would be if these were the users of the state."""
+        default = next((user for user in users if user.name == DEFAULT_NAME), DEFAULT_USER)
+        return default.enabled and default.nopass and not self._configured()
+
+    @property
+    def wide_open(self) -> bool:
+        """Whether a new connection may do everything without authentication."""
+        user = self.user(DEFAULT_NAME)
+        return self.open and user is not None and user.unrestricted
+
+    def accepts(self, name: bytes, password: bytes) -> bool:
+        """Return whether this user exists, is enabled and has this password."""
+        user = self.user(name)
+        if user is None or not user.enabled:
+            return False
+        if user.nopass:
+            return True
+        given = hashed(password)
+        return any(hmac.compare_digest(given, known) for known in user.passwords)
+
+    def is_setting(self, password: bytes) -> bool:
+        """Return whether a password is one of this node's settings."""
+        return any(hmac.compare_digest(hashed(password), _hash(each)) for each in self._configured())
+
+    @property
+    def setting_counts(self) -> bool:
+        """Whether the passwords in the settings are those of the default user."""
+        user = self.user(DEFAULT_NAME)
+        hashes = {_hash(each) for each in self._configured()}
+        return user is not None and user.enabled and bool(hashes) and hashes.issubset(user.passwords)
+
+
+def _hash(password: str) -> bytes:
+    return hashed(password.encode("utf-8", "surrogateescape"))

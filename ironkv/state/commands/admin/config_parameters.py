@@ -1,0 +1,109 @@
+"""Parameters of CONFIG GET and CONFIG SET: those of `config.parameters`, and those that are not settings.
+
+Threshold    an encoding limit: it belongs to the cluster and changes through the log
+Password     the default user's password, which also belongs to the cluster
+Fixed        a value that IronKV cannot change: CONFIG SET accepts only that value
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from ironkv.config import parameters
+from ironkv.config.parameters import (
+    IMMUTABLE,
+    Immutable,
+    Parameter,
+    Refused,
+    bounded,
+    parse_bytes,
+    parse_integer,
+)
+from ironkv.state.commands.acl.rules import hashed
+from ironkv.state.commands.admin.encoding_limits import SIZES, Size
+from ironkv.state.keyspace.keyspace import Keyspace
+
+if TYPE_CHECKING:
+    from ironkv.config.settings import Settings
+    from ironkv.state.commands.acl.users import Accounts
+
+
+class Fixed(Parameter):
+    """A parameter with the same value on every node, independent of the settings."""
+
+    def __init__(self, value: str, *also: str) -> None:
+        super().__init__(lambda settings: value)
+        self._spellings = {value, *also}
+
+    def must_be(self, text: str, settings: Settings) -> None:
+        if text.lower() not in self._spellings:
+            raise Refused(IMMUTABLE)
+
+
+class Threshold(Parameter):
+    """An encoding limit: replicated state, not a setting."""
+
+    def __init__(self, size: Size) -> None:
+        super().__init__(lambda settings: "")
+        self.size = size
+
+    def shown_in(self, keyspace: Keyspace) -> str:
+        return str(getattr(keyspace.encoding_limits, self.size.field))
+
+    def parse(self, text: str) -> int:
+        """Return the new value. Raises Refused."""
+        number = parse_bytes(text) if self.size.in_bytes else parse_integer(text)
+        return bounded(number, self.size.low, self.size.high)
+
+
+class Password(Parameter):
+    """The default user's password. It belongs to the cluster: CONFIG SET logs its hash."""
+
+    def __init__(self) -> None:
+        super().__init__(lambda settings: settings.server.requirepass)
+
+    def shown_to(self, accounts: Accounts) -> str:
+        return accounts.password_shown()
+
+    def rule(self, text: str) -> list[bytes]:
+        """Return the ACL SETUSER rules that set this password."""
+        return [b"resetpass", b"#" + hashed(text.encode("utf-8", "surrogateescape")) if text else b"nopass"]
+
+
+HOLDING: Final = {
+    "acl-pubsub-default": "resetchannels",
+    "activedefrag": "no",
+    "enable-module-command": "no",
+    "enable-protected-configs": "no",
+    "io-threads": "1",
+    "latency-tracking": "yes",
+    "latency-tracking-info-percentiles": "50 99 99.9",
+    "lazyfree-lazy-expire": "no",
+    "lazyfree-lazy-server-del": "no",
+    "lazyfree-lazy-user-del": "no",
+    "lazyfree-lazy-user-flush": "yes",
+    "masterauth": "",
+    "masteruser": "",
+    "replica-serve-stale-data": "no",
+    "sanitize-dump-payload": "yes",
+    "stop-writes-on-bgsave-error": "no",
+    "syslog-enabled": "no",
+}
+"""Parameters that Redis can change, with the only value that IronKV has."""
+
+PARAMETERS: Final[dict[str, Parameter]] = {
+    **{name: Threshold(size) for name, size in SIZES.items()},
+    **{name: Fixed(value) for name, value in HOLDING.items()},
+    "appendfsync": Fixed("always"),
+    "appendonly": Fixed("yes"),
+    "cluster-enabled": Immutable(lambda settings: "yes" if settings.redirects else "no"),
+    "daemonize": Immutable(lambda settings: "no"),
+    "databases": Immutable(lambda settings: "1" if settings.redirects else "16"),
+    "replica-read-only": Fixed("yes"),
+    "replicaof": Immutable(lambda settings: ""),
+    "requirepass": Password(),
+    "aclfile": Immutable(lambda settings: ""),
+    "save": Fixed(""),
+    "cluster.secret": Parameter(lambda settings: "***" if settings.cluster.secret else ""),
+    **parameters.PARAMETERS,
+}

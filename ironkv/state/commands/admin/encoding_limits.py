@@ -1,0 +1,83 @@
+"""IRONKV THRESHOLDS: the log entry with which CONFIG SET changes encoding limits.
+
+An encoding limit is the size above which Redis uses another encoding for a value. Replicas must agree on the
+encodings, so these parameters belong to the cluster and not to a node:
+see docs/decisions/0013-encoding-limits.md.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any, Final, NamedTuple
+
+from ironkv.errors import CommandError, NotInteger
+from ironkv.resp.quoting import decode_text
+from ironkv.resp.replies import OK, Reply
+from ironkv.state.commands.admin import ironkv_container  # noqa: F401  (IRONKV's own row comes first)
+from ironkv.state.commands.arguments import INT64_MAX, integer
+from ironkv.state.commands.table import Args, Route, command
+from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.tables import encoding_limits
+
+INT_MAX: Final = 2**31 - 1
+
+
+class Size(NamedTuple):
+    """An encoding limit: its field and its bounds."""
+
+    field: str
+    """Field of `EncodingLimits`."""
+    in_bytes: bool = False
+    """True if the value may have a unit."""
+    low: int = 0
+    high: int = INT64_MAX
+
+
+SIZES: Final = {
+    "hash-max-listpack-entries": Size("hash_entries"),
+    "hash-max-listpack-value": Size("hash_value", in_bytes=True),
+    "hll-sparse-max-bytes": Size("hyperloglog_bytes", in_bytes=True),
+    "list-compress-depth": Size("list_depth", high=INT_MAX),
+    "list-max-listpack-size": Size("list_size", low=-INT_MAX - 1, high=INT_MAX),
+    "set-max-intset-entries": Size("set_integers"),
+    "set-max-listpack-entries": Size("set_entries"),
+    "set-max-listpack-value": Size("set_value", in_bytes=True),
+    "stream-node-max-bytes": Size("stream_bytes", in_bytes=True),
+    "stream-node-max-entries": Size("stream_entries"),
+    "zset-max-listpack-entries": Size("zset_entries"),
+    "zset-max-listpack-value": Size("zset_value", in_bytes=True),
+}
+"""Encoding limits by Redis's names, with Redis's bounds."""
+
+
+def parse_encoding_limits(args: Args) -> dict[str, int]:
+    """Parse IRONKV THRESHOLDS -> new values by field of `EncodingLimits`. Raises CommandError."""
+    if len(args) % 2:
+        raise CommandError("ERR wrong number of arguments for 'ironkv|thresholds' command")
+    found: dict[str, int] = {}
+    for name, text in zip(args[2::2], args[3::2], strict=True):
+        size = SIZES.get(decode_text(name))
+        if size is None:
+            raise CommandError("ERR Unknown threshold")
+        try:
+            value = integer(text)
+        except NotInteger:
+            raise CommandError("ERR a threshold is not an integer") from None
+        if not size.low <= value <= size.high:
+            raise CommandError("ERR a threshold is out of range")
+        found[size.field] = value
+    return found
+
+
+@command(
+    "IRONKV|THRESHOLDS",
+    -4,
+    Route.WRITE,
+    "write admin noscript no_multi +heavy +audited +for_all_shards",
+    check=parse_encoding_limits,
+)
+def set_encoding_limits(db: Database, args: Args, now_ms: int) -> Reply:
+    """Apply a logged CONFIG SET: IRONKV THRESHOLDS parameter value [parameter value ...]."""
+    chosen: dict[str, Any] = parse_encoding_limits(args)
+    encoding_limits.active = db.keyspace.encoding_limits = replace(db.keyspace.encoding_limits, **chosen)
+    return OK

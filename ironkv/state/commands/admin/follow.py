@@ -1,0 +1,361 @@
+"""IRONKV FOLLOW: the cluster follows a Redis server, to take over its data. Redis has REPLICAOF for this.
+
+The leader connects to the source (`ironkv.features.migration`) and logs what it receives as effects:
+
+    ["SOURCE", kind, fence, value, …]
+
+`fence` ties an effect to the state that the leader has seen: the number of the migration, or the token of the
+current transfer. Parts of the stream also name the offset at which they begin. An effect that does not fit
+changes nothing. So nothing is applied twice or out of order, whichever leader logged it.
+
+During a migration, only the source writes (`read_only`). See docs/decisions/0027-migration.md.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import replace
+from enum import IntEnum
+from typing import Any, Final, NamedTuple
+
+from ironkv.errors import CommandError, Fault, SyntaxFault
+from ironkv.resp.quoting import decode_text
+from ironkv.resp.replies import OK, Reply
+from ironkv.state.commands.admin import (
+    ironkv_container,  # noqa: F401  (IRONKV's own row comes first)
+    sealed_password,
+    source_commands,
+)
+from ironkv.state.commands.arguments import integer
+from ironkv.state.commands.named_keys import named_keys
+from ironkv.state.commands.scripting import effects
+from ironkv.state.commands.slot_checks import refuse_during_move
+from ironkv.state.commands.table import TABLE, Args, Handler, Route, command
+from ironkv.state.keyspace.keyspace import Database, Keyspace
+from ironkv.state.rdb import payload
+from ironkv.state.rdb.corrupt import Corrupt
+from ironkv.state.slots import slot_of
+from ironkv.state.tables.migration import NO_EXPIRY_MS, READ_ONLY, Migration, Phase
+
+log = logging.getLogger(__name__)
+
+SOURCE: Final = b"SOURCE"
+_HOST_MAX: Final = 255
+
+
+class Kind(IntEnum):
+    """Kinds of effects that the leader logs for the source."""
+
+    BEGIN = 0
+    """[number, token]: delete all keys, because a transfer begins."""
+    KEYS = 1
+    """[token, keys so far, [database, [key, deadline or 0, string or [payload], …], …]]: keys."""
+    FOLLOW = 2
+    """[token, keys so far, replid, offset, [library effect, …], database]: the transfer is complete."""
+    COMMANDS = 3
+    """[token, offset before, offset after, database after, [item, …]]: a part of the stream."""
+    RENAME = 4
+    """[token, replid]: the stream continues under another replication id."""
+    STOP = 5
+    """[number, reason]: the migration cannot continue."""
+    RESEAL = 6
+    """[number, old password, new password]: the password is sealed with a new cluster secret."""
+
+
+class Following(NamedTuple):
+    """Arguments of an IRONKV FOLLOW. The host is empty to end a migration."""
+
+    host: str = ""
+    port: int = 0
+    tls: bool = False
+    user: str = ""
+    password: str = ""
+    is_sealed: bool = False
+    discard: bool = False
+
+
+def parse_follow(args: Args) -> Following:
+    """Parse host port [TLS] [AUTH user password], or NO ONE [DISCARD]. Raises CommandError.
+
+    The log has SEALED instead of AUTH if the cluster has a secret.
+    """
+    words = [decode_text(word) for word in args[2:]]
+    upper = [word.upper() for word in words]
+    if upper[:2] == ["NO", "ONE"]:
+        if upper[2:] not in ([], ["DISCARD"]):
+            raise SyntaxFault
+        return Following(discard=len(upper) == 3)
+    host, port = words[0], integer(args[3])
+    if not 0 < len(host) <= _HOST_MAX or not host.isprintable() or " " in host:
+        raise CommandError("ERR host must be a name or an address")
+    if not 1 <= port <= 65535:
+        raise CommandError("ERR Invalid port")
+    tls = upper[2:3] == ["TLS"]
+    rest = words[3:] if tls else words[2:]
+    if not rest:
+        return Following(host, port, tls)
+    if len(rest) != 3 or rest[0].upper() not in ("AUTH", "SEALED"):
+        raise SyntaxFault
+    try:
+        "".join(rest).encode()
+    except UnicodeEncodeError:
+        raise CommandError("ERR user and password must be UTF-8") from None
+    return Following(host, port, tls, rest[1], rest[2], rest[0].upper() == "SEALED")
+
+
+def seal_password(args: Args, secret: bytes) -> None:
+    """Seal the password of an IRONKV FOLLOW before it is logged or forwarded. Raises CommandError.
+
+    The password stays as it is if the cluster has no secret.
+    """
+    wanted = parse_follow(args)
+    if wanted.password and not wanted.is_sealed and secret:
+        args[-3:] = b"SEALED", args[-2], sealed_password.seal(args[-1], secret)
+
+
+@command(
+    "IRONKV|FOLLOW",
+    -4,
+    Route.WRITE,
+    "write admin noscript no_multi +ends_entry +has_password +audited +audits_arguments +needs_slots",
+    check=parse_follow,
+    secrets_from=4,
+)
+def follow(db: Database, args: Args, now_ms: int) -> Reply:
+    """Take over the data of a Redis server and follow it, or end this.
+
+    IRONKV FOLLOW (host port [TLS] [AUTH username password] | NO ONE [DISCARD])
+    """
+    wanted, keyspace = parse_follow(args), db.keyspace
+    if not wanted.host:
+        return _end(keyspace, now_ms, discard=wanted.discard)
+    host, port, tls, user, password, is_sealed, _ = wanted
+    refuse_during_move(db)
+    current = keyspace.migration
+    if current is not None and current.phase is not Phase.STOPPED:
+        if (current.host, current.port) != (host, port):
+            raise CommandError(f"ERR the cluster follows {current.address} already: see IRONKV FOLLOW NO ONE")
+        keyspace.migration = replace(current, tls=tls, user=user, password=password, is_sealed=is_sealed)
+        return OK
+    if current is None:
+        _check_empty(keyspace)
+        keyspace.clear()  # expired keys would come back when the time is set back
+    # After a failed migration, the leftover keys belong to it.
+    phase = Phase.CONNECTING if current is None else Phase.TRANSFER
+    keyspace.migration = Migration(keyspace.applied_index, host, port, user, password, is_sealed, tls, phase)
+    keyspace.stamp_ms = NO_EXPIRY_MS
+    return OK
+
+
+def _check_empty(keyspace: Keyspace) -> None:
+    """Raise CommandError if the cluster has keys or function libraries, which a transfer would delete."""
+    for database in keyspace.used():
+        if next(database.keys(), None) is not None:
+            raise CommandError(
+                f"ERR the cluster is in use: database {database.index} has keys. Only an empty cluster can "
+                "follow a Redis server. FLUSHALL deletes all keys"
+            )
+    if len(keyspace.libraries) and has_own_libraries(keyspace):
+        raise CommandError("ERR the cluster is in use: it has function libraries. See FUNCTION FLUSH")
+
+
+def _end(keyspace: Keyspace, now_ms: int, *, discard: bool) -> Reply:
+    """End the migration: keep the data if it is complete, or delete it."""
+    current = keyspace.migration
+    if current is None:
+        return OK
+    if discard:
+        _clear(keyspace)
+    elif current.phase is not Phase.FOLLOWING:
+        why = f": {current.error}" if current.error else ""
+        raise CommandError(
+            f"ERR the data of {current.address} is not complete{why}. IRONKV FOLLOW NO ONE DISCARD deletes it"
+        )
+    keyspace.migration = None
+    keyspace.advance(now_ms)
+    return OK
+
+
+def _clear(keyspace: Keyspace) -> None:
+    keyspace.clear()
+    if has_own_libraries(keyspace):
+        keyspace.own_libraries().clear()
+
+
+def has_own_libraries(keyspace: Keyspace) -> bool:
+    """Return False for a further shard, which has the functions of the first one and ignores the source's."""
+    return keyspace.sharding is None or keyspace.sharding.is_first
+
+
+def read_only(handlers: Mapping[bytes, Handler]) -> Callable[[bytes], Handler | None]:
+    """Return a function that finds the handler of a logged command, or one that refuses a client's write."""
+
+    def find(name: bytes) -> Handler | None:
+        command = TABLE.get(name)
+        is_allowed = name == effects.EFFECTS or (command is not None and command.during_migration)
+        return handlers.get(name) if is_allowed else _refuse
+
+    return find
+
+
+def _refuse(db: Database, args: Args, now_ms: int) -> Reply:
+    """Return the error as a reply: the command is valid, so `check_failed` must not look at it."""
+    return CommandError(READ_ONLY)
+
+
+# -- effects
+
+
+def apply_source(db: Database, item: list[Any], now_ms: int) -> Reply:
+    """Apply [SOURCE, kind, fence, value, …] if it fits the state."""
+    _, kind, fence, *values = item
+    keyspace = db.keyspace
+    current = keyspace.migration
+    if current is None or current.phase is Phase.STOPPED:
+        return OK
+    if fence == (current.number if kind in (Kind.BEGIN, Kind.STOP, Kind.RESEAL) else current.token):
+        try:
+            _APPLY[kind](keyspace, current, now_ms, *values)
+        except Corrupt as error:
+            _stop(keyspace, current, now_ms, f"a key of the transfer cannot be read: {error}".encode())
+    return OK
+
+
+def _begin(keyspace: Keyspace, current: Migration, now_ms: int, token: bytes) -> None:
+    if current.phase is Phase.CONNECTING:
+        try:
+            _check_empty(keyspace)  # a write may have been logged together with the IRONKV FOLLOW
+        except CommandError as error:
+            _stop(keyspace, current, now_ms, str(error).removeprefix("ERR ").encode())
+            return
+    _clear(keyspace)
+    keyspace.migration = replace(
+        current, phase=Phase.TRANSFER, token=token, replid="", offset=0, database=0, keys=0
+    )
+
+
+def _add_keys(keyspace: Keyspace, current: Migration, now_ms: int, count: int, parts: list[Any]) -> None:
+    if current.phase is not Phase.TRANSFER or count != current.keys:
+        return
+    for index, records in zip(parts[::2], parts[1::2], strict=True):
+        db = keyspace.database(index)
+        if keyspace.sharding is not None and _stops_at_foreign(db, current, records[::3]):
+            return
+        for at in range(0, len(records), 3):
+            key, deadline_ms, value = records[at : at + 3]
+            db.set(key, value if type(value) is bytes else payload.load(value[0]))
+            if deadline_ms:
+                db.set_deadline(key, deadline_ms)
+            db.notify(b"restore", key)
+        count += len(records) // 3
+    keyspace.migration = replace(current, keys=count)
+
+
+def _complete(
+    keyspace: Keyspace,
+    current: Migration,
+    now_ms: int,
+    count: int,
+    replid: bytes,
+    offset: int,
+    libraries: list[Any],
+    database: int = 0,
+) -> None:
+    if current.phase is not Phase.TRANSFER or count != current.keys:
+        return
+    for each in libraries:
+        effects.handler_of(each)(keyspace.database(0), each, now_ms)
+    keyspace.migration = replace(
+        current, phase=Phase.FOLLOWING, replid=replid.decode(), offset=offset, database=database
+    )
+
+
+def _run(
+    keyspace: Keyspace, current: Migration, now_ms: int, begin: int, end: int, database: int, items: list[Any]
+) -> None:
+    if current.phase is not Phase.FOLLOWING or begin != current.offset:
+        return
+    db = keyspace.database(current.database)
+    for each in items:
+        if type(each) is int:
+            db = keyspace.database(each)
+            continue
+        if keyspace.sharding is not None and _stops_at_foreign(db, current, named_keys([each])):
+            return
+        try:
+            source_commands.apply(db, each, now_ms)
+        except (Fault, MemoryError, RecursionError):
+            raise
+        except Exception as error:  # the same on every replica, because code and state are
+            if not isinstance(error, CommandError):
+                log.exception("%r of the migration failed", each[0])
+            name = each[0].decode("utf-8", "replace")
+            text = f"{name} after offset {begin} failed here, but not at the source: {error}"
+            _stop(keyspace, current, now_ms, text.encode("utf-8", "replace"))
+            return
+    keyspace.migration = replace(current, offset=end, database=database)
+
+
+def _stops_at_foreign(db: Database, current: Migration, keys: Iterable[bytes]) -> bool:
+    """Stop the migration of a shard at a key that it does not own. No command would ever see that key."""
+    for key in keys:
+        if db.index or not db.owned[slot_of(key)]:
+            name = key[:64].decode("utf-8", "replace")
+            why = f"of slot {slot_of(key)}, which this shard does not own. Has the source moved that slot?"
+            why = f"of database {db.index}, and shards have only database 0" if db.index else why
+            _stop(db.keyspace, current, 0, f"the source has sent the key {name!r} {why}".encode())
+            return True
+    return False
+
+
+def _rename(keyspace: Keyspace, current: Migration, now_ms: int, replid: bytes) -> None:
+    keyspace.migration = replace(current, replid=replid.decode())
+
+
+def _reseal(keyspace: Keyspace, current: Migration, now_ms: int, old: bytes, new: bytes) -> None:
+    if current.password == old.decode():  # an operator may have given another password meanwhile
+        keyspace.migration = replace(current, password=new.decode())
+
+
+def _stop(keyspace: Keyspace, current: Migration, now_ms: int, reason: bytes) -> None:
+    keyspace.migration = replace(current, phase=Phase.STOPPED, error=reason.decode())
+
+
+_APPLY: Final[dict[int, Callable[..., None]]] = {
+    Kind.BEGIN: _begin,
+    Kind.KEYS: _add_keys,
+    Kind.FOLLOW: _complete,
+    Kind.COMMANDS: _run,
+    Kind.RENAME: _rename,
+    Kind.STOP: _stop,
+    Kind.RESEAL: _reseal,
+}
+
+
+def _effects_within(item: list[Any]) -> list[Any]:
+    """Return the effects within an effect of the source, for tools that show the log as Redis commands."""
+    _, kind, _, *values = item
+    if kind == Kind.BEGIN:
+        return [[b"FLUSHALL"]]
+    if kind == Kind.FOLLOW:
+        return list(values[3])
+    if kind == Kind.COMMANDS:
+        return list(values[3])
+    shown: list[Any] = []
+    if kind == Kind.KEYS:
+        for index, records in zip(values[1][::2], values[1][1::2], strict=True):
+            shown.append(index)
+            for at in range(0, len(records), 3):
+                key, deadline_ms, value = records[at : at + 3]
+                if type(value) is not bytes:
+                    shown.append([b"RESTORE", key, b"%d" % deadline_ms, value[0], b"REPLACE", b"ABSTTL"])
+                elif deadline_ms:
+                    shown.append([b"SET", key, value, b"PXAT", b"%d" % deadline_ms])
+                else:
+                    shown.append([b"SET", key, value])
+    return shown
+
+
+effects.HANDLERS[SOURCE] = apply_source
+effects.REDIS_FORMS[SOURCE] = _effects_within

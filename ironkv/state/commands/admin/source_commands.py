@@ -1,0 +1,223 @@
+"""Writes as Redis and Valkey send them to a replica, and as their append-only files hold them.
+
+Most are what a client may send. This module has the others, for both the migration and the import.
+`normalized` checks a command once, before it is logged, and `apply` carries out the result on every replica.
+
+The source has already turned relative times into deadlines, random choices into their results, and scripts
+into their writes. It also sends a DEL or HDEL for whatever expires, so nothing may expire here meanwhile.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from ironkv.errors import CommandError
+from ironkv.resp.replies import OK, Reply
+from ironkv.state.commands.arguments import EXPIRY_UNITS, integer
+from ironkv.state.commands.hashes import find_hash
+from ironkv.state.commands.scripting import effects
+from ironkv.state.commands.scripting.redis_call import Context
+from ironkv.state.commands.streams.streams import parse_trimming
+from ironkv.state.commands.table import TABLE, WRITE, Args, Command, Handler, find
+from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.rdb import payload
+from ironkv.state.tables.migration import NO_EXPIRY_MS
+from ironkv.state.types import hyperloglog
+from ironkv.state.types.field_expiry import DEADLINE_MAX
+from ironkv.state.types.stream_blocks import HALF_MAX, KEEP_REFERENCES
+
+
+class Form(NamedTuple):
+    """How a command of the source differs from that of a client."""
+
+    rewrite: Callable[[Args], Args] | None = None
+    """Returns checked arguments with the effect of those that the row has rejected. Raises CommandError."""
+    handler: Handler | None = None
+    """Takes the place of the row's handler."""
+
+
+def is_write(command: Command) -> bool:
+    """Return whether the source may send a command to change keys or libraries, without running any code."""
+    return command.wire_name in _FORMS or (
+        command.route is WRITE
+        and "admin" not in command.flags
+        and not command.runs_on_leader
+        and command.name != "EXEC"
+    )
+
+
+def loads_library(command: Command) -> bool:
+    """Return whether a command runs the code of function libraries, which only the leader may do."""
+    return command.wire_name == b"FUNCTION" and command.runs_on_leader
+
+
+def normalized(command: Command, args: Args) -> Args:
+    """Return a command that `is_write` or `loads_library` as it is logged. Raises CommandError."""
+    args[0] = command.wire_name
+    try:
+        if command.check is not None and len(args) != command.unchecked_size:
+            command.check(args)
+    except CommandError:
+        form = _FORMS.get(command.wire_name)
+        if form is None or form.rewrite is None:
+            raise
+        return form.rewrite(args)
+    return args
+
+
+def apply(db: Database, item: Args, now_ms: int) -> None:
+    """Apply a result of `normalized`, or an effect. Raises CommandError, or Fault for an unknown name."""
+    form = _FORMS.get(item[0])
+    ((form and form.handler) or effects.handler_of(item))(db, item, now_ms)
+
+
+def change_libraries(context: Context, db: Database, args: Args, now_ms: int) -> None:
+    """Run a subcommand of FUNCTION. `context` gets the effects of loading. Raises CommandError."""
+    command = find(args)
+    if loads_library(command):
+        command.handler(db, args, now_ms, context=context)
+    else:
+        command.handler(db, args, now_ms)
+
+
+def _checked(args: Args) -> Args:
+    command = find(args)
+    if command.check is not None:
+        command.check(args)
+    return args
+
+
+# -- strings
+
+
+def _set(args: Args) -> Args:
+    """Remove a condition without a value: the source removes each word GET, also from `IFEQ GET`."""
+    return _checked(args[:-1] if len(args) > 3 and args[-1].upper() in (b"IFEQ", b"IFNE") else args)
+
+
+def _msetex(args: Args) -> Args:
+    end = 2 + 2 * max(0, integer(args[1]))
+    return _checked([*args[:end], *_each_once(args[end:])])
+
+
+def _each_once(options: Args) -> Args:
+    """Return options without repetitions. Of several times, only the last counts and is a deadline."""
+    flags: dict[bytes, None] = {}
+    expiry: Args = []
+    words = iter(options)
+    for word in words:
+        if word.upper() in EXPIRY_UNITS:
+            expiry = [word.upper(), next(words, b"")]
+        else:
+            flags[word.upper()] = None
+    return [*flags, *expiry]
+
+
+def _store_count(db: Database, args: Args, now_ms: int) -> Reply:
+    """Apply PFCOUNT key, which the source sends if it has stored the count in the string.
+
+    Later commands may depend on these bytes, such as SET IFEQ and BITOP.
+    """
+    count = TABLE[b"PFCOUNT"].handler(db, args, now_ms)
+    if len(args) == 2 and (value := db.string(args[1])) is not None:
+        assert isinstance(count, int)
+        db.update(args[1], hyperloglog.with_cardinality(value, count))
+        db.keyspace.changes += 1
+    return OK
+
+
+# -- sorted sets and streams
+
+
+def _georadiusbymember(args: Args) -> Args:
+    """Replace an invalid radius. The source ignores it if the key is missing, and deletes the destination."""
+    return _checked([*args[:3], b"0", b"m", *args[5:]])
+
+
+def _exact_trim(args: Args) -> Args:
+    """Remove the LIMIT of XADD and XTRIM. The source replaces `~` by the exact result, but keeps LIMIT."""
+    options = parse_trimming(args, adding=args[0] == b"XADD")
+    cut, rest = options.cut, args[options.end :]
+    if rest and rest[0].upper() in (b"IDMP", b"IDMPAUTO"):
+        raise CommandError(f"IronKV does not have the option {rest[0].upper().decode()}")
+    if cut is None or cut.roughly:
+        return _checked(args)
+    words = args[:2] if options.make else [*args[:2], b"NOMKSTREAM"]
+    if options.references != KEEP_REFERENCES:
+        words.append(options.references)
+    if cut.maximum is None:
+        words += b"MINID", b"%d-%d" % (cut.minimum >> 64, cut.minimum & HALF_MAX)
+    else:
+        words += b"MAXLEN", b"%d" % cut.maximum
+    return _checked(words + rest)
+
+
+# -- deadlines of hash fields
+
+
+def _split_at_fields(args: Args) -> tuple[Args, Args]:
+    """Return (the words between the key and FIELDS, the words from FIELDS on)."""
+    at = next((at for at in range(2, len(args)) if args[at].upper() == b"FIELDS"), len(args))
+    return args[2:at], args[at:]
+
+
+def _in_range(deadline_ms: bytes) -> bytes:
+    """Return a deadline, or the latest one that a field can have: only Valkey goes beyond the year 4199."""
+    return b"%d" % min(integer(deadline_ms), DEADLINE_MAX)
+
+
+def _hsetex(args: Args) -> Args:
+    """Accept the repeated options and the late deadlines of Valkey."""
+    if args[1].upper() == b"FIELDS" and args[2].isdigit():  # Valkey takes this word for key and keyword
+        return _checked([*args[:2], *args[1:]])
+    options, fields = _split_at_fields(args)
+    options = _each_once(options)
+    if options[-2:-1] == [b"PXAT"]:
+        options[-1] = _in_range(options[-1])
+    return _checked([*args[:2], *options, *fields])
+
+
+def _hpexpireat(args: Args) -> Args:
+    """Accept the late deadlines of Valkey, and its several conditions. GT implies XX, but LT does not."""
+    options, fields = _split_at_fields(args)
+    head, conditions = [*args[:2], _in_range(args[2])], _each_once(options[1:])
+    if sorted(conditions) == [b"LT", b"XX"]:
+        _checked([*head, b"LT", *fields])
+        return [*head, b"XX", b"LT", *fields]
+    return _checked([*head, *([b"GT"] if b"GT" in conditions else conditions), *fields])
+
+
+def _expire_fields(db: Database, args: Args, now_ms: int) -> Reply:
+    """Apply HPEXPIREAT, also with XX LT: then only to the fields that have a deadline."""
+    if args[3:5] == [b"XX", b"LT"]:
+        hash_ = find_hash(db, args[1])
+        fields = [field for field in args[7:] if hash_ is not None and hash_.deadline(field) is not None]
+        if not fields:
+            return OK
+        args = [*args[:3], b"LT", b"FIELDS", b"%d" % len(fields), *fields]
+    return TABLE[b"HPEXPIREAT"].handler(db, args, now_ms)
+
+
+# -- keys
+
+
+def _restore(db: Database, args: Args, now_ms: int) -> Reply:
+    """Apply RESTORE, also if its deadline has passed at this node. The source may have changed it since."""
+    is_absolute = any(word.upper() == b"ABSTTL" for word in args[4:])
+    args = [*args[:3], payload.with_deadlines_in_range(args[3]), *args[4:]]
+    return TABLE[b"RESTORE"].handler(db, args, NO_EXPIRY_MS if is_absolute else now_ms)
+
+
+_FORMS: Final[dict[bytes, Form]] = {
+    b"GEORADIUSBYMEMBER": Form(_georadiusbymember),
+    b"HPEXPIREAT": Form(_hpexpireat, _expire_fields),
+    b"HSETEX": Form(_hsetex),
+    b"MSETEX": Form(_msetex),
+    b"PFCOUNT": Form(handler=_store_count),
+    b"PFDEBUG": Form(),  # an administrator's command, but it makes a HyperLogLog dense
+    b"RESTORE": Form(handler=_restore),
+    b"SET": Form(_set),
+    b"XADD": Form(_exact_trim),
+    b"XTRIM": Form(_exact_trim),
+}

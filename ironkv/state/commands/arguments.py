@@ -1,0 +1,208 @@
+"""Argument parsing: integers, floats and expiry times, with Redis's strictness and error texts."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from math import isinf
+from typing import Final
+
+from msgspec import Struct
+
+from ironkv.errors import CommandError, NotInteger, SyntaxFault
+from ironkv.state.keyspace.keyspace import DATABASES
+
+INT64_MIN: Final = -(2**63)
+INT64_MAX: Final = 2**63 - 1
+INT32_MIN: Final = -(2**31)
+INT32_MAX: Final = 2**31 - 1
+UINT64_MAX: Final = 2**64 - 1
+
+STRING_MAX: Final = 512 * 1024 * 1024
+"""Maximum bytes of a string (Redis's proto-max-bulk-len)."""
+
+RANDOM_MAX: Final = 1_000_000
+"""Maximum elements that one SRANDMEMBER, HRANDFIELD or ZRANDMEMBER returns with repetition."""
+
+FLOAT_TEXT_MAX: Final = 5 * 1024 - 1
+"""Maximum bytes of a float. Redis copies the text to a buffer (MAX_LONG_DOUBLE_CHARS)."""
+
+PLAIN_INTEGER_MAX: Final = 18
+"""Maximum digits that always fit into 64 bits."""
+PLAIN_FLOAT_MAX: Final = 300
+"""Maximum bytes of a float without sign and exponent that can neither overflow nor underflow."""
+SMALL_INTEGERS: Final = {b"%d" % number: number for number in range(-1, 33)}
+"""Most counts, increments and indexes, by their text."""
+# The quantifiers are possessive. Otherwise a long run of digits with a wrong end takes most of a second.
+_is_decimal = re.compile(rb"[+-]?(?:[0-9]++\.?+[0-9]*+|\.[0-9]++)(?:[eE][+-]?[0-9]++)?\Z").match
+_is_hexadecimal = re.compile(
+    rb"[+-]?0[xX](?:[0-9a-fA-F]++\.?+[0-9a-fA-F]*+|\.[0-9a-fA-F]++)(?:[pP][+-]?\d++)?\Z"
+).match
+_is_infinity = re.compile(rb"[+-]?inf(?:inity)?\Z", re.I).match
+_has_digit_but_zero = re.compile(rb"[+-]?(?:0[xX][0.]*+[1-9a-fA-F]|[0.]*+[1-9])").match
+_is_cursor = re.compile(rb"\s*+([+-]?)(?=[0-9])0*+([0-9]{0,20})\Z").match
+
+
+def integer(text: bytes) -> int:
+    """Parse a signed 64-bit integer in the only form that Redis accepts (string2ll).
+
+    Blanks, `+` and leading zeros are not accepted. Raises NotInteger.
+    """
+    size = len(text)
+    if size <= 2 and text in SMALL_INTEGERS:
+        return SMALL_INTEGERS[text]
+    if size <= PLAIN_INTEGER_MAX and text.isdigit() and text[0] != 0x30:
+        return int(text)
+    if size > PLAIN_INTEGER_MAX + 2:  # INCR must not examine a long string
+        raise NotInteger
+    digits = text if text.isdigit() else text[1:] if text[:1] == b"-" else b""
+    if digits.isdigit() and (digits[0] != 0x30 or text == b"0"):
+        if len(digits) <= PLAIN_INTEGER_MAX:
+            return int(text)
+        if len(digits) == PLAIN_INTEGER_MAX + 1 and INT64_MIN <= (value := int(text)) <= INT64_MAX:
+            return value
+    raise NotInteger
+
+
+def int32(text: bytes, complaint: str | None = None) -> int:
+    """Parse an integer that fits C's `int` (getIntFromObjectOrReply). Raises CommandError.
+
+    `complaint` replaces both error texts.
+    """
+    try:
+        value = integer(text)
+    except NotInteger:
+        if complaint is None:
+            raise
+        raise CommandError(complaint) from None
+    if INT32_MIN <= value <= INT32_MAX:
+        return value
+    raise CommandError(
+        complaint or f"ERR value is out of range, value must between {INT32_MIN} and {INT32_MAX}"
+    )
+
+
+def integer_between(text: bytes, minimum: int, maximum: int, complaint: str) -> int:
+    """Parse an integer within bounds. Raises CommandError with the same text for both kinds of mistake."""
+    try:
+        value = integer(text)
+    except NotInteger:
+        raise CommandError(complaint) from None
+    if minimum <= value <= maximum:
+        return value
+    raise CommandError(complaint)
+
+
+def signed_count(text: bytes) -> int:
+    """Parse a number of elements whose sign has a meaning of its own. Raises CommandError."""
+    count = integer(text)
+    if count == INT64_MIN:  # its absolute value does not fit into 64 bits
+        raise CommandError(f"ERR value is out of range, value must between -{INT64_MAX} and {INT64_MAX}")
+    return count
+
+
+def check_random_count(count: int) -> None:
+    """Reject a number of repeated elements above `RANDOM_MAX`. Raises CommandError.
+
+    Redis has no such limit, and replies until memory or the client is exhausted.
+    """
+    if count < -RANDOM_MAX:
+        raise CommandError("ERR value is out of range")
+
+
+def database_index(text: bytes) -> int:
+    """Parse the index of an existing database. Raises CommandError."""
+    index = int32(text)
+    if not 0 <= index < DATABASES:
+        raise CommandError("ERR DB index is out of range")
+    return index
+
+
+def real(text: bytes) -> float:
+    """Parse a finite or infinite double as strtod does. Raises CommandError.
+
+    NaN and numbers that overflow or underflow are rejected.
+    """
+    if len(text) <= PLAIN_FLOAT_MAX and text.replace(b".", b"", 1).isdigit():
+        return float(text)
+    value = None
+    if len(text) <= FLOAT_TEXT_MAX:
+        if _is_decimal(text) or _is_infinity(text):
+            value = float(text)
+        elif _is_hexadecimal(text):
+            try:
+                value = float.fromhex(text.decode())
+            except OverflowError:
+                pass
+    if value is None or _was_out_of_range(text, value):
+        raise CommandError("ERR value is not a valid float")
+    return value
+
+
+def _was_out_of_range(text: bytes, value: float) -> bool:
+    """Return whether strtod would report ERANGE: the value is infinite or zero, but the text is not."""
+    if isinf(value):
+        return not _is_infinity(text)
+    return value == 0 and _has_digit_but_zero(text) is not None
+
+
+def cursor(text: bytes) -> int:
+    """Parse a SCAN cursor into 64 bits (string2ull). Raises CommandError.
+
+    A negative number is rejected only in its plain form. Other texts are read as strtoull reads them.
+    """
+    text = text.partition(b"\0")[0]
+    match = _is_cursor(text)
+    number = int(match[2] or b"0") if match else -1
+    if match is None or number > UINT64_MAX or (0 < number <= -INT64_MIN and text == b"-%d" % number):
+        raise CommandError("ERR invalid cursor")
+    return -number & UINT64_MAX if match[1] == b"-" else number
+
+
+def next_word(words: Iterator[bytes]) -> bytes:
+    """Return the argument of an option. Raises SyntaxFault if it is missing."""
+    word = next(words, None)
+    if word is None:
+        raise SyntaxFault
+    return word
+
+
+def check_string_size(size: int) -> None:
+    """Reject a string that is longer than `STRING_MAX`. Raises CommandError."""
+    if size > STRING_MAX:
+        raise CommandError("ERR string exceeds maximum allowed size (proto-max-bulk-len)")
+
+
+class Expiry(Struct, frozen=True, gc=False):
+    """An expiry time as the client sent it, in milliseconds."""
+
+    amount_ms: int
+    relative: bool
+    command: str
+
+    def at(self, now_ms: int) -> int:
+        """Return the deadline of a command that is applied at `now_ms`. Raises CommandError."""
+        deadline_ms = self.amount_ms + now_ms if self.relative else self.amount_ms
+        if deadline_ms > INT64_MAX:
+            raise invalid_expire_time(self.command)
+        return deadline_ms
+
+
+def invalid_expire_time(command: str) -> CommandError:
+    return CommandError(f"ERR invalid expire time in '{command}' command")
+
+
+EXPIRY_UNITS: Final = {b"EX": (1000, True), b"PX": (1, True), b"EXAT": (1000, False), b"PXAT": (1, False)}
+"""Option -> (milliseconds per unit, relative)."""
+
+
+def positive_expiry(option: bytes, text: bytes, command: str) -> Expiry:
+    """Parse the amount of an EX, PX, EXAT or PXAT option, which is given in upper case.
+
+    The amount must be positive. Raises CommandError.
+    """
+    unit_ms, relative = EXPIRY_UNITS[option]
+    amount_ms = integer(text) * unit_ms
+    if not 0 < amount_ms <= INT64_MAX:
+        raise invalid_expire_time(command)
+    return Expiry(amount_ms, relative, command)

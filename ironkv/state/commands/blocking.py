@@ -1,0 +1,253 @@
+"""Blocking commands: BLPOP, BLMOVE, BZPOPMIN and others.
+
+A handler does what the command does where it must not wait: in the log, in a transaction, in a script.
+`features.blocking` does the waiting, and runs the same command again.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ironkv.errors import CommandError
+from ironkv.resp.replies import NULL_ARRAY, Reply
+from ironkv.state.commands import fills
+from ironkv.state.commands.arguments import INT64_MAX
+from ironkv.state.commands.lists.lists import FROM_TO, list_at, lmpop, move, parse_lmove, take
+from ironkv.state.commands.numkeys import numbered_keys, parse_mpop
+from ironkv.state.commands.sorted_sets.sorted_sets import pop, zmpop, zset_at
+from ironkv.state.commands.streams.stream_reads import parse_read
+from ironkv.state.commands.strings import long_double
+from ironkv.state.commands.table import Args, Command, Route, command
+from ironkv.state.keyspace.keyspace import Database
+
+BUT_LAST: Final = (1, -2, 1)
+"""Keys of BLPOP key [key ...] timeout."""
+UNBLOCKED: Final = "UNBLOCKED client unblocked via CLIENT UNBLOCK"
+
+
+def timeout_ms(text: bytes) -> int:
+    """Parse a timeout in seconds, return milliseconds. 0 waits forever. Raises CommandError."""
+    try:
+        amount = long_double.parse(text)
+    except CommandError:
+        raise CommandError("ERR timeout is not a float or out of range") from None
+    if isinstance(amount, long_double.Infinite):
+        raise CommandError("ERR timeout is negative" if text[:1] == b"-" else "ERR timeout is out of range")
+    mantissa, exponent = amount
+    wait_ms = 1000 * mantissa << exponent if exponent >= 0 else -(-1000 * mantissa >> -exponent)
+    if wait_ms > INT64_MAX:
+        raise CommandError("ERR timeout is out of range")
+    if wait_ms < 0:
+        raise CommandError("ERR timeout is negative")
+    return wait_ms
+
+
+def wait_ms(command: Command, args: Args) -> int | None:
+    """Return the timeout of a checked command in milliseconds: 0 waits forever, None does not wait."""
+    if "stream" in command.acl_categories:
+        return parse_read(args).block_ms
+    return timeout_ms(args[1] if command.timeout_first else args[-1])
+
+
+def with_less_time(command: Command, args: Args, waited_ms: float) -> Args:
+    """Return a blocking request with the timeout that is left after `waited_ms`, at least 1 ms.
+
+    A request without a timeout, and an invalid one, stay as they are.
+    """
+    try:
+        max_ms = wait_ms(command, args)
+    except CommandError:
+        return args
+    if not max_ms or waited_ms < 1:
+        return args
+    left_ms, args = max(1, max_ms - int(waited_ms)), [*args]
+    if "stream" in command.acl_categories:  # the last BLOCK counts
+        streams = len(args) - 2 * len(parse_read(args).keys) - 1
+        args[streams:streams] = b"BLOCK", b"%d" % left_ms
+    else:
+        args[1 if command.timeout_first else -1] = b"%d.%03d" % divmod(left_ms, 1000)
+    return args
+
+
+def same_request(command: Command, args: Args, other_command: Command, other_args: Args) -> bool:
+    """Return whether two commands do the same with a key for which both wait."""
+    if command is not other_command:
+        return False
+    if command.keys == BUT_LAST:
+        return True
+    if command.timeout_first:  # compare the side and the count
+        mine, other = (each[3 + len(command.key_args(each)) :] for each in (args, other_args))
+    else:  # compare the destination and the sides
+        mine, other = args[2:-1], other_args[2:-1]
+    return [word.upper() for word in mine] == [word.upper() for word in other] and (
+        mine[:1] == other[:1] or mine[0].upper() in (b"LEFT", b"RIGHT", b"MIN", b"MAX")
+    )
+
+
+# -- lists
+
+
+def check_pop(args: Args) -> None:
+    """Check the last argument, a timeout. Raises CommandError."""
+    timeout_ms(args[-1])
+
+
+@command(
+    "BLPOP",
+    -3,
+    Route.WRITE,
+    "write blocking @list +deletes +heavy",
+    keys=BUT_LAST,
+    key_flags="RW access delete",
+    check=check_pop,
+)
+def blpop(db: Database, args: Args, now_ms: int) -> Reply:
+    """BLPOP key [key ...] timeout."""
+    return _pop_element(db, args, left=True)
+
+
+@command(
+    "BRPOP",
+    -3,
+    Route.WRITE,
+    "write blocking @list +deletes +heavy",
+    keys=BUT_LAST,
+    key_flags="RW access delete",
+    check=check_pop,
+)
+def brpop(db: Database, args: Args, now_ms: int) -> Reply:
+    """BRPOP key [key ...] timeout."""
+    return _pop_element(db, args, left=False)
+
+
+def _pop_element(db: Database, args: Args, *, left: bool) -> Reply:
+    for key in args[1:-1]:
+        items = list_at(db, key)
+        if items is not None:
+            return [key, *take(db, key, items, 1, left=left)]
+    return NULL_ARRAY
+
+
+def check_blmove(args: Args) -> None:
+    """Check the sides and the timeout of a BLMOVE. Raises CommandError."""
+    parse_lmove(args[:5])
+    timeout_ms(args[5])
+
+
+@command(
+    "BLMOVE",
+    6,
+    Route.WRITE,
+    "write denyoom blocking @list +moves_element",
+    keys=FROM_TO,
+    key_specs="1 range 0 1 0: RW access delete; 2 range 0 1 0: RW insert",
+    check=check_blmove,
+    fills=fills.second_key,
+)
+def blmove(db: Database, args: Args, now_ms: int) -> Reply:
+    """BLMOVE source destination (LEFT | RIGHT) (LEFT | RIGHT) timeout."""
+    return move(db, args[1], args[2], *parse_lmove(args[:5]))
+
+
+def check_brpoplpush(args: Args) -> None:
+    """Check the timeout of a BRPOPLPUSH. Raises CommandError."""
+    timeout_ms(args[3])
+
+
+@command(
+    "BRPOPLPUSH",
+    4,
+    Route.WRITE,
+    "write denyoom blocking @list +moves_element",
+    keys=FROM_TO,
+    key_specs="1 range 0 1 0: RW access delete; 2 range 0 1 0: RW insert",
+    check=check_brpoplpush,
+    fills=fills.second_key,
+)
+def brpoplpush(db: Database, args: Args, now_ms: int) -> Reply:
+    """BRPOPLPUSH source destination timeout."""
+    return move(db, args[1], args[2], False, True)
+
+
+def _parse_mpop(args: Args, ends: tuple[bytes, bytes]) -> tuple[list[bytes], bool, int]:
+    """Parse `timeout numkeys key [key ...] end [COUNT count]`: return (keys, end is ends[0], count)."""
+    parsed = parse_mpop(args[1:], ends)
+    timeout_ms(args[1])
+    return parsed
+
+
+def parse_blmpop(args: Args) -> tuple[list[bytes], bool, int]:
+    """Parse a BLMPOP: return (keys, left, count). Raises CommandError."""
+    return _parse_mpop(args, (b"LEFT", b"RIGHT"))
+
+
+@command(
+    "BLMPOP",
+    -5,
+    Route.WRITE,
+    "write blocking movablekeys @list +deletes +heavy +timeout_first",
+    key_specs="2 keynum 0 1 1: RW access delete",
+    check=parse_blmpop,
+    find_keys=lambda args: numbered_keys(1)(args[1:]),
+)
+def blmpop(db: Database, args: Args, now_ms: int) -> Reply:
+    """BLMPOP timeout numkeys key [key ...] (LEFT | RIGHT) [COUNT count]."""
+    return lmpop(db, args[1:], now_ms)
+
+
+# -- sorted sets
+
+
+@command(
+    "BZPOPMIN",
+    -3,
+    Route.WRITE,
+    "write fast blocking @sortedset +deletes",
+    keys=BUT_LAST,
+    key_flags="RW access delete",
+    check=check_pop,
+)
+def bzpopmin(db: Database, args: Args, now_ms: int) -> Reply:
+    """BZPOPMIN key [key ...] timeout."""
+    return _pop_member(db, args, lowest=True)
+
+
+@command(
+    "BZPOPMAX",
+    -3,
+    Route.WRITE,
+    "write fast blocking @sortedset +deletes",
+    keys=BUT_LAST,
+    key_flags="RW access delete",
+    check=check_pop,
+)
+def bzpopmax(db: Database, args: Args, now_ms: int) -> Reply:
+    """BZPOPMAX key [key ...] timeout."""
+    return _pop_member(db, args, lowest=False)
+
+
+def _pop_member(db: Database, args: Args, *, lowest: bool) -> Reply:
+    for key in args[1:-1]:
+        zset = zset_at(db, key)
+        if zset is not None:
+            return [key, *pop(db, key, zset, 1, lowest=lowest)[0]]
+    return NULL_ARRAY
+
+
+def parse_bzmpop(args: Args) -> tuple[list[bytes], bool, int]:
+    """Parse a BZMPOP: return (keys, lowest, count). Raises CommandError."""
+    return _parse_mpop(args, (b"MIN", b"MAX"))
+
+
+@command(
+    "BZMPOP",
+    -5,
+    Route.WRITE,
+    "write blocking movablekeys @sortedset +deletes +heavy +timeout_first",
+    key_specs="2 keynum 0 1 1: RW access delete",
+    check=parse_bzmpop,
+    find_keys=lambda args: numbered_keys(1)(args[1:]),
+)
+def bzmpop(db: Database, args: Args, now_ms: int) -> Reply:
+    """BZMPOP timeout numkeys key [key ...] (MIN | MAX) [COUNT count]."""
+    return zmpop(db, args[1:], now_ms)

@@ -1,0 +1,284 @@
+"""Bulk execution: applies a run of the same command on one collection, or of SET and MSET, at once.
+
+Many clients fill one queue or one set, and so do pipelines. A run costs one lookup of the key and one change
+of the collection. Replies, state and number of changes are the same as one by one. Calls run one by one where
+that is hard to ensure: a list that may have to become a quicklist, or an option among the arguments.
+
+Each handler here has a measured gain. Nanoseconds to apply one call in a batch of 200, one by one and in
+bulk:
+
+    LPUSH 2,200 → 280    RPOP  2,700 → 350      SADD  1,600 → 620      HSET 1,800 → 820
+    ZADD  3,200 → 2,300  SET   490 → 300        SETEX 2,100 → 1,100    MSET of 10 keys 4,900 → 3,800
+
+The division of a batch into runs is not part of the semantics, and differs between nodes. On the leader,
+deferred replies stand between the writes, and on followers they do not.
+"""
+
+from __future__ import annotations
+
+from binascii import crc_hqx
+from collections.abc import Callable, Iterator
+from operator import itemgetter, ne
+from time import perf_counter_ns
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from ironkv.errors import CommandError
+from ironkv.resp.replies import OK, Reply
+from ironkv.state.commands.arguments import real
+from ironkv.state.commands.hashes import find_or_make_hash
+from ironkv.state.commands.lists.lists import list_at, new_list
+from ironkv.state.commands.sets.sets import find_set
+from ironkv.state.commands.sorted_sets.sorted_sets import find_or_make_zset
+from ironkv.state.commands.strings.strings import SetOptions, expiring, set_pairs
+from ironkv.state.commands.table import TABLE, Args
+from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.slots import BRACE, slot_of
+from ironkv.state.types.sets import Set
+
+RUN_MIN: Final = 4
+"""Minimum calls of a run. Shorter runs gain nothing."""
+PAIRS: Final = ()
+"""Marks a command that takes pairs of keys and values, in place of the numbers of words."""
+NAME: Final = itemgetter(0)
+WORDS_MAX: Final = 65
+"""Maximum words of a call with pairs. A larger call is applied and timed on its own."""
+
+BulkHandler: TypeAlias = Callable[[Database, list[Args]], list[Reply]]
+"""(Database, calls) -> their replies. Raises CommandError only before it has changed anything."""
+
+
+class Bulk(NamedTuple):
+    """How the runs of one command are applied."""
+
+    handler: BulkHandler
+    sizes: tuple[int, ...]
+    """Possible numbers of words, or `PAIRS`."""
+    any_key: bool = False
+    """Whether the calls of a run may have different keys."""
+
+
+def runs(items: list[Any]) -> Iterator[tuple[list[Any], BulkHandler | None]]:
+    """Yield a batch's items in order, divided into (items, their bulk handler).
+
+    The handler is None for items that must be applied one by one. A batch whose first command has no bulk
+    handler is not searched for runs.
+    """
+    if items and type(items[0]) is int:
+        yield items[:1], None
+        items = items[1:]
+    first = items[0] if items else None
+    if type(first) is not list or first[0] not in BULK_HANDLERS:
+        yield items, None
+        return
+    if _is_one(items):
+        yield items, BULK_HANDLERS[items[0][0]].handler
+        return
+    begin, at, last = 0, 0, len(items) - RUN_MIN
+    while at <= last:
+        first, later = items[at], items[at + RUN_MIN - 1]
+        if type(first) is not list or type(later) is not list or first[0] != later[0]:
+            at += 1  # most places of a mixed batch
+            continue
+        end = _end(items, at)
+        if end - at >= RUN_MIN:
+            if begin < at:
+                yield items[begin:at], None
+            yield items[at:end], BULK_HANDLERS[items[at][0]].handler
+            begin = end
+        at = end
+    if begin < len(items):
+        yield items[begin:], None
+
+
+def _is_one(items: list[Any]) -> bool:
+    """Return whether the whole batch is one run of a command whose calls may have different keys.
+
+    Most batches of a busy store are. The search for the end of each run is then unnecessary.
+    """
+    first = items[0]
+    if len(items) < RUN_MIN or not BULK_HANDLERS[first[0]].any_key:
+        return False
+    size = len(first)
+    if size not in BULK_HANDLERS[first[0]].sizes:
+        return False
+    try:
+        sizes, names = [*map(len, items)], [*map(NAME, items)]
+    except TypeError:  # a deferred reply, or the index of a database
+        return False
+    return sizes.count(size) == names.count(first[0]) == len(items)
+
+
+def _end(items: list[Any], at: int) -> int:
+    """Return the end of the run that begins at `at`: calls with the same command, key and number of words."""
+    first = items[at]
+    if first[0] not in BULK_HANDLERS:
+        return at + 1
+    name, size = first[0], len(first)
+    _, sizes, any_key = BULK_HANDLERS[name]
+    if sizes == PAIRS:
+        return _end_of_pairs(items, at)
+    if size not in sizes:
+        return at + 1
+    key = first[1]
+    for end in range(at + 1, len(items)):
+        item = items[end]
+        if type(item) is not list or len(item) != size or item[0] != name or not (any_key or item[1] == key):
+            return end
+    return len(items)
+
+
+def _end_of_pairs(items: list[Any], at: int) -> int:
+    """Return the end of a run of calls with few pairs, of any keys."""
+    name = items[at][0]
+    for end in range(at, len(items)):
+        item = items[end]
+        if type(item) is not list or item[0] != name or len(item) > WORDS_MAX or not len(item) & 1:
+            return max(end, at + 1)
+    return len(items)
+
+
+# -- strings
+
+
+def _set_strings(db: Database, calls: list[Args]) -> list[Reply]:
+    began = perf_counter_ns()
+    pairs: Args = []
+    for args in calls:
+        pairs += args[1:]
+    set_pairs(db, pairs)
+    if not db.keyspace.for_others:  # MSET is a heavy command, so its calls are timed
+        TABLE[b"MSET"].usage.took(perf_counter_ns() - began, len(calls))
+    return [OK] * len(calls)
+
+
+def _set_each(db: Database, calls: list[Args]) -> list[Reply]:
+    if len(calls[0]) == 5:
+        return _set_each_until(db, [(key, value, expiring(*until)) for _, key, value, *until in calls])
+    all_values, all_deadlines, write_seen = db.values, db.deadlines, db.write_seen
+    accesses = db.accesses
+    if accesses is not None and accesses.skips_run(len(calls), others=db.keyspace.for_others):
+        accesses = None
+    uses, now_ms = (None, 0) if accesses is None else (accesses.direct(), accesses.now_ms)
+    none_expires = not db.expiry_index.parts
+    for _, key, value in calls:
+        slot = slot_of(key) if BRACE in key else crc_hqx(key, 0) & 0x3FFF
+        if write_seen[slot] and (none_expires or not all_deadlines[slot]):
+            all_values[slot][key] = value
+            if uses is not None and (records := uses[slot]) is not None:
+                records[key] = now_ms
+            elif accesses is not None:
+                accesses.note(slot, key)
+        else:
+            db.set(key, value)
+    db.keyspace.changes += len(calls)
+    return [OK] * len(calls)
+
+
+def _setex_each(db: Database, calls: list[Args]) -> list[Reply]:
+    option = b"EX" if calls[0][0] == b"SETEX" else b"PX"
+    return _set_each_until(db, [(key, value, expiring(option, amount)) for _, key, amount, value in calls])
+
+
+def _set_each_until(db: Database, calls: list[tuple[bytes, bytes, SetOptions]]) -> list[Reply]:
+    keyspace = db.keyspace
+    stamp_ms = keyspace.stamp_ms
+    deadlines = [options.expiry.at(stamp_ms) for _, _, options in calls if options.expiry]
+    if min(deadlines) <= stamp_ms:
+        raise CommandError("a key has expired already")  # so the calls run one by one
+    for (key, value, _), deadline_ms in zip(calls, deadlines, strict=True):
+        db.set_until(key, value, deadline_ms)
+    keyspace.changes += len(calls)
+    return [OK] * len(calls)
+
+
+# -- lists
+
+
+def _push_left(db: Database, calls: list[Args]) -> list[Reply]:
+    return _push(db, calls, left=True)
+
+
+def _push_right(db: Database, calls: list[Args]) -> list[Reply]:
+    return _push(db, calls, left=False)
+
+
+def _push(db: Database, calls: list[Args], *, left: bool) -> list[Reply]:
+    key = calls[0][1]
+    items = list_at(db, key)
+    if items is None:
+        items = new_list(db, key)
+    db.keyspace.changes += len(calls)
+    length = len(items)
+    push = items.push_left if left else items.push_right
+    words = [args[2] for args in calls]
+    if items.is_quicklist:
+        push(words)
+    else:
+        for word in words:
+            push((word,))
+    return list(range(length + 1, length + len(words) + 1))
+
+
+def _pop_left(db: Database, calls: list[Args]) -> list[Reply]:
+    return _pop(db, calls, left=True)
+
+
+def _pop_right(db: Database, calls: list[Args]) -> list[Reply]:
+    return _pop(db, calls, left=False)
+
+
+def _pop(db: Database, calls: list[Args], *, left: bool) -> list[Reply]:
+    key, wanted = calls[0][1], len(calls)
+    items = list_at(db, key)
+    if items is None:
+        return [None] * wanted
+    taken: list[Reply] = [*(items.take_left(wanted) if left else items.take_right(wanted))]
+    db.keyspace.changes += len(taken)
+    if not len(items):
+        db.remove(key)
+        taken += [None] * (wanted - len(taken))
+    return taken
+
+
+# -- sets, hashes and sorted sets
+
+
+def _add_members(db: Database, calls: list[Args]) -> list[Reply]:
+    key = calls[0][1]
+    members = find_set(db, key)
+    if members is None:
+        members = Set.expecting(calls[0][2], 1)
+        db.set(key, members)
+    add = members.add
+    added: list[Reply] = [1 if add(args[2]) else 0 for args in calls]
+    db.keyspace.changes += added.count(1)
+    return added
+
+
+def _set_fields(db: Database, calls: list[Args]) -> list[Reply]:
+    put = find_or_make_hash(db, calls[0][1]).set
+    db.keyspace.changes += len(calls)
+    return [1 if put(field, value) else 0 for _, _, field, value in calls]
+
+
+def _score_members(db: Database, calls: list[Args]) -> list[Reply]:
+    scores = [real(args[2]) for args in calls]  # raises CommandError if there is an option in this place
+    members = find_or_make_zset(db, calls[0][1])
+    before = [members.set(args[3], score) for args, score in zip(calls, scores, strict=True)]
+    db.keyspace.changes += sum(map(ne, before, scores))
+    return [1 if each is None else 0 for each in before]
+
+
+BULK_HANDLERS: Final[dict[bytes, Bulk]] = {
+    b"LPUSH": Bulk(_push_left, (3,)),
+    b"RPUSH": Bulk(_push_right, (3,)),
+    b"LPOP": Bulk(_pop_left, (2,)),
+    b"RPOP": Bulk(_pop_right, (2,)),
+    b"SADD": Bulk(_add_members, (3,)),
+    b"HSET": Bulk(_set_fields, (4,)),
+    b"ZADD": Bulk(_score_members, (4,)),
+    b"SET": Bulk(_set_each, (3, 5), any_key=True),
+    b"SETEX": Bulk(_setex_each, (4,), any_key=True),
+    b"PSETEX": Bulk(_setex_each, (4,), any_key=True),
+    b"MSET": Bulk(_set_strings, PAIRS),
+}

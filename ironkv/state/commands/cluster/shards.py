@@ -1,0 +1,205 @@
+"""SHARDS: the writes that make a cluster a shard, and that change the map. `ironkv shards` sends them.
+
+Each is the last item of its entry, so one map holds for all other items of an entry
+(`state.machine.shards.fence`).
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import Final
+
+from ironkv.errors import CommandError, SyntaxFault
+from ironkv.message_pack import Mismatch, pack_fast, unpacker_of
+from ironkv.resp.replies import OK, Reply
+from ironkv.state.commands.arguments import integer
+from ironkv.state.commands.cluster.raft import NAME
+from ironkv.state.commands.containers import container
+from ironkv.state.commands.local import declare
+from ironkv.state.commands.table import Args, Handler, Route, command
+from ironkv.state.keyspace.keyspace import Database, Keyspace
+from ironkv.state.tables.feature_level import SHARD_HISTORIES, SHARDS
+from ironkv.state.tables.shard_map import ALL_SLOTS, Shard, ShardMap, parse_ranges
+from ironkv.state.tables.sharding import ShardHistory, Sharding
+
+NOT_SHARDED: Final = "ERR this cluster has no shards"
+TOKEN_BYTES: Final = range(16, 65)
+decode_map: Final = unpacker_of(ShardMap)
+
+container(
+    "SHARDS",
+    """
+STATUS
+    Return the shards, their slots and leaders, and the moves under way.
+MAP
+    Return the map in the form that JOIN takes.
+SIZES <slots>
+    Return the estimated bytes of the keys in each of at most 512 slots.
+ACCESS
+    Return the settings and users that decide about access to this node. Shards must have the same.
+INIT <name> <token>
+    Make this cluster the first shard, which owns all slots.
+JOIN <name> <token> <map>
+    Make this empty cluster a shard without slots. ADD must follow at the first shard.
+ADD <name> <token>
+    Add a shard that has joined.
+REMOVE <name>
+    Remove a shard that has no slots.
+REJOIN <name> <token> <id>
+    Begin a new history of a shard, and refuse its earlier ones. `ironkv restore --rejoin` sends this.
+MOVE <name> <slots> [<name> <slots> ...]
+    Move slots, such as 0-99,200, to these shards.
+CANCEL [<id> ...]
+    Cancel these moves, or all.
+""",
+)
+declare("SHARDS|STATUS", 2, "noscript stale +harmless")
+declare("SHARDS|MAP", 2, "admin noscript stale")
+declare("SHARDS|SIZES", 3, "admin noscript no_multi stale")
+declare("SHARDS|ACCESS", 2, "admin noscript stale")
+
+
+def _write(
+    name: str, arity: int, traits: str = "+audits_arguments", level: int = SHARDS
+) -> Callable[[Handler], Handler]:
+    flags = f"admin noscript no_multi +ends_entry +audited {traits}"
+    return command(f"SHARDS|{name}", arity, Route.WRITE, flags, level=level)
+
+
+def _name(word: bytes) -> str:
+    if not re.fullmatch(NAME, word):
+        raise CommandError("ERR the name of a shard is its cluster.name")
+    return word.decode()
+
+
+def _token(word: bytes) -> bytes:
+    if len(word) not in TOKEN_BYTES:
+        raise CommandError(f"ERR a token has {TOKEN_BYTES[0]} to {TOKEN_BYTES[-1]} random bytes")
+    return word
+
+
+def _check_unsharded(keyspace: Keyspace) -> None:
+    """Raise CommandError unless a cluster can become a shard."""
+    if keyspace.sharding is not None:
+        raise CommandError(f"ERR this cluster is the shard {keyspace.sharding.name} already")
+    for database in keyspace.used():
+        if database.index and any(database.values):
+            raise CommandError(
+                f"ERR shards have only database 0, and database {database.index} has keys: "
+                "move these keys to database 0, or delete them"
+            )
+
+
+def _first_shard(keyspace: Keyspace) -> Sharding:
+    """Return the state of the first shard. Raises CommandError at any other."""
+    sharding = keyspace.sharding
+    if sharding is None:
+        raise CommandError(NOT_SHARDED)
+    if not sharding.is_first:
+        raise CommandError(f"ERR only the first shard, {sharding.map.shards[0].name}, changes the map")
+    return sharding
+
+
+def record_map(keyspace: Keyspace, newer: ShardMap) -> None:
+    """Record a map if it is newer, and if this log has handed over each slot that it gains or loses.
+
+    Every change of the map passes through here, at the first shard and at the others.
+    """
+    before = keyspace.sharding
+    assert before is not None
+    after = before.with_map(newer)
+    if after is not before and keyspace.feature_level >= SHARD_HISTORIES:
+        if before.unexplained_slots(newer):
+            return
+        if before.is_first:
+            after = after.with_past_map(before.map)
+    keyspace.set_sharding(after)
+
+
+@_write("INIT", 4, "+founds_shard")
+def shards_init(db: Database, args: Args, now_ms: int) -> Reply:
+    """Make this cluster the first shard: SHARDS INIT name token."""
+    name, token = _name(args[2]), _token(args[3])
+    _check_unsharded(db.keyspace)
+    db.keyspace.set_sharding(Sharding(name, token, ShardMap(token, (Shard(name, token, ALL_SLOTS),))))
+    return OK
+
+
+@_write("JOIN", 5, "+founds_shard")
+def shards_join(db: Database, args: Args, now_ms: int) -> Reply:
+    """Make this empty cluster a shard without slots: SHARDS JOIN name token map."""
+    name, token = _name(args[2]), _token(args[3])
+    _check_unsharded(db.keyspace)
+    try:
+        known = decode_map(args[4])
+    except (ValueError, Mismatch):
+        raise CommandError("ERR the map must be a reply to SHARDS MAP") from None
+    if not (known.shards and known.shards[0].members):
+        raise CommandError("TRYAGAIN the map does not name the members of the first shard yet")
+    if name in known.by_name or token == known.id:
+        raise CommandError(f"ERR another shard is named {name}: choose a different cluster.name")
+    if next(db.keyspace.database(0).keys(), None) is not None:
+        raise CommandError("ERR only a cluster without keys can become a further shard")
+    db.keyspace.set_sharding(Sharding(name, token, known))
+    return OK
+
+
+@_write("ADD", 4)
+def shards_add(db: Database, args: Args, now_ms: int) -> Reply:
+    """Add a shard that has joined: SHARDS ADD name token."""
+    sharding = _first_shard(db.keyspace)
+    record_map(db.keyspace, sharding.map.added(_name(args[2]), _token(args[3])))
+    return OK
+
+
+@_write("REMOVE", 3)
+def shards_remove(db: Database, args: Args, now_ms: int) -> Reply:
+    """Remove a shard that has no slots: SHARDS REMOVE name."""
+    sharding = _first_shard(db.keyspace)
+    record_map(db.keyspace, sharding.map.removed(_name(args[2])))
+    return OK
+
+
+@_write("REJOIN", 5, level=SHARD_HISTORIES)
+def shards_rejoin(db: Database, args: Args, now_ms: int) -> Reply:
+    """Begin a new history of a shard: SHARDS REJOIN name token id.
+
+    Return the map and the histories, with which the shard begins. A repetition changes nothing.
+    """
+    keyspace = db.keyspace
+    sharding = _first_shard(keyspace)
+    token = _token(args[3])
+    if (history_id := integer(args[4])) <= 0:
+        raise CommandError("ERR the id of a history must be a positive integer")
+    newer = sharding.map.rejoined(_name(args[2]), token)
+    known = sharding.history_of(token)
+    if known is None or known.id != history_id:
+        history = ShardHistory(token, history_id, newer.version, now_ms)
+        keyspace.set_sharding(sharding.with_histories((history,)))
+        record_map(keyspace, newer)
+        sharding = _first_shard(keyspace)
+    return [pack_fast(sharding.map), pack_fast(sharding.histories)]
+
+
+@_write("MOVE", -4)
+def shards_move(db: Database, args: Args, now_ms: int) -> Reply:
+    """Add moves, all or none, and return their ids: SHARDS MOVE name slots [name slots ...]."""
+    sharding = _first_shard(db.keyspace)
+    if len(args) % 2:
+        raise SyntaxFault
+    pairs = zip(args[2::2], args[3::2], strict=True)
+    planned = sharding.map.planned(
+        [(_name(name), parse_ranges(text.decode("latin-1"))) for name, text in pairs]
+    )
+    record_map(db.keyspace, planned)
+    return list(range(sharding.map.last_move + 1, planned.last_move + 1))
+
+
+@_write("CANCEL", -2)
+def shards_cancel(db: Database, args: Args, now_ms: int) -> Reply:
+    """Cancel moves that have not finished, and return their number: SHARDS CANCEL [id [id ...]]."""
+    sharding = _first_shard(db.keyspace)
+    cancelled = sharding.map.cancelled([*map(integer, args[2:])])
+    record_map(db.keyspace, cancelled)
+    return len(sharding.map.moves) - len(cancelled.moves)

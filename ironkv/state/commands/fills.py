@@ -1,0 +1,65 @@
+"""Filled keys: where a write may put elements for which a blocked client waits.
+
+The row of such a write names one of these functions as `fills=`. Like all hooks, they may get a malformed
+request (`table`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final
+
+from ironkv.errors import CommandError
+from ironkv.state.commands.table import Args, Filled, Key, find
+
+ANY_NUMBER: Final = 1 << 30
+DIGITS_MAX: Final = 10
+"""Digits of the longest database index. `int` raises ValueError for some thousand digits."""
+
+
+def first_key(args: Args, db_index: int, awaited: Collection[Key]) -> Filled:
+    return {(db_index, args[1]): 1}
+
+
+def second_key(args: Args, db_index: int, awaited: Collection[Key]) -> Filled:
+    return {(db_index, args[2]): 1}
+
+
+def pushed(args: Args, db_index: int, awaited: Collection[Key]) -> Filled:
+    """Return the first key, which gets each further argument as an element."""
+    return {(db_index, args[1]): len(args) - 2}
+
+
+def stored(args: Args, db_index: int, awaited: Collection[Key]) -> Filled:
+    """Return the keys after the first, which belong to a STORE option."""
+    try:
+        keys = find(args).key_args(args)
+    except CommandError:
+        return {}
+    return {(db_index, key): 1 for key in keys[1:]}
+
+
+def copied(args: Args, db_index: int, awaited: Collection[Key]) -> Filled:
+    """Return the destination of COPY source destination [DB index] [REPLACE]."""
+    for at in range(3, len(args) - 1):
+        if args[at].upper() == b"DB":
+            db_index = _number(args[at + 1], db_index)
+    return {(db_index, args[2]): 1}
+
+
+def moved(args: Args, db_index: int, awaited: Collection[Key]) -> Filled:
+    """Return the destination of MOVE key index."""
+    return {(_number(args[2], db_index), args[1]): 1}
+
+
+def swapped(args: Args, db_index: int, awaited: Collection[Key]) -> Filled:
+    """Return the awaited keys of both databases of SWAPDB. No other command comes between their attempts."""
+    both = {_number(word, db_index) for word in args[1:]}
+    return {key: ANY_NUMBER for key in awaited if key[0] in both}
+
+
+def _number(word: bytes, default: int) -> int:
+    """Return the number of a database, or the default for an argument that the command will reject."""
+    if word.isdigit() and len(word) <= DIGITS_MAX:
+        return int(word)
+    return default

@@ -1,0 +1,128 @@
+"""DUMP and RESTORE: values in Redis's serialization format."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from ironkv.errors import CommandError, SyntaxFault
+from ironkv.resp.replies import OK, Reply
+from ironkv.state.commands import fills
+from ironkv.state.commands.arguments import INT64_MAX, integer
+from ironkv.state.commands.deletion import delete
+from ironkv.state.commands.table import ONE_KEY, Args, Route, command
+from ironkv.state.keyspace.accesses import FREQUENCY_MAX, AccessFrequencies, AccessTimes
+from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.rdb import payload
+from ironkv.state.rdb.corrupt import Corrupt
+from ironkv.state.slots import slot_of
+
+
+@command("DUMP", 2, Route.READ, "readonly @keyspace", keys=ONE_KEY)
+def dump(db: Database, args: Args, now_ms: int) -> Reply:
+    """Return a value in RDB version 10, which Redis 7.0 and later can restore: DUMP key.
+
+    A hash with field deadlines needs version 12, that of Redis 7.4.
+    """
+    value = db.find(args[1])
+    return None if value is None else payload.dump(value)
+
+
+class RestoreOptions(NamedTuple):
+    """The TTL and the options of RESTORE."""
+
+    ttl_ms: int
+    """Milliseconds to live, or a Unix time if `is_absolute`. 0 means no deadline."""
+    replace: bool
+    is_absolute: bool
+    idle_s: int | None = None
+    frequency: int | None = None
+
+    def deadline_ms(self, now_ms: int) -> int | None:
+        if not self.ttl_ms:
+            return None
+        return self.ttl_ms if self.is_absolute else now_ms + self.ttl_ms
+
+
+def parse_restore(args: Args) -> RestoreOptions:
+    """Parse RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME s] [FREQ n] -> options.
+
+    The payload is not checked here, because the error for an existing key comes first. Every replica finds
+    the same error in the payload later.
+    """
+    replace = is_absolute = False
+    idle_s = frequency = None
+    at = 4
+    while at < len(args):
+        option, has_next = args[at].upper(), at + 1 < len(args)
+        if option == b"REPLACE":
+            replace = True
+        elif option == b"ABSTTL":
+            is_absolute = True
+        elif option == b"IDLETIME" and has_next and frequency is None:
+            at += 1
+            idle_s = integer(args[at])
+            if idle_s < 0:
+                raise CommandError("ERR Invalid IDLETIME value, must be >= 0")
+        elif option == b"FREQ" and has_next and idle_s is None:
+            at += 1
+            frequency = integer(args[at])
+            if not 0 <= frequency <= FREQUENCY_MAX:
+                raise CommandError("ERR Invalid FREQ value, must be >= 0 and <= 255")
+        else:
+            raise SyntaxFault
+        at += 1
+    ttl_ms = integer(args[2])
+    if ttl_ms < 0:
+        raise _invalid_ttl()
+    return RestoreOptions(ttl_ms, replace, is_absolute, idle_s, frequency)
+
+
+def _invalid_ttl() -> CommandError:
+    return CommandError("ERR Invalid TTL value, must be >= 0")
+
+
+@command(
+    "RESTORE",
+    -4,
+    Route.WRITE,
+    "write denyoom @keyspace @dangerous +heavy",
+    keys=ONE_KEY,
+    key_flags="OW update",
+    check=parse_restore,
+    fills=fills.first_key,
+)
+def restore(db: Database, args: Args, now_ms: int) -> Reply:
+    """Store a serialized value.
+
+    RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]
+
+    IDLETIME has an effect under an LRU policy, and FREQ under an LFU policy.
+    """
+    options, key = parse_restore(args), args[1]
+    old = db.find(key)
+    if old is not None and not options.replace:
+        raise CommandError("BUSYKEY Target key name already exists.")
+    if not payload.is_whole(args[3]):
+        raise CommandError("ERR DUMP payload version or checksum are wrong")
+    try:
+        value = payload.load(args[3])
+    except Corrupt:
+        raise CommandError("ERR Bad data format") from None
+    deadline_ms = options.deadline_ms(now_ms)
+    if deadline_ms is not None and deadline_ms > INT64_MAX:
+        raise _invalid_ttl()
+    if deadline_ms is not None and not options.is_absolute:
+        db.log_as([b"RESTORE", key, b"%d" % deadline_ms, *args[3:], b"ABSTTL"])
+    if deadline_ms is not None and deadline_ms <= now_ms:
+        delete(db, key)
+        return OK
+    db.set(key, value, as_new=True)
+    if deadline_ms is not None:
+        db.set_deadline(key, deadline_ms)
+    db.notify(b"restore", key)
+    db.publish_overwrite(key, old, value)
+    if isinstance(db.accesses, AccessTimes) and options.idle_s is not None:
+        db.accesses.set_idle(slot_of(key), key, options.idle_s)
+    elif isinstance(db.accesses, AccessFrequencies) and options.frequency is not None:
+        db.accesses.set_frequency(slot_of(key), key, options.frequency)
+    return OK

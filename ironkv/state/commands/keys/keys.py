@@ -1,0 +1,283 @@
+"""Commands for keys of any type: delete, rename, copy, move and test them, and clear databases.
+
+Deadlines are in `expire`, KEYS and SCAN in `scan`, OBJECT in `object_info`.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from ironkv.errors import CommandError, SyntaxFault
+from ironkv.resp.replies import OK, Reply, Status
+from ironkv.state.commands import fills
+from ironkv.state.commands.arguments import database_index, int32
+from ironkv.state.commands.deletion import delete
+from ironkv.state.commands.slot_checks import refuse_during_move, refuse_with_shards
+from ironkv.state.commands.table import ALL_KEYS, ONE_KEY, TWO_KEYS, Args, Route, command
+from ironkv.state.keyspace.keyspace import DATABASES, Database
+from ironkv.state.slots import slot_of
+from ironkv.state.types.value_types import VALUE_TYPES, copied
+from ironkv.state.types.values import Value, type_name
+
+_TYPE_REPLIES: Final = {name: Status(name) for name in (b"none", *VALUE_TYPES)}
+
+
+# -- deleting and testing
+
+
+@command(
+    "DEL",
+    -2,
+    Route.WRITE,
+    "write @keyspace +deletes +heavy +counts_changes",
+    keys=ALL_KEYS,
+    key_flags="RM delete",
+)
+def del_(db: Database, args: Args, now_ms: int) -> Reply:
+    """Delete keys and return how many existed: DEL key [key ...]."""
+    if len(args) == 2:
+        return 1 if delete(db, args[1]) else 0
+    return sum(delete(db, key) for key in args[1:])
+
+
+@command(
+    "UNLINK",
+    -2,
+    Route.WRITE,
+    "write fast @keyspace +deletes +counts_changes",
+    keys=ALL_KEYS,
+    key_flags="RM delete",
+)
+def unlink(db: Database, args: Args, now_ms: int) -> Reply:
+    """Delete keys: UNLINK key [key ...]. This is DEL, because no other thread frees memory here."""
+    return del_(db, args, now_ms)
+
+
+@command("EXISTS", -2, Route.READ, "readonly fast @keyspace", keys=ALL_KEYS, key_flags="RO")
+def exists(db: Database, args: Args, now_ms: int) -> Reply:
+    """Count the keys that exist: EXISTS key [key ...]. A key that is given twice counts twice."""
+    if len(args) == 2:
+        return 0 if db.peek(args[1]) is None else 1
+    return len(args) - 1 - [db.peek(key) for key in args[1:]].count(None)
+
+
+@command("TOUCH", -2, Route.READ, "readonly fast @keyspace", keys=ALL_KEYS, key_flags="RO")
+def touch(db: Database, args: Args, now_ms: int) -> Reply:
+    """Record a use of keys, and count those that exist: TOUCH key [key ...].
+
+    The use counts also if the client has set CLIENT NO-TOUCH.
+    """
+    there = [key for key in args[1:] if db.peek(key) is not None]
+    if db.accesses is not None:
+        for key in there:
+            db.accesses.note(slot_of(key), key, always=True)
+    return len(there)
+
+
+@command("TYPE", 2, Route.READ, "readonly fast @keyspace", keys=ONE_KEY, key_flags="RO")
+def type_(db: Database, args: Args, now_ms: int) -> Reply:
+    """Return the type of a key's value: TYPE key."""
+    value = db.peek(args[1])
+    return _TYPE_REPLIES[b"none" if value is None else type_name(value)]
+
+
+@command("RANDOMKEY", 1, Route.READ, "readonly @keyspace")
+def randomkey(db: Database, args: Args, now_ms: int) -> Reply:
+    """Return a random key."""
+    return db.random_key(db.keyspace.read_rng)
+
+
+# -- renaming, copying and moving
+
+
+@command(
+    "RENAME",
+    3,
+    Route.WRITE,
+    "write @keyspace",
+    keys=TWO_KEYS,
+    key_specs="1 range 0 1 0: RW access delete; 2 range 0 1 0: OW update",
+    fills=fills.second_key,
+)
+def rename(db: Database, args: Args, now_ms: int) -> Reply:
+    """Rename a key: RENAME key newkey."""
+    value = db.find(args[1])
+    if value is None:
+        raise CommandError("ERR no such key")
+    if args[1] != args[2]:
+        old = _carry(db, args[1], db, args[2])
+        db.remove(args[1])
+        db.publish_event(b"rename_from", args[1])
+        db.notify(b"rename_to", args[2])
+        db.publish_overwrite(args[2], old, value)
+    return OK
+
+
+@command(
+    "RENAMENX",
+    3,
+    Route.WRITE,
+    "write fast @keyspace +counts_changes",
+    keys=TWO_KEYS,
+    key_specs="1 range 0 1 0: RW access delete; 2 range 0 1 0: OW insert",
+    fills=fills.second_key,
+)
+def renamenx(db: Database, args: Args, now_ms: int) -> Reply:
+    """Rename a key unless the new name exists: RENAMENX key newkey."""
+    if db.find(args[1]) is None:
+        raise CommandError("ERR no such key")
+    if db.find(args[2]) is not None:
+        return 0
+    rename(db, args, now_ms)
+    return 1
+
+
+class CopyOptions(NamedTuple):
+    """The options of COPY."""
+
+    database: int | None
+    """Index of the target database. None means the same database."""
+    replace: bool
+
+
+def parse_copy(args: Args) -> CopyOptions:
+    """Parse COPY source destination [DB destination-db] [REPLACE]."""
+    index, replace = None, False
+    words = iter(args[3:])
+    for word in words:
+        option = word.upper()
+        if option == b"REPLACE":
+            replace = True
+        elif option == b"DB" and (number := next(words, None)) is not None:
+            index = database_index(number)
+        else:
+            raise SyntaxFault
+    return CopyOptions(index, replace)
+
+
+@command(
+    "COPY",
+    -3,
+    Route.WRITE,
+    "write denyoom @keyspace +heavy",
+    keys=TWO_KEYS,
+    key_specs="1 range 0 1 0: RO access; 2 range 0 1 0: OW update",
+    check=parse_copy,
+    fills=fills.copied,
+)
+def copy(db: Database, args: Args, now_ms: int) -> Reply:
+    """Copy a key: COPY source destination [DB destination-db] [REPLACE]."""
+    options = parse_copy(args)
+    if options.database:
+        refuse_with_shards(db, "Copying to another database")
+    target = db if options.database is None else db.keyspace.database(options.database)
+    source, destination = args[1], args[2]
+    if target is db and source == destination:
+        raise _same_object()
+    value = db.find(source)
+    if value is None or (not options.replace and target.find(destination) is not None):
+        return 0
+    old = _carry(db, source, target, destination, twice=True)
+    target.notify(b"copy_to", destination)
+    target.publish_overwrite(destination, old, value)
+    return 1
+
+
+def parse_move(args: Args) -> int:
+    """Parse MOVE key db -> db."""
+    return database_index(args[2])
+
+
+@command("MOVE", 3, Route.WRITE, "write fast @keyspace", keys=ONE_KEY, check=parse_move, fills=fills.moved)
+def move(db: Database, args: Args, now_ms: int) -> Reply:
+    """Move a key to another database: MOVE key db."""
+    refuse_with_shards(db, "MOVE")
+    target = db.keyspace.database(parse_move(args))
+    if target is db:
+        raise _same_object()
+    key = args[1]
+    if db.find(key) is None or target.find(key) is not None:
+        return 0
+    _carry(db, key, target, key)
+    db.remove(key)
+    db.publish_event(b"move_from", key)
+    target.notify(b"move_to", key)
+    return 1
+
+
+def _carry(
+    source: Database, key: bytes, target: Database, new_key: bytes, *, twice: bool = False
+) -> Value | None:
+    """Store the live value at `key` and its deadline under a new key, and return the value that it replaces.
+
+    With `twice`, the value is copied, because the source keeps it.
+    """
+    value, deadline_ms = source.find(key), source.deadline(key)
+    old = target.find(new_key)
+    target.set(new_key, copied(value) if twice else value, as_new=True)
+    if deadline_ms is not None:
+        target.set_deadline(new_key, deadline_ms)
+    return old
+
+
+def _same_object() -> CommandError:
+    return CommandError("ERR source and destination objects are the same")
+
+
+# -- whole databases
+
+
+@command("DBSIZE", 1, Route.READ, "readonly fast @keyspace")
+def dbsize(db: Database, args: Args, now_ms: int) -> Reply:
+    """Return the number of keys. Expired keys count until they are purged."""
+    return db.key_count()
+
+
+def check_flush(args: Args) -> None:
+    """Check FLUSHALL [ASYNC | SYNC]."""
+    if len(args) > 2 or (len(args) == 2 and args[1].upper() not in (b"ASYNC", b"SYNC")):
+        raise SyntaxFault
+
+
+@command(
+    "FLUSHALL", -1, Route.WRITE, "write @keyspace @dangerous +deletes +heavy +audited", check=check_flush
+)
+def flushall(db: Database, args: Args, now_ms: int) -> Reply:
+    """Delete all keys of all databases: FLUSHALL [ASYNC | SYNC]. Both options do the same here."""
+    check_flush(args)
+    refuse_during_move(db)
+    db.keyspace.clear()
+    return OK
+
+
+@command("FLUSHDB", -1, Route.WRITE, "write @keyspace @dangerous +deletes +heavy +audited", check=check_flush)
+def flushdb(db: Database, args: Args, now_ms: int) -> Reply:
+    """Delete all keys of the database: FLUSHDB [ASYNC | SYNC]. Both options do the same here."""
+    check_flush(args)
+    refuse_during_move(db)
+    db.clear()
+    return OK
+
+
+def parse_swapdb(args: Args) -> tuple[int, int]:
+    """Parse SWAPDB index1 index2."""
+    one = int32(args[1], "ERR invalid first DB index")
+    other = int32(args[2], "ERR invalid second DB index")
+    if not (0 <= one < DATABASES and 0 <= other < DATABASES):
+        raise CommandError("ERR DB index is out of range")
+    return one, other
+
+
+@command(
+    "SWAPDB",
+    3,
+    Route.WRITE,
+    "write fast @keyspace @dangerous +heavy +audited +audits_arguments",
+    check=parse_swapdb,
+    fills=fills.swapped,
+)
+def swapdb(db: Database, args: Args, now_ms: int) -> Reply:
+    """Swap two databases: SWAPDB index1 index2."""
+    refuse_with_shards(db, "SWAPDB")
+    db.keyspace.swap(*parse_swapdb(args))
+    return OK

@@ -1,0 +1,117 @@
+"""KEYS and SCAN.
+
+A SCAN cursor consists of a slot and the number of its keys, the oldest ones, that remain (0 means all of
+them):
+
+    cursor = remaining << 14 | slot
+
+A slot's dict keeps the order in which keys were added (K4). SCAN walks from the newest key to the oldest.
+When a key is removed, the keys after it move one place towards the start. So SCAN may return some keys twice,
+but it skips none. A new key takes its place at the end, which the walk has already passed. So SCAN returns
+every key that exists from the first call to the last, and the server remembers nothing between calls.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from itertools import compress, islice
+from typing import Final, NamedTuple
+
+from ironkv.errors import SyntaxFault
+from ironkv.resp.replies import Reply
+from ironkv.state.commands.arguments import cursor, integer
+from ironkv.state.commands.patterns import matcher
+from ironkv.state.commands.table import Args, Route, command
+from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.slots import SLOTS
+from ironkv.state.types.values import type_name
+
+SLOT_BITS: Final = 14
+COUNT_DEFAULT: Final = 10
+
+
+@command("KEYS", 2, Route.READ, "readonly @keyspace @dangerous")
+def keys(db: Database, args: Args, now_ms: int) -> Reply:
+    """Return all keys that match a pattern: KEYS pattern."""
+    matches = None if args[1] == b"*" else matcher(args[1])
+    found: list[bytes] = []
+    for slot, values in compress(enumerate(db.values), db.owned):
+        if values:
+            names = db.live(slot)
+            found += names if matches is None else filter(matches, names)
+    return found
+
+
+class ScanOptions(NamedTuple):
+    """The options of SCAN, SSCAN, HSCAN and ZSCAN."""
+
+    maximum: int = COUNT_DEFAULT
+    matches: Callable[[bytes], object] | None = None
+    type_name: bytes | None = None
+
+
+def parse_scan(words: list[bytes], *, types: bool = False) -> ScanOptions:
+    """Parse [MATCH pattern] [COUNT count] [TYPE type]. `types` allows TYPE. Raises CommandError."""
+    maximum, matches, wanted_type = COUNT_DEFAULT, None, None
+    if len(words) % 2:
+        # Only the last option lacks its argument, and an error in an earlier option comes first.
+        parse_scan(words[:-1], types=types)
+        raise SyntaxFault
+    for option, argument in zip(words[::2], words[1::2], strict=True):
+        name = option.upper()
+        if name == b"COUNT":
+            maximum = integer(argument)
+            if maximum < 1:
+                raise SyntaxFault
+        elif name == b"MATCH":
+            matches = None if argument == b"*" else matcher(argument)
+        elif name == b"TYPE" and types:
+            wanted_type = argument.lower()
+        else:
+            raise SyntaxFault
+    return ScanOptions(maximum, matches, wanted_type)
+
+
+def split_flag(words: list[bytes], flag: bytes) -> tuple[list[bytes], bool]:
+    """Return the options without `flag`, which has no argument, and whether it was there."""
+    others: list[bytes] = []
+    rest = iter(words)
+    for word in rest:
+        if word.upper() != flag:
+            others += word, *islice(rest, 1)
+    return others, len(others) < len(words)
+
+
+@command("SCAN", -2, Route.READ, "readonly @keyspace")
+def scan(db: Database, args: Args, now_ms: int) -> Reply:
+    """Return some keys and the next cursor: SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]."""
+    start = cursor(args[1])
+    options = parse_scan(args[2:], types=True)
+    following, found = walk(db, start, options.maximum)
+    matches, wanted = options.matches, options.type_name
+    if matches is not None:
+        found = list(filter(matches, found))
+    names = list(filter(db.lives, found))
+    if wanted is not None:
+        names = [key for key in names if type_name(db.find(key, True)) == wanted]
+    return [b"%d" % following, names]
+
+
+def walk(db: Database, start: int, maximum: int) -> tuple[int, list[bytes]]:
+    """Return the next cursor and up to `maximum` keys, expired ones among them."""
+    slot, remaining = start & (SLOTS - 1), start >> SLOT_BITS
+    found: list[bytes] = []
+    owned = db.owned
+    while slot < SLOTS:
+        values = db.values[slot]
+        size = len(values)
+        if size and owned[slot]:
+            left = min(remaining or size, size)
+            take = min(left, maximum - len(found))
+            found += islice(reversed(values), size - left, size - left + take)
+            if left > take:
+                return (left - take) << SLOT_BITS | slot, found
+        slot, remaining = slot + 1, 0
+        if len(found) >= maximum:
+            break
+    return slot % SLOTS, found

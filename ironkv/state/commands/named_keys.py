@@ -1,0 +1,31 @@
+"""Named keys: the keys of requests and of logged commands, which need not be well-formed."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+
+from ironkv.errors import CommandError
+from ironkv.state.commands.scripting.effects import EVICTIONS
+from ironkv.state.commands.table import Args, Command, command_named, find
+
+
+def keys_of(command: Command, args: Args) -> Sequence[bytes]:
+    """Return the keys of a request; none if it is malformed, because it then fails whatever they hold."""
+    try:
+        return command.key_args(args)
+    except (CommandError, IndexError):
+        return ()
+
+
+def named_keys(commands: Iterable[object]) -> Iterator[bytes]:
+    """Yield the keys of commands and evictions. Scripts name theirs as arguments, and other effects none."""
+    for args in commands:
+        if type(args) is not list:
+            continue
+        if (command := command_named(args[0]) or command_named(args[0].upper())) is not None:
+            try:
+                yield from keys_of(find(args) if command.subcommands else command, args)
+            except CommandError:  # applying it stops this node
+                continue
+        elif args[0] in EVICTIONS:
+            yield from args[1:]

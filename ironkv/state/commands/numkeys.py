@@ -1,0 +1,64 @@
+"""Parsing of keys after their number: `LMPOP numkeys key …`, `ZUNIONSTORE destination numkeys key …`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from ironkv.errors import CommandError, NotInteger, SyntaxFault
+from ironkv.state.commands.arguments import INT64_MAX, integer
+from ironkv.state.commands.table import Args
+
+
+def numbered_keys(index: int) -> Callable[[Args], list[bytes]]:
+    """Return a function that finds the keys of a command whose `numkeys` is argument `index`.
+
+    Arguments before `index` are keys, too: destinations. The function raises CommandError.
+    """
+
+    def find_keys(args: Args) -> list[bytes]:
+        count = integer(args[index])
+        if not 0 <= count < len(args) - index:
+            raise SyntaxFault
+        return args[1:index] + args[index + 1 : index + 1 + count]
+
+    return find_keys
+
+
+def number_between(text: bytes, low: int, high: int, complaint: str = "") -> int:
+    """Parse an integer within bounds (getRangeLongFromObjectOrReply). Raises CommandError.
+
+    `complaint` replaces both error texts: out of range, and not an integer.
+    """
+    try:
+        value = integer(text)
+    except NotInteger:
+        if complaint:
+            raise CommandError(complaint) from None
+        raise
+    if low <= value <= high:
+        return value
+    raise CommandError(complaint or f"ERR value is out of range, value must between {low} and {high}")
+
+
+def amount(text: bytes, complaint: str = "ERR value is out of range, must be positive") -> int:
+    """Parse an integer that is not negative (getPositiveLongFromObjectOrReply). Raises CommandError."""
+    return number_between(text, 0, INT64_MAX, complaint)
+
+
+def parse_mpop(args: Args, ends: tuple[bytes, bytes]) -> tuple[list[bytes], bool, int]:
+    """Parse `numkeys key [key ...] end [COUNT count]` behind the name: return (keys, end is ends[0], count).
+
+    Raises CommandError.
+    """
+    numkeys = number_between(args[1], 1, INT64_MAX, "ERR numkeys should be greater than 0")
+    words = iter(args[2 + numkeys :])
+    end = next(words, b"").upper()
+    if end not in ends:
+        raise SyntaxFault
+    count = None
+    for word in words:
+        argument = next(words, None)
+        if word.upper() != b"COUNT" or argument is None or count is not None:
+            raise SyntaxFault
+        count = number_between(argument, 1, INT64_MAX, "ERR count should be greater than 0")
+    return args[2 : 2 + numkeys], end == ends[0], 1 if count is None else count

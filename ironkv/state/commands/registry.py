@@ -1,0 +1,42 @@
+"""Command registry: imports every command module, and holds the handlers of writes by name.
+
+Applying an entry looks up one handler per command here.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ironkv.state.commands import blocking, command_info, hash_fields, hashes, local, transactions  # noqa: F401
+from ironkv.state.commands.acl import acl  # noqa: F401
+from ironkv.state.commands.admin import encoding_limits, follow, memory, modules  # noqa: F401
+from ironkv.state.commands.client import connection  # noqa: F401
+from ironkv.state.commands.cluster import shards  # noqa: F401
+from ironkv.state.commands.geo import geo, geo_search  # noqa: F401
+from ironkv.state.commands.keys import dump_restore, expire, keys, object_info, scan, sort  # noqa: F401
+from ironkv.state.commands.lists import list_elements, lists  # noqa: F401
+from ironkv.state.commands.scripting import eval, fcall, function_libraries, refused_scripts  # noqa: F401
+from ironkv.state.commands.scripting.effects import EFFECTS, apply_effects
+from ironkv.state.commands.sets import set_operations, sets  # noqa: F401
+from ironkv.state.commands.sorted_sets import set_operations as sorted_set_operations  # noqa: F401
+from ironkv.state.commands.streams import stream_claims, stream_groups, stream_info, stream_reads, streams  # noqa: F401
+from ironkv.state.commands.strings import (  # noqa: F401
+    bitfields,
+    bitmaps,
+    hyperloglog,
+    increments,
+    increx,
+    lcs,
+    pfdebug,
+    strings,
+)
+from ironkv.state.commands.table import TABLE, Handler, Route
+
+# isort: split
+from ironkv.state.commands.costs import estimates, local_estimates  # noqa: F401  (they add to the rows above)
+
+WRITE_HANDLERS: Final[dict[bytes, Handler]] = {
+    name: command.handler
+    for name, command in TABLE.items()
+    if command.route is Route.WRITE and not command.subcommands and not command.runs_on_leader
+} | {EFFECTS: apply_effects}

@@ -1,0 +1,200 @@
+"""Effects: changes by scripts and by the leader itself, as the log holds them and every replica applies them.
+
+    ["EFFECTS", [item, …]]     item = [name, arg, …]   a write, or one of `HANDLERS`
+                                    | int              index of the database for the following items
+
+The leader has run the same commands on a draft of the same state, with the same time. So if a command fails
+here, the state of this replica or of the leader is wrong, or IronKV has a bug. Every replica that meets such
+a failure skips that command and applies the others. `replication.comparison` then finds out whose state is
+right.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, Final
+
+from ironkv.errors import Fault
+from ironkv.resp.replies import OK, Reply
+from ironkv.state.commands.table import Handler, command_named, logged_handler
+from ironkv.state.keyspace.draft import Draft
+from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.slots import slot_of
+from ironkv.state.tables.feature_level import check_supported
+from ironkv.state.tables.libraries import Library
+
+log = logging.getLogger(__name__)
+
+EFFECTS: Final = b"EFFECTS"
+CHECK: Final = [EFFECTS, []]
+"""Item without effects. As the first item of an entry, it asks all replicas to hash the state before it."""
+SCRIPT: Final = b"SCRIPT-TEXT"
+LIBRARIES: Final = b"LIBRARIES"
+FEATURE_LEVEL: Final = b"FEATURE-LEVEL"
+EVICT: Final = b"EVICT"
+EVICT_VOLATILE: Final = b"EVICT-VOLATILE"
+MESSAGE: Final = b"MESSAGE"
+"""Name of a published message. Only runs of sessions log one, so it needs `feature_level.SESSIONS`."""
+SESSION_OPEN: Final = b"SESSION-OPEN"
+SESSION_END: Final = b"SESSION-END"
+EVICTIONS: Final = (EVICT, EVICT_VOLATILE)
+
+
+class EffectsFailed(Exception):
+    """Some effects of an item have failed, and the others were applied."""
+
+    def __init__(self, count: int) -> None:
+        self.count = count
+
+
+def apply_effects(db: Database, item: list[Any], now_ms: int) -> Reply:
+    """Apply the effects of a script.
+
+    Raises EffectsFailed after the last effect. Raises Fault, MemoryError and RecursionError at once, because
+    these say nothing about the state.
+    """
+    keyspace, failed = db.keyspace, 0
+    for each in item[1]:
+        if type(each) is int:
+            if each != db.index:
+                db = keyspace.database(each)
+            continue
+        command = command_named(each[0])
+        try:
+            (handler_of(each) if command is None or command.subcommands else command.handler)(
+                db, each, now_ms
+            )
+        except (Fault, MemoryError, RecursionError):
+            raise
+        except Exception as error:
+            failed += 1
+            if failed == 1:
+                log.error("entry %d: the effect %r has failed: %r", keyspace.applied_index, each[0], error)
+        if keyspace.packing_due:
+            keyspace.pack_oldest()
+    if failed:
+        raise EffectsFailed(failed)
+    return OK
+
+
+def handler_of(item: list[Any]) -> Handler:
+    """Return the handler of an effect. Raises Fault if this version does not know it."""
+    command = command_named(item[0])
+    if command is not None and not command.subcommands:
+        return command.handler
+    return HANDLERS.get(item[0]) or logged_handler(item)
+
+
+def as_redis_commands(items: list[Any]) -> Iterator[Any]:
+    """Yield effects as commands that any Redis understands, with database indexes between them."""
+    for each in items:
+        if type(each) is int:
+            yield each
+        elif each[0] == SCRIPT:
+            yield [b"SCRIPT", b"LOAD", each[2]]
+        elif each[0] == LIBRARIES:
+            if each[1]:
+                yield [b"FUNCTION", b"FLUSH"]
+            for _, text, _ in each[2]:
+                yield [b"FUNCTION", b"LOAD", b"REPLACE", text]
+        elif each[0] in (FEATURE_LEVEL, SESSION_OPEN, SESSION_END):
+            pass
+        elif each[0] in EVICTIONS:
+            yield [b"DEL", *each[1:]]
+        elif each[0] == MESSAGE:
+            yield [b"SPUBLISH" if each[1] else b"PUBLISH", *each[2:]]
+        elif each[0] in REDIS_FORMS:
+            yield from as_redis_commands(REDIS_FORMS[each[0]](each))
+        elif each[0] == b"SPOP":
+            yield [b"SREM", each[1], *each[3:]]
+        else:
+            yield each
+
+
+def _keep_script(db: Database, item: list[Any], now_ms: int) -> Reply:
+    """Apply [SCRIPT, sha, text, whether it is from SCRIPT LOAD]."""
+    db.keyspace.add_script(item[1], item[2], loaded=bool(item[3]))
+    return OK
+
+
+def _add_libraries(db: Database, item: list[Any], now_ms: int) -> Reply:
+    """Apply [LIBRARIES, whether to delete all others, [library, …]]. Each holds its registered functions."""
+    _, flush, plain = item
+    add_libraries(db, list(map(Library.from_plain, plain)), flush=flush)
+    return OK
+
+
+def add_libraries(db: Database, libraries: Sequence[Library], *, flush: bool) -> None:
+    """Add libraries. They replace those of the same names, or all existing ones if `flush` is set."""
+    own = db.keyspace.own_libraries()
+    if flush:
+        own.clear()
+    own.add(libraries, replace=True)
+
+
+def _raise_feature_level(db: Database, item: list[Any], now_ms: int) -> Reply:
+    """Apply [FEATURE-LEVEL, number]. Raises Fault if this node does not support it."""
+    check_supported(item[1])
+    db.keyspace.feature_level = max(db.keyspace.feature_level, item[1])
+    return OK
+
+
+def _evict(db: Database, item: list[Any], now_ms: int) -> Reply:
+    """Apply [EVICT, key, …]. The leader has chosen the keys (`features.memory.eviction`)."""
+    keyspace, keys = db.keyspace, item[1:]
+    if keyspace.sharding is not None:  # a slot may have been frozen since, and its copy must stay exact
+        keys = [key for key in keys if keyspace.sharding.served[slot_of(key)]]
+    evicted = db.remove_all(keys)
+    keyspace.evicted += len(evicted)
+    keyspace.changes += len(evicted)
+    if keyspace.listener is not None:
+        for key in evicted:
+            db.publish_event(b"evicted", key)
+    return OK
+
+
+def _evict_volatile(db: Database, item: list[Any], now_ms: int) -> Reply:
+    """Apply [EVICT-VOLATILE, key, …]: as EVICT, but keep the keys that have no deadline any more.
+
+    The leader cannot know that a script before this entry removes a deadline.
+    """
+    return _evict(db, [EVICT, *(key for key in item[1:] if db.deadline(key) is not None)], now_ms)
+
+
+def _deliver(db: Database, item: list[Any], now_ms: int) -> Reply:
+    """Apply [MESSAGE, whether to a shard channel, channel, message]. The state does not change."""
+    if db.keyspace.on_message is not None:
+        db.keyspace.on_message(bool(item[1]), item[2], item[3])
+    return OK
+
+
+def _open_session(db: Database, item: list[Any], now_ms: int) -> Reply:
+    """Apply [SESSION-OPEN, id, maximum bytes of a kept reply, user]. A draft has no sessions.
+
+    The user is missing for the session of a member, and below `feature_level.FAIR_SESSIONS`.
+    """
+    if not isinstance(db.keyspace, Draft):
+        db.keyspace.sessions.open(*item[1:])
+    return OK
+
+
+def _end_sessions(db: Database, item: list[Any], now_ms: int) -> Reply:
+    """Apply [SESSION-END, id, …]."""
+    if not isinstance(db.keyspace, Draft):
+        db.keyspace.sessions.end(item[1:])
+    return OK
+
+
+REDIS_FORMS: Final[dict[bytes, Callable[[list[Any]], list[Any]]]] = {}
+"""Functions that return the effects within an effect of another module, by its name."""
+HANDLERS: Final[dict[bytes, Handler]] = {
+    SCRIPT: _keep_script,
+    LIBRARIES: _add_libraries,
+    FEATURE_LEVEL: _raise_feature_level,
+    EVICT: _evict,
+    EVICT_VOLATILE: _evict_volatile,
+    MESSAGE: _deliver,
+    SESSION_OPEN: _open_session,
+    SESSION_END: _end_sessions,
+}

@@ -1,0 +1,95 @@
+"""FCALL and FCALL_RO: run the functions of libraries, which `function_libraries` loads."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from ironkv.errors import CommandError, NotInteger
+from ironkv.resp.replies import Reply
+from ironkv.state.commands.scripting import eval
+from ironkv.state.commands.scripting.eval import calls_for, parse_numkeys, run_watched, script_of
+from ironkv.state.commands.scripting.function_libraries import code_of
+from ironkv.state.commands.scripting.redis_call import Context
+from ironkv.state.commands.table import Args, Command, Route, command
+from ironkv.state.keyspace.keyspace import Database, Keyspace
+
+
+def _numkeys(args: Args) -> int:
+    """Return the number of keys of `FCALL function numkeys [key ...] [arg ...]`. Raises CommandError."""
+    try:
+        return parse_numkeys(args)
+    except NotInteger:
+        raise CommandError("ERR Bad number of keys provided") from None
+
+
+def keys_of_call(args: Args) -> Sequence[bytes]:
+    """Return the keys that the caller declares, or none if their number is wrong.
+
+    Redis reports a missing function before a wrong number. So the handler checks both.
+    """
+    try:
+        return args[3 : 3 + _numkeys(args)]
+    except CommandError:
+        return ()
+
+
+def _call(context: Context, db: Database, args: Args, now_ms: int, read_only: bool) -> Reply:
+    found = db.keyspace.libraries.find(args[1])
+    if found is None:
+        raise CommandError("ERR Function not found")
+    library, function = found
+    count = _numkeys(args)
+    calls = calls_for(context, db, function.flags, now_ms, read_only)
+    code = code_of(library.text)
+    keys, argv = args[3 : 3 + count], args[3 + count :]
+    return run_watched(
+        context, db, code.sha, eval.lua.call, function.name, code.sha, code.source, keys, argv, calls
+    )
+
+
+@command(
+    "FCALL",
+    -3,
+    Route.WRITE,
+    "noscript stale skip_monitor no_mandatory_keys movablekeys @scripting "
+    "+runs_lua +runs_on_leader +adds_data",
+    key_specs="2 keynum 0 1 1: RW access update",
+    find_keys=keys_of_call,
+)
+def fcall(db: Database, args: Args, now_ms: int, context: Context) -> Reply:
+    """FCALL function numkeys [key ...] [arg ...]."""
+    return _call(context, db, args, now_ms, False)
+
+
+@command(
+    "FCALL_RO",
+    -3,
+    Route.READ,
+    "readonly noscript stale skip_monitor no_mandatory_keys movablekeys @scripting +runs_lua",
+    key_specs="2 keynum 0 1 1: RO access",
+    find_keys=keys_of_call,
+)
+def fcall_ro(db: Database, args: Args, now_ms: int, context: Context) -> Reply:
+    """FCALL_RO function numkeys [key ...] [arg ...]."""
+    return _call(context, db, args, now_ms, True)
+
+
+def cannot_write(keyspace: Keyspace, command: Command, args: Args) -> bool:
+    """Return whether a script or function has the flag `no-writes`, or does not exist."""
+    if command.name == "FCALL":
+        found = keyspace.libraries.find(args[1])
+        return found is None or "no-writes" in found[1].flags
+    text = args[1] if command.name == "EVAL" else keyspace.scripts.get(args[1].lower())
+    if text is None:
+        return True
+    try:
+        return text.startswith(b"#!") and "no-writes" in (script_of(text).flags or ())
+    except CommandError:
+        return False
+
+
+def needs_no_log(keyspace: Keyspace, command: Command, args: Args) -> bool:
+    """Return whether a script or function changes nothing. The first EVAL of a script caches it."""
+    return cannot_write(keyspace, command, args) and (
+        command.name != "EVAL" or script_of(args[1]).sha in keyspace.scripts
+    )

@@ -1,0 +1,571 @@
+"""redis.call: runs the commands that a script calls, and records what they changed.
+
+A script runs once, on the leader, on a draft of the keyspace (`state.keyspace.draft`). Its context holds its
+permissions, and collects its effects. These are plain commands, with absolute deadlines and with the members
+that were chosen at random. The log holds the effects, never the script.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from itertools import chain
+from operator import length_hint
+from time import perf_counter
+from typing import Any, Final, Protocol, TypeAlias
+
+from msgspec import Struct, field
+
+from ironkv.errors import CommandError, NotAvailable
+from ironkv.interruption import runs_reads
+from ironkv.message_pack import FIRST_BYTES, pack_into
+from ironkv.resp.replies import NULL_ARRAY, OK, PONG, Reply
+from ironkv.state.commands.acl.permissions import Permissions
+from ironkv.state.commands.arguments import database_index, integer
+from ironkv.state.commands.costs.meter import HELD_FREE, TooCostly, WriteMeter, check_read
+from ironkv.state.commands.costs.model import Cost, Sizes, cost_of_state
+from ironkv.state.commands.reply_future import WouldBlock
+from ironkv.state.commands.scripting.call_stats import CallStats
+from ironkv.state.commands.scripting.effects import EFFECTS, MESSAGE
+from ironkv.state.commands.slot_checks import refusal_of_request, refuse_with_shards
+from ironkv.state.commands.table import LOCAL, READ, TABLE, WRITE, Args, Command, command_named, find
+from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.tables.migration import READ_ONLY
+
+EFFECTS_BYTES: Final = 128 << 20
+"""Maximum bytes of the effects of one script, as the log holds them."""
+ERRORS_MAX: Final = 1_000
+COMMAND_BYTES: Final = 16
+"""Bytes that each command of the effects counts in addition, for its memory while the script runs."""
+WORD_BYTES: Final = 2
+"""Bytes that the log needs for an empty argument."""
+
+LONG_WRITE_NS: Final = 200_000_000
+"""Estimated work of a write above which it does not run on the event loop."""
+LONG_READ_NS: Final = 10_000_000
+"""Estimated work of a read above which it runs where a leader can end it (`ScriptEnv.long_read`)."""
+SMALL_BYTES: Final = 4_096
+MEMORY_PER_BYTE: Final = 100
+"""Effects of up to `SMALL_BYTES` are first charged with this bound of their memory, which needs no loop."""
+
+POLL_S: Final = 0.001
+"""Seconds from one `Context.poll` to the next. The interpreter also polls, while Lua runs."""
+
+
+Item: TypeAlias = Any
+"""A command, or the index of the database for the following commands."""
+
+
+class EndOfRun(BaseException):
+    """Ends a run from outside. It is a BaseException, so that no handler takes it for an error."""
+
+
+class Abandoned(EndOfRun):
+    """Ends a run and discards its effects. `reply` is the reply to the client."""
+
+    def __init__(self, reply: CommandError | NotAvailable) -> None:
+        super().__init__(str(reply))
+        self.reply = reply
+
+
+class PassedOn(CommandError):
+    """Error of a command that is also the reply of the script. It was counted when the command failed."""
+
+
+STATE: Final = 0
+"""Index of the script's state in `ScriptActivity.memory`."""
+IDLE, IN_LUA, IN_COMMAND = range(3)
+"""States of the script. A command may take as long as it needs, but Lua must poll."""
+
+
+class ScriptActivity(Protocol):
+    """Observer of the running script, for the crash reporter (`features.scripts.script_activity`)."""
+
+    memory: Any
+    """Bytes that the crash reporter reads. `ScriptCalls.call` sets `STATE` itself, because that is faster."""
+
+    def begin(self, sha: bytes) -> None: ...
+
+    def end(self) -> None: ...
+
+    def alive(self) -> None: ...
+
+
+class _NoActivity:
+    """Implements `ScriptActivity`."""
+
+    def __init__(self) -> None:
+        self.memory = bytearray(1)
+
+    def begin(self, sha: bytes) -> None:
+        """Do nothing."""
+
+    def end(self) -> None:
+        """Do nothing."""
+
+    alive = end
+
+
+NO_ACTIVITY: Final = _NoActivity()
+
+
+class ScriptEnv(Protocol):
+    """What a script's commands need of the node."""
+
+    def subscribers(self, sharded: bool, channel: bytes) -> int:
+        """Return the number of subscribers of a channel, or of a shard channel."""
+
+    def describe(self, client: Any, command: Command, args: Args) -> Reply:
+        """Run a command that `describes_node` for a client. Any thread may call this. Raises CommandError."""
+
+    def long_read(self, client: Any, command: Command, handler: Callable[[], Reply]) -> Reply:
+        """Call the bound handler of a script's read that may take long. Raises CommandError."""
+
+    def queued_read(self, client: Any, command: Command, read: Callable[[], Reply], is_long: bool) -> Reply:
+        """Run a read of a transaction, or its estimate. Raises CommandError if its reads take too long."""
+
+
+class Context(Struct):
+    """Context of a run: its permissions and limits, and its effects, messages and counts."""
+
+    activity: ScriptActivity = NO_ACTIVITY
+    calls: CallStats = field(default_factory=CallStats)
+    """Calls of this run and maybe of others, for INFO."""
+    poll: Callable[[], None] = lambda: None
+    """Called every few milliseconds of a run. It raises an exception to end the run."""
+    polls_at_s: float = 0.0
+    """Time of the next poll, by `perf_counter`."""
+    has_polled: bool = False
+    """Whether a command has found a poll due."""
+    permissions: Permissions | None = None
+    """Permissions of the script's user. None allows everything."""
+    no_room: NotAvailable | None = None
+    """Error for commands that add data while the memory or the disk is full, else None."""
+    meter: WriteMeter | None = None
+    """Costs of the writes so far. None for a run without limits."""
+    before_long_write: Callable[[], None] = lambda: None
+    """Called before a write that is estimated above `LONG_WRITE_NS`. It may raise `EndOfRun`."""
+    is_script: bool = True
+    """Whether `EFFECTS_BYTES` applies. Other writes are bounded by the limits of requests."""
+    env: ScriptEnv | None = None
+    """None for a run without a node."""
+    client: Any = None
+    """Connection that has sent the script, for `env`."""
+    shown: list[tuple[int, Args]] | None = None
+    """Commands for MONITOR: (database index, command). None if no client monitors."""
+    reads: dict[bytes, int] | None = None
+    """Keys that the script has read -> database. None if the client does not track them."""
+    has_written: bool = False
+    """Whether the script has called a write. SCRIPT KILL does not end such a script."""
+    effects: list[Item] = field(default_factory=list)
+    measured: int = 0
+    """Number of the first effects that `check_size` has seen."""
+    size: int = 0
+    """Estimated bytes of these in the log, and of `messages`."""
+    database: int = -1
+    """Index of the database of the last effect."""
+    logs_messages: bool = False
+    """Whether published messages are effects, which every node delivers when it applies them."""
+    has_logged_message: bool = False
+    messages: list[tuple[bool, bytes, bytes]] = field(default_factory=list)
+    """Messages to publish after the commit instead: (whether to a shard channel, channel, message)."""
+    errors: list[CommandError] = field(default_factory=list)
+    """Errors of failed commands for INFO errorstats, at most `ERRORS_MAX`."""
+    audited: dict[tuple[str, str], tuple[Command, Args, int, CommandError | None]] | None = None
+    """First call of each audited or denied command with each result: (command, request, database, error)."""
+
+    def audit(self, command: Command, args: Args, database: int, error: CommandError | None) -> None:
+        """Record a call of an audited command, or one that an ACL rule has denied."""
+        self.audited = self.audited or {}
+        key = command.name, str(error).partition(" ")[0]
+        self.audited.setdefault(key, (command, args, database, error))
+
+    def changed(self, database: int, command: list[Any]) -> None:
+        """Record a command that changed something."""
+        if database != self.database:
+            self.database = database
+            self.effects.append(database)
+        self.effects.append(command)
+
+    def publish(self, database: int, args: Args) -> int:
+        """Record the message of a PUBLISH or SPUBLISH, and return the number of its receivers."""
+        sharded = args[0].upper() == b"SPUBLISH"
+        if self.logs_messages:
+            size = len(args[1]) + len(args[2])
+            if self.meter is not None and size > SMALL_BYTES:  # every node holds copies of the entry
+                self.meter.add(Cost(0, 0, 3 * size))
+            self.has_logged_message = True
+            self.changed(database, [MESSAGE, int(sharded), args[1], args[2]])
+        else:
+            self.size += len(args[1]) + len(args[2]) + COMMAND_BYTES
+            self.check_size()
+            self.messages.append((sharded, args[1], args[2]))
+        return 0 if self.env is None else self.env.subscribers(sharded, args[1])
+
+    def check_size(self) -> None:
+        """Raise Abandoned if the effects are too large.
+
+        A run checks this once in `POLL_S`. Within that time, it cannot copy much.
+        """
+        new, self.measured = self.effects[self.measured :], len(self.effects)
+        commands = [item for item in new if type(item) is list]
+        self.size += sum(map(length_hint, chain.from_iterable(commands)))  # a number has no length
+        self.size += WORD_BYTES * sum(map(len, commands))
+        self._check_size(self.size)
+        if self.meter is not None:
+            writes = [(find(each), each) for each in commands if each[0] in TABLE]
+            adding = [(command, args) for command, args in writes if command.adds_data]
+            size = sum(sum(map(length_hint, args)) for _, args in adding)
+            try:
+                self.meter.add_requests(adding, size)
+                if self.size > HELD_FREE:  # deletes count, too: without memory, the encoder crashes
+                    self.meter.add(Cost(0, 0, 2 * self.size))
+            except TooCostly as error:
+                raise Abandoned(error) from None
+
+    def take_effects(self) -> bytes:
+        """Remove the effects, and return them as an encoded item of the log; empty if there are none.
+
+        Their objects are still in the processor's caches now, but not at the end of a batch. Raises Abandoned
+        if they are too large.
+        """
+        if not self.effects:
+            return b""
+        # Only such a run can have copied much.
+        is_large = self.has_polled or not self.is_script or perf_counter() > self.polls_at_s
+        if is_large:
+            self.check_size()
+        item = bytearray(FIRST_BYTES)
+        pack_into((EFFECTS, self.effects), item)
+        meter = self.meter
+        if meter is not None and not is_large:
+            bound = Cost(0, meter.memory + MEMORY_PER_BYTE * len(item))
+            if len(item) <= SMALL_BYTES and meter.fits(bound, 0):
+                meter.memory = bound.memory
+            else:
+                self.check_size()
+        self._check_size(len(item))
+        self.effects.clear()
+        return bytes(item)
+
+    def _check_size(self, size: int) -> None:
+        if size + COMMAND_BYTES * len(self.effects) > EFFECTS_BYTES and self.is_script:
+            text = f"ERR the effects of this script take more than {EFFECTS_BYTES >> 20} MB; nothing was done"
+            raise Abandoned(CommandError(text))
+
+
+class NoCommands:
+    """Caller without commands, for a script that is only compiled, and for a library's code."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+
+    def call(self, args: Args) -> Reply:
+        raise AssertionError("there is no redis.call")
+
+    def may(self, args: Args) -> bool | None:
+        raise AssertionError("there is no redis.acl_check_cmd")
+
+    def poll(self) -> None:
+        """Raise an exception if the run must end."""
+        self._context.activity.alive()
+        self._context.poll()
+
+
+class ScriptCalls:
+    """Commands of one run. Implements `state.lua.interpreter.Caller`."""
+
+    __slots__ = ("_context", "_is_checked", "_may_add", "_memory", "_read_only", "_stats", "db", "now_ms")
+
+    def __init__(self, run: Context, db: Database, now_ms: int, read_only: bool, may_add: bool) -> None:
+        self.db = db
+        """Current database. SELECT changes it for this script only."""
+        self.now_ms = now_ms
+        self._context = run
+        self._read_only = read_only
+        self._may_add = may_add
+        """Whether commands may add data. They always may after the first write of the script."""
+        self._memory, self._stats = run.activity.memory, run.calls
+        is_restricted = (
+            read_only or not may_add or run.permissions is not None or db.keyspace.sharding is not None
+        )
+        is_observed = run.shown is not None or run.reads is not None
+        self._is_checked = is_restricted or is_observed
+        """Whether `_admit` must see every command."""
+
+    def poll(self) -> None:
+        """Raise an exception if the run must end."""
+        self._context.activity.alive()
+        self._context.poll()
+
+    @runs_reads
+    def call(self, args: Args) -> Reply:
+        """Run a command and return its reply. Raises CommandError, or an exception that ends the run.
+
+        Scripts mostly consist of such calls, so the common case needs few calls of functions.
+        """
+        run = self._context
+        self._memory[STATE] = IN_COMMAND
+        began = perf_counter()
+        command = None if self._is_checked or began > run.polls_at_s else command_named(args[0])
+        try:
+            if (
+                command is None
+                or not command.is_simple
+                or not command.minimum <= len(args) <= command.maximum
+            ):
+                command = None  # a rejected command does not count as a call
+                command = self._admit(args, began)
+                if command.route is not WRITE:
+                    return (
+                        self._read(command, args)
+                        if command.route is READ
+                        else self._answer_local(command, args)
+                    )
+                if command.audited:
+                    return self._write_audited(command, args)
+            if command.route is READ:
+                if len(args) >= command.estimated_from:
+                    return self._read(command, args)
+                handler = command.handler  # Python 3.11 would look for a method of this name at every call
+                return handler(self.db, args, self.now_ms)
+            if command.is_checked and not command.checks_first and len(args) != command.unchecked_size:
+                command.verify(args, self.db.keyspace)
+            args[0] = command.wire_name
+            self._may_add = True
+            return carry_out_write(run, command, self.db, args, self.now_ms)
+        except CommandError as error:
+            if command is not None:
+                self._stats.failed.append(command)
+            if len(run.errors) < ERRORS_MAX:
+                run.errors.append(error)
+            raise
+        finally:
+            if command is not None:
+                self._stats.seconds.append(perf_counter() - began)
+                self._stats.commands.append(command)
+            self._memory[STATE] = IN_LUA
+
+    def may(self, args: Args) -> bool | None:
+        """Return whether the script's user may call a command, None if the command does not exist.
+
+        Raises CommandError for a wrong number of arguments.
+        """
+        command = TABLE.get(args[0].upper())
+        if command is not None and command.subcommands and len(args) > 1:
+            command = command.subcommands.get(args[1].upper())
+        if command is not None and not command.minimum <= len(args) <= command.maximum:
+            raise CommandError("Wrong number of args for redis.acl_check_cmd()")
+        permissions = self._context.permissions
+        if command is None or permissions is None:
+            return None if command is None else True
+        try:
+            return permissions.denial(command, args) is None
+        except (CommandError, IndexError):
+            return True  # too few arguments to contain keys, so no key is forbidden
+
+    def _admit(self, args: Args, now_s: float) -> Command:
+        """Poll if that is due, and return a command that may run. Raises CommandError."""
+        run = self._context
+        if now_s > run.polls_at_s:
+            run.polls_at_s, run.has_polled = now_s + POLL_S, True
+            self.poll()
+            run.check_size()
+        command = _command_of(args)
+        try:
+            self._check(command, args)
+        except CommandError as error:
+            command.usage.rejected += 1
+            if command.audited or str(error).startswith("NOPERM"):
+                run.audit(command, args, self.db.index, error)
+            raise
+        if run.shown is not None:
+            run.shown.append((self.db.index, list(args)))
+        return command
+
+    def _check(self, command: Command, args: Args) -> None:
+        if "noscript" in command.flags:
+            raise _not_allowed()
+        permissions = self._context.permissions
+        if permissions is not None and not permissions.allows_plainly(command, args):
+            refusal = permissions.refusal(command, args)
+            if refusal is not None:
+                error, denial = refusal
+                if denial is None:
+                    raise error
+                raise CommandError(f"NOPERM ACL failure in script: {str(error).partition(' ')[2]}")
+        sharding = self.db.keyspace.sharding
+        if (
+            sharding is not None
+            and command.route is not LOCAL
+            and refusal_of_request(sharding, command, args)
+        ):
+            raise CommandError("ERR Script attempted to access a non local key in a cluster node")
+        if self._read_only and ("write" in command.flags or command.may_replicate):
+            raise CommandError("ERR Write commands are not allowed from read-only scripts.")
+        if not self._may_add and command.is_refused_for(self._context.no_room):
+            raise CommandError(str(self._context.no_room))
+
+    def _write_audited(self, command: Command, args: Args) -> Reply:
+        """Run a write as `call` does, and record it for the audit log."""
+        try:
+            if command.is_checked:
+                command.verify(args, self.db.keyspace)
+            args[0], self._may_add = command.wire_name, True
+            reply = carry_out_write(self._context, command, self.db, args, self.now_ms)
+        except CommandError as error:
+            self._context.audit(command, args, self.db.index, error)
+            raise
+        self._context.audit(command, args, self.db.index, None)
+        return reply
+
+    def _answer_local(self, command: Command, args: Args) -> Reply:
+        answer = _OF_THE_CONNECTION.get(command.name)
+        if answer is not None:
+            return answer(self, args)
+        if self._context.env is not None and TABLE[command.wire_name].describes_node:
+            return self._context.env.describe(self._context.client, command, args)
+        raise _not_allowed()
+
+    @runs_reads
+    def _read(self, command: Command, args: Args) -> Reply:
+        """Check the cost of a read, run it, and record its keys if the client tracks them."""
+        run = self._context
+        work_ns = 0 if run.meter is None else check_read(run.meter.limits, command, self.db, args)
+        if run.reads is not None:  # an error such as WRONGTYPE also tells about the key
+            run.reads.update(dict.fromkeys(command.key_args(args), self.db.index))
+        try:
+            if work_ns > LONG_READ_NS and run.env is not None:
+                handler = partial(command.handler, self.db, args, self.now_ms)
+                return run.env.long_read(run.client, command, handler)
+            return command.handler(self.db, args, self.now_ms)
+        except WouldBlock:  # a script never waits
+            return NULL_ARRAY
+
+
+def carry_out_write(run: Context, command: Command, db: Database, args: Args, now_ms: int) -> Reply:
+    """Run a write on a draft, and record it unless it changed nothing.
+
+    Raises CommandError if the command has failed without a change. After any other exception the draft may
+    hold changes that the effects lack, so the caller must discard the whole run.
+    """
+    draft = db.keyspace
+    if draft.migration is not None:
+        raise CommandError(READ_ONLY)
+    if draft.sharding is not None and (refusal := refusal_of_request(draft.sharding, command, args)):
+        raise CommandError(str(refusal))
+    handler, before = command.handler, draft.changes
+    meter = run.meter
+    if meter is not None and len(args) >= command.estimated_from and command.has_estimate(args):
+        handler, meter = partial(_metered, run, meter, command), None
+    run.has_written = True
+    draft.applying, draft.logged_form = True, None
+    try:
+        reply = handler(db, args, now_ms)
+    except CommandError as error:
+        if draft.changes != before:
+            raise RuntimeError(f"{command.lower_name} has failed after a change") from error
+        raise
+    finally:
+        draft.applying = False
+    if meter is not None and meter.stored:
+        meter.release(command, db, args)
+    if draft.packing_due:
+        draft.pack_oldest()
+    if draft.changes != before or not command.counts_changes:
+        run.changed(db.index, draft.logged_form or args)
+    return reply
+
+
+def _metered(
+    run: Context, meter: WriteMeter, command: Command, db: Database, args: Args, now_ms: int
+) -> Reply:
+    """Run a write that has an estimate. Raises Abandoned or LacksMemory first if it exceeds a limit."""
+    cost = cost_of_state(command, Sizes(db, meter.limits.write_ns), args)
+    try:
+        meter.check_time()
+        if command.deletes:
+            meter.add_delete(cost)
+        else:
+            meter.add(cost)
+    except TooCostly as error:
+        raise Abandoned(error) from None
+    if cost.work > LONG_WRITE_NS:
+        run.before_long_write()
+    began = perf_counter()
+    if cost.memory:
+        reply = meter.store(command, db, args, now_ms, cost.memory)
+    else:
+        reply = command.handler(db, args, now_ms)
+        meter.release(command, db, args)
+    meter.took_ns += int(1e9 * (perf_counter() - began))
+    return reply
+
+
+def _command_of(args: Args) -> Command:
+    """Return the command of a call. Raises CommandError with Redis's texts for scripts."""
+    command = TABLE.get(args[0]) or TABLE.get(args[0].upper())
+    if command is not None and command.subcommands and len(args) > 1:
+        command = command.subcommands.get(args[1].upper())
+    if command is None:
+        raise CommandError("ERR Unknown Redis command called from script")
+    if not command.minimum <= len(args) <= command.maximum:
+        raise CommandError("ERR Wrong number of args calling Redis command from script")
+    return command
+
+
+def _not_allowed() -> CommandError:
+    return CommandError("ERR This Redis command is not allowed from script")
+
+
+# -- LOCAL commands, which a connection would otherwise answer
+
+
+def _ping(calls: ScriptCalls, args: Args) -> Reply:
+    if len(args) > 2:
+        raise CommandError("ERR wrong number of arguments for 'ping' command")
+    return args[1] if len(args) == 2 else PONG
+
+
+def _echo(calls: ScriptCalls, args: Args) -> Reply:
+    return args[1]
+
+
+def _select(calls: ScriptCalls, args: Args) -> Reply:
+    if index := database_index(args[1]):
+        refuse_with_shards(calls.db, "SELECT")
+    calls.db = calls.db.keyspace.database(index)
+    shown = calls._context.shown
+    if shown is not None:  # Redis shows it with the new database
+        shown[-1] = calls.db.index, shown[-1][1]
+    return OK
+
+
+def _time(calls: ScriptCalls, args: Args) -> Reply:
+    """Return the time of the run, which is constant during the run."""
+    seconds, milliseconds = divmod(calls.now_ms, 1000)
+    return [b"%d" % seconds, b"%d" % (milliseconds * 1000)]
+
+
+def _publish(calls: ScriptCalls, args: Args) -> Reply:
+    return calls._context.publish(calls.db.index, args)
+
+
+def _wait(calls: ScriptCalls, args: Args) -> Reply:
+    """Reply to WAIT and WAITAOF at once: no replica can have the script's writes yet."""
+    numbers = list(map(integer, args[1:]))
+    if numbers[-1] < 0:
+        raise CommandError("ERR timeout is negative")
+    return 0 if len(numbers) == 2 else [0, 0]
+
+
+_OF_THE_CONNECTION: Final[dict[str, Callable[[ScriptCalls, Args], Reply]]] = {
+    "PING": _ping,
+    "ECHO": _echo,
+    "SELECT": _select,
+    "TIME": _time,
+    "PUBLISH": _publish,
+    "SPUBLISH": _publish,
+    "WAIT": _wait,
+    "WAITAOF": _wait,
+}

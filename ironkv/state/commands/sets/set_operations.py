@@ -1,0 +1,267 @@
+"""Set operations: intersections, unions and differences."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from ironkv.errors import CommandError, SyntaxFault
+from ironkv.resp.replies import Members, Reply
+from ironkv.state.commands.arguments import INT64_MAX, integer_between
+from ironkv.state.commands.deletion import delete
+from ironkv.state.commands.sets.sets import find_set
+from ironkv.state.commands.table import ALL_KEYS, Args, Route, command
+from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.types.sets import INTSET, LISTPACK, Set
+from ironkv.state.types.values import unshared
+
+Sets = list[Set | None]
+"""One entry per key; None if the key does not exist."""
+
+
+def _find_sets(db: Database, keys: Iterable[bytes]) -> Sets:
+    return [find_set(db, key) for key in keys]
+
+
+def _common(sets: Sets) -> list[bytes]:
+    """Return the members that all sets have, in the order of the smallest set."""
+    if None in sets:
+        return []
+    smallest, *others = sorted((set_ for set_ in sets if set_ is not None), key=len)
+    common = smallest.members()
+    for other in others:
+        if other is not smallest:
+            common = list(filter(other.__contains__, common))
+    return common
+
+
+def _all(sets: Sets) -> list[bytes]:
+    """Return the members of all sets, each once."""
+    return list(_united(sets))
+
+
+def _united(sets: Sets) -> dict[bytes, None]:
+    """Return the members of all sets as keys. `dict.fromkeys` could block the heartbeats for seconds."""
+    every: dict[bytes, None] = {}
+    for set_ in sets:
+        if set_ is not None:
+            for member in set_.members():
+                every[member] = None
+    return every
+
+
+def _left(sets: Sets) -> list[bytes]:
+    """Return the members of the first set that no other set has."""
+    first, *rest = sets
+    if first is None or any(other is first for other in rest):
+        return []
+    others = [other for other in rest if other is not None]
+    if _looks_everything_up(first, others):
+        left = first.members()
+        for other in sorted(others, key=len, reverse=True):
+            left = [member for member in left if member not in other]
+        return left
+    remaining = _united([first])
+    for other in others:
+        for member in other:
+            remaining.pop(member, None)
+    return list(remaining)
+
+
+def _difference(sets: Sets) -> Set:
+    """Return the result of `_left` as a set, built as in Redis, because the encoding depends on the steps."""
+    first, *rest = sets
+    others = [other for other in rest if other is not None]
+    if first is None or first in others or _looks_everything_up(first, others):
+        return _filled(_left(sets))
+    result = _filled(first.members())
+    for other in others:
+        for member in other:
+            result.remove(member)
+    return result
+
+
+def _looks_everything_up(first: Set, others: list[Set]) -> bool:
+    """Return whether looking up each member costs less than removing the other sets' members from a copy."""
+    return len(first) * (1 + len(others)) // 2 <= len(first) + sum(map(len, others))
+
+
+def _shown(sets: Sets, members: list[bytes]) -> Members:
+    """Return the members, sorted as numbers if Redis would use an intset for them."""
+    if all(set_ is None or set_.encoding() == INTSET for set_ in sets):
+        members.sort(key=int)
+    return Members(members)
+
+
+def _store(db: Database, key: bytes, result: Set, event: bytes) -> int:
+    if result:
+        db.set(key, result)
+        db.notify(event, key)
+    else:
+        delete(db, key)
+    return len(result)
+
+
+def _filled(members: Iterable[bytes], encoding: bytes = INTSET) -> Set:
+    result = Set(encoding)
+    for member in unshared([*members]):
+        result.add(member)
+    return result
+
+
+# -- returning the result
+
+
+@command("SINTER", -2, Route.READ, "readonly @set", keys=ALL_KEYS)
+def sinter(db: Database, args: Args, now_ms: int) -> Reply:
+    """Return the intersection: SINTER key [key ...]."""
+    return Members(_common(_find_sets(db, args[1:])))
+
+
+@command("SUNION", -2, Route.READ, "readonly @set", keys=ALL_KEYS)
+def sunion(db: Database, args: Args, now_ms: int) -> Reply:
+    """Return the union: SUNION key [key ...]."""
+    sets = _find_sets(db, args[1:])
+    return _shown(sets, _all(sets))
+
+
+@command("SDIFF", -2, Route.READ, "readonly @set", keys=ALL_KEYS)
+def sdiff(db: Database, args: Args, now_ms: int) -> Reply:
+    """Return the difference between the first set and the others: SDIFF key [key ...]."""
+    sets = _find_sets(db, args[1:])
+    return _shown(sets, _left(sets))
+
+
+def parse_sintercard(args: Args) -> tuple[list[bytes], int]:
+    """Parse SINTERCARD numkeys key [key ...] [LIMIT limit] -> (keys, limit)."""
+    count = integer_between(args[1], 1, INT64_MAX, "ERR numkeys should be greater than 0")
+    if count > len(args) - 2:
+        raise CommandError("ERR Number of keys can't be greater than number of args")
+    limit = 0
+    words = iter(args[2 + count :])
+    for word in words:
+        amount = next(words, None)
+        if word.upper() != b"LIMIT" or amount is None:
+            raise SyntaxFault
+        limit = integer_between(amount, 0, INT64_MAX, "ERR LIMIT can't be negative")
+    return args[2 : 2 + count], limit
+
+
+def _keys_of_sintercard(args: Args) -> Sequence[bytes]:
+    return parse_sintercard(args)[0]
+
+
+@command(
+    "SINTERCARD",
+    -3,
+    Route.READ,
+    "readonly movablekeys @set",
+    key_specs="1 keynum 0 1 1: RO access",
+    find_keys=_keys_of_sintercard,
+)
+def sintercard(db: Database, args: Args, now_ms: int) -> Reply:
+    """Return the size of the intersection: SINTERCARD numkeys key [key ...] [LIMIT limit]."""
+    keys, limit = parse_sintercard(args)
+    sets = [set_ for set_ in _find_sets(db, keys) if set_ is not None]
+    if len(sets) < len(keys):
+        return 0
+    smallest, *others = sorted(sets, key=len)
+    if not others:
+        return min(len(smallest), limit or len(smallest))
+    found = 0
+    for member in smallest:
+        if all(member in other for other in others):
+            found += 1
+            if found == limit:
+                break
+    return found
+
+
+@command(
+    "SDIFFCARD",
+    -3,
+    Route.READ,
+    "readonly movablekeys @set",
+    key_specs="1 keynum 0 1 1: RO access",
+    find_keys=_keys_of_sintercard,
+)
+def sdiffcard(db: Database, args: Args, now_ms: int) -> Reply:
+    """Return the size of the difference: SDIFFCARD numkeys key [key ...] [LIMIT limit]."""
+    keys, limit = parse_sintercard(args)
+    size = len(_left(_find_sets(db, keys)))
+    return min(size, limit or size)
+
+
+def _parse_sunioncard(args: Args) -> tuple[list[bytes], int]:
+    """Parse SUNIONCARD numkeys key [key ...] [APPROX] [LIMIT limit] -> (keys, limit)."""
+    count = integer_between(args[1], 1, INT64_MAX, "ERR numkeys should be greater than 0")
+    options = args[2 + count :]
+    approximate = [index for index, word in enumerate(options) if word.upper() == b"APPROX"]
+    if approximate:
+        del options[approximate[0]]
+    return parse_sintercard(args[: 2 + count] + options)
+
+
+def _keys_of_sunioncard(args: Args) -> Sequence[bytes]:
+    return _parse_sunioncard(args)[0]
+
+
+@command(
+    "SUNIONCARD",
+    -3,
+    Route.READ,
+    "readonly movablekeys @set",
+    key_specs="1 keynum 0 1 1: RO access",
+    find_keys=_keys_of_sunioncard,
+)
+def sunioncard(db: Database, args: Args, now_ms: int) -> Reply:
+    """Return the size of the union: SUNIONCARD numkeys key [key ...] [APPROX] [LIMIT limit].
+
+    The size is exact also with APPROX.
+    """
+    keys, limit = _parse_sunioncard(args)
+    size = len(_all(_find_sets(db, keys)))
+    return min(size, limit or size)
+
+
+# -- storing the result
+
+
+@command(
+    "SINTERSTORE",
+    -3,
+    Route.WRITE,
+    "write denyoom @set +heavy",
+    keys=ALL_KEYS,
+    key_specs="1 range 0 1 0: OW update; 2 range -1 1 0: RO access",
+)
+def sinterstore(db: Database, args: Args, now_ms: int) -> Reply:
+    """Store the intersection and return its size: SINTERSTORE destination key [key ...]."""
+    result = _filled(_common(_find_sets(db, args[2:])), LISTPACK)
+    result.become_intset()
+    return _store(db, args[1], result, b"sinterstore")
+
+
+@command(
+    "SUNIONSTORE",
+    -3,
+    Route.WRITE,
+    "write denyoom @set +heavy",
+    keys=ALL_KEYS,
+    key_specs="1 range 0 1 0: OW update; 2 range -1 1 0: RO access",
+)
+def sunionstore(db: Database, args: Args, now_ms: int) -> Reply:
+    """Store the union and return its size: SUNIONSTORE destination key [key ...]."""
+    return _store(db, args[1], _filled(_all(_find_sets(db, args[2:]))), b"sunionstore")
+
+
+@command(
+    "SDIFFSTORE",
+    -3,
+    Route.WRITE,
+    "write denyoom @set +heavy",
+    keys=ALL_KEYS,
+    key_specs="1 range 0 1 0: OW update; 2 range -1 1 0: RO access",
+)
+def sdiffstore(db: Database, args: Args, now_ms: int) -> Reply:
+    """Store the difference and return its size: SDIFFSTORE destination key [key ...]."""
+    return _store(db, args[1], _difference(_find_sets(db, args[2:])), b"sdiffstore")

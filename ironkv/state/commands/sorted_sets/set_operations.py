@@ -1,0 +1,354 @@
+"""ZUNION, ZINTER, ZDIFF and their variants. Plain sets are allowed, too: each of their members scores 1."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from itertools import islice, repeat
+from operator import itemgetter
+from typing import Any, Final, NamedTuple
+
+from ironkv.errors import CommandError, SyntaxFault, WrongType
+from ironkv.resp.replies import Pairs, Reply
+from ironkv.state.commands import fills
+from ironkv.state.commands.arguments import integer, real
+from ironkv.state.commands.numkeys import amount, numbered_keys
+from ironkv.state.commands.ordering import in_order
+from ironkv.state.commands.sorted_sets.ranges import store
+from ironkv.state.commands.table import ONE_KEY, Args, Route, command
+from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.types.sets import Set
+from ironkv.state.types.zsets import SortedSet
+
+Scores = dict[bytes, float]
+Aggregate = Callable[[float, float], float]
+
+
+def _sum(total: float, score: float) -> float:
+    total += score
+    return total if total == total else 0.0  # as in Redis, infinity minus infinity is 0
+
+
+def _count(total: float, score: float) -> float:
+    """Add like `_sum`. Each member scores 1 (see `Source.counts`)."""
+    return _sum(total, score)
+
+
+AGGREGATES: Final[dict[bytes, Aggregate]] = {
+    b"SUM": _sum,
+    b"MIN": lambda minimum, score: score if score < minimum else minimum,
+    b"MAX": lambda maximum, score: score if score > maximum else maximum,
+    b"COUNT": _count,
+}
+
+
+class Options(NamedTuple):
+    """The options of all these commands. Each command allows some of them."""
+
+    weights: list[float]
+    aggregate: Aggregate
+    with_scores: bool
+    limit: int
+    """Maximum result of ZINTERCARD; 0 for no limit."""
+
+
+class Source(NamedTuple):
+    """A sorted set, a plain set or a missing key, and its weight."""
+
+    value: SortedSet | Set | None
+    weight: float
+    counts: bool
+    """Whether each member scores 1, for AGGREGATE COUNT."""
+
+    @property
+    def size(self) -> int:
+        return 0 if self.value is None else len(self.value)
+
+    def scored(self) -> Iterable[tuple[bytes, float]]:
+        """Return the members with their scores, before the weight is applied."""
+        if isinstance(self.value, SortedSet):
+            scored = self.value.by_position()
+            return ((member, 1.0) for member, _ in scored) if self.counts else scored
+        return () if self.value is None else zip(self.value, repeat(1.0))
+
+    def score(self, member: bytes) -> float | None:
+        if isinstance(self.value, SortedSet):
+            score = self.value.score(member)
+            return 1.0 if self.counts and score is not None else score
+        return 1.0 if self.value is not None and member in self.value else None
+
+
+# -- parsing
+
+
+def _key_count(args: Args, index: int) -> int:
+    count = integer(args[index])
+    if count < 1:
+        name = args[0].decode().lower()
+        raise CommandError(f"ERR at least 1 input key is needed for '{name}' command")
+    if count >= len(args) - index:
+        raise SyntaxFault
+    return count
+
+
+def _parse_options(words: list[bytes], count: int, allowed: frozenset[bytes]) -> Options:
+    """Parse the options that are `allowed`. Raises CommandError.
+
+    [WEIGHTS weight ...] [AGGREGATE SUM | MIN | MAX | COUNT] [WITHSCORES] [LIMIT limit]
+    """
+    weights, aggregate, with_scores, limit = [1.0] * count, AGGREGATES[b"SUM"], False, 0
+    remaining = iter(words)
+    for name in remaining:
+        option = name.upper()
+        if option not in allowed:
+            raise SyntaxFault
+        if option == b"WITHSCORES":
+            with_scores = True
+            continue
+        needed = count if option == b"WEIGHTS" else 1
+        rest = [*islice(remaining, needed)]
+        if len(rest) < needed:
+            raise SyntaxFault
+        if option == b"WEIGHTS":
+            weights = [_weight(word) for word in rest]
+        elif option == b"AGGREGATE":
+            named = AGGREGATES.get(rest[0].upper())
+            if named is None:
+                raise SyntaxFault
+            aggregate = named
+        else:
+            limit = amount(rest[0], "ERR LIMIT can't be negative")
+    return Options(weights, aggregate, with_scores, limit)
+
+
+def _weight(word: bytes) -> float:
+    try:
+        return real(word)
+    except CommandError:
+        raise CommandError("ERR weight value is not a float") from None
+
+
+COMBINING: Final = frozenset((b"WEIGHTS", b"AGGREGATE"))
+SHOWING: Final = frozenset((b"WITHSCORES",))
+LIMITING: Final = frozenset((b"LIMIT",))
+NOTHING: Final[frozenset[bytes]] = frozenset()
+
+
+def parse_combining_store(args: Args) -> None:
+    """Check the arguments of ZUNIONSTORE and ZINTERSTORE."""
+    count = _key_count(args, 2)
+    _parse_options(args[3 + count :], count, COMBINING)
+
+
+def parse_zdiffstore(args: Args) -> None:
+    """Check ZDIFFSTORE destination numkeys key [key ...]."""
+    count = _key_count(args, 2)
+    _parse_options(args[3 + count :], count, NOTHING)
+
+
+def _gather(db: Database, args: Args, index: int, allowed: frozenset[bytes]) -> tuple[list[Source], Options]:
+    """Return the sources and the options. `index` is the index of `numkeys`.
+
+    As in Redis, the keys are checked before the options.
+    """
+    count = _key_count(args, index)
+    values = [_set_at(db, key) for key in args[index + 1 : index + 1 + count]]
+    options = _parse_options(args[index + 1 + count :], count, allowed)
+    counts = options.aggregate is _count
+    return [Source(*pair, counts) for pair in zip(values, options.weights, strict=True)], options
+
+
+def _set_at(db: Database, key: bytes) -> Any:
+    value = db.find(key)
+    if value is None or type(value) in (SortedSet, Set):
+        return value
+    raise WrongType
+
+
+# -- combining
+
+
+def _weighted(score: float, weight: float) -> float:
+    product = score * weight
+    return product if product == product else 0.0  # infinity times 0
+
+
+def _union(sources: list[Source], aggregate: Aggregate) -> Scores:
+    # Redis starts with the smallest source. In another order, sums might be rounded differently.
+    found: Scores = {}
+    for source in sorted(sources, key=lambda source: source.size):
+        weight = source.weight
+        for member, score in source.scored():
+            score = _weighted(score, weight)
+            found[member] = aggregate(found[member], score) if member in found else score
+    return found
+
+
+def _inter(sources: list[Source], aggregate: Aggregate) -> Scores:
+    smallest, *others = sorted(sources, key=lambda source: source.size)
+    found: Scores = {}
+    for member, score in smallest.scored():
+        total = _weighted(score, smallest.weight)
+        for other in others:
+            further = other.score(member)
+            if further is None:
+                break
+            total = aggregate(total, further * other.weight)
+        else:
+            found[member] = total
+    return found
+
+
+def _diff(sources: list[Source], aggregate: Aggregate) -> Scores:
+    first, *others = sources
+    found: Scores = dict(first.scored())
+    for other in others:
+        if other.size > len(found):
+            found = {member: score for member, score in found.items() if other.score(member) is None}
+        else:
+            for member, _ in other.scored():
+                found.pop(member, None)
+    return found
+
+
+Combine = Callable[[list[Source], Aggregate], Scores]
+
+
+def _in_order(scores: Scores) -> list[tuple[bytes, float]]:
+    return in_order(scores.items(), itemgetter(1, 0))
+
+
+def _reply(db: Database, args: Args, combine: Combine, allowed: frozenset[bytes]) -> Reply:
+    sources, options = _gather(db, args, 1, allowed)
+    found = _in_order(combine(sources, options.aggregate))
+    return Pairs(found) if options.with_scores else [member for member, _ in found]
+
+
+def _store(db: Database, args: Args, combine: Combine, allowed: frozenset[bytes]) -> Reply:
+    sources, options = _gather(db, args, 2, allowed)
+    return store(db, args[1], _in_order(combine(sources, options.aggregate)), args[0].lower())
+
+
+@command(
+    "ZUNION",
+    -3,
+    Route.READ,
+    "readonly movablekeys @sortedset",
+    key_specs="1 keynum 0 1 1: RO access",
+    find_keys=numbered_keys(1),
+)
+def zunion(db: Database, args: Args, now_ms: int) -> Reply:
+    """Return the union.
+
+    ZUNION numkeys key [key ...] [WEIGHTS weight [weight ...]]
+    [AGGREGATE SUM | MIN | MAX | COUNT] [WITHSCORES]
+    """
+    return _reply(db, args, _union, COMBINING | SHOWING)
+
+
+@command(
+    "ZINTER",
+    -3,
+    Route.READ,
+    "readonly movablekeys @sortedset",
+    key_specs="1 keynum 0 1 1: RO access",
+    find_keys=numbered_keys(1),
+)
+def zinter(db: Database, args: Args, now_ms: int) -> Reply:
+    """Return the intersection.
+
+    ZINTER numkeys key [key ...] [WEIGHTS weight [weight ...]]
+    [AGGREGATE SUM | MIN | MAX | COUNT] [WITHSCORES]
+    """
+    return _reply(db, args, _inter, COMBINING | SHOWING)
+
+
+@command(
+    "ZDIFF",
+    -3,
+    Route.READ,
+    "readonly movablekeys @sortedset",
+    key_specs="1 keynum 0 1 1: RO access",
+    find_keys=numbered_keys(1),
+)
+def zdiff(db: Database, args: Args, now_ms: int) -> Reply:
+    """Return the members that only the first set has: ZDIFF numkeys key [key ...] [WITHSCORES]."""
+    return _reply(db, args, _diff, SHOWING)
+
+
+@command(
+    "ZINTERCARD",
+    -3,
+    Route.READ,
+    "readonly movablekeys @sortedset",
+    key_specs="1 keynum 0 1 1: RO access",
+    find_keys=numbered_keys(1),
+)
+def zintercard(db: Database, args: Args, now_ms: int) -> Reply:
+    """Return the size of the intersection: ZINTERCARD numkeys key [key ...] [LIMIT limit]."""
+    sources, options = _gather(db, args, 1, LIMITING)
+    smallest, *others = sorted(sources, key=lambda source: source.size)
+    count, members = 0, map(itemgetter(0), smallest.scored())
+    while common := [*islice(members, 256)]:  # in parts, because LIMIT may end it early
+        for other in others:
+            assert other.value is not None, "it is not smaller than the first"
+            common = [*filter(other.value.__contains__, common)]
+        count += len(common)
+        if 0 < options.limit <= count:
+            return options.limit
+    return count
+
+
+@command(
+    "ZUNIONSTORE",
+    -4,
+    Route.WRITE,
+    "write denyoom movablekeys @sortedset +heavy",
+    keys=ONE_KEY,
+    key_specs="1 range 0 1 0: OW update; 2 keynum 0 1 1: RO access",
+    check=parse_combining_store,
+    find_keys=numbered_keys(2),
+    fills=fills.first_key,
+)
+def zunionstore(db: Database, args: Args, now_ms: int) -> Reply:
+    """Store the union and return its size.
+
+    ZUNIONSTORE destination numkeys key [key ...] [WEIGHTS weight [weight ...]]
+    [AGGREGATE SUM | MIN | MAX | COUNT]
+    """
+    return _store(db, args, _union, COMBINING)
+
+
+@command(
+    "ZINTERSTORE",
+    -4,
+    Route.WRITE,
+    "write denyoom movablekeys @sortedset +heavy",
+    keys=ONE_KEY,
+    key_specs="1 range 0 1 0: OW update; 2 keynum 0 1 1: RO access",
+    check=parse_combining_store,
+    find_keys=numbered_keys(2),
+    fills=fills.first_key,
+)
+def zinterstore(db: Database, args: Args, now_ms: int) -> Reply:
+    """Store the intersection and return its size.
+
+    ZINTERSTORE destination numkeys key [key ...] [WEIGHTS weight [weight ...]]
+    [AGGREGATE SUM | MIN | MAX | COUNT]
+    """
+    return _store(db, args, _inter, COMBINING)
+
+
+@command(
+    "ZDIFFSTORE",
+    -4,
+    Route.WRITE,
+    "write denyoom movablekeys @sortedset +heavy",
+    keys=ONE_KEY,
+    key_specs="1 range 0 1 0: OW update; 2 keynum 0 1 1: RO access",
+    check=parse_zdiffstore,
+    find_keys=numbered_keys(2),
+    fills=fills.first_key,
+)
+def zdiffstore(db: Database, args: Args, now_ms: int) -> Reply:
+    """Store the difference and return its size: ZDIFFSTORE destination numkeys key [key ...]."""
+    return _store(db, args, _diff, NOTHING)

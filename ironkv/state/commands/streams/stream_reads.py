@@ -1,0 +1,394 @@
+"""Reading streams: ranges of ids, new entries after an id (XREAD), and entries for a group (XREADGROUP).
+
+XREAD and XREADGROUP consist of three steps, so that a blocked client can repeat the last one: `parse_read`,
+`starting_ids` (for XREAD), and `new_entries` or `deliver`. The last step returns None if nothing is new.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice
+from typing import Final, NamedTuple
+
+from ironkv.errors import CommandError, NotInteger, SyntaxFault
+from ironkv.resp.replies import NULL_ARRAY, Keyed, Reply
+from ironkv.state.commands.arguments import INT64_MAX, integer
+from ironkv.state.commands.reply_future import WouldBlock
+from ironkv.state.commands.streams.stream_ids import (
+    entry_reply,
+    group_at,
+    id_text,
+    parse_id,
+    parse_start,
+    parse_stop,
+    stream_at,
+)
+from ironkv.state.commands.table import ONE_KEY, Args, Route, command
+from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.types.stream_blocks import ID_MAX, Id
+from ironkv.state.types.stream_groups import Consumer, Group
+from ironkv.state.types.streams import Stream
+
+NEW: Final = ID_MAX
+"""Start that stands for `>`."""
+
+
+@command("XLEN", 2, Route.READ, "readonly fast @stream", keys=ONE_KEY, key_flags="RO")
+def xlen(db: Database, args: Args, now_ms: int) -> Reply:
+    """Return the number of entries: XLEN key."""
+    stream = stream_at(db, args[1])
+    return 0 if stream is None else len(stream)
+
+
+# -- ranges
+
+
+@command("XRANGE", -4, Route.READ, "readonly @stream", keys=ONE_KEY)
+def xrange(db: Database, args: Args, now_ms: int) -> Reply:
+    """Return a range of entries: XRANGE key start end [COUNT count]."""
+    return _range(db, args, parse_start(args[2]), parse_stop(args[3]), backwards=False)
+
+
+@command("XREVRANGE", -4, Route.READ, "readonly @stream", keys=ONE_KEY)
+def xrevrange(db: Database, args: Args, now_ms: int) -> Reply:
+    """Return a range of entries, newest first: XREVRANGE key end start [COUNT count]."""
+    return _range(db, args, parse_start(args[3]), parse_stop(args[2]), backwards=True)
+
+
+def _range(db: Database, args: Args, first: Id, last: Id, *, backwards: bool) -> Reply:
+    count = _parse_count(args[4:])
+    stream = stream_at(db, args[1])
+    if stream is None:
+        return []
+    if count is not None and count <= 0:
+        return NULL_ARRAY
+    entries = stream.entries
+    found = entries.between_backwards(first, last) if backwards else entries.between(first, last)
+    return list(map(entry_reply, islice(found, count)))
+
+
+def _parse_count(words: Args) -> int | None:
+    """Parse [COUNT count]. If it is given twice, the last one counts."""
+    count = None
+    for index in range(0, len(words), 2):
+        if words[index].upper() != b"COUNT" or index + 1 == len(words):
+            raise SyntaxFault
+        count = integer(words[index + 1])
+    return count
+
+
+# -- arguments of XREAD and XREADGROUP
+
+
+class ReadRequest(NamedTuple):
+    """The arguments of XREAD or XREADGROUP."""
+
+    keys: list[bytes]
+    ids: list[bytes]
+    """One id per key, as the client wrote it."""
+    maximum: int | None
+    """Maximum entries of each stream; None for all."""
+    block_ms: int | None
+    """Maximum milliseconds to wait for entries; 0 for no limit, None for not waiting."""
+    group: bytes | None
+    consumer: bytes
+    noack: bool
+    claim_ms: int | None = None
+    """Minimum idle time of pending entries that are claimed, in ms; None for claiming none."""
+
+
+def parse_read(args: Args) -> ReadRequest:
+    """Parse the arguments of XREAD and XREADGROUP. Raises CommandError.
+
+    [GROUP group consumer] [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] [NOACK]
+    STREAMS key [key ...] id [id ...]
+    """
+    of_group = args[0].upper() == b"XREADGROUP"
+    count, block_ms, group, consumer, noack, claim_ms = 0, None, None, b"", False, None
+    index = 1
+    while True:
+        more, width = len(args) - index - 1, 2
+        option = args[index].upper() if more >= 0 else b""
+        if option == b"STREAMS" and more:
+            break
+        if option == b"BLOCK" and more:
+            block_ms = _parse_block(args[index + 1])
+        elif option == b"COUNT" and more:
+            count = integer(args[index + 1])
+        elif option == b"GROUP" and more > 1:
+            _only_of_group(option, of_group)
+            group, consumer = args[index + 1 : index + 3]
+            width = 3
+        elif option == b"CLAIM" and more:
+            _only_of_group(option, of_group)
+            claim_ms = _parse_claim(args[index + 1])
+        elif option == b"NOACK":
+            _only_of_group(option, of_group)
+            noack, width = True, 1
+        else:
+            raise SyntaxFault
+        index += width
+    keys, ids = _parse_streams(args, index + 1)
+    if of_group and group is None:
+        raise CommandError("ERR Missing GROUP option for XREADGROUP")
+    return ReadRequest(keys, ids, count if count > 0 else None, block_ms, group, consumer, noack, claim_ms)
+
+
+def _only_of_group(word: bytes, of_group: bool) -> None:
+    if not of_group:
+        raise CommandError(
+            f"ERR The {word.decode()} option is only supported by XREADGROUP. You called XREAD instead."
+        )
+
+
+def _parse_claim(text: bytes) -> int:
+    try:
+        idle_ms = integer(text)
+    except NotInteger:
+        raise CommandError("ERR min-idle-time is not an integer or out of range") from None
+    if idle_ms < 0:
+        raise CommandError("ERR min-idle-time must be a positive integer")
+    return idle_ms
+
+
+def _parse_block(text: bytes) -> int:
+    try:
+        block_ms = integer(text)
+    except NotInteger:
+        raise CommandError("ERR timeout is not an integer or out of range") from None
+    if block_ms < 0:
+        raise CommandError("ERR timeout is negative")
+    return block_ms
+
+
+def _parse_streams(args: Args, index: int) -> tuple[list[bytes], list[bytes]]:
+    """Parse key [key ...] id [id ...] -> (keys, ids)."""
+    count, odd = divmod(len(args) - index, 2)
+    if odd:
+        name = args[0].decode().lower()
+        allowed = "an ID or '>'" if name == "xreadgroup" else "an ID, '+', or '$'"
+        raise CommandError(
+            f"ERR Unbalanced '{name}' list of streams: for each stream key {allowed} must be specified."
+        )
+    return args[index : index + count], args[index + count :]
+
+
+def find_keys(args: Args) -> list[bytes]:
+    """Return the keys even if other arguments are invalid. Raises CommandError."""
+    widths = {b"BLOCK": 2, b"COUNT": 2, b"GROUP": 3}
+    index = 1
+    while index < len(args) and (word := args[index].upper()) != b"STREAMS":
+        index += widths.get(word, 1)
+    if index >= len(args):
+        raise SyntaxFault
+    return args[index + 1 : index + 1 + (len(args) - index - 1) // 2]
+
+
+def check_timeout(request: ReadRequest, now_ms: int) -> None:
+    """Reject a BLOCK timeout that ends beyond the 64-bit range of times. Raises CommandError."""
+    if request.block_ms is not None and request.block_ms > INT64_MAX - now_ms:
+        raise CommandError("ERR timeout is out of range")
+
+
+# -- XREAD
+
+
+@command(
+    "XREAD",
+    -4,
+    Route.READ,
+    "readonly blocking movablekeys @stream",
+    key_specs="STREAMS@1 range -1 1 2: RO access",
+    find_keys=find_keys,
+)
+def xread(db: Database, args: Args, now_ms: int) -> Reply:
+    """Return new entries of several streams.
+
+    XREAD [COUNT count] [BLOCK milliseconds] (STREAMS key [key ...] id [id ...])
+    """
+    request = parse_read(args)
+    check_timeout(request, now_ms)
+    starts = starting_ids(db, request)
+    found = new_entries(db, request, starts)
+    if found is None and request.block_ms is not None:
+        raise WouldBlock((request, starts))
+    return NULL_ARRAY if found is None else found
+
+
+def starting_ids(db: Database, request: ReadRequest) -> list[Id]:
+    """Return the ids after which to read. Raises CommandError, ExpiryNotLogged.
+
+    `$` stands for the present last id, and `+` for the one before the last entry.
+    """
+    starts = []
+    for key, text in zip(request.keys, request.ids, strict=True):
+        stream = stream_at(db, key)
+        if text == b"$":
+            starts.append(0 if stream is None else stream.last_id)
+        elif text == b"+":
+            starts.append(0 if stream is None else stream.entries.last() - 1 if stream else stream.last_id)
+        elif text == b">":
+            raise CommandError(
+                "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> "
+                "<consumer> option."
+            )
+        else:
+            starts.append(parse_id(text))
+    return starts
+
+
+def new_entries(db: Database, request: ReadRequest, starts: list[Id]) -> Keyed | None:
+    """Return the entries after these ids, by stream. Raises WrongType, ExpiryNotLogged."""
+    found = Keyed()
+    for key, start in zip(request.keys, starts, strict=True):
+        stream = stream_at(db, key)
+        if stream is not None and stream.entries.last() > start:
+            entries = islice(stream.entries.between(start + 1, ID_MAX), request.maximum)
+            found.append([key, list(map(entry_reply, entries))])
+    return found or None
+
+
+# -- XREADGROUP
+
+
+def parse_group_read(args: Args) -> tuple[ReadRequest, list[Id]]:
+    """Return the request and the ids after which to read. NEW stands for `>`. Raises CommandError."""
+    request = parse_read(args)
+    return request, list(map(_group_start, request.ids))
+
+
+def _group_start(text: bytes) -> Id:
+    if text == b"$":
+        raise CommandError(
+            "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this "
+            "consumer by specifying a proper ID, or use the > ID to get new messages. The $ ID would just "
+            "return an empty result set."
+        )
+    if text == b"+":
+        raise CommandError(
+            "ERR The + ID is meaningless in the context of XREADGROUP: you want to read the history of this "
+            "consumer by specifying a proper ID, or use the > ID to get new messages. The + ID would just "
+            "return an empty result set."
+        )
+    return NEW if text == b">" else parse_id(text)
+
+
+@command(
+    "XREADGROUP",
+    -7,
+    Route.WRITE,
+    "write blocking movablekeys @stream +heavy",
+    key_specs="STREAMS@4 range -1 1 2: RO access",
+    check=parse_group_read,
+    find_keys=find_keys,
+)
+def xreadgroup(db: Database, args: Args, now_ms: int) -> Reply:
+    """Return new or pending entries to a consumer of a group.
+
+    XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] [NOACK]
+    (STREAMS key [key ...] id [id ...])
+    """
+    request, starts = parse_group_read(args)
+    check_timeout(request, now_ms)
+    found = deliver(db, request, starts, now_ms)
+    return NULL_ARRAY if found is None else found
+
+
+def deliver(db: Database, request: ReadRequest, starts: list[Id], now_ms: int) -> Keyed | None:
+    """Return entries that are new for the group, or pending for the consumer. Raises CommandError."""
+    name = request.group
+    assert name is not None, "XREADGROUP names a group"
+    where = " in XREADGROUP with GROUP option"
+    served = [group_at(db, key, name, where) for key in request.keys]
+    found, level = Keyed(), db.keyspace.feature_level
+    for key, start, (stream, group) in zip(request.keys, starts, served, strict=True):
+        consumer = consumer_of(db, key, group, request.consumer, now_ms)
+        if start != NEW:
+            found.append([key, _history(stream, group, consumer, start, request.maximum, now_ms, level)])
+        elif request.claim_ms is not None:
+            if entries := _claim_and_deliver(
+                stream, group, consumer, request, request.claim_ms, now_ms, level
+            ):
+                found.append([key, entries])
+        elif stream.entries.last() > group.last_id:
+            found.append([key, _deliver_new(stream, group, consumer, request, now_ms, level)])
+    return found or None
+
+
+def consumer_of(db: Database, key: bytes, group: Group, name: bytes, now_ms: int) -> Consumer:
+    """Return the consumer with this name, and create it if it is new."""
+    consumer = group.consumers.get(name)
+    if consumer is None:
+        consumer = group.add_consumer(name, now_ms)
+        db.notify(b"xgroup-createconsumer", key)
+    consumer.seen_ms = now_ms
+    return consumer
+
+
+def _claim_and_deliver(
+    stream: Stream,
+    group: Group,
+    consumer: Consumer,
+    request: ReadRequest,
+    idle_ms: int,
+    now_ms: int,
+    level: int,
+) -> list[Reply]:
+    """Return idle pending entries, the longest idle first, and then new ones.
+
+    Each has two more fields: the milliseconds since its last delivery, and the number of earlier deliveries.
+    """
+    claimed: list[Reply] = []
+    for id_ in islice(idle_entries(stream, group, now_ms - idle_ms), request.maximum):
+        pending = group.pending[id_]
+        items = stream.entries.get(id_)
+        claimed.append([id_text(id_), items, now_ms - pending.delivered_ms, pending.deliveries])
+        group.hand_over(id_, pending, consumer)
+        pending.deliver_again(now_ms, level)
+        consumer.active_ms = now_ms
+    if request.maximum is not None:
+        request = request._replace(maximum=request.maximum - len(claimed))
+    return claimed + [
+        [*entry, 0, 0] for entry in _deliver_new(stream, group, consumer, request, now_ms, level)
+    ]
+
+
+def idle_entries(stream: Stream, group: Group, delivered_ms: int) -> Iterator[Id]:
+    """Yield pending entries that were delivered up to this time, the longest idle first.
+
+    Entries that are no longer in the stream are left out.
+    """
+    held = ((each.delivered_ms, id_) for id_, each in group.pending.items())
+    idle = sorted(each for each in held if each[0] <= delivered_ms)
+    return (id_ for _, id_ in idle if id_ in stream.entries)
+
+
+def _deliver_new(
+    stream: Stream, group: Group, consumer: Consumer, request: ReadRequest, now_ms: int, level: int
+) -> list[Reply]:
+    entries = list(islice(stream.entries.between(group.last_id + 1, ID_MAX), request.maximum))
+    for id_, _ in entries:
+        stream.pass_on(group, id_, level)
+        if request.noack:
+            continue
+        pending = group.pending.get(id_)
+        if pending is None:
+            group.hold(id_, consumer, now_ms, 1)
+        else:  # XGROUP SETID has set the group back
+            group.hand_over(id_, pending, consumer)
+            pending.delivered_ms, pending.deliveries = now_ms, 1
+        consumer.active_ms = now_ms
+    return list(map(entry_reply, entries))
+
+
+def _history(
+    stream: Stream, group: Group, consumer: Consumer, start: Id, maximum: int | None, now_ms: int, level: int
+) -> Reply:
+    """Return the consumer's pending entries. An entry that was deleted from the stream has no fields."""
+    found = []
+    for id_ in islice(consumer.ids.irange(start + 1), maximum):
+        items = stream.entries.get(id_)
+        found.append([id_text(id_), NULL_ARRAY if items is None else items])
+        if items is not None:
+            group.pending[id_].deliver_again(now_ms, level)
+    return found

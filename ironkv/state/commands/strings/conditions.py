@@ -1,0 +1,128 @@
+"""Compare and set: conditions on the present value of a string (IFEQ …) for SET and DELEX; DELIFEQ, DIGEST.
+
+So a client replaces or deletes only what it has read before, without WATCH and without a script. A lock, for
+example, is released only by its owner. The digest is XXH3 with 64 bits, as in Redis. It saves sending a large
+value again, but does not protect against attackers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import takewhile
+from typing import Final, NamedTuple
+
+from xxhash import xxh3_64_hexdigest
+
+from ironkv.errors import CommandError
+from ironkv.resp.replies import Reply
+from ironkv.state.commands.deletion import delete
+from ironkv.state.commands.table import ONE_KEY, Args, Route, command, noop_when
+from ironkv.state.keyspace.keyspace import Database
+
+EQUAL: Final = frozenset({b"IFEQ", b"IFDEQ"})
+"""Options that require a certain value. Without the key, their condition is false."""
+COMPARING: Final = EQUAL | {b"IFNE", b"IFDNE"}
+_BY_DIGEST: Final = frozenset({b"IFDEQ", b"IFDNE"})
+
+DIGEST_SIZE: Final = 16
+
+
+def digest_of(value: bytes) -> bytes:
+    """Return the digest of a string in 16 hexadecimal digits."""
+    return xxh3_64_hexdigest(value).encode()
+
+
+def holds(option: bytes, operand: bytes, value: bytes) -> bool:
+    """Return whether the condition `option operand` is true for a value. Raises CommandError.
+
+    As in Redis, a malformed digest is an error only if there is a value to compare.
+    """
+    if option in _BY_DIGEST:
+        if len(operand) != DIGEST_SIZE:
+            raise CommandError("ERR must be exactly 16 hexadecimal characters")
+        operand, value = operand.lower(), digest_of(value)
+    return (operand == value) is (option in EQUAL)
+
+
+@command("DIGEST", 2, Route.READ, "readonly fast @string", keys=ONE_KEY)
+def digest(db: Database, args: Args, now_ms: int) -> Reply:
+    """Return the digest of a string in hexadecimal: DIGEST key."""
+    value = db.string(args[1])
+    return None if value is None else digest_of(value)
+
+
+class Deletion(NamedTuple):
+    """The condition of DELEX. Without one, `option` is empty."""
+
+    option: bytes
+    operand: bytes
+
+
+def parse_delex(args: Args) -> Deletion:
+    """Parse DELEX key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]."""
+    if len(args) == 2:
+        return Deletion(b"", b"")
+    if len(args) != 4:
+        raise CommandError("ERR wrong number of arguments for 'delex' command")
+    option = args[2].upper()
+    if option not in COMPARING:
+        raise CommandError("ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE")
+    return Deletion(option, args[3])
+
+
+def _may_delete(db: Database, args: Args) -> bool:
+    """Return whether a DELEX deletes its key. Raises CommandError, ExpiryNotLogged."""
+    option, operand = parse_delex(args)
+    value = db.find(args[1])
+    if value is None or not option:
+        return value is not None
+    if type(value) is not bytes:
+        raise CommandError("ERR Key should be of string type if conditions are specified")
+    return holds(option, operand, value)
+
+
+def _key_flags_of_delex(args: Args) -> str:
+    return "RW access delete" if len(args) > 2 else "RM delete"
+
+
+@command(
+    "DELEX",
+    -2,
+    Route.WRITE,
+    "write fast @string +deletes +counts_changes",
+    keys=ONE_KEY,
+    key_flags="RW delete variable_flags",
+    key_flags_of=_key_flags_of_delex,
+    check=parse_delex,
+)
+def delex(db: Database, args: Args, now_ms: int) -> Reply:
+    """Delete a key if a condition on its value is true, and return 1, otherwise 0.
+
+    DELEX key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]
+    """
+    return int(_may_delete(db, args) and delete(db, args[1]))
+
+
+@noop_when("DELEX", 0, minimum=2)
+def deleting_nothing(db: Database, requests: Sequence[Args]) -> int:
+    """Count the leading requests whose condition is false."""
+    return sum(1 for _ in takewhile(lambda args: not _may_delete(db, args), requests))
+
+
+@command(
+    "DELIFEQ",
+    3,
+    Route.WRITE,
+    "write fast @string +deletes +counts_changes",
+    keys=ONE_KEY,
+    key_flags="RM access delete",
+)
+def delifeq(db: Database, args: Args, now_ms: int) -> Reply:
+    """Delete a string if it has this value, and return 1, otherwise 0: DELIFEQ key value."""
+    return int(db.string(args[1]) == args[2] and delete(db, args[1]))
+
+
+@noop_when("DELIFEQ", 0, minimum=3)
+def finding_other_values(db: Database, requests: Sequence[Args]) -> int:
+    """Count the leading requests that would delete nothing."""
+    return sum(1 for _ in takewhile(lambda args: db.string(args[1]) != args[2], requests))

@@ -1,0 +1,548 @@
+"""Command table: one row per command, with all that the server needs to run it.
+
+A command is one decorator line and one function:
+
+    @command("SETNX", 3, Route.WRITE, "write denyoom fast @string +counts_changes", keys=ONE_KEY)
+    def setnx(db: Database, args: Args, now_ms: int) -> Reply: ...
+
+The fields are those of https://redis.io/docs/latest/commands/command/ : `arity` counts the name, and a
+negative one is a minimum. `keys` is (first, last, step), and a negative `last` counts from the end.
+Every fact about a command is a field of its row, or one of its `traits`. No other module lists names.
+The documentation of the commands is in `command_docs.json`, which `command_info` reads.
+
+The functions in a row are its hooks: `check`, `level`, `find_keys`, `key_flags_of`, `fills`, `cost`,
+`costs_when` and `grows`. A hook must handle every request that has the right number of arguments, whether or
+not `check` has seen the request. Gates look for keys before any check, and scripts and migrations have checks
+of their own. For a malformed request, `fills`, `costs_when` and `key_flags_of` return any value of their
+type, and the other hooks may raise CommandError. `tests/rows` holds every row to this rule and to its
+estimate.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Collection, Iterable, Sequence
+from enum import Enum
+from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeAlias, TypeVar
+
+from ironkv.errors import OUT_OF_MEMORY, CommandError, Fault, NotAvailable
+from ironkv.resp.quoting import c_text
+from ironkv.resp.replies import Reply
+from ironkv.state import slots
+from ironkv.state.commands.command_usage import Usage
+from ironkv.state.commands.traits import Traits
+
+if TYPE_CHECKING:
+    from ironkv.state.commands.costs.model import Estimate, Grows
+    from ironkv.state.keyspace.keyspace import Keyspace
+
+log = logging.getLogger(__name__)
+
+Args: TypeAlias = list[bytes]
+"""A request as the client sent it, with the name first. Handlers must not change it, because it is logged."""
+
+Handler: TypeAlias = Callable[..., Reply]
+"""(Database, Args, now_ms) -> Reply for READ and WRITE, (client, Args) -> Reply for LOCAL.
+
+A command that `runs_on_leader` or `runs_lua` also takes the keyword `context` (`redis_call.Context`).
+"""
+
+NoopCheck: TypeAlias = tuple[Callable[[Any, Sequence[Args]], int], Reply]
+"""Finds no-op writes: (Database, requests) -> how many requests at the front are one; the reply to each."""
+
+Check: TypeAlias = Callable[[Args], Any]
+"""Parses the arguments, raises CommandError. It runs before a write is logged, so no malformed write is."""
+
+Level: TypeAlias = int | Callable[[Args], int]
+"""A feature level (`state.tables.feature_level`), or a function that returns it for a request."""
+
+Key: TypeAlias = tuple[int, bytes]
+"""A key with the index of its database."""
+
+Filled: TypeAlias = dict[Key, int]
+"""Keys that a write fills if it succeeds, each with the number of elements that it certainly adds.
+
+With a higher number, a blocked client's attempt could find nothing, and a later client could overtake it.
+"""
+
+Fills: TypeAlias = Callable[[Args, int, Collection[Key]], Filled]
+"""(request, index of its database, keys that clients wait for) -> the keys that it fills (`fills`)."""
+
+F = TypeVar("F", bound=Handler)
+
+
+class Refused(bytes):
+    """Placeholder for the name of a rejected request. `find` raises its error.
+
+    So a rejected request takes the path of every other request, and its error reply comes in order.
+    """
+
+    error: CommandError
+    request: Args
+    """The rejected request."""
+
+    @classmethod
+    def because(cls, error: CommandError, request: Args) -> Args:
+        """Return a request to put in place of a rejected one."""
+        name = cls()
+        name.error, name.request = error, request
+        return [name]
+
+
+class WrongArity(CommandError):
+    """A request has the wrong number of arguments. It counts as rejected when the client gets this reply."""
+
+    def __init__(self, text: str, usage: Usage) -> None:
+        super().__init__(text)
+        self.usage = usage
+
+
+class Route(Enum):
+    """Place where a command runs."""
+
+    LOCAL = "local"
+    """On this node alone, without the replicated state."""
+    READ = "read"
+    """On this node, once its state is known to be current."""
+    WRITE = "write"
+    """On every replica, when the log entry is applied."""
+
+    __hash__ = object.__hash__  # that of `Enum` is written in Python
+
+
+LOCAL: Final = Route.LOCAL
+READ: Final = Route.READ
+WRITE: Final = Route.WRITE
+"""The members again, because reading `Route.READ` takes ten times as long."""
+
+CATEGORIES: Final = (
+    "keyspace", "read", "write", "set", "sortedset", "list", "hash", "string", "bitmap", "hyperloglog", "geo",
+    "stream", "pubsub", "admin", "fast", "slow", "blocking", "dangerous", "connection", "transaction",
+    "scripting",
+)  # fmt: skip
+"""ACL categories in the order of ACL CAT and COMMAND INFO."""
+
+NO_KEYS: Final = (0, 0, 0)
+ONE_KEY: Final = (1, 1, 1)
+TWO_KEYS: Final = (1, 2, 1)
+ALL_KEYS: Final = (1, -1, 1)
+SECOND: Final = (2, 2, 1)
+"""The argument after the name of a subcommand."""
+
+NEVER: Final = 1 << 62
+"""Number of arguments that no request reaches."""
+WORD_NS: Final = 1_000
+"""Default of `Command.word_ns`."""
+SHORT_REQUEST: Final = 16
+"""Number of arguments up to which an estimate may be replaced by a constant."""
+LONG_REQUEST: Final = 256
+"""Number of arguments from which every request is estimated, also if its row has no `cost`."""
+
+
+class Command(Traits):
+    """Row of the command table."""
+
+    __slots__ = (
+        "acl_categories",
+        "arity",
+        "blocks",
+        "check",
+        "cost",
+        "cost_bytes_max",
+        "costs_when",
+        "estimated_from",
+        "fills",
+        "find_keys",
+        "flags",
+        "grown_keys",
+        "grows",
+        "handler",
+        "has_one_key",
+        "is_checked",
+        "is_simple",
+        "key_bytes",
+        "key_flags",
+        "key_flags_of",
+        "key_specs",
+        "keys",
+        "level",
+        "lower_name",
+        "maximum",
+        "minimum",
+        "name",
+        "noop_args_min",
+        "noop_check",
+        "route",
+        "secrets_from",
+        "subcommands",
+        "timed",
+        "unchecked_size",
+        "usage",
+        "wire_name",
+        "word_ns",
+    )
+
+    is_cached: ClassVar[bool] = False
+    """Whether it stands for a row in a request whose reply the client may cache (`features.tracking`)."""
+
+    def __init__(
+        self,
+        name: str,
+        arity: int,
+        route: Route,
+        flags: str,
+        handler: Handler,
+        *,
+        keys: tuple[int, int, int] = NO_KEYS,
+        check: Check | None = None,
+        unchecked_size: int = 0,
+        find_keys: Callable[[Args], Sequence[bytes]] | None = None,
+        key_flags: str = "",
+        key_flags_of: Callable[[Args], str] | None = None,
+        key_specs: str = "",
+        fills: Fills | None = None,
+        secrets_from: int = 0,
+        level: Level = 0,
+    ) -> None:
+        words = flags.split()
+        super().__init__(**{word[1:]: True for word in words if word[0] == "+"})
+        self.name = name
+        """Name in upper case; `CONTAINER|SUB` for a subcommand."""
+        self.wire_name = name.partition("|")[0].encode()
+        """Canonical first argument. It is one object, so its hash is computed once."""
+        self.arity = arity
+        self.minimum = abs(arity)
+        self.maximum = arity if arity > 0 else NEVER
+        self.route = route
+        self.flags = frozenset(word for word in words if word[0] not in "@+")
+        """Flags of COMMAND INFO."""
+        self.adds_data |= "denyoom" in self.flags
+        self.acl_categories = _categories(self.flags, {word[1:] for word in words if word[0] == "@"})
+        """ACL categories, without `@`."""
+        self.blocks = "blocking" in self.flags and bool(keys[0] or find_keys)
+        """Whether the command may wait for one of its keys."""
+        self.is_simple = route in (READ, WRITE) and not (
+            self.blocks or self.audited or "noscript" in self.flags
+        )
+        """Whether scripts may call this READ or WRITE without special rules. It is no container."""
+        self.handler = self.timed = handler
+        """`timed` is `handler`, or a wrapper that times each call of a heavy command."""
+        self.usage = Usage()
+        """Statistics of this node since its start or the last CONFIG RESETSTAT."""
+        self.keys = keys
+        self.has_one_key = keys == ONE_KEY and find_keys is None
+        """Whether its first argument is its only key."""
+        self.check = check
+        self.find_keys = find_keys
+        """Finds the keys of commands that (first, last, step) cannot describe."""
+        self.key_flags = key_flags or ("RW access update" if "write" in self.flags else "RO access")
+        """Use of the keys at (first, last, step), for ACL rules. The default is the widest of its kind."""
+        self.key_flags_of = key_flags_of
+        """Returns the key flags of a request, if its options decide on them (`variable_flags`)."""
+        self.key_specs = key_specs
+        """Positions and flags of keys that differ in their use, in the notation of `commands.key_specs`."""
+        self.fills = fills
+        """WRITE: returns the keys where it may add elements for blocked clients."""
+        self.secrets_from = secrets_from
+        """Index of the first argument that no log or MONITOR may show, 0 if there is none."""
+        self.subcommands: dict[bytes, Command] = {}
+        self.lower_name = name.lower()
+        """Name as in error messages and COMMAND INFO: `get`, `client|list`."""
+        self.level = level
+        """WRITE: minimum feature level of the cluster, 0 for any."""
+        self.is_checked = bool(check or level)
+        """WRITE: whether `verify` checks anything."""
+        if level and not callable(level):
+            unchecked_size = 0
+        self.unchecked_size = unchecked_size or (arity if arity > 0 and not self.is_checked else 0)
+        """WRITE: number of arguments of a request that is logged without a check, 0 if there is none.
+
+        This only saves time. If such a request is malformed, the handler raises the error of the check.
+        `tests/rows` verifies that no such request needs a feature level.
+        """
+        self.cost: Estimate | None = None
+        """Estimates the cost that the size of a request does not bound (`state.commands.costs`)."""
+        self.word_ns = WORD_NS
+        """Work for each argument, in nanoseconds."""
+        self.estimated_from = NEVER if self.adds_data else LONG_REQUEST
+        """Number of arguments from which a request has an estimate (`costs.model.cost_of_state`).
+
+        A write that adds data is charged with the size of its request in any case.
+        """
+        self.costs_when: Callable[[Args], bool] | None = None
+        """Returns whether such a request needs the estimate. None if all do."""
+        self.cost_bytes_max = 0
+        """WRITE: upper bound of the memory in `cost` for a `SHORT_REQUEST`, 0 if there is no such bound.
+
+        While there is room, admission charges this bound instead of asking `cost`, which takes longer. The
+        bound also stands for the work, at 10 ns a byte.
+        """
+        self.grows: Grows | None = None
+        """WRITE: returns what it may add to its keys. None if that is at most its arguments."""
+        self.grown_keys = slice(None)
+        """WRITE: those of its keys that may grow."""
+        self.key_bytes = 200 if "string" in self.acl_categories else 2_500 if "@stream" in words else 900
+        """WRITE: memory in bytes of a key that it creates, without the arguments."""
+        self.noop_check: NoopCheck | None = None
+        """WRITE: finds no-op writes (`server.writes`)."""
+        self.noop_args_min = NEVER
+        """Minimum number of arguments of a no-op write, with the name."""
+
+    def wrong_arity(self) -> WrongArity:
+        complaint = f"wrong number of arguments for '{self.lower_name}' command"
+        if self.name == "EXEC":
+            return WrongArity(f"EXECABORT Transaction discarded because of: {complaint}", self.usage)
+        return WrongArity(f"ERR {complaint}", self.usage)
+
+    def is_refused_for(self, no_room: NotAvailable | None) -> bool:
+        """Return whether a full disk or memory refuses it. A script is judged by its commands instead."""
+        return no_room is not None and self.adds_data and not (self.runs_lua and no_room is OUT_OF_MEMORY)
+
+    def has_estimate(self, args: Args) -> bool:
+        """Return whether `cost_of_state` must be asked for a request."""
+        return len(args) >= self.estimated_from and (self.costs_when is None or self.costs_when(args))
+
+    def verify(self, args: Args, keyspace: Keyspace) -> None:
+        """Check a write before it is logged. Raises CommandError."""
+        needed = self.level(args) if callable(self.level) else self.level
+        if needed > keyspace.feature_level:
+            older = ", ".join(keyspace.outdated_members)
+            raise CommandError(
+                f"ERR this form of '{self.lower_name}' needs feature level {needed}, the cluster has "
+                f"{keyspace.feature_level}: {f'upgrade {older}' if older else 'retry in a moment'}"
+            )
+        if self.check is not None:
+            self.check(args)
+
+    def key_args(self, args: Args) -> Sequence[bytes]:
+        """Return the keys among `args`. May raise CommandError."""
+        if self.find_keys is not None:
+            return self.find_keys(args)
+        first, last, step = self.keys
+        return args[first : (last if last > 0 else len(args) + last) + 1 : step] if first else ()
+
+    def slot_of(self, args: Args) -> int:
+        """Return the slot of the first key of a request, or 0 if it has none."""
+        try:
+            keys = self.key_args(args)
+        except CommandError:  # every node rejects the request with the same error
+            return 0
+        return slots.slot_of(keys[0]) if keys else 0
+
+
+def _categories(flags: frozenset[str], named: set[str]) -> frozenset[str]:
+    """Return the named ACL categories, and those that the flags imply.
+
+    https://redis.io/docs/latest/operate/oss_and_stack/management/security/acl/
+    """
+    found = named | (flags & {"write", "admin", "pubsub", "blocking"})
+    found.add("fast" if "fast" in flags else "slow")
+    if "admin" in flags:
+        found.add("dangerous")
+    if "readonly" in flags and "scripting" not in named:
+        found.add("read")
+    return frozenset(found)
+
+
+TABLE: Final[dict[bytes, Command]] = {}
+"""Commands by name in upper case and in lower case. `find` handles mixed case."""
+command_named: Final = TABLE.get
+"""`TABLE.get` for hot paths. Python 3.11 creates a bound method at each call on an imported name."""
+
+
+def commands() -> list[Command]:
+    """Return the top-level rows, sorted by name."""
+    return sorted(set(TABLE.values()), key=lambda command: command.name)
+
+
+def every() -> list[Command]:
+    """Return all rows, sorted by name. Subcommands follow their container."""
+    return [each for command in commands() for each in (command, *command.subcommands.values())]
+
+
+def command(
+    name: str,
+    arity: int,
+    route: Route,
+    flags: str = "",
+    *,
+    keys: tuple[int, int, int] = NO_KEYS,
+    check: Check | None = None,
+    unchecked_size: int = 0,
+    find_keys: Callable[[Args], Sequence[bytes]] | None = None,
+    key_flags: str = "",
+    key_flags_of: Callable[[Args], str] | None = None,
+    key_specs: str = "",
+    fills: Fills | None = None,
+    secrets_from: int = 0,
+    level: Level = 0,
+) -> Callable[[F], F]:
+    """Add the decorated handler to the table. A container must be added before its subcommands.
+
+    `flags`: flags of COMMAND INFO, `@` with each ACL category that no flag implies, and `+` with each trait.
+    `unchecked_size`: number of arguments of a request without options, which needs no `check`.
+    `level`: minimum feature level for a write, so that members of an older version never have to apply it.
+    `Command` describes the other fields.
+    """
+
+    def enter(handler: F) -> F:
+        command = Command(
+            name,
+            arity,
+            route,
+            flags,
+            handler,
+            keys=keys,
+            check=check,
+            unchecked_size=unchecked_size,
+            find_keys=find_keys,
+            key_flags=key_flags,
+            key_flags_of=key_flags_of,
+            key_specs=key_specs,
+            fills=fills,
+            secrets_from=secrets_from,
+            level=level,
+        )
+        container, _, sub = name.encode().partition(b"|")
+        if sub:
+            TABLE[container].subcommands[sub] = command
+            TABLE[container].is_simple = False
+        else:
+            TABLE[container] = TABLE[container.lower()] = command
+        return handler
+
+    return enter
+
+
+def noop_when(name: str, reply: Reply, *, minimum: int) -> Callable[[F], F]:
+    """Add a function that counts the no-op writes at the front of a run of requests for one WRITE command.
+
+    `reply` is the reply to each of them, and `minimum` their minimum number of arguments with the name. The
+    arguments have passed `check`. The function may raise CommandError and ExpiryNotLogged, as a read does.
+    """
+
+    def enter(sees: F) -> F:
+        command = TABLE[name.encode()]
+        command.noop_check, command.noop_args_min = (sees, reply), minimum
+        return sees
+
+    return enter
+
+
+def cost_of(
+    *names: str, minimum: int = 0, when: Callable[[Args], bool] | None = None, bytes_max: int = 0
+) -> Callable[[Estimate], Estimate]:
+    """Add the estimate for these commands.
+
+    `minimum`, `when` and `bytes_max` are `Command.estimated_from`, `costs_when` and `cost_bytes_max`.
+    """
+
+    def enter(estimate: Estimate) -> Estimate:
+        for command in map(_named, names):
+            command.cost = estimate
+            command.estimated_from = minimum
+            command.costs_when = when
+            command.cost_bytes_max = bytes_max
+        return estimate
+
+    return enter
+
+
+def cost_of_arguments(word_ns: int, *names: str) -> None:
+    """Declare that each argument of these commands takes more work than `WORD_NS`."""
+    for command in map(_named, names):
+        command.word_ns = word_ns
+        command.estimated_from = min(command.estimated_from, LONG_REQUEST * WORD_NS // word_ns)
+
+
+def growth_of(*names: str, keys: slice = slice(None)) -> Callable[[Grows], Grows]:
+    """Add a function that returns what one of these writes may add to each of these `keys`."""
+
+    def enter(grows: Grows) -> Grows:
+        for command in map(_named, names):
+            command.grows, command.grown_keys = grows, keys
+        return grows
+
+    return enter
+
+
+def _named(name: str) -> Command:
+    container, _, sub = name.encode().partition(b"|")
+    return TABLE[container].subcommands[sub] if sub else TABLE[container]
+
+
+def find(args: Args) -> Command:
+    """Return the row for a request, and check the arity. Raises CommandError with Redis's texts."""
+    name = args[0]
+    command = TABLE.get(name) or TABLE.get(name.upper())
+    if command is None:
+        if type(name) is Refused:
+            raise name.error
+        raise CommandError(_unknown(name, args[1:]))
+    if command.subcommands and len(args) > 1:
+        sub = command.subcommands.get(args[1].upper())
+        if sub is None:
+            raise CommandError(f"ERR unknown subcommand '{c_text(args[1][:128])}'. Try {command.name} HELP.")
+        command = sub
+    if not command.minimum <= len(args) <= command.maximum:
+        raise command.wrong_arity()
+    return command
+
+
+def logged_handler(args: Args) -> Handler:
+    """Return the handler of a write from a log entry. Raises Fault if this version cannot apply it.
+
+    It is not the client's mistake: the leader has checked the write, and other nodes may have applied it.
+    """
+    try:
+        command = find(args)
+    except CommandError as error:
+        name = c_text(args[0])
+        text = (
+            f"the log holds the command {name}, which this version of IronKV does not know: upgrade this node"
+        )
+        raise Fault(text) from error
+    if command.runs_on_leader:
+        raise Fault(f"the log holds the command {command.name} instead of its effects")
+    return command.handler
+
+
+def check_failed(args: Args) -> None:
+    """Raise Fault if a logged write has failed because this version does not know its form.
+
+    It is not the client's mistake, because the leader has checked the write.
+    """
+    try:
+        command = find(args)
+        if command.check is not None and len(args) != command.unchecked_size:
+            command.check(args[:])  # a check may hide passwords in its arguments, as this node's settings say
+    except CommandError as error:
+        text = f"the log holds a form of {c_text(args[0])} that this version of IronKV does not know"
+        raise Fault(f"{text} ({error}): upgrade this node") from error
+    except Exception:  # this says nothing about the version, and the command has its reply
+        log.exception("the check of %r has failed", args[0])
+
+
+def _unknown(name: bytes, rest: Iterable[bytes]) -> str:
+    # Redis shows 128 bytes of the name and of all arguments together (processCommand).
+    shown = b""
+    for arg in rest:
+        if len(shown) >= 128:
+            break
+        shown += b"'%b' " % arg.partition(b"\0")[0][: 128 - len(shown)]
+    text = f"ERR unknown command '{c_text(name[:128])}'"
+    return f"{text}, with args beginning with: {c_text(shown)}" if shown else text
+
+
+def meant_by(args: Args) -> Command | None:
+    """Return the row that a request names, even if its arguments are invalid; None if there is none."""
+    command = TABLE.get(args[0].upper())
+    if command is None or not command.subcommands:
+        return command
+    return command.subcommands.get(args[1].upper()) if len(args) > 1 else None
+
+
+def heads_run(args: Args) -> bool:
+    """Return whether a request, which may be invalid, is one of a command with the trait `heads_run`."""
+    command = meant_by(args)
+    return command is not None and command.heads_run

@@ -1,0 +1,131 @@
+"""EXEC: runs the commands of a transaction, on every replica and on a draft.
+
+Between MULTI and EXEC, the server only queues requests (`features.transactions`). EXEC is one item of the
+log. So no crash and no change of leader can divide it, and no other command runs in between.
+"""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from collections.abc import Callable, Sequence
+from typing import Any, Final, TypeAlias
+
+from ironkv.errors import CommandError, Fault, NoRoom, NotAvailable, ReplyError, internal_error
+from ironkv.resp.replies import NULL_ARRAY, Reply
+from ironkv.state.commands.scripting.redis_call import Context
+from ironkv.state.commands.table import Args, Route, check_failed, command, command_named, logged_handler
+from ironkv.state.keyspace.keyspace import Database, ExpiryNotLogged
+
+EXEC: Final = b"EXEC"
+ABORTED: Final = "EXECABORT Transaction discarded because of"
+
+
+class Unlogged:
+    """Command of a transaction that changes nothing. Only the node that has the client knows of it."""
+
+    __slots__ = ()
+
+    needs_state = False
+    """Whether its reply depends on its position in the transaction."""
+
+    @property
+    def publication(self) -> Args | None:
+        """Its request if it is a PUBLISH or SPUBLISH, which a run may log after all."""
+        return None
+
+    def early_answer(self, db: Database) -> Reply:
+        """Return what a session keeps as its reply, before the transaction is logged."""
+        return self.answer(db, 0)
+
+    @abstractmethod
+    def answer(self, db: Database, now_ms: int, context: Context | None = None) -> Reply:
+        """Return its reply at this point of the transaction. A read may raise ExpiryNotLogged.
+
+        A transaction with a script runs with a `context`.
+        """
+
+
+Part: TypeAlias = Args | int | Unlogged
+"""A write, the index of the database for the following parts, or a command that is not logged."""
+
+
+def aborted(reason: ReplyError) -> ReplyError:
+    """Return the reply to an EXEC that is refused as a whole. It says the same about a retry as `reason`."""
+    if str(reason).startswith(ABORTED):
+        return reason
+    kind = next((each for each in (NoRoom, NotAvailable) if isinstance(reason, each)), CommandError)
+    return kind(f"{ABORTED}: {reason}")
+
+
+def execute(
+    db: Database,
+    now_ms: int,
+    expires_at_ms: int,
+    parts: Sequence[Part],
+    run: Callable[[Database, Args | Unlogged, int], Reply],
+) -> Reply:
+    """Run a transaction, and return the reply of EXEC. `run` returns the reply to one of its commands.
+
+    `expires_at_ms` is the earliest deadline of the watched keys, 0 if there is none. From that time on, the
+    transaction does nothing.
+    """
+    if expires_at_ms and expires_at_ms <= now_ms:
+        return NULL_ARRAY
+    replies: list[Reply] = []
+    for part in parts:
+        if isinstance(part, int):
+            db = db.keyspace.database(part)
+        else:
+            replies.append(run(db, part, now_ms))
+            if db.keyspace.packing_due:
+                db.keyspace.pack_oldest()
+    return replies
+
+
+@command(
+    "EXEC",
+    1,
+    Route.WRITE,
+    "noscript loading stale skip_slowlog @transaction "
+    "+heavy +not_queued +needs_current_state +needs_connection",
+)
+def exec_(db: Database, item: list[Any], now_ms: int) -> Reply:
+    """Apply a transaction, whose logged form is [EXEC, expires_at_ms, [part, ...]]."""
+    _, expires_at_ms, parts = item
+    return execute(db, now_ms, expires_at_ms, parts, apply_part)
+
+
+def apply_part(db: Database, part: Args | Unlogged, now_ms: int) -> Reply:
+    """Return the reply to one command of a committed transaction, which may be an error.
+
+    Raises ExpiryNotLogged, and the errors that must stop the node.
+    """
+    if type(part) is not list:
+        if isinstance(part, Unlogged):
+            return _answer(part, db, now_ms)
+        raise Fault(f"a transaction in the log holds a {type(part).__name__}: upgrade this node")
+    known = command_named(part[0])
+    if known is None or known.subcommands or known.runs_on_leader:
+        handler = logged_handler(part)
+    else:
+        handler = known.timed
+    try:
+        return handler(db, part, now_ms)
+    except CommandError as error:
+        reply = error.with_traceback(None)
+    except (ExpiryNotLogged, Fault, MemoryError, RecursionError):
+        raise
+    except Exception as error:
+        reply = internal_error(repr(part[0]), error)
+    check_failed(part)
+    return reply
+
+
+def _answer(part: Unlogged, db: Database, now_ms: int) -> Reply:
+    """Return the reply to a part that only this node has. Its failure must not skip the later writes."""
+    try:
+        return part.answer(db, now_ms)
+    except (ExpiryNotLogged, Fault):
+        raise
+    except Exception as error:
+        return internal_error("exec", error)

@@ -1,0 +1,260 @@
+"""Accesses: when or how often each key was used, for eviction policies, OBJECT IDLETIME and OBJECT FREQ.
+
+Each node records the reads of its own clients, and the writes in the log. So records differ between nodes.
+They are not state, and no write may depend on them. A database has records only while its policy needs them.
+
+A key without a record counts as used when the recording began, or when a busy node last left out records.
+The choice of keys to evict gives such keys a record.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Collection, Iterable, Sequence
+from itertools import repeat
+from typing import Final
+
+from ironkv.state.slots import SLOTS
+
+FREQUENCY_NEW: Final = 5
+"""Frequency of a new key, so that it is not evicted before it can be used again (Redis: LFU_INIT_VAL)."""
+FREQUENCY_MAX: Final = 255
+MINUTE_MS: Final = 60_000
+BUSY: Final = 500
+"""Uses by runs of commands for each turn of the clock, from which on only a sample is recorded."""
+BUSY_TURNS: Final = 10
+"""Maximum number of turns for which a node without load still counts as busy."""
+SKIPPED: Final = 0.5
+"""Share of the runs without records on a busy node."""
+CHECKED: Final = 8
+"""Number of slots whose records each turn of the clock compares with the keys."""
+_NO_RECORDS: Final[dict[bytes, int]] = {}
+
+
+class _Records:
+    """One integer for each used key, by slot. Keys that are used in the same turn share the object."""
+
+    __slots__ = ("_gaps", "_in_runs", "_missing", "_slot", "by_slot", "now_ms", "paused")
+
+    def __init__(self, now_ms: int) -> None:
+        self.paused = False
+        """True while a client with CLIENT NO-TOUCH is served."""
+        self.now_ms = now_ms
+        """Steady time in ms, as of the last call of `advance`."""
+        self._in_runs = 0
+        """Uses by runs of commands that count against `BUSY`."""
+        self._slot = 0
+        """Next slot that `_turn` checks."""
+        self.clear()
+
+    def clear(self) -> None:
+        """Begin again, because the database has other contents."""
+        self.by_slot: list[dict[bytes, int] | None] = [None] * SLOTS
+        """Records by slot and key."""
+        self._missing = self._first()
+        """Record of a key that has none."""
+        self._gaps = 0
+        """Number of slots, from `_slot` on, that may lack records because this node was busy."""
+
+    def skips_run(self, count: int, *, others: bool = False) -> bool:
+        """Return whether a run of `count` commands records no uses.
+
+        On a busy node every other run does not, because a record costs as much as the command itself. A key
+        in use has another chance soon. The choice is random, so no client's runs are always skipped.
+
+        `others` means that the log has brought the run from another node. This node does not know the reads
+        there, so a busy one records none of these writes.
+        """
+        self._in_runs += count
+        if self._in_runs <= BUSY or not (others or random.random() < SKIPPED):
+            return False
+        self._missing = self._first()
+        self._gaps = SLOTS
+        return True
+
+    def direct(self) -> list[dict[bytes, int] | None] | None:
+        """Return None: `note` must be called for each use."""
+        return None
+
+    def _first(self) -> int:
+        raise NotImplementedError
+
+    def forget(self, slot: int, key: bytes) -> None:
+        """Remove the record of a deleted key."""
+        records = self.by_slot[slot]
+        if records:
+            records.pop(key, None)
+
+    def _turn(self, values: Sequence[Collection[bytes]]) -> None:
+        """Begin a turn of the clock, and check the records of some slots.
+
+        A busy node stays busy until its load falls. Then it adds the missing records. Others are removed: a
+        script may have used a key that it had created itself, and that never came to exist.
+        """
+        self._in_runs = min(max(self._in_runs - BUSY, 0), BUSY_TURNS * BUSY)
+        slots = range(self._slot, self._slot + CHECKED)
+        self._slot = slots.stop % SLOTS
+        if self._gaps and not self._in_runs:
+            self.scores((slot, values[slot]) for slot in slots)
+            self._gaps -= CHECKED
+        for slot in slots:
+            records = self.by_slot[slot]
+            if records and len(records) > len(values[slot]):
+                for key in set(records).difference(values[slot]):
+                    del records[key]
+
+    def scores(self, found: Iterable[tuple[int, Collection[bytes]]]) -> list[int]:
+        """Return a number for each key of some slots. The lowest belongs to the best key to evict.
+
+        Keys without a record get one, which is older than those of later uses.
+        """
+        raise NotImplementedError
+
+    def _of(self, slot: int) -> dict[bytes, int]:
+        records = self.by_slot[slot]
+        if records is None:
+            records = self.by_slot[slot] = {}
+        return records
+
+
+class AccessTimes(_Records):
+    """The time of each key's last use, for the LRU policies."""
+
+    __slots__ = ()
+
+    def _first(self) -> int:
+        return self.now_ms
+
+    def advance(self, now_ms: int, values: Sequence[Collection[bytes]]) -> None:
+        """Set the time of the following accesses. `values` are the keys by slot."""
+        self.now_ms = now_ms
+        self._turn(values)
+
+    def note(self, slot: int, key: bytes, *, always: bool = False) -> None:
+        """Record the use of an existing key. `always` records it also while `paused` is set."""
+        if self.paused and not always:
+            return
+        records = self.by_slot[slot]
+        if records is None:
+            records = self.by_slot[slot] = {}
+        records[key] = self.now_ms
+
+    def direct(self) -> list[dict[bytes, int] | None] | None:
+        """Return the records by slot, to set them to `now_ms` without a call of `note` for each key.
+
+        A slot without records needs `note`. While `paused` is set, so does each slot.
+        """
+        return None if self.paused else self.by_slot
+
+    def scores(self, found: Iterable[tuple[int, Collection[bytes]]]) -> list[int]:
+        missing = repeat(self._missing)
+        scores: list[int] = []
+        for slot, keys in found:
+            scores += map(self._of(slot).setdefault, keys, missing)
+        return scores
+
+    def idle_s(self, slot: int, key: bytes) -> int:
+        """Return the seconds since the last use."""
+        return max(0, self.now_ms - (self.by_slot[slot] or _NO_RECORDS).get(key, self._missing)) // 1000
+
+    def set_idle(self, slot: int, key: bytes, idle_s: int) -> None:
+        """Record that a key was last used `idle_s` seconds ago."""
+        self._of(slot)[key] = self.now_ms - 1000 * idle_s
+
+
+class ModificationTimes(AccessTimes):
+    """The time of each key's last write, for the LRM policies. A write renews all keys that it finds."""
+
+    __slots__ = ("_is_writing",)
+
+    def __init__(self, now_ms: int, is_writing: Callable[[], bool]) -> None:
+        super().__init__(now_ms)
+        self._is_writing = is_writing
+
+    def note(self, slot: int, key: bytes, *, always: bool = False) -> None:
+        """Record the use of an existing key, unless it is by a read."""
+        if self._is_writing():
+            self._of(slot)[key] = self.now_ms
+
+    def direct(self) -> list[dict[bytes, int] | None] | None:
+        """Return None: `note` must be called for each use."""
+        return None
+
+
+class AccessFrequencies(_Records):
+    """A logarithmic counter of each key's uses, which decays with time, for the LFU policies.
+
+    A record is `minute << 8 | counter`, as in Redis.
+    https://redis.io/docs/latest/develop/reference/eviction/#lfu-eviction
+    """
+
+    __slots__ = ("_chances", "_decay_minutes", "_minute", "_random", "_renewed")
+
+    def __init__(self, now_ms: int) -> None:
+        self._random = random.random
+        self._decay_minutes = 1
+        self._minute = -1
+        self.tune(10, 1)
+        self._set_time(now_ms)
+        super().__init__(now_ms)
+
+    def _first(self) -> int:
+        return self._renewed[FREQUENCY_NEW]
+
+    def tune(self, log_factor: int, decay_minutes: int) -> None:
+        """Set lfu-log-factor and lfu-decay-time."""
+        self._decay_minutes = decay_minutes
+        self._chances = [
+            1.0 / (max(0, counter - FREQUENCY_NEW) * log_factor + 1) for counter in range(FREQUENCY_MAX)
+        ]
+        """By counter: the chance that a use increments it."""
+        self._chances.append(0.0)
+
+    def advance(self, now_ms: int, values: Sequence[Collection[bytes]]) -> None:
+        """Set the time of the following accesses. `values` are the keys by slot."""
+        self._set_time(now_ms)
+        self._turn(values)
+
+    def _set_time(self, now_ms: int) -> None:
+        self.now_ms = now_ms
+        minute = now_ms // MINUTE_MS
+        if minute != self._minute:
+            self._minute = minute
+            self._renewed = [minute << 8 | counter for counter in range(FREQUENCY_MAX + 1)]
+            """By counter: the record of a key that is used in this minute."""
+
+    def note(self, slot: int, key: bytes, *, always: bool = False) -> None:
+        """Record the use of an existing key. `always` records it also while `paused` is set."""
+        if self.paused and not always:
+            return
+        records = self._of(slot)
+        record = records.get(key)
+        if record is None:
+            records[key] = self._renewed[FREQUENCY_NEW]
+            return
+        counter = record & 255 if record >> 8 == self._minute else self._decayed(record)
+        if self._random() < self._chances[counter]:
+            counter += 1
+        records[key] = self._renewed[counter]
+
+    def _decayed(self, record: int) -> int:
+        """Return the counter of a record, less one for each `lfu-decay-time` minutes since."""
+        counter = record & 255
+        if not self._decay_minutes:
+            return counter
+        return max(0, counter - (self._minute - (record >> 8)) // self._decay_minutes)
+
+    def scores(self, found: Iterable[tuple[int, Collection[bytes]]]) -> list[int]:
+        missing, decayed = repeat(self._missing), self._decayed
+        scores: list[int] = []
+        for slot, keys in found:
+            scores += map(decayed, map(self._of(slot).setdefault, keys, missing))
+        return scores
+
+    def frequency(self, slot: int, key: bytes) -> int:
+        """Return the present counter of a key."""
+        return self._decayed((self.by_slot[slot] or _NO_RECORDS).get(key, self._missing))
+
+    def set_frequency(self, slot: int, key: bytes, frequency: int) -> None:
+        """Set the counter of a key."""
+        self._of(slot)[key] = self._renewed[frequency]

@@ -1,0 +1,258 @@
+"""Draft: a private view of the keyspace that a script may change.
+
+The leader runs a script on a draft, and logs the commands that changed something there. Every node applies
+these effects to the keyspace itself once they are committed. So no reply, snapshot or digest can show an
+effect that is not committed. Losing the leadership needs no undo.
+
+Invariants
+    D1  the keyspace below is never changed through a draft: a slot's dicts are copied before their first
+        change, and a structure is forked before a write can access it
+    D2  the keyspace below does not change while a draft of it is in use; only the forms of its values may
+        (P1), and a structure that is packed meanwhile stays as it is for its forks
+
+A thread may therefore run a script on a draft while the event loop reads the keyspace.
+"""
+
+from __future__ import annotations
+
+import random
+from binascii import crc_hqx
+from collections import OrderedDict
+from collections.abc import Iterator
+from typing import Any, ClassVar, cast
+
+from ironkv.state.expiry import ExpiryIndex
+from ironkv.state.keyspace.keyspace import DATABASES, EVERY_KEY, Database, Keyspace
+from ironkv.state.slots import BRACE, SLOTS, slot_of
+from ironkv.state.tables.libraries import Libraries
+from ironkv.state.types.field_expiry import Deadlines, ExpiringHash, LiveFields
+from ironkv.state.types.overlay import layered
+from ironkv.state.types.packing import PackedValue
+from ironkv.state.types.values import Value
+
+
+class _Slots(dict[int, Any]):
+    """A list with one item per slot: replaced items and those that were read, on top of the list below."""
+
+    __slots__ = ("_below",)
+
+    def __init__(self, below: list[Any]) -> None:
+        self._below = below
+
+    def __missing__(self, slot: int) -> Any:
+        item = self[slot] = self._below[slot]
+        return item
+
+    def __iter__(self) -> Iterator[Any]:
+        return map(self.__getitem__, range(SLOTS))
+
+
+class _NoExpiryIndex:
+    """Replacement for the expiry index, because the keys of a draft are never purged."""
+
+    __slots__ = ()
+
+    parts: ClassVar = {0: None}
+    """Not empty, because keys may have deadlines."""
+
+    def add(self, key: bytes, deadline_ms: int) -> None:
+        """Do nothing."""
+
+    discard = add
+
+
+class _FieldDeadlinesBelow(Deadlines):
+    """Replacement for the list of hashes with field deadlines: it only knows when a field below expires."""
+
+    __slots__ = ("_below",)
+
+    def __init__(self, below: Deadlines) -> None:
+        super().__init__()
+        self._below = below
+
+    @property
+    def from_ms(self) -> int:
+        return self._below.from_ms
+
+    def set(self, name: bytes, deadline_ms: int) -> None:
+        """Do nothing."""
+
+
+class DraftDatabase(Database):
+    """One database of a draft."""
+
+    __slots__ = ("_below", "_owned", "_shares_slots")
+
+    keyspace: Draft
+    is_draft = True
+
+    def __init__(self, draft: Draft, below: Database) -> None:
+        self.keyspace = draft
+        self.index = below.index
+        self._below = below
+        self._owned: dict[bytes, tuple[dict[bytes, Value], Value]] = {}
+        """Key -> (dict of its slot, fork), for structures that a write has found."""
+        self.changed = bytearray(SLOTS)
+        self.write_seen = bytearray(SLOTS)
+        self.values = _Slots(below.values)  # type: ignore[assignment]
+        self.deadlines = _Slots(below.deadlines)  # type: ignore[assignment]
+        self.expiry_index = cast(ExpiryIndex, _NoExpiryIndex())
+        self.field_deadlines = _FieldDeadlinesBelow(below.field_deadlines)
+        self.accesses = below.accesses
+        self._shares_slots = below.accesses is None and not below.field_deadlines.by_name
+        """Whether unchanged slots are those below, and have neither records of uses nor field deadlines."""
+
+    def find(self, key: bytes, as_stored: bool = False) -> Value | None:
+        """Return the live value of `key`, or None. Scripts use few keys many times, so forks are cached.
+
+        The time of a draft is fixed. So a fork stays live for as long as its slot holds it.
+        """
+        if key in self._owned:
+            values, value = self._owned[key]
+            if values.get(key) is value:
+                return value
+        slot, below = slot_of(key) if BRACE in key else crc_hqx(key, 0) & 0x3FFF, self._below
+        if self._shares_slots and not self.write_seen[slot]:
+            found = below.values[slot].get(key)
+            if found is None:
+                return None
+            if not below.deadlines[slot] and type(found) is not PackedValue:
+                is_shared = self.keyspace.applying and type(found) is not bytes and not as_stored
+                return self.own(slot, key, found) if is_shared else found
+        return Database.find(self, key, as_stored)
+
+    def forget_accesses(self, slot: int, key: bytes) -> None:
+        """Do nothing: the key exists until the effects are applied."""
+
+    def touch(self, slot: int) -> None:
+        """Copy a slot's dicts before their first change."""
+        source = self._below if self._shares_slots else self
+        values, deadlines = source.values[slot], source.deadlines[slot]
+        self.values[slot] = layered(values)
+        self.deadlines[slot] = None if deadlines is None else layered(deadlines)
+        self.write_seen[slot] = 1
+
+    def mark_all(self) -> None:
+        """Mark every slot: the contents are about to be replaced by those of another database, or cleared."""
+        self._shares_slots = False
+        self._owned.clear()
+        super().mark_all()
+
+    def own(self, slot: int, key: bytes, value: Value) -> Value:
+        """Fork a structure before its first change."""
+        forked = self.keyspace.forked
+        if id(value) in forked:
+            return value
+        if not self.write_seen[slot]:
+            self.touch(slot)
+        stored = value.stored if type(value) is LiveFields else value
+        if id(stored) not in forked:
+            value = super().own(slot, key, value) if type(value) is PackedValue else value.fork()
+            stored = value.stored if type(value) is LiveFields else value
+            forked[id(stored)] = stored
+            values = self.values[slot]
+            values[key] = stored
+            if type(stored) is not ExpiringHash and self.accesses is None:
+                self._owned[key] = values, stored
+        return value
+
+    def pack(self, key: bytes) -> None:
+        """Pack a value in a slot that the draft has copied, so that a long script does not fill memory."""
+        slot = slot_of(key)
+        if self.write_seen[slot]:
+            value = self.values[slot].get(key)
+            super().pack(key)
+            if self.values[slot].get(key) is not value:
+                self.keyspace.forked.pop(id(value), None)
+                self._owned.pop(key, None)
+
+    def log_as(self, command: list[bytes]) -> None:
+        self.keyspace.logged_form = command
+
+    def _is_dead(self, deadline: int) -> bool:
+        draft = self.keyspace
+        if deadline > draft.stamp_ms:
+            return False
+        if deadline > draft.below.stamp_ms:
+            draft.met_unlogged_expiry = True
+        return True
+
+
+class Draft(Keyspace):
+    """The keyspace as a script sees it, at one fixed time."""
+
+    __slots__ = ("below", "forked", "has_chosen", "met_unlogged_expiry")
+
+    def __init__(self, below: Keyspace, stamp_ms: int, entry: int) -> None:
+        """Create a draft on top of `below`.
+
+        `stamp_ms` and `entry` are the timestamp and the index of the log entry that will carry the effects.
+        """
+        self.below = below
+        self.migration, self.sharding = below.migration, below.sharding
+        self.now_ms = stamp_ms
+        self.stamp_ms = stamp_ms if below.migration is None else below.stamp_ms
+        self.applied_index = entry
+        self.forked: dict[int, Value] = {}
+        """Structures that belong to this draft only, by identity."""
+        self.logged_form = None
+        self.has_chosen = False
+        """True after a write has made a random choice."""
+        self.met_unlogged_expiry = False
+        """True if a command met an expired key and the expiry is not logged yet."""
+        self._read_rng = below._read_rng
+        self.changes = self.clears = self.expired = self.expired_fields = self.evicted = self.swept = 0
+        self.hits = self.misses = 0
+        self.pending_free = []
+        self.unpacked, self.packing_due = OrderedDict(), False
+        self.databases = [None] * DATABASES
+        self.scripts = below.scripts
+        self.evaluated = below.evaluated
+        self.refused_scripts, self.allowed_scripts = (
+            below.refused_scripts.copy(),
+            below.allowed_scripts.copy(),
+        )
+        self.reported_scripts = below.reported_scripts
+        self.libraries = below.libraries
+        self.encoding_limits = below.encoding_limits
+        self.feature_level, self.outdated_members = below.feature_level, below.outdated_members
+        self.users = below.users.copy()
+        self.applying = self.for_others = self.scripted = False
+        self.heard, self.on_sharding = EVERY_KEY, None
+        self.before_write = self.listener = self.on_message = self.on_users = self.before_replace = None
+
+    def close(self) -> None:
+        """Free the copies at once. The draft must not be used any more.
+
+        A draft and its databases refer to each other, so they would stay until the next garbage collection.
+        """
+        for database in self.databases:
+            if database is not None:  # the traceback of an aborted run may still hold it
+                database.values, database.deadlines = [], []
+        self.databases.clear()
+        self.forked.clear()
+
+    @property
+    def rng(self) -> random.Random:
+        """The random generator for writes. Replicas do not repeat its choices, see `has_chosen`."""
+        self.has_chosen = True
+        return self._read_rng
+
+    def database(self, index: int) -> Database:
+        database = self.databases[index]
+        if database is None:
+            database = self.databases[index] = DraftDatabase(self, self.below.database(index))
+        return database
+
+    def used(self) -> list[Database]:
+        return [self.database(database.index) for database in self.below.used()]
+
+    def own_scripts(self) -> tuple[dict[bytes, bytes], dict[bytes, None]]:
+        if self.scripts is self.below.scripts:
+            self.scripts, self.evaluated = self.scripts.copy(), self.evaluated.copy()
+        return self.scripts, self.evaluated
+
+    def own_libraries(self) -> Libraries:
+        if self.libraries is self.below.libraries:
+            self.libraries = Libraries(self.libraries)
+        return self.libraries

@@ -1,0 +1,510 @@
+"""Slot codec: encodes slots as images, for snapshots and for lagging followers.
+
+A slot's image has one or more parts. Each is a msgpack array of at most about `PART_BYTES`:
+
+    [0, [key, …], [value, …], [place, deadline_ms, …]]   complete keys; `place` is an index into the keys
+    [1, key, type, encoding, deadline_ms | nil]          start of a value that is too large for that …
+    [2, bytes | [item, …]]                               … and its pieces
+
+    value = bytes (a string) | [type, encoding, [item, …]]         the items: `Structure.pieces`
+
+The type is that of the TYPE command, or that of a hash with field deadlines (`value_types.stored_name`).
+
+An image is canonical: replicas with the same slot produce the same bytes, whether a value is packed or not
+(P1). Keys are in the slot's own order, which is part of the state (K4). An image contains no wall-clock time
+and no random numbers. The state outside the slots has an image of its own (`encode_globals`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from hashlib import blake2b, sha1
+from io import BytesIO
+from itertools import compress, groupby
+from typing import Any, Final
+
+from ironkv.errors import Fault
+from ironkv.message_pack import Mismatch, Packed, ReusablePacker, UnpackError, unpack, unpacker_of
+from ironkv.state.keyspace.keyspace import Database, Keyspace
+from ironkv.state.slots import SLOTS
+from ironkv.state.tables.encoding_limits import EncodingLimits
+from ironkv.state.tables.feature_level import LOWEST, check_supported
+from ironkv.state.tables.libraries import Libraries, Library
+from ironkv.state.tables.migration import Migration
+from ironkv.state.tables.sessions import Sessions
+from ironkv.state.tables.sharding import Sharding
+from ironkv.state.tables.users import User
+from ironkv.state.types.field_expiry import ExpiringHash
+from ironkv.state.types.packing import PackedValue, from_encoded
+from ironkv.state.types.streams import Stream
+from ironkv.state.types.value_types import STRUCTURES, VALUE_TYPES, stored_name
+from ironkv.state.types.values import Structure, Value
+
+PART_BYTES: Final = 256 << 10
+PIECE_ITEMS: Final = 4_096
+"""Maximum elements of a structure in one piece. A structure with more is split."""
+PART_KEYS: Final = 1_024
+ITEM_BYTES: Final = 24
+"""Estimated bytes of an element or a key in addition to its own bytes."""
+DIGEST_SIZE: Final = 16
+GROUP_SLOTS: Final = 8
+"""Slots stored together: few enough that a change writes little, many enough to fill a disk's pages."""
+GROUPS: Final = SLOTS // GROUP_SLOTS
+
+_WHOLE, _BEGIN, _PIECE = range(3)
+_LONGEST: Final = 2**32 - 1
+_IMMUTABLE: Final = {bytes, PackedValue}
+
+Values = dict[bytes, Value]
+Deadlines = dict[bytes, int] | None
+
+
+_pack = ReusablePacker().pack
+_WHOLE_HEAD: Final = _pack((_WHOLE, None, None, None))[:2]
+_unpack_whole: Final = unpacker_of(
+    tuple[int, list[bytes], list[bytes | tuple[bytes, bytes, Packed]], list[int]]
+)
+"""Decodes a part with complete keys, but leaves the items of each value encoded."""
+_unpack_sharding: Final = unpacker_of(Sharding)
+
+
+# -- encoding
+
+
+def encode_slot(values: Values, deadlines: Deadlines) -> Iterator[bytes]:
+    """Yield the parts of a slot's image; an empty slot has none. The slot must not change meanwhile."""
+    if not values:
+        return
+    if len(values) <= PART_KEYS and set(map(type, values.values())) == {bytes}:
+        held = list(values.values())
+        if sum(map(len, held)) + sum(map(len, values)) <= PART_BYTES:
+            yield _pack((_WHOLE, list(values), held, _placed(list(values), deadlines)))
+            return
+    yield from _long_image(values, deadlines or {})
+
+
+def encode_detached(values: Values, deadlines: Deadlines) -> Iterator[bytes]:
+    """Return the parts of a slot's image as the slot is now. The slot may change while they are taken.
+
+    This copies references only. Encoding a large value at once would stop the node for up to a second, and
+    would need as much memory again as the value.
+    """
+    values = values.copy()
+    if not set(map(type, values.values())) <= _IMMUTABLE:
+        for key, value in values.items():
+            if type(value) not in _IMMUTABLE:
+                values[key] = _Detached(value)
+    return encode_slot(values, None if deadlines is None else deadlines.copy())
+
+
+class _Detached:
+    """What `encode_slot` needs of a structure, as the structure was when this object was created."""
+
+    __slots__ = ("_encoding", "_length", "_pieces", "type_name")
+
+    def __init__(self, value: Value) -> None:
+        self.type_name = stored_name(value)
+        self._encoding: bytes = value.encoding()
+        self._length = len(value)
+        self._pieces: Callable[[], Iterator[Iterable[Any]]]
+        if type(value) is Stream:
+            self._pieces = value.pieces_now(PIECE_ITEMS)
+        else:
+            self._pieces = list(value.pieces(PIECE_ITEMS)).__iter__
+
+    def __len__(self) -> int:
+        return self._length
+
+    def encoding(self) -> bytes:
+        return self._encoding
+
+    def pieces(self, maximum: int) -> Iterator[Iterable[Any]]:
+        return self._pieces()
+
+
+def _placed(keys: list[bytes], deadlines: Deadlines) -> list[int]:
+    if not deadlines:
+        return []
+    return [
+        number for place, key in enumerate(keys) if key in deadlines for number in (place, deadlines[key])
+    ]
+
+
+def _long_image(values: Values, deadlines: dict[bytes, int]) -> Iterator[bytes]:
+    keys: list[bytes] = []
+    held: list[Any] = []
+    size = 0
+    for key, value in values.items():
+        plain, weight = _plain(value)
+        if keys and (weight is None or size + weight > PART_BYTES):
+            yield _pack((_WHOLE, keys, held, _placed(keys, deadlines)))
+            keys, held, size = [], [], 0
+        if weight is None:
+            whole = value.unpacked() if type(value) is PackedValue else value
+            yield from _in_pieces(key, whole, deadlines.get(key))
+        else:
+            keys.append(key)
+            held.append(plain)
+            size += len(key) + weight
+    if keys:
+        yield _pack((_WHOLE, keys, held, _placed(keys, deadlines)))
+
+
+def _plain(value: Value) -> tuple[Any, int | None]:
+    """Return a value as a part holds it, and its approximate bytes; None for both if it is too large."""
+    if type(value) is bytes:
+        return (value, len(value) + ITEM_BYTES) if len(value) <= PART_BYTES else (None, None)
+    if len(value) > PIECE_ITEMS:
+        return None, None
+    items: list[Any] = []
+    weight = 0
+    for piece in [value.items()] if type(value) is PackedValue else value.pieces(PIECE_ITEMS):
+        # The items of any other piece are encoded when they are taken, so no more are taken than can fit.
+        for some in [piece] if type(piece) is list else zip(piece):
+            weight += ITEM_BYTES * len(some) + sum([len(item) for item in some if type(item) is bytes])
+            if weight > PART_BYTES:
+                return None, None
+            items += some
+    return (stored_name(value), value.encoding(), items), weight
+
+
+def _in_pieces(key: bytes, value: Value, deadline_ms: int | None) -> Iterator[bytes]:
+    if type(value) is bytes:
+        yield _pack((_BEGIN, key, b"string", b"", deadline_ms))
+        for at in range(0, len(value), PART_BYTES):
+            yield _pack((_PIECE, value[at : at + PART_BYTES]))
+        return
+    yield _pack((_BEGIN, key, stored_name(value), value.encoding(), deadline_ms))
+    for piece in value.pieces(PIECE_ITEMS):
+        yield from _split(piece)
+
+
+def _split(piece: Iterable[Any]) -> Iterator[bytes]:
+    """Yield a piece as one part, or as several if its elements are long."""
+    items: list[Any] = []
+    size = 0
+    for item in piece:
+        items.append(item)
+        size += ITEM_BYTES + (len(item) if type(item) is bytes else 0)
+        if size > PART_BYTES:
+            yield _pack((_PIECE, items))
+            items = []
+            size = 0
+    if items:
+        yield _pack((_PIECE, items))
+
+
+# -- decoding
+
+
+def decode_slot(database: Database, slot: int, image: Iterable[bytes]) -> None:
+    """Fill an empty slot from its image. Raises Fault if the image is not valid."""
+    loader = SlotLoader(database)
+    for part in image:
+        loader.add(slot, part)
+    loader.end()
+
+
+_UNREADABLE: Final = (ValueError, TypeError, LookupError, RecursionError, UnpackError, Mismatch)
+
+
+class SlotLoader:
+    """Decoder that fills empty slots, one part at a time. Its methods raise Fault for an invalid image."""
+
+    def __init__(self, database: Database) -> None:
+        self._database = database
+        self._unfinished: _Unfinished | None = None
+
+    def add(self, slot: int, part: bytes) -> None:
+        """Read the next part. The parts of one slot must follow each other."""
+        try:
+            kind, *rest = _unpack_whole(part) if part.startswith(_WHOLE_HEAD) else _unpack(part)
+            if kind == _PIECE and self._unfinished is not None:
+                self._unfinished.add(*rest)
+                return
+            self.end()
+            if kind == _WHOLE:
+                _load_whole(self._database, slot, *rest)
+            elif kind == _BEGIN:
+                self._unfinished = _Unfinished(*rest)
+            else:
+                raise Fault(f"an image of slot {slot} has a part of unknown kind {kind!r}")
+        except _UNREADABLE as error:
+            raise Fault(f"an image of slot {slot} cannot be read: {error!r}") from error
+
+    def end(self) -> None:
+        """Store the large value whose parts have all been read, if there is one."""
+        if (unfinished := self._unfinished) is not None:
+            self._unfinished = None
+            try:
+                self._database.restore(*unfinished.item())
+            except _UNREADABLE as error:
+                raise Fault(f"the image of a large value cannot be read: {error!r}") from error
+
+
+def _unpack(part: bytes | Packed) -> Any:
+    return unpack(part, max_bin_len=_LONGEST, max_array_len=_LONGEST, max_map_len=0, max_ext_len=0)
+
+
+def _load_whole(
+    database: Database, slot: int, keys: list[bytes], values: list[Any], placed: list[int]
+) -> None:
+    if tuple in set(map(type, values)):
+        values = from_encoded(values, _decoded)
+        if ExpiringHash in set(map(type, values)):
+            for key, value in zip(keys, values, strict=True):
+                database.list_fields(key, value)
+    database.values[slot].update(zip(keys, values, strict=True))
+    if placed:
+        for place, deadline_ms in zip(placed[::2], placed[1::2], strict=True):
+            database.restore(keys[place], values[place], deadline_ms)
+
+
+def _decoded(kind: bytes, encoding: bytes, items: Packed) -> Structure:
+    return _rebuilt(kind, encoding, _unpack(items))
+
+
+def _rebuilt(kind: bytes, encoding: bytes, items: list[Any]) -> Structure:
+    if kind not in STRUCTURES:
+        raise Fault(f"a value is of type {kind!r}, which this version does not know: upgrade this node")
+    return STRUCTURES[kind].from_pieces(encoding, items)
+
+
+class _Unfinished:
+    """Large value of which only some pieces have been read.
+
+    The value grows with each piece. Building it at the end would be one long step, and the pieces of a string
+    or a stream would take as much memory again. Only a hash with deadlines is built at the end, because its
+    last item tells where its fields end.
+    """
+
+    def __init__(self, key: bytes, kind: bytes, encoding: bytes, deadline_ms: int | None) -> None:
+        self._key, self._kind, self._encoding, self._deadline_ms = key, kind, encoding, deadline_ms
+        self._string = BytesIO()
+        self._structure: Structure | None = None
+        self._items: list[Any] = []
+        """Items that are not in `_structure` yet. A part may end within an element."""
+
+    def add(self, piece: Any) -> None:
+        if self._kind == b"string":
+            self._string.write(piece)
+            return
+        self._items += piece
+        if (value_type := VALUE_TYPES.get(self._kind)) is not None:
+            self._build(len(self._items) - len(self._items) % value_type.items_each)
+
+    def _build(self, count: int) -> None:
+        """Add the first `count` items to the structure."""
+        items = self._items[:count]
+        del self._items[:count]
+        if self._structure is None:
+            self._structure = _rebuilt(self._kind, self._encoding, items)
+        elif items:
+            self._structure.extend(items)
+
+    def item(self) -> tuple[bytes, Value, int | None]:
+        """Return the key, its value and its deadline."""
+        if self._kind == b"string":
+            return self._key, self._string.getvalue(), self._deadline_ms  # this is no copy
+        self._build(len(self._items))
+        return self._key, self._structure, self._deadline_ms
+
+
+class ItemReader:
+    """Reader for the images of many slots, one part at a time, which holds only one large value."""
+
+    def __init__(self) -> None:
+        self._unfinished: tuple[int, _Unfinished] | None = None
+
+    def has_large(self, part: bytes = b"") -> bool:
+        """Return whether a large value ends before `part`. Then `end` takes long, so call it in a thread."""
+        return self._unfinished is not None and part[1:2] != bytes((_PIECE,))
+
+    def take(self, database: int, part: bytes) -> Iterator[tuple[int, bytes, Value, int | None]]:
+        """Read the next part of a slot of `database`. Yield (database, key, value, deadline in ms or None).
+
+        Raises Fault if the part is not valid.
+        """
+        try:
+            kind, *rest = _unpack(part)
+            if kind == _PIECE and self._unfinished is not None:
+                self._unfinished[1].add(*rest)
+                return
+            yield from self.end()
+            if kind == _WHOLE:
+                keys, values, placed = rest
+                deadlines = dict(zip(placed[::2], placed[1::2], strict=True))
+                for place, (key, value) in enumerate(zip(keys, values, strict=True)):
+                    found = _rebuilt(*value) if type(value) is list else value
+                    yield database, key, found, deadlines.get(place)
+            elif kind == _BEGIN:
+                self._unfinished = database, _Unfinished(*rest)
+            else:
+                raise Fault(f"an image has a part of unknown kind {kind!r}")
+        except (ValueError, TypeError, LookupError, UnpackError) as error:
+            raise Fault(f"an image cannot be read: {error!r}") from error
+
+    def end(self) -> Iterator[tuple[int, bytes, Value, int | None]]:
+        """Yield the large value whose parts have all been read, if there is one."""
+        if self._unfinished is not None:
+            database, unfinished = self._unfinished
+            self._unfinished = None
+            yield database, *unfinished.item()
+
+
+# -- the state outside the slots
+
+
+def encode_globals(keyspace: Keyspace) -> bytes:
+    """Encode the state outside the slots as a msgpack map.
+
+    Scripts are in the order in which they were loaded, followed by the digests of those that only EVAL has
+    sent. Two lists of pairs (SHA-1, report) name the scripts that ended a node: the refused and the allowed
+    ones.
+
+    The rest is present only if needed: libraries, encoding limits that differ from the defaults, a feature
+    level above the lowest, a migration in progress, sessions, and the slots of a shard. Users (by name) are
+    present if the default user was changed or is not the only one.
+    """
+    found: dict[bytes, Any] = {b"scripts": list(keyspace.scripts.values())}
+    if keyspace.evaluated:
+        found[b"evaluated"] = list(keyspace.evaluated)
+    if len(keyspace.libraries):
+        found[b"libraries"] = [library.plain() for library in keyspace.libraries]
+    if chosen := keyspace.encoding_limits.chosen():
+        found[b"thresholds"] = {name.encode(): value for name, value in chosen.items()}
+    if users := keyspace.users:
+        found[b"users"] = [users[name].plain() for name in sorted(users)]
+    if keyspace.refused_scripts or keyspace.allowed_scripts:
+        found[b"refused scripts"] = [
+            sorted(keyspace.refused_scripts.items()),
+            sorted(keyspace.allowed_scripts.items()),
+        ]
+    if keyspace.feature_level > LOWEST:
+        found[b"feature level"] = keyspace.feature_level
+    if keyspace.migration is not None:
+        found[b"migration"] = keyspace.migration.plain()
+    if keyspace.sessions.reply_limits:
+        found[b"sessions"] = keyspace.sessions.plain()
+    if keyspace.sharding is not None:
+        found[b"sharding"] = keyspace.sharding.packed()
+    return _pack(found)
+
+
+def decode_globals(keyspace: Keyspace, image: bytes) -> None:
+    """Decode the result of `encode_globals` into a keyspace. Raises Fault if it is not valid."""
+    try:
+        found = _unpack_map(image)
+        level = found.pop(b"feature level", LOWEST)
+        check_supported(level)
+        keyspace.feature_level = level
+        keyspace.scripts = {sha1(body).hexdigest().encode(): body for body in found.pop(b"scripts")}
+        keyspace.evaluated = dict.fromkeys(found.pop(b"evaluated", []))
+        keyspace.libraries = Libraries(map(Library.from_plain, found.pop(b"libraries", [])))
+        chosen = {name.decode(): value for name, value in found.pop(b"thresholds", {}).items()}
+        keyspace.encoding_limits = EncodingLimits(**chosen)
+        users = map(User.from_plain, found.pop(b"users", []))
+        keyspace.users = {user.name: user for user in users}
+        refused, allowed = found.pop(b"refused scripts", ((), ()))
+        keyspace.refused_scripts, keyspace.allowed_scripts = dict(refused), dict(allowed)
+        migration = found.pop(b"migration", None)
+        keyspace.migration = None if migration is None else Migration.from_plain(migration)
+        keyspace.sessions = Sessions.from_plain(found.pop(b"sessions", ((), ())))
+        keyspace.sharding = _unpack_sharding(found.pop(b"sharding")) if b"sharding" in found else None
+        if found:
+            raise Fault(
+                f"the state holds {min(found)!r}, which this version does not know: upgrade this node"
+            )
+    except (ValueError, TypeError, LookupError, UnpackError, Mismatch) as error:
+        raise Fault(f"the image of the state outside the slots cannot be read: {error!r}") from error
+
+
+def sharding_in(image: bytes) -> Sharding | None:
+    """Return only the sharding in a result of `encode_globals`, which may be of a newer version."""
+    try:
+        found = _unpack_map(image).get(b"sharding")
+        return None if found is None else _unpack_sharding(found)
+    except (ValueError, TypeError, UnpackError, Mismatch) as error:
+        raise Fault(f"the image of the state outside the slots cannot be read: {error!r}") from error
+
+
+def _unpack_map(image: bytes) -> dict[bytes, Any]:
+    found = unpack(image, max_bin_len=_LONGEST, max_array_len=_LONGEST, max_ext_len=0)
+    if type(found) is not dict:
+        raise TypeError("no map")
+    return found
+
+
+def reread(keyspace: Keyspace) -> Keyspace:
+    """Return a copy of a keyspace, made by encoding and decoding all of it."""
+    new = Keyspace()
+    new.stamp_ms, new.applied_index = keyspace.stamp_ms, keyspace.applied_index
+    decode_globals(new, encode_globals(keyspace))
+    for database in keyspace.used():
+        copy = new.database(database.index)
+        copy.changed = database.changed
+        for slot, values in enumerate(database.values):
+            if values:
+                decode_slot(copy, slot, encode_slot(values, database.deadlines[slot]))
+    return new
+
+
+# -- groups of slots, which are stored, sent and compared together
+
+
+def slots_of(group: int) -> range:
+    """Return the slots of a group."""
+    return range(group * GROUP_SLOTS, (group + 1) * GROUP_SLOTS)
+
+
+class GroupDigest:
+    """Digest of a group's content, independent of how it was split into chunks; empty for an empty group."""
+
+    __slots__ = ("_hash",)
+
+    def __init__(self) -> None:
+        self._hash: Any = None
+
+    def add(self, content: Sequence[Any]) -> None:
+        """Add slot, part, slot, part … in order. Use few calls: each one releases the interpreter lock."""
+        if content:
+            if self._hash is None:
+                self._hash = blake2b(digest_size=DIGEST_SIZE)
+            pairs = zip(content[::2], content[1::2], strict=True)
+            self._hash.update(b"".join([b"%d/%d/%b" % (slot, len(part), part) for slot, part in pairs]))
+
+    def value(self) -> bytes:
+        """Return the digest: 16 bytes, or none for an empty group."""
+        digest: bytes = b"" if self._hash is None else self._hash.digest()
+        return digest
+
+
+def digest_of_state(groups: Mapping[tuple[int, int], bytes], beside: bytes, stamp_ms: int) -> bytes:
+    """Return the digest of a whole state.
+
+    It covers the digests by (database, group), the image of the state outside the slots, and the state's
+    time.
+    """
+    total = blake2b(b"%d" % stamp_ms, digest_size=DIGEST_SIZE)
+    for database, group in sorted(groups):
+        total.update(b"%d/%d" % (database, group) + groups[database, group])
+    total.update(beside)
+    return total.digest()
+
+
+def digest_of_keyspace(keyspace: Keyspace) -> bytes:
+    """Return the digest of a whole keyspace, computed without a pause: half a second for a million keys.
+
+    Replicas that have applied the same entries have the same digest, and so has a keyspace restored from a
+    snapshot.
+    """
+    groups: dict[tuple[int, int], bytes] = {}
+    for database in keyspace.used():
+        filled = compress(range(SLOTS), database.values)
+        for group, slots in groupby(filled, lambda slot: slot // GROUP_SLOTS):
+            digest = GroupDigest()
+            for slot in slots:
+                for part in encode_slot(database.values[slot], database.deadlines[slot]):
+                    digest.add((slot, part))
+            groups[database.index, group] = digest.value()
+    return digest_of_state(groups, encode_globals(keyspace), keyspace.stamp_ms)

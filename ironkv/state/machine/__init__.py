@@ -1,0 +1,9 @@
+"""The state machine: how a committed log entry changes the state, and which replies it gives.
+
+Reading order
+    items, entry_codec   what an entry consists of, and its bytes
+    state_machine        applies one entry
+    application          applies one item; drafts use the same function
+    receipts             the part of an entry that keeps replies for a session
+    shards/              the steps by which slots move, and the check that a write is for this shard
+"""

@@ -1,0 +1,136 @@
+"""Application: the one set of rules by which the items of an entry change a keyspace.
+
+The leader, the followers, the replay after a restart and the offline tools use it through `StateMachine`. The
+leader also uses it on a draft, for the writes in front of a run (`replication.preparation`).
+
+A result depends only on the keyspace and on the entry, never on the settings of a node.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping, Sequence
+from itertools import repeat
+from typing import Any, Final, cast
+
+from ironkv.errors import CommandError, Fault
+from ironkv.resp.replies import Reply
+from ironkv.state.commands.admin.follow import read_only
+from ironkv.state.commands.bulk import RUN_MIN, BulkHandler, runs
+from ironkv.state.commands.scripting.effects import EffectsFailed
+from ironkv.state.commands.table import ONE_KEY, TABLE, Args, Handler, check_failed, logged_handler
+from ironkv.state.keyspace.keyspace import Database, Keyspace
+from ironkv.state.machine.items import Item
+from ironkv.state.machine.shards import effects, fence  # noqa: F401  (`effects` adds its handler)
+from ironkv.state.tables import encoding_limits
+
+log = logging.getLogger(__name__)
+
+_NO_COMMAND: Final = "an entry holds a {} where a command belongs: upgrade this node"
+
+
+class Application:
+    """Application of one entry to a keyspace, whose time must be that of the entry."""
+
+    __slots__ = ("_find_handler", "_follows", "_keyspace", "_now_ms", "failed_effects", "failures", "replies")
+
+    def __init__(self, keyspace: Keyspace, handlers: Mapping[bytes, Handler], stamp_ms: int) -> None:
+        self._keyspace = keyspace
+        self._follows = follows = keyspace.migration is not None
+        """Whether clients' writes are refused. The state in front of the entry decides for all of it."""
+        self._find_handler = read_only(handlers) if follows else handlers.get
+        self._now_ms = stamp_ms if follows else keyspace.stamp_ms
+        self.replies: list[Reply] = []
+        """Replies so far, one for each item that is not the index of a database."""
+        self.failures = 0
+        """Number of commands that returned an error."""
+        self.failed_effects = 0
+        """Number of effects that have failed, although they had succeeded on the leader's draft."""
+
+    def apply(self, items: Sequence[object]) -> None:
+        """Apply the items of a batch or of a decoded entry in order, beginning in database 0. Raises Fault.
+
+        The leader applies the same write for an `Item` that its followers find in the entry.
+        """
+        keyspace, find_handler, now_ms = self._keyspace, self._find_handler, self._now_ms
+        database, append = keyspace.database(0), self.replies.append
+        untyped = cast("list[Any]", items)  # a decoded entry may hold anything
+        is_checked = self._follows
+        if keyspace.sharding is not None and not fence.serves_all(keyspace.sharding, _writes(untyped)):
+            find_handler, is_checked = fence.fenced(find_handler), True
+        keyspace.applying, encoding_limits.active = True, keyspace.encoding_limits
+        try:
+            for calls, together in runs(untyped) if len(items) >= RUN_MIN else [(untyped, None)]:
+                if together is not None and not is_checked and self._apply_run(together, database, calls):
+                    continue
+                for item in calls:
+                    write = item
+                    try:
+                        if type(item) is list:
+                            append((find_handler(item[0]) or logged_handler(item))(database, item, now_ms))
+                        elif type(item) is int:
+                            database = keyspace.database(item)
+                        elif not isinstance(item, Item):
+                            raise Fault(_NO_COMMAND.format(type(item).__name__))
+                        elif (write := item.write) is None:
+                            append(item.reply(None))
+                        else:
+                            args: Any = write
+                            handler = find_handler(args[0]) or logged_handler(args)
+                            result, write = handler(database, write, now_ms), None
+                            append(item.reply(result))
+                    except Exception as error:
+                        append(self._failed(write, error))
+                    if keyspace.packing_due:
+                        keyspace.pack_oldest()
+        finally:
+            keyspace.applying, encoding_limits.active = False, encoding_limits.DEFAULT
+
+    def _apply_run(self, together: BulkHandler, database: Database, calls: list[Args]) -> bool:
+        """Apply calls of one command at once, without events. Return False if nothing was changed."""
+        keyspace, listener = self._keyspace, self._keyspace.listener
+        if listener is not None:
+            command = TABLE[calls[0][0]]
+            if command.keys == ONE_KEY:
+                keys = [args[1] for args in calls]
+            else:
+                keys = [key for args in calls for key in command.key_args(args)]
+            if any(map(keyspace.heard.__contains__, zip(repeat(database.index), keys))):
+                return False
+        keyspace.listener = None
+        try:
+            self.replies += together(database, calls)
+        except CommandError:  # each command runs alone then, so that each gets its own reply
+            return False
+        except Exception as error:  # partly applied, and replicas may differ
+            raise self._fault(error) from error
+        finally:
+            keyspace.listener = listener
+        if keyspace.packing_due:
+            keyspace.pack_oldest()
+        return True
+
+    def _failed(self, item: object, error: Exception) -> Reply:
+        """Return the reply to an item that has raised an exception. Raises Fault if the node must stop."""
+        if isinstance(error, Fault):
+            raise error
+        if isinstance(error, EffectsFailed):
+            self.failed_effects += error.count
+            return None  # no client gets a reply from a suspect state
+        if isinstance(error, MemoryError | RecursionError) or type(item) is not list:
+            raise self._fault(error) from error  # other replicas may have succeeded
+        if isinstance(error, CommandError):
+            check_failed(item)
+            self.failures += 1
+            return error.with_traceback(None)  # the traceback refers to the replies: a cycle
+        # Code and state are the same on every replica, so all of them get this error.
+        log.error("entry %d: %r failed", self._keyspace.applied_index, item[0], exc_info=error)
+        return CommandError("ERR internal error, see the node's log")
+
+    def _fault(self, error: Exception) -> Fault:
+        return Fault(f"entry {self._keyspace.applied_index} could not be applied: {error!r}")
+
+
+def _writes(items: list[Any]) -> list[Any]:
+    """Return the items as the followers find them in the entry, but with None for one that is not there."""
+    return [item if type(item) is list or not isinstance(item, Item) else item.write for item in items]

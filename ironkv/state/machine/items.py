@@ -1,0 +1,331 @@
+"""Items: what a batch consists of.
+
+    Args          a write, as the bare list of its arguments. Most items are one, and cost no further object.
+    int           the index of the database for the following items
+    Transaction   writes that are applied together, with reads between them
+    Effects       changes that this node has decided on, such as an eviction
+    Deferred      a reply that is computed at its position in the batch. It is not logged.
+    NeedsState    a request that must run on a draft of the state first. `Prepared` replaces it.
+
+Each item except the index of a database gets one reply. Each has a size, and joins a batch only together with
+its cost (`replication.proposals`).
+"""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from collections.abc import Callable, Sequence
+from enum import Enum
+from typing import Final, TypeAlias, cast
+
+from ironkv.errors import internal_error
+from ironkv.resp.replies import Reply, size_of
+from ironkv.state.commands.costs.model import Cost
+from ironkv.state.commands.scripting.effects import EFFECTS
+from ironkv.state.commands.table import Args, Command
+from ironkv.state.commands.transactions import EXEC, Part
+from ironkv.state.keyspace.draft import Draft
+from ironkv.state.machine import entry_codec
+
+Write: TypeAlias = list[object]
+"""A write in the form in which `state.machine.entry_codec` decodes it. Its name comes first."""
+Effect: TypeAlias = Sequence[object] | int
+"""A command of `state.commands.scripting.effects`, or the index of the database for the following ones."""
+
+BYTE_NS: Final = 10
+"""Work for each logged byte of an item without a better estimate."""
+
+
+def cost_of_size(size: int) -> Cost:
+    """Return the cost of an item about which nothing is known but its bytes in the log."""
+    return Cost(BYTE_NS * size, 2 * size, 3 * size)
+
+
+class Item:
+    """Base of the items that are more than a bare write."""
+
+    __slots__ = ()
+
+    @property
+    @abstractmethod
+    def request(self) -> Args:
+        """Request that the logs of slow commands and large replies show for it."""
+
+    @property
+    @abstractmethod
+    def size(self) -> int:
+        """Approximate bytes that it holds in its batch."""
+
+    @property
+    def write(self) -> Write | None:
+        """What is applied for it, exactly as on a follower; None if it changes nothing."""
+        return None
+
+    def logged(self) -> Write | entry_codec.Encoded | None:
+        """Return what the log entry holds for it, or None."""
+        return self.write
+
+    @property
+    def is_logged(self) -> bool:
+        """Whether the log entry holds anything for it."""
+        return self.write is not None
+
+    def known_reply(self) -> tuple[Reply] | None:
+        """Return (its reply,) if that is certain before the entry is applied, else None."""
+        return None
+
+    @property
+    def source(self) -> Args | Transaction | None:
+        """What must be sent to the next leader if its batch is refused; None if this node can answer it."""
+        return None
+
+    def commands(self) -> Sequence[Args | int]:
+        """Return the commands in it that may change keys, with the indexes of databases between them."""
+        return ()
+
+    def reply(self, result: Reply) -> Reply:
+        """Return its reply. All earlier items are applied, and `result` is that of its own `write`."""
+        return result
+
+
+BatchItem: TypeAlias = Args | int | Item
+_EXEC_REQUEST: Final = [EXEC]
+
+
+class Transaction(Item):
+    """The commands between MULTI and EXEC (`state.commands.transactions`)."""
+
+    __slots__ = ("expires_at_ms", "parts", "queued")
+
+    def __init__(self, parts: list[Part], queued: list[tuple[Command, Args]] | None = None) -> None:
+        self.parts = parts
+        self.queued = queued
+        """Its requests; None if it has watched keys, because no other leader can run it then."""
+        self.expires_at_ms = 0
+        """Earliest deadline of the watched keys, 0 if there is none. From then on, it does nothing."""
+
+    @property
+    def request(self) -> Args:
+        return _EXEC_REQUEST
+
+    @property
+    def size(self) -> int:
+        return size_of(cast("Reply", self.commands()))
+
+    @property
+    def source(self) -> Transaction:
+        return self
+
+    @property
+    def write(self) -> Write:
+        return [EXEC, self.expires_at_ms, self.parts]
+
+    def logged(self) -> Write:
+        return [EXEC, self.expires_at_ms, self.commands()]
+
+    def commands(self) -> Sequence[Args | int]:
+        return [part for part in self.parts if type(part) is list or type(part) is int]
+
+
+class Effects(Item):
+    """Effects that every replica applies without deciding anything (`state.commands.scripting.effects`)."""
+
+    __slots__ = ("_effects",)
+
+    def __init__(self, effects: Sequence[Effect]) -> None:
+        self._effects = effects
+
+    @property
+    def request(self) -> Args:
+        return [EFFECTS]
+
+    @property
+    def size(self) -> int:
+        return size_of(cast("Reply", self._effects))
+
+    @property
+    def write(self) -> Write | None:
+        return [EFFECTS, self.commands()]
+
+    def commands(self) -> Sequence[Args | int]:
+        return cast("Sequence[Args | int]", self._effects)  # those with keys are lists of bytes
+
+
+class Deferred(Item):
+    """Reply to a request that follows unacknowledged writes of its client."""
+
+    __slots__ = ("_answer", "_request", "database", "reads")
+
+    write = None  # the property would cost a call
+
+    def __init__(
+        self, request: Args | Transaction, answer: Callable[[], Reply], database: int = 0, *, reads: bool
+    ) -> None:
+        self._request = request
+        self._answer = answer
+        self.database = database
+        """Index of the database of its `source`. The one that its batch has selected does not concern it."""
+        self.reads = reads
+        """Whether `answer` reads the state. If so, it is not called when the batch fails."""
+
+    @property
+    def request(self) -> Args:
+        return self._request.request if isinstance(self._request, Transaction) else self._request
+
+    @property
+    def size(self) -> int:
+        return 0  # it is not logged
+
+    @property
+    def source(self) -> Args | Transaction | None:
+        return self._request if self.reads else None
+
+    def reply(self, result: Reply) -> Reply:
+        try:
+            return self._answer()
+        except Exception as error:  # it runs amid an entry, but changes nothing that the replicas share
+            return internal_error(self.request[0].decode("latin-1").lower(), error)
+
+
+class KnownReply(Deferred):
+    """Reply that is known already, and only waits for its turn. Its `request` is empty: no log shows it."""
+
+    __slots__ = ("_reply",)
+
+    def __init__(self, reply: Reply) -> None:
+        self._request, self._reply, self.database, self.reads = [], reply, 0, False
+
+    def known_reply(self) -> tuple[Reply]:
+        return (self._reply,)
+
+    def reply(self, result: Reply) -> Reply:
+        return self._reply
+
+
+class Prepared(Effects):
+    """Result of a run on a draft: its effects. A subclass has its reply."""
+
+    __slots__ = ("encoded", "is_void", "reply_bytes")
+
+    def __init__(self, encoded: bytes | None) -> None:
+        """Create the result. `encoded` is None if the run was aborted."""
+        self._effects = ()
+        self.encoded = encoded or b""
+        """The effects as an item of the log; empty without any."""
+        self.is_void = encoded is None
+        """Whether the run was aborted. The draft may then hold changes that no replica will get."""
+        self.reply_bytes = 0
+        """Approximate size of its reply, which stays in memory until the entry is applied."""
+
+    @property
+    def write(self) -> Write | None:
+        return [EFFECTS, self.commands()] if self.encoded else None
+
+    @property
+    def size(self) -> int:
+        return len(self.encoded)
+
+    @property
+    def is_logged(self) -> bool:
+        return bool(self.encoded)
+
+    def logged(self) -> entry_codec.Encoded | None:
+        return entry_codec.Encoded(self.encoded) if self.encoded else None
+
+    def commands(self) -> Sequence[Args | int]:
+        if self.encoded and not self._effects:  # the leader applies what its followers decode
+            self._effects = entry_codec.decode_item(self.encoded)[1]
+        return cast("Sequence[Args | int]", self._effects)
+
+
+class Later(Enum):
+    """Reason why a run has no result yet. Its draft must not be used any more."""
+
+    NEXT_ENTRY = "next entry"
+    """It must begin again in a later batch."""
+    IN_THREAD = "in a thread"
+    """It takes too long for the event loop."""
+
+
+Outcome: TypeAlias = Prepared | Args | Transaction | Later
+"""Result of a run. A write or a transaction was only tried, and is logged like any other."""
+
+
+class NeedsState(Item):
+    """Request that runs once, on the leader, when all earlier entries are applied."""
+
+    __slots__ = ("original",)
+
+    def __init__(self, original: Args | Transaction) -> None:
+        self.original = original
+
+    @property
+    def request(self) -> Args:
+        return self.original.request if isinstance(self.original, Transaction) else self.original
+
+    @property
+    def size(self) -> int:
+        return self.original.size if isinstance(self.original, Transaction) else size_of(self.original)
+
+    @property
+    def source(self) -> Args | Transaction:
+        return self.original
+
+    def commands(self) -> Sequence[Args | int]:
+        return commands_of(self.original)
+
+    @abstractmethod
+    def may_run(self) -> bool:
+        """Return whether it may run now. If not, `Group.wake` must be called once it may."""
+
+    @abstractmethod
+    def prepare(self, draft: Draft, database: int) -> Outcome:
+        """Run it on the event loop."""
+
+    @abstractmethod
+    def prepare_in_thread(self, draft: Draft, database: int, done: Callable[[Outcome], None]) -> None:
+        """Run it in a thread, under `Group.hold_state`. Then call `done` on the event loop."""
+
+
+class DraftRead(NeedsState):
+    """Read whose reply a receipt must hold (`state.machine.receipts`), so that it cannot be deferred."""
+
+    __slots__ = ("_answer",)
+
+    def __init__(self, request: Args, answer: Callable[[Draft], Reply]) -> None:
+        self.original, self._answer = request, answer
+
+    def commands(self) -> Sequence[Args | int]:
+        return ()
+
+    def may_run(self) -> bool:
+        return True
+
+    def prepare(self, draft: Draft, database: int) -> Outcome:
+        return _ReadResult(self.request, self._answer(draft))
+
+    def prepare_in_thread(self, draft: Draft, database: int, done: Callable[[Outcome], None]) -> None:
+        done(self.prepare(draft, database))
+
+
+class _ReadResult(Prepared):
+    __slots__ = ("_reply", "_request")
+
+    def __init__(self, request: Args, reply: Reply) -> None:
+        super().__init__(b"")
+        self._request, self._reply, self.reply_bytes = request, reply, size_of(reply)
+
+    @property
+    def request(self) -> Args:
+        return self._request
+
+    def known_reply(self) -> tuple[Reply]:
+        return (self._reply,)
+
+    def reply(self, result: Reply) -> Reply:
+        return self._reply
+
+
+def commands_of(item: BatchItem) -> Sequence[Args | int]:
+    """Return `Item.commands` for any item."""
+    return item.commands() if isinstance(item, Item) else (item,)

@@ -1,0 +1,209 @@
+"""Parts: the keys of moving slots on their way from the source to the target.
+
+The source first copies every key, and then each key that was written meanwhile. A copy is the key's whole
+value in the form of a snapshot, so it does not depend on the command, the time or the random choices that
+made it. An expiry is not sent, because the target has the deadline.
+
+A large value takes many parts (`pieces`). If it is written meanwhile, its copy stops, and begins again later.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from itertools import islice
+from sys import getsizeof
+from typing import Final, NamedTuple
+
+from msgspec import Struct
+
+from ironkv.state.commands.admin.memory import SAMPLES, footprint
+from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.keyspace.slot_codec import decode_slot, encode_slot
+from ironkv.state.machine.shards import pieces
+from ironkv.state.machine.shards.pieces import Piece
+from ironkv.state.slots import SLOTS, slot_of
+from ironkv.state.tables.feature_level import MOVES_IN_PIECES, SHARDS
+from ironkv.state.tables.shard_map import Ranges, Slot, slots_in
+from ironkv.state.types.packing import PackedValue
+from ironkv.state.types.value_types import type_of
+from ironkv.state.types.values import Value
+
+PART_KEYS: Final = 400
+PART_BYTES: Final = 256 << 10
+"""Keys and bytes at which a part is closed."""
+
+
+class Record(Struct, array_like=True):
+    """Some keys of one slot."""
+
+    slot: Slot
+    replaced: list[bytes]
+    """Keys whose earlier copies are deleted first. Those that the image lacks no longer exist."""
+    image: list[bytes]
+    """Values without deadlines (`state.keyspace.slot_codec`)."""
+    deadlines: list[tuple[bytes, int]]
+
+
+def store(db: Database, records: Iterable[Record]) -> None:
+    """Store the keys of a part. Those that have expired here are dropped."""
+    for record in records:
+        if not db.write_seen[record.slot]:
+            db.touch(record.slot)
+        for key in record.replaced:
+            db.remove(key)
+            pieces.drop_fragments(db, key)
+        decode_slot(db, record.slot, record.image)
+        for key, deadline_ms in record.deadlines:
+            db.set_deadline(key, deadline_ms)
+
+
+def whole_slots(db: Database, slots: Ranges) -> Iterator[Record]:
+    """Yield one record for each of these slots that has keys, however large it is."""
+    for slot in slots_in(slots):
+        if values := db.values[slot]:
+            yield _record(db, slot, values, [])
+
+
+def _record(db: Database, slot: int, values: dict[bytes, Value], replaced: list[bytes]) -> Record:
+    deadlines = db.deadlines[slot]
+    until = [(key, deadlines[key]) for key in values if key in deadlines] if deadlines else []
+    return Record(slot, replaced, [*encode_slot(values, None)], until)
+
+
+def size_of(records: Iterable[Record]) -> int:
+    """Return the approximate bytes of records."""
+    return sum(sum(map(len, record.image)) + sum(map(len, record.replaced)) for record in records)
+
+
+class Copies(NamedTuple):
+    """Contents of one part."""
+
+    records: list[Record]
+    piece: Piece | None
+    """Piece that is stored after the records."""
+    level: int
+    """Feature level that the target needs for them."""
+
+
+class Backlog:
+    """Keys of the moving slots whose present value the target does not have yet."""
+
+    def __init__(self, db: Database, slots: Ranges) -> None:
+        self._db = db
+        self._unopened = slots_in(slots)[::-1]
+        """Slots whose keys were not listed yet, the next one last."""
+        self._is_open = bytearray(SLOTS)
+        self._listed: tuple[int, list[bytes]] = 0, []
+        """Slot that is being copied, and its remaining keys."""
+        self._large: tuple[bytes, Iterator[Piece]] | None = None
+        """Key of the large value that is being copied, and its remaining pieces."""
+        self.changed: dict[bytes, None] = {}
+        """Keys that were written after their slot was opened, oldest first."""
+        self.copied = self.copied_again = 0
+        """Number of keys that were taken for the first time, and after a change."""
+        self.large_copied = self.large_copied_again = 0
+        """Number of those with large values."""
+
+    @property
+    def has_copied_all(self) -> bool:
+        """Whether only `changed` is left."""
+        return not (self._unopened or self._listed[1] or self._large)
+
+    def has_large_changes(self) -> bool:
+        """Return whether a key of `changed` has a large value."""
+        values = self._db.values
+        return any(pieces.is_large(values[slot_of(key)].get(key, b"")) for key in self.changed)
+
+    def changed_bytes(self) -> int:
+        """Estimate the memory of the values of `changed`, from at most `PART_KEYS` of them."""
+        values, sample = self._db.values, [*islice(self.changed, PART_KEYS)]
+        size = sum(footprint(values[slot_of(key)].get(key, b""), SAMPLES) for key in sample)
+        return size * len(self.changed) // max(len(sample), 1)
+
+    def note_writes(self, keys: Iterable[bytes]) -> None:
+        """Note keys that an applied entry may have changed. They may be of any slot."""
+        is_open, changed = self._is_open, self.changed
+        for key in keys:
+            if is_open[slot_of(key)]:
+                changed[key] = None
+        if self._large is not None and self._large[0] in changed:
+            self._large = None  # its further pieces would not fit the earlier ones
+
+    def take(self) -> Copies:
+        """Remove some keys, and return their present values. Call it only between two entries.
+
+        After an exception, keys may be missing from the backlog, so it must not be used any more.
+        """
+        if self._large is not None:
+            return Copies([], self._next_piece(), MOVES_IN_PIECES)
+        records: list[Record] = []
+        keys = size = 0
+        level = SHARDS
+        is_first_copy = not self.has_copied_all
+        for slot, some in self._first_copies() if is_first_copy else self._changes():
+            values = self._db.values[slot]
+            found = {key: values[key] for key in some if key in values}
+            level = max([level, *(type_of(each).level for each in found.values() if type(each) is not bytes)])
+            if pieces.is_large(found.get(some[0], b"")):
+                records.append(self._begin_large(slot, some[0], is_first_copy=is_first_copy))
+                return Copies(records, self._next_piece(), max(level, MOVES_IN_PIECES))
+            records.append(_record(self._db, slot, found, [] if is_first_copy else some))
+            keys += len(some)
+            size += size_of(records[-1:])
+            if keys >= PART_KEYS or size >= PART_BYTES:
+                break
+        return Copies(records, None, level)
+
+    def _begin_large(self, slot: int, key: bytes, *, is_first_copy: bool) -> Record:
+        """Begin to copy a large value. Return the record that deletes its earlier copy."""
+        if is_first_copy:
+            self.large_copied += 1
+        else:
+            self.large_copied_again += 1
+        self.changed.pop(key, None)  # this copy has all changes so far
+        deadline_ms = (self._db.deadlines[slot] or {}).get(key)
+        self._large = key, pieces.cut(key, self._db.values[slot][key], deadline_ms)
+        return Record(slot, [key], [], [])
+
+    def _next_piece(self) -> Piece:
+        assert self._large is not None
+        piece = next(self._large[1])
+        if piece.is_last:
+            self._large = None
+        return piece
+
+    def _first_copies(self) -> Iterator[tuple[int, list[bytes]]]:
+        """Yield slots with some of their keys. A key with a large value comes alone."""
+        while not self.has_copied_all:
+            slot, keys = self._listed
+            if keys:
+                count = _fitting(self._db.values[slot], islice(reversed(keys), PART_KEYS))
+                some, keys[-count:] = keys[: -count - 1 : -1], []
+                self.copied += count
+                yield slot, some
+            else:
+                slot = self._unopened.pop()
+                self._is_open[slot], self._listed = 1, (slot, [*reversed(self._db.values[slot])])
+
+    def _changes(self) -> Iterator[tuple[int, list[bytes]]]:
+        for key in [*islice(self.changed, PART_KEYS)]:
+            del self.changed[key]
+            self.copied_again += 1
+            yield slot_of(key), [key]
+
+
+def _fitting(values: dict[bytes, Value], keys: Iterable[bytes]) -> int:
+    """Return how many of these keys to encode together: at least one.
+
+    Only encoding shows the size of a structure, so it comes alone, as a large value does.
+    """
+    count = size = 0
+    for key in keys:
+        value = values.get(key, b"")
+        if type(value) not in (bytes, PackedValue) or pieces.is_large(value):
+            return count or 1
+        count += 1
+        size += len(key) + getsizeof(value)
+        if size >= PART_BYTES:
+            break
+    return count

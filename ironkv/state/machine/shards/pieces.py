@@ -1,0 +1,201 @@
+"""Pieces: how a value that is too large for one part moves to another shard.
+
+The target stores each piece at once, so a half-arrived value is an ordinary, shorter value of its type. No
+command sees it, because its slot is still importing. Snapshots, digests and the sweep need no special case,
+and no step has to build the whole value. Keeping the pieces until the last one would need twice the memory,
+and sorting the members of a large sorted set in one step takes a second.
+
+A long string is no element before it is complete. So its *fragments* go ahead, and are joined to a string
+under the same key in `FRAGMENTS_DB`. The piece that names it takes it from there.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from io import SEEK_END, BytesIO
+from typing import Any, Final
+
+from msgspec import Struct
+
+from ironkv.message_pack import pack, unpack
+from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.slots import slot_of
+from ironkv.state.types.field_expiry import ExpiringHash
+from ironkv.state.types.hashes import Hash
+from ironkv.state.types.packing import PackedValue
+from ironkv.state.types.streams import Stream
+from ironkv.state.types.value_types import EXPIRING, STRING, STRUCTURES, stored_name, type_of
+from ironkv.state.types.values import Value
+
+PIECE_BYTES: Final = 256 << 10
+"""Bytes at which a piece is closed, and above which a value moves in pieces."""
+ITEM_BYTES: Final = 24
+"""Bytes that an item counts as in addition to its own, so that a piece also bounds the work of storing it."""
+BATCH_ELEMENTS: Final = 128
+"""Elements that are taken from a structure at once."""
+FRAGMENTS_DB: Final = 1
+"""Database for fragments. The clients of a shard can use only database 0."""
+
+
+class Piece(Struct, array_like=True):
+    """The next elements of a large value, or the next fragment of a long string in it."""
+
+    key: bytes
+    kind: bytes
+    """`value_types.stored_name` of the value, or `string`."""
+    encoding: bytes
+    items: bytes
+    """MessagePack array of the items of whole elements. Those of `long_items` are nil."""
+    fragment: bytes = b""
+    long_items: list[tuple[int, int]] = []
+    """(Position in `items`, bytes) of each string that consists of fragments, in their order."""
+    is_last: bool = False
+    deadline_ms: int | None = None
+    """Deadline of the key. Only the last piece has it, so that no purge deletes a half-arrived value."""
+
+
+# -- at the source
+
+
+def is_large(value: Value) -> bool:
+    """Return whether a value moves in pieces. This encodes nothing, and looks at a bounded part of it."""
+    if type(value) is bytes:
+        return len(value) > PIECE_BYTES
+    if type(value) is PackedValue:
+        return bytes.__len__(value) > PIECE_BYTES
+    if ITEM_BYTES * len(value) > PIECE_BYTES:
+        return True
+    size = 0
+    for weight in _weights_of_stream(value) if type(value) is Stream else map(_weight, _batches(value)):
+        size += weight
+        if size > PIECE_BYTES:
+            return True
+    return False
+
+
+def _weight(items: list[Any]) -> int:
+    return ITEM_BYTES * len(items) + sum([len(item) for item in items if type(item) is bytes])
+
+
+def _weights_of_stream(stream: Stream) -> Iterator[int]:
+    yield stream.entries.weight()
+    for name, group in stream.groups.items():
+        yield ITEM_BYTES + len(name)
+        for consumer in group.consumers.values():
+            yield (ITEM_BYTES + len(name) + len(consumer.name)) * (1 + len(consumer.ids))
+
+
+def _batches(value: Value) -> Iterable[list[Any]]:
+    """Return the items of a value as lists of whole elements."""
+    if type(value) is bytes:
+        return [[value]]
+    batches: Iterable[list[Any]]
+    if stored_name(value) == EXPIRING:
+        batches = value.triples(BATCH_ELEMENTS)
+    else:
+        batches = value.pieces(BATCH_ELEMENTS)
+    return batches
+
+
+def cut(key: bytes, value: Value, deadline_ms: int | None) -> Iterator[Piece]:
+    """Yield the pieces of a value. No command may change it meanwhile, but fields of a hash may expire."""
+    if type(value) is PackedValue:
+        value = value.unpacked()
+    kind, encoding = (STRING.name, b"") if type(value) is bytes else (stored_name(value), value.encoding())
+    width = 3 if kind == EXPIRING else type_of(value).items_each
+    maximum = max(PIECE_BYTES, len(key))  # each piece repeats the key
+    items: list[Any] = []
+    long_items: list[tuple[int, int]] = []
+    size = 0
+    for batch in _batches(value):
+        if size + (weight := _weight(batch)) <= maximum:
+            items += batch
+            size += weight
+            continue
+        for at in range(0, len(batch), width):
+            if size >= maximum:
+                yield Piece(key, kind, encoding, pack(items), long_items=long_items)
+                items = []
+                long_items = []
+                size = 0
+            element = batch[at : at + width]
+            size += _weight(element)
+            for item in element:
+                if type(item) is bytes and len(item) > maximum:
+                    for start in range(0, len(item), maximum):
+                        yield Piece(key, kind, encoding, pack([]), item[start : start + maximum])
+                    long_items.append((len(items), len(item)))
+                    items.append(None)
+                else:
+                    items.append(item)
+    yield Piece(key, kind, encoding, pack(items), b"", long_items, True, deadline_ms)
+
+
+# -- at the target
+
+
+def store(db: Database, piece: Piece) -> None:
+    """Add a piece to the value that has arrived so far. Raises various exceptions if it is not valid."""
+    key = piece.key
+    if piece.fragment:
+        _add_fragment(db.keyspace.database(FRAGMENTS_DB), key, piece.fragment)
+    items = unpack(piece.items)
+    if piece.long_items:
+        fragments = waiting_fragments(db, key)
+        drop_fragments(db, key)
+        start = 0
+        for position, length in piece.long_items:
+            items[position] = fragments[start : start + length]  # a slice of all bytes is no copy
+            start += length
+        if start != len(fragments):
+            raise ValueError(f"a piece needs {start} bytes of fragments, and {len(fragments)} have arrived")
+    if items:
+        _extend(db, key, piece.kind, piece.encoding, items)
+    if piece.deadline_ms is not None and key in db.values[slot_of(key)]:
+        db.set_deadline(key, piece.deadline_ms)
+
+
+def _extend(db: Database, key: bytes, kind: bytes, encoding: bytes, items: list[Any]) -> None:
+    """Add items to a value. The first ones create it, and so do those after all fields have expired."""
+    slot = slot_of(key)
+    value = db.own(slot, key, db.values[slot].get(key))
+    if kind == STRING.name:
+        (value,) = items
+        db.restore(key, bytes(value), None)
+    elif kind == EXPIRING:
+        if type(value) is not ExpiringHash:  # a snapshot stores a hash without deadlines as a plain one
+            value = ExpiringHash.sharing(Hash.rebuilt(encoding, ()) if value is None else value)
+        value.add_triples(items)
+        db.restore(key, value, None)
+    elif value is None:
+        db.restore(key, STRUCTURES[kind].from_pieces(encoding, items), None)
+    else:
+        value.extend(items)
+
+
+def _add_fragment(waiting: Database, key: bytes, fragment: bytes) -> None:
+    """Append a fragment to those that have arrived.
+
+    `+` would copy all of them each time, and a list of them would need twice the memory when it is joined.
+    BytesIO resizes a string in place if nothing else refers to it, and copies it if a snapshot still does.
+    """
+    slot = slot_of(key)
+    if not waiting.write_seen[slot]:
+        waiting.touch(slot)
+    joined = BytesIO(waiting.values[slot].pop(key, b""))
+    joined.seek(0, SEEK_END)
+    joined.write(fragment)
+    waiting.restore(key, joined.getvalue(), None)
+
+
+def waiting_fragments(db: Database, key: bytes) -> bytes:
+    """Return the joined fragments that wait for a key; empty if there are none."""
+    waiting = db.keyspace.databases[FRAGMENTS_DB]
+    fragments: bytes = b"" if waiting is None else waiting.values[slot_of(key)].get(key, b"")
+    return fragments
+
+
+def drop_fragments(db: Database, key: bytes) -> None:
+    """Delete the fragments that wait for a key, if there are any."""
+    if (waiting := db.keyspace.databases[FRAGMENTS_DB]) is not None:
+        waiting.remove(key)

@@ -1,0 +1,124 @@
+"""State machine: applies committed entries and returns the replies.
+
+Its input is the log alone, without a clock. So its state is the same on every replica.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final
+
+from ironkv.errors import Fault
+from ironkv.raft.configuration import ALONE, Configuration
+from ironkv.raft.messages import BATCH, CONFIG, Entry
+from ironkv.resp.replies import Reply
+from ironkv.state.commands.registry import WRITE_HANDLERS
+from ironkv.state.commands.scripting.effects import CHECK
+from ironkv.state.commands.table import Handler
+from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.machine import entry_codec
+from ironkv.state.machine.application import Application
+from ironkv.state.machine.items import Effects, Item
+from ironkv.state.machine.receipts import Receipt, keep
+from ironkv.state.tables import encoding_limits
+from ironkv.state.tables.feature_level import FAIR_SESSIONS
+
+PURGE_MAX: Final = 1_000
+"""Maximum expired keys freed per entry: enough to keep up, too few to block the event loop."""
+
+
+class StateMachine:
+    """Keyspace, and the index up to which the log is applied to it."""
+
+    def __init__(self) -> None:
+        self.keyspace = Keyspace()
+        self.applied = 0
+        self.membership = 0, ALONE
+        """(Index of the newest applied membership entry, its configuration).
+
+        Index 0 stands for the initial configuration of the data directory.
+        """
+        self.replies: list[Reply] | None = None
+        """Replies of the entry that is being applied, so far; None outside of its items."""
+        self.failures = 0
+        """Number of commands that returned an error."""
+        self.failed_effects = 0
+        """Number of effects that have failed since this process started."""
+        self.suspect_index = 0
+        """Index of an entry since which the state may differ from that of the other replicas, else 0.
+
+        Such a state must not be served until `replication.comparison` has confirmed or replaced it. Only
+        `set_suspect` changes it.
+        """
+        self.on_suspicion: Callable[[], None] = lambda: None
+        self.handlers: Mapping[bytes, Handler] = WRITE_HANDLERS
+        self.check_every_ms = 0
+        """Interval in ms at which replicas compare their states; 0: never. All nodes have the same value."""
+        self.on_check: Callable[[bool], None] | None = None
+        """Callback between two entries. Every replica calls it at the same entries.
+
+        Its argument tells whether the leader has requested this comparison (`effects.CHECK`).
+        """
+
+    @property
+    def is_within_entry(self) -> bool:
+        """Whether entry `applied` is applied only in part, as for a LOCAL command in a transaction."""
+        return self.replies is not None
+
+    def apply(self, entry: Entry) -> None:
+        """Apply the next entry and discard its replies."""
+        if entry.kind is BATCH:
+            stamp_ms, items, receipts = entry_codec.decode_all(entry.data)
+            self.run(entry.index, stamp_ms, items, receipts)
+        else:
+            self.skip(entry.index)
+            if entry.kind is CONFIG:
+                self.membership = entry.index, Configuration.decode(entry.data)
+
+    def skip(self, index: int) -> None:
+        """Advance `applied` past the entry with this index. Raises Fault if it is not the next one."""
+        if index != self.applied + 1:
+            raise Fault(f"entry {index} does not follow the applied index {self.applied}")
+        self.applied = index
+
+    def set_suspect(self, index: int) -> None:
+        """Set `suspect_index`, and call `on_suspicion`."""
+        self.suspect_index = index
+        self.on_suspicion()
+
+    def run(
+        self, index: int, stamp_ms: int, items: Sequence[object], receipts: Sequence[Receipt] = ()
+    ) -> list[Reply]:
+        """Apply the items of entry `index` and return their replies in order (see `Application.apply`)."""
+        keyspace, every = self.keyspace, self.check_every_ms
+        is_requested = bool(items) and (items[0].write if type(items[0]) is Effects else items[0]) == CHECK
+        is_due = every and keyspace.migration is None and stamp_ms // every > keyspace.stamp_ms // every
+        if (is_requested or is_due) and self.on_check is not None:
+            self.on_check(is_requested)
+        self.skip(index)
+        keyspace.advance(stamp_ms)
+        keyspace.applied_index = index
+        keyspace.applying, encoding_limits.active = True, keyspace.encoding_limits
+        keyspace.purge(PURGE_MAX)
+        application = Application(keyspace, self.handlers, stamp_ms)
+        self.replies = application.replies
+        application.apply(items)
+        self.replies = None
+        self.failures += application.failures
+        is_fair = keyspace.feature_level >= FAIR_SESSIONS
+        if receipts:
+            results = None if application.failed_effects else _logged_only(items, application.replies)
+            keep(keyspace.sessions, receipts, results, stamp_ms, is_fair=is_fair)
+        if receipts or stamp_ms >= keyspace.sessions.due_ms:
+            keyspace.sessions.trim(stamp_ms, is_fair=is_fair)
+        if application.failed_effects:
+            self.failed_effects += application.failed_effects
+            self.set_suspect(index)
+        return application.replies
+
+
+def _logged_only(items: Sequence[object], replies: list[Reply]) -> list[Reply]:
+    """Return the replies to those items that a follower finds in the entry."""
+    answered = (item for item in items if type(item) is not int)
+    pairs = zip(answered, replies, strict=True)
+    return [reply for item, reply in pairs if not isinstance(item, Item) or item.is_logged]

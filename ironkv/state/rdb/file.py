@@ -1,0 +1,332 @@
+"""RDB files, such as `dump.rdb`.
+
+    REDIS  version (four digits)  then any of these, each after its code (1 byte):
+    0xFA   name, value: about the server that wrote it   0xFE  number of the following keys' database
+    0xFB   two counts of its keys: a hint                0xFC  8 bytes: deadline of the next key, in ms
+    0xFD   4 bytes: the same in seconds                  0xF8, 0xF9  idle time or use count of the next key
+    0xF5   a library of functions                        0xF7  data of a module besides values
+    0xF4   slot, and two counts of its keys: a hint      0xF3  what modules have attached to the next key
+    0xF2   field names that later hashes refer to
+    type   key, value                                    0xFF  the end, then a CRC-64, or 0 for none
+
+Files of Valkey 9 begin with VALKEY and three digits. In these, 0xF3 marks slots that were being imported.
+Reader and writer hold one key in memory at a time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import TYPE_CHECKING, BinaryIO, Final, NamedTuple
+
+from ironkv.state.rdb.checksum import crc64
+from ironkv.state.rdb.corrupt import Corrupt, Empty, Unsupported
+from ironkv.state.rdb.payload import KEY_METADATA, LIBRARY, LIBRARY_BEFORE_7
+from ironkv.state.rdb.reader import CHUNK, Source
+from ironkv.state.rdb.values import VERSION, VERSION_VALKEY, encode, module_name
+from ironkv.state.rdb.versions import (
+    READABLE,
+    ValueReader,
+    is_readable,
+    is_type,
+    skip_key_metadata,
+    skip_module_data,
+)
+from ironkv.state.rdb.writer import INT64, length, string
+from ironkv.state.types.values import Value
+
+if TYPE_CHECKING:
+    from _typeshed import SupportsWrite
+MAGIC: Final = b"REDIS"
+VALKEY_MAGIC: Final = b"VALKEY"
+HEAD_BYTES: Final = 9
+_CHECKED_FROM: Final = 5
+"""First version in which files end with a checksum."""
+
+_TEMPLATE, _SLOT, _MODULE = 0xF2, 0xF4, 0xF7
+_IDLE, _FREQUENCY, _AUX, _RESIZE = 0xF8, 0xF9, 0xFA, 0xFB
+_EXPIRE_MS, _EXPIRE_S, _SELECT, _END = 0xFC, 0xFD, 0xFE, 0xFF
+
+
+class Item(NamedTuple):
+    """One key of a file."""
+
+    db: int
+    key: bytes
+    value: Value
+    deadline_ms: int | None
+
+
+class UnsupportedKey(NamedTuple):
+    """A key that was skipped, because IronKV does not have its type."""
+
+    db: int
+    key: bytes
+    what: str
+    """Name of the type, such as `an array`."""
+
+
+class Reading:
+    """An RDB file that is being read. It can be iterated once. Raises Corrupt with offset and reason."""
+
+    def __init__(
+        self, stream: BinaryIO, on_unsupported: Callable[[UnsupportedKey], object] | None = None
+    ) -> None:
+        """Begin to read. `on_unsupported` gets each key of a type that IronKV does not have.
+
+        Without it, such a key is an error.
+        """
+        self._source = Source(more=stream.read)
+        self._on_unsupported = on_unsupported
+        self.version = 0
+        """RDB version. This and the following attributes are valid from the first key on."""
+        self.aux: dict[bytes, bytes] = {}
+        """Information about the server that wrote the file: `redis-ver`, `ctime`, `used-mem` and others."""
+        self.libraries: list[bytes] = []
+        """Texts of function libraries. Redis writes them before all keys."""
+        self.modules: list[str] = []
+        """Names of modules with data that belongs to no key. This data was skipped."""
+        self.empty_keys = 0
+        """Number of keys without elements. They were skipped, as in Redis."""
+        self._values = ValueReader(0)
+        self._db = 0
+        self._deadline_ms: int | None = None
+
+    @property
+    def offset(self) -> int:
+        """Number of bytes read."""
+        return self._source.offset
+
+    @property
+    def dropped(self) -> set[str]:
+        """Descriptions of the details of keys that IronKV cannot hold, so far."""
+        return self._source.dropped
+
+    def __iter__(self) -> Iterator[Item]:
+        source = self._source
+        try:
+            self._read_head()
+            while (code := source.byte()) != _END:
+                if code in _BETWEEN_KEYS:
+                    _BETWEEN_KEYS[code](self)
+                elif is_type(code):
+                    item = self._read_key(code)
+                    if item is not None:
+                        yield item
+                else:
+                    raise Corrupt(f"{code:#04x} is neither a value type nor an opcode")
+            self._read_checksum()
+        except Corrupt as error:
+            raise type(error)(f"at byte {source.offset}: {error}") from None
+
+    def _read_key(self, kind: int) -> Item | None:
+        """Read a key and its value. Return None if it was skipped."""
+        deadline_ms, self._deadline_ms = self._deadline_ms, None
+        self._source.unpacked = 0
+        key = self._source.string()
+        try:
+            return Item(self._db, key, self._values.read(kind, self._source), deadline_ms)
+        except Empty:
+            self.empty_keys += 1
+        except Unsupported as error:
+            if self._on_unsupported is None:
+                raise Unsupported(f"key {key[:100]!r} in database {self._db} is {error}") from None
+            self._on_unsupported(UnsupportedKey(self._db, key, str(error)))
+        except Corrupt as error:
+            raise type(error)(f"key {key[:100]!r} in database {self._db}: {error}") from None
+        return None
+
+    def _read_head(self) -> None:
+        self.version = _version_of(self._source.take(HEAD_BYTES))
+        if self.version < 0:
+            raise Corrupt("not an RDB file: it does not begin with REDIS or VALKEY and a version")
+        if not self.version or not is_readable(self.version):
+            raise Corrupt(f"RDB version {self.version} is not supported: it must be {READABLE}")
+        self._values = ValueReader(self.version, clamps=True)
+
+    @property
+    def source(self) -> Source:
+        """The data after the end of the file: some append-only files begin with an RDB file."""
+        return self._source
+
+    def _read_checksum(self) -> None:
+        if self.version < _CHECKED_FROM:
+            return
+        ours = self._source.checksum()
+        theirs = int.from_bytes(self._source.take(8), "little")
+        if theirs and theirs != ours:
+            raise Corrupt(f"checksum mismatch: file {theirs:016x}, computed {ours:016x}")
+
+    # -- opcodes between keys
+
+    def _select(self) -> None:
+        self._db = self._source.length()
+
+    def _resize(self) -> None:
+        self._source.length()
+        self._source.length()
+
+    def _expire_ms(self) -> None:
+        self._deadline_ms = self._source.milliseconds()
+
+    def _expire_s(self) -> None:
+        self._deadline_ms = 1000 * int.from_bytes(self._source.take(4), "little", signed=True)
+
+    def _idle(self) -> None:
+        self._source.length()
+
+    def _frequency(self) -> None:
+        self._source.byte()
+
+    def _aux(self) -> None:
+        name = self._source.string()
+        self.aux[name] = self._source.string()
+
+    def _library(self) -> None:
+        self.libraries.append(self._source.string())
+
+    def _library_before_7(self) -> None:
+        raise Corrupt("functions in the format of Redis 7.0 release candidates are not supported")
+
+    def _module(self) -> None:
+        self.modules.append(module_name(self._source.length()))
+        skip_module_data(self._source)
+
+    def _slot(self) -> None:
+        for _ in range(3):
+            self._source.length()
+
+    def _metadata(self) -> None:
+        if self._values.is_valkey:
+            raise Corrupt(
+                "slots were being imported into the node when it saved the file, so keys may be missing: "
+                "finish or cancel the migration of slots, and save again"
+            )
+        skip_key_metadata(self._source)
+
+    def _template(self) -> None:
+        self._values.read_template(self._source)
+
+
+_BETWEEN_KEYS: Final[dict[int, Callable[[Reading], None]]] = {
+    LIBRARY: Reading._library,
+    LIBRARY_BEFORE_7: Reading._library_before_7,
+    _MODULE: Reading._module,
+    _SLOT: Reading._slot,
+    KEY_METADATA: Reading._metadata,
+    _TEMPLATE: Reading._template,
+    _IDLE: Reading._idle,
+    _FREQUENCY: Reading._frequency,
+    _AUX: Reading._aux,
+    _RESIZE: Reading._resize,
+    _EXPIRE_MS: Reading._expire_ms,
+    _EXPIRE_S: Reading._expire_s,
+    _SELECT: Reading._select,
+}
+
+
+def _version_of(head: bytes) -> int:
+    """Return the version in the first bytes of a file, -1 if it is not an RDB file."""
+    for magic in (MAGIC, VALKEY_MAGIC):
+        digits = head.removeprefix(magic)
+        if digits != head and len(head) == HEAD_BYTES and digits.isdigit():
+            return int(digits)
+    return -1
+
+
+def read(stream: BinaryIO, on_unsupported: Callable[[UnsupportedKey], object] | None = None) -> Reading:
+    """Read a file. The result yields its keys as `Item`s. See `Reading`."""
+    return Reading(stream, on_unsupported)
+
+
+def verify(stream: BinaryIO) -> None:
+    """Check the checksum of a whole file without reading its keys. Raises Corrupt."""
+    head = stream.read(HEAD_BYTES)
+    if _version_of(head) < _CHECKED_FROM:
+        return  # an old file without a checksum, or an error that the reader reports
+    crc, last = crc64(head), b""
+    while piece := stream.read(CHUNK):
+        held = last + piece
+        crc, last = crc64(held[:-8], crc), held[-8:]
+    theirs = int.from_bytes(last, "little")
+    if theirs and theirs != crc:
+        raise Corrupt(
+            f"checksum mismatch: file {theirs:016x}, computed {crc:016x}. The file is damaged or truncated"
+        )
+
+
+def write(
+    stream: SupportsWrite[bytes],
+    items: Iterable[tuple[int, bytes, Value, int | None]],
+    *,
+    aux: Mapping[str, str] | None = None,
+    libraries: Iterable[bytes] = (),
+    version: int = VERSION,
+) -> int:
+    """Write a file and return its number of keys.
+
+    `items` are (database, key, value, deadline in ms or None), and `libraries` the texts of function
+    libraries. `version` is 10 to 12, or 80. Redis 7.0 and Valkey can read 10, only Redis 7.4 and later 12,
+    and only Valkey 9 and later 80.
+    """
+    writer = Writer(stream.write, aux or {}, version)
+    for library in libraries:
+        writer.add_library(library)
+    for item in items:
+        writer.add(*item)
+    writer.end()
+    return writer.keys
+
+
+class Writer:
+    """An RDB file that is being written. It buffers up to `CHUNK` bytes and the newest key."""
+
+    def __init__(
+        self, write: Callable[[bytes], object], aux: Mapping[str, str], version: int = VERSION
+    ) -> None:
+        """Begin a file, whose data goes to `write`."""
+        self.keys = 0
+        self._write = write
+        self._version = version
+        self._crc = 0
+        self._parts: list[bytes] = []
+        self._size = 0
+        self._db: int | None = None
+        self._add(
+            VALKEY_MAGIC + b"%03d" % version if version == VERSION_VALKEY else MAGIC + b"%04d" % version
+        )
+        for name, text in aux.items():
+            self._add(bytes((_AUX,)) + string(name.encode()) + string(text.encode()))
+
+    def add_library(self, text: bytes) -> None:
+        """Add a function library."""
+        self._add(bytes((LIBRARY,)) + string(text))
+
+    def add(self, db: int, key: bytes, value: Value, deadline_ms: int | None) -> None:
+        """Add a key."""
+        if db != self._db:
+            self._add(bytes((_SELECT,)) + length(db))
+            self._db = db
+        if deadline_ms is not None:
+            self._add(bytes((_EXPIRE_MS,)) + INT64.pack(deadline_ms))
+        encoded = encode(value, self._version)
+        self._add(encoded[:1] + string(key))
+        self._add(encoded[1:])
+        self.keys += 1
+
+    def end(self) -> None:
+        """End the file with its checksum."""
+        self._add(bytes((_END,)))
+        self._flush()
+        self._write(self._crc.to_bytes(8, "little"))
+
+    def _add(self, part: bytes) -> None:
+        self._parts.append(part)
+        self._size += len(part)
+        if self._size >= CHUNK:
+            self._flush()
+
+    def _flush(self) -> None:
+        data = b"".join(self._parts)
+        self._parts, self._size = [], 0
+        self._crc = crc64(data, self._crc)
+        self._write(data)

@@ -1,0 +1,127 @@
+"""Listpacks: short lists of strings and integers in one block of bytes.
+
+    total bytes (4)  number of elements (2, 65535: count them)  elements …  0xFF
+
+An element is its encoding, its content, and a trailer: the length of these two, which is read backwards.
+https://github.com/antirez/listpack/blob/master/listpack.md
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from struct import Struct
+from typing import Final
+
+from ironkv.state.rdb.corrupt import Corrupt
+from ironkv.state.types.values import is_int64
+
+_HEAD: Final = Struct("<IH")
+_END: Final = 0xFF
+_MANY: Final = 0xFFFF
+_INTEGER_MAX: Final = 20
+"""Maximum bytes of an integer's text."""
+
+_SMALL: Final = [b"%d" % number for number in range(128)]
+_INTEGER_BYTES: Final = {0xF1: 2, 0xF2: 3, 0xF3: 4, 0xF4: 8}
+
+
+def read(blob: bytes) -> list[bytes]:
+    """Return the elements, with integers in decimal. Raises Corrupt."""
+    last = len(blob) - 1
+    if last < _HEAD.size or blob[last] != _END or _HEAD.unpack_from(blob)[0] != len(blob):
+        raise Corrupt("the size of a listpack does not match its header")
+    items: list[bytes] = []
+    at = _HEAD.size
+    count = _HEAD.unpack_from(blob)[1]
+    while at < last and (len(items) < count or count == _MANY):  # `state.rdb.extent` relies on the header
+        item, end = _element(blob, at)
+        items.append(item)
+        size = end - at
+        backwards = _SMALL_BACKWARDS[size] if size < 128 else _backwards(size)
+        at = end + len(backwards)
+        if blob[end:at] != backwards:
+            raise Corrupt("the length of a listpack element does not match its trailer")
+    if at != last or count not in (len(items), _MANY):
+        raise Corrupt("the number of elements of a listpack does not match its header")
+    return items
+
+
+def _element(blob: bytes, at: int) -> tuple[bytes, int]:
+    """Return the element at `at`, and its end index. A truncated element ends beyond the data.
+
+    `at` must be before the last byte.
+    """
+    first = blob[at]
+    if first < 0x80:
+        return _SMALL[first], at + 1
+    if first < 0xC0:
+        end = at + 1 + (first & 0x3F)
+        return blob[at + 1 : end], end
+    if first < 0xE0:
+        number = (first & 0x1F) << 8 | blob[at + 1]
+        return b"%d" % (number if number < 1 << 12 else number - (1 << 13)), at + 2
+    if first < 0xF0:
+        end = at + 2 + ((first & 0x0F) << 8 | blob[at + 1])
+        return blob[at + 2 : end], end
+    if first == 0xF0:
+        end = at + 5 + int.from_bytes(blob[at + 1 : at + 5], "little")
+        return blob[at + 5 : end], end
+    size = _INTEGER_BYTES.get(first)
+    if size is None:
+        raise Corrupt(f"{first:#04x} is not the first byte of a listpack element")
+    end = at + 1 + size
+    return b"%d" % int.from_bytes(blob[at + 1 : end], "little", signed=True), end
+
+
+def _backwards(size: int) -> bytes:
+    """Encode the length of an element as its trailer.
+
+    The trailer has seven bits in each byte. Only its first byte lacks the highest bit, because it is read
+    backwards.
+    """
+    count = 1 if size <= 127 else 2 if size < 16383 else 3 if size < 2097151 else 4 if size < 268435455 else 5
+    parts = [size >> 7 * place & 0x7F | 0x80 for place in reversed(range(count))]
+    parts[0] &= 0x7F
+    return bytes(parts)
+
+
+_SMALL_BACKWARDS: Final = [_backwards(size) for size in range(128)]
+
+
+def write(items: Iterable[bytes]) -> bytes:
+    """Encode strings as a listpack. Those that are integers are stored as integers."""
+    return framed([element(item) for item in items])
+
+
+def framed(elements: list[bytes]) -> bytes:
+    """Create a listpack from encoded elements."""
+    body = b"".join(elements)
+    return _HEAD.pack(len(body) + _HEAD.size + 1, min(len(elements), _MANY)) + body + b"\xff"
+
+
+def element(item: bytes) -> bytes:
+    """Encode a string as an element."""
+    size = len(item)
+    if size <= _INTEGER_MAX and is_int64(item):
+        return number(int(item))
+    if size < 1 << 6:
+        encoded = bytes((0x80 | size,)) + item
+    elif size < 1 << 12:
+        encoded = (0xE000 | size).to_bytes(2, "big") + item
+    else:
+        encoded = b"\xf0" + size.to_bytes(4, "little") + item
+    return encoded + _backwards(len(encoded))
+
+
+def number(value: int) -> bytes:
+    """Encode a signed 64-bit integer as an element."""
+    if 0 <= value < 128:
+        return bytes((value, 1))
+    if -(1 << 12) <= value < 1 << 12:
+        return (0xC000 | value & 0x1FFF).to_bytes(2, "big") + b"\x02"
+    kind, size = next(
+        (kind, size)
+        for kind, size in _INTEGER_BYTES.items()
+        if -(1 << 8 * size - 1) <= value < 1 << 8 * size - 1
+    )
+    return bytes((kind,)) + value.to_bytes(size, "little", signed=True) + bytes((size + 1,))

@@ -1,0 +1,98 @@
+"""Payloads of DUMP and RESTORE: a value, the RDB version, and a checksum.
+
+    type (1)  value  version (2, little-endian)  CRC-64 (8, little-endian)
+
+Before the type, Redis 8.6 and later may write 0xF3 and what modules have attached to the key. Payloads of
+FUNCTION DUMP contain 0xF5 and the text of each library instead of type and value.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from ironkv.state.rdb.checksum import crc64
+from ironkv.state.rdb.corrupt import Corrupt
+from ironkv.state.rdb.reader import Source
+from ironkv.state.rdb.values import HASH_VALKEY, VERSION, encode, version_for
+from ironkv.state.rdb.versions import ValueReader, is_readable, skip_key_metadata
+from ironkv.state.rdb.writer import string
+from ironkv.state.types.values import Value
+
+LIBRARY: Final = 0xF5
+LIBRARY_BEFORE_7: Final = 0xF6
+"""Code for libraries in the format of Redis 7.0 release candidates."""
+KEY_METADATA: Final = 0xF3
+"""Code for the data that modules have attached to the next key."""
+_FOOTER: Final = 10
+
+
+def dump(value: Value, version: int = VERSION) -> bytes:
+    """Return the payload of a value, in a later version if only that has a type for it."""
+    version = version_for(value, version)
+    return _closed(encode(value, version), version)
+
+
+def dump_libraries(texts: Iterable[bytes], version: int = VERSION) -> bytes:
+    """Return the payload of function libraries."""
+    return _closed(b"".join(bytes((LIBRARY,)) + string(text) for text in texts), version)
+
+
+def _closed(content: bytes, version: int) -> bytes:
+    body = content + version.to_bytes(2, "little")
+    return body + crc64(body).to_bytes(8, "little")
+
+
+def is_whole(payload: bytes) -> bool:
+    """Return whether the checksum is correct and the version is supported."""
+    if len(payload) < _FOOTER or not is_readable(_version_of(payload)):
+        return False
+    return crc64(memoryview(payload)[:-8]) == int.from_bytes(payload[-8:], "little")
+
+
+def _version_of(payload: bytes) -> int:
+    return int.from_bytes(payload[-10:-8], "little")
+
+
+def with_deadlines_in_range(payload: bytes) -> bytes:
+    """Return a payload of Valkey with field deadlines that RESTORE accepts, and any other as it is."""
+    if payload[:1] == bytes((HASH_VALKEY,)) and is_whole(payload):
+        with contextlib.suppress(Corrupt):  # RESTORE reports it
+            return dump(load(payload, clamps=True))
+    return payload
+
+
+def load(payload: bytes, *, clamps: bool = False) -> Value:
+    """Return the value of a payload, which `is_whole` must have checked. Raises Corrupt.
+
+    For `clamps`, see `values.hash_of_valkey`.
+    """
+    source, values = Source(payload[:-_FOOTER]), ValueReader(_version_of(payload), clamps=clamps)
+    kind = source.byte()
+    if kind == KEY_METADATA and not values.is_valkey:
+        skip_key_metadata(source)
+        kind = source.byte()
+    value = values.read(kind, source)
+    if not source.is_at_end():
+        raise Corrupt("extra bytes after the value")
+    return value
+
+
+def load_libraries(payload: bytes) -> Iterator[bytes]:
+    """Yield the texts of the libraries in a payload, which `is_whole` must have checked.
+
+    Raises Corrupt, in Redis's words.
+    """
+    source = Source(payload[:-_FOOTER])
+    while not source.is_at_end():
+        kind = source.byte()
+        if kind == LIBRARY_BEFORE_7:
+            raise Corrupt("Pre-GA function format not supported")
+        if kind != LIBRARY:
+            raise Corrupt("given type is not a function")
+        try:
+            text = source.string()
+        except Corrupt:
+            raise Corrupt("Failed loading library payload") from None
+        yield text

@@ -1,0 +1,190 @@
+"""Reader for the basic parts of RDB: bytes, numbers, lengths and strings, from memory or from a stream.
+
+A length is big-endian and begins with its type:
+
+    00xxxxxx                 6 bits
+    01xxxxxx and 1 byte      14 bits
+    0x80 and 4 bytes         32 bits
+    0x81 and 8 bytes         64 bits
+
+The first bits 11 mark a string in another format. The other six bits say which: 0, 1 and 2 are little-endian
+integers of 1, 2 and 4 bytes, and 3 is a compressed string.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from struct import Struct
+from typing import Final
+
+from ironkv.state.rdb.checksum import crc64
+from ironkv.state.rdb.corrupt import Corrupt, Empty, Truncated
+from ironkv.state.rdb.lzf import beginning, decompress
+
+CHUNK: Final = 1 << 18
+"""Bytes that are read at once."""
+
+STRING_MAX: Final = 1 << 30
+"""Maximum bytes of a string, which is also the longest request that a node can accept.
+
+It also limits what the compressed strings of one key produce together. So damaged or hostile data cannot use
+much more memory than it has bytes.
+"""
+
+_INT64: Final = Struct("<q")
+_DOUBLE: Final = Struct("<d")
+_INTEGER_BYTES: Final = {0: 1, 1: 2, 2: 4}
+_COMPRESSED: Final = 3
+_LZF_RATIO: Final = 132
+"""Maximum size of a string per compressed byte: three bytes can produce 264."""
+
+
+class Source:
+    """Data that is read sequentially. All methods raise Corrupt if the data is truncated or invalid."""
+
+    __slots__ = ("_at", "_data", "_more", "_passed", "_passed_crc", "dropped", "unpacked")
+
+    def __init__(self, data: bytes = b"", more: Callable[[int], bytes] | None = None) -> None:
+        self._data = data
+        self._at = 0
+        self._more = more
+        """Called with a number of bytes; returns at most that many, and none at the end."""
+        self._passed = 0
+        self._passed_crc = 0
+        self.unpacked = 0
+        """Bytes that compressed strings have produced. The reader of a file resets it for each key."""
+        self.dropped: set[str] = set()
+        """Descriptions of what was read, but has no counterpart in IronKV."""
+
+    @property
+    def offset(self) -> int:
+        """Number of bytes read."""
+        return self._passed + self._at
+
+    def checksum(self) -> int:
+        """Return the checksum of all bytes read so far."""
+        return crc64(self._data[: self._at], self._passed_crc)
+
+    def is_at_end(self) -> bool:
+        return self._at >= len(self._data) and not self._fill(1)
+
+    def _fill(self, size: int) -> bool:
+        """Buffer at least `size` bytes. Return False if there are not so many."""
+        if self._more is None:
+            return len(self._data) - self._at >= size
+        self._passed_crc = crc64(self._data[: self._at], self._passed_crc)
+        self._passed += self._at
+        pieces = [self._data[self._at :]]
+        held = len(pieces[0])
+        while held < size and (piece := self._more(CHUNK)):
+            pieces.append(piece)
+            held += len(piece)
+        self._data, self._at = b"".join(pieces), 0
+        return held >= size
+
+    def take(self, size: int) -> bytes:
+        """Return the next `size` bytes."""
+        end = self._at + size
+        if end > len(self._data):
+            if size > STRING_MAX:
+                raise Corrupt(f"a string of {size} bytes is too long: the maximum is {STRING_MAX}")
+            if not self._fill(size):
+                raise Truncated(f"truncated: expected {size} bytes")
+            end = self._at + size
+        taken = self._data[self._at : end]
+        self._at = end
+        return taken
+
+    def line(self, maximum: int) -> bytes:
+        """Return the next line without its end, which is CR LF. It may have up to `maximum` bytes."""
+        end = self._data.find(b"\r\n", self._at)
+        if end < 0:
+            is_long = self._fill(maximum + 2)
+            end = self._data.find(b"\r\n", self._at)
+            if end < 0 and not is_long:
+                raise Truncated("truncated: expected the end of a line")
+        if not 0 <= end - self._at <= maximum:
+            raise Corrupt(f"a line has more than {maximum} bytes")
+        line = self._data[self._at : end]
+        self._at = end + 2
+        return line
+
+    def byte(self) -> int:
+        at = self._at
+        if at >= len(self._data):
+            return self.take(1)[0]
+        self._at = at + 1
+        return self._data[at]
+
+    def milliseconds(self) -> int:
+        """Read a signed 64-bit integer."""
+        number: int = _INT64.unpack(self.take(8))[0]
+        return number
+
+    def double(self) -> float:
+        number: float = _DOUBLE.unpack(self.take(8))[0]
+        return number
+
+    def double_text(self) -> float:
+        """Read a double of a type 3 sorted set.
+
+        One byte holds the length of its text, or stands for a special value.
+        """
+        size = self.byte()
+        if size >= 253:
+            return (float("nan"), float("inf"), float("-inf"))[size - 253]
+        text = self.take(size)
+        try:
+            return float(text)
+        except ValueError:
+            raise Corrupt(f"{text!r} is not a score") from None
+
+    def length(self) -> int:
+        """Read a length of up to 64 bits."""
+        first = self.byte()
+        if first < 0x40:
+            return first
+        if first < 0x80:
+            return (first & 0x3F) << 8 | self.byte()
+        if first == 0x80:
+            return int.from_bytes(self.take(4), "big")
+        if first == 0x81:
+            return int.from_bytes(self.take(8), "big")
+        raise Corrupt(f"{first:#04x} is not the first byte of a length")
+
+    def string(self) -> bytes:
+        first = self.byte()
+        if first < 0x40:
+            return self.take(first)
+        if first < 0xC0:
+            self._at -= 1
+            return self.take(self.length())
+        kind = first & 0x3F
+        size = _INTEGER_BYTES.get(kind)
+        if size is not None:
+            return b"%d" % int.from_bytes(self.take(size), "little", signed=True)
+        if kind != _COMPRESSED:
+            raise Corrupt(f"{first:#04x} is not the first byte of a string")
+        compressed, size = self.length(), self.length()
+        if size > min(compressed * _LZF_RATIO, STRING_MAX):
+            raise Corrupt(f"a compressed string of {compressed} bytes cannot be {size} bytes long")
+        self.unpacked += size
+        if self.unpacked > STRING_MAX:
+            raise Corrupt(f"the compressed strings of a key have more than {STRING_MAX} bytes")
+        return decompress(self.take(compressed), size)
+
+    def skip_string(self, wanted: int) -> tuple[bytes, int]:
+        """Read a string without decompressing all of it. Return its first `wanted` bytes, and its size."""
+        if self.byte() != 0xC0 | _COMPRESSED:
+            self._at -= 1
+            whole = self.string()
+            return whole[:wanted], len(whole)
+        compressed, size = self.length(), self.length()
+        return beginning(self.take(compressed), wanted), size
+
+    def count(self) -> int:
+        """Read the number of elements of a value. Raises Empty if there are none, so that nothing follows."""
+        count = self.length()
+        if not count:
+            raise Empty("a value has no elements")
+        return count

@@ -1,0 +1,246 @@
+"""Streams in RDB: blocks of entries as listpacks, counters, groups with pending ids, and consumers.
+
+A listpack begins with a master entry: number of entries, number of deleted ones, number of fields, the names
+of these fields, 0. Each entry is
+
+    flags  id minus the key (two numbers)  [number of fields, field, value … or the values]  elements so far
+
+Flag 1 marks a deleted entry, and flag 2 an entry with the master entry's fields. A block's key is the id with
+which it was created.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from ironkv.state.rdb import listpack
+from ironkv.state.rdb.corrupt import Corrupt
+from ironkv.state.rdb.reader import Source
+from ironkv.state.rdb.writer import INT64, length, string
+from ironkv.state.types.stream_blocks import HALF_MAX, Block, Entries, Id, id_of, signed
+from ironkv.state.types.stream_groups import Group, Held
+from ironkv.state.types.streams import Stream
+from ironkv.state.types.values import is_int64
+
+PLAIN: Final = 15
+WITH_COUNTERS: Final = 19
+"""Type with first id, highest deleted id, and number of entries ever added; per group, the entries read."""
+WITH_ACTIVE: Final = 21
+"""Type that also has, per consumer, the time when it last received entries."""
+WITH_PRODUCERS: Final = 26
+"""Type that also has the latest message ids of each producer, by which XADD IDMP finds duplicates."""
+WITH_RELEASED: Final = 27
+"""Type that also has, per group, the pending ids that XNACK has taken from their consumers."""
+KINDS: Final = (PLAIN, WITH_COUNTERS, WITH_ACTIVE, WITH_PRODUCERS, WITH_RELEASED)
+
+RELEASED: Final = b"released"
+"""Consumer that gets the ids without a consumer, because here each pending id has one.
+
+So no entry is lost. Its delivery time is 0, and XAUTOCLAIM finds it at once, as in Redis.
+"""
+
+_DELETED, _SAME_FIELDS = 1, 2
+
+
+# -- writing
+
+
+def write(stream: Stream, kind: int) -> bytes:
+    """Encode a stream without its type number `kind`, which must be WITH_COUNTERS or WITH_ACTIVE."""
+    blocks = [*filter(None, stream.entries.blocks)]
+    parts = [length(len(blocks))]
+    for block in blocks:
+        parts += string(block.key.to_bytes(16, "big")), string(_listpack_of(block))
+    first = stream.entries.first() if stream.entries else 0
+    parts += length(len(stream)), _id(stream.last_id), _id(first), _id(stream.max_deleted)
+    parts += length(stream.added), length(len(stream.groups))
+    for name, group in stream.groups_in_order():
+        parts += string(name), *_group(group, kind)
+    return b"".join(parts)
+
+
+def _id(id_: Id) -> bytes:
+    return length(id_ >> 64) + length(id_ & HALF_MAX)
+
+
+def _listpack_of(block: Block) -> bytes:
+    """Encode a block without its deleted entries, because their contents are gone."""
+    number, element = listpack.number, listpack.element
+    key_ms, key_sequence = block.key >> 64, block.key & HALF_MAX
+    parts = [number(len(block)), number(0), number(len(block.fields)), *map(element, block.fields), number(0)]
+    for place in range(len(block)):
+        id_, words = block.entry(place)
+        fields = words[::2]
+        distance = number(signed((id_ >> 64) - key_ms)), number(signed((id_ & HALF_MAX) - key_sequence))
+        if fields == block.fields:
+            parts += number(_SAME_FIELDS), *distance, *map(element, words[1::2]), number(3 + len(fields))
+        else:
+            count = number(len(fields))
+            parts += number(0), *distance, count, *map(element, words), number(4 + len(words))
+    return listpack.framed(parts)
+
+
+def _group(group: Group, kind: int) -> Iterator[bytes]:
+    yield _id(group.last_id)
+    yield length(group.entries_read & HALF_MAX)
+    yield length(len(group.pending))
+    for id_, _, delivered_ms, deliveries in group.all_held():
+        yield id_.to_bytes(16, "big") + INT64.pack(delivered_ms) + length(deliveries & HALF_MAX)
+    yield length(len(group.consumers))
+    for consumer in group.in_order():
+        yield string(consumer.name) + INT64.pack(consumer.seen_ms)
+        if kind == WITH_ACTIVE:
+            yield INT64.pack(consumer.active_ms)
+        yield length(len(consumer.ids))
+        yield from (id_.to_bytes(16, "big") for id_ in consumer.ids)
+
+
+# -- reading
+
+
+def read(source: Source, kind: int) -> Stream:
+    """Read a stream of type `kind`. Raises Corrupt."""
+    stream = Stream()
+    stream.entries = Entries.of_blocks(_blocks(source))
+    source.length()  # the number of entries, which early versions of Redis 5 miscounted after XDEL
+    stream.last_id = _read_id(source)
+    stream.added = len(stream.entries)
+    if kind != PLAIN:
+        _read_id(source)  # the first id, which the blocks contain
+        stream.max_deleted = _read_id(source)
+        stream.added = source.length()
+    if stream.entries.last() > stream.last_id:
+        raise Corrupt("a stream has an entry after its last id")
+    for _ in range(source.length()):
+        name, group = source.string(), Group(_read_id(source), 0)
+        group.entries_read = stream.count_up_to(group.last_id) if kind == PLAIN else signed(source.length())
+        if name in stream.groups:
+            raise Corrupt("a stream has two groups of the same name")
+        stream.groups[name] = group
+        _read_group(source, kind, group)
+    if kind >= WITH_PRODUCERS:
+        _skip_producers(source)
+    return stream
+
+
+def _skip_producers(source: Source) -> None:
+    """Skip what XADD IDMP needs, which IronKV does not have.
+
+    These are a duration, a maximum, the producers and two counts. A producer has a name, and message ids with
+    stream ids.
+    """
+    source.length(), source.length()
+    for _ in range(source.length()):
+        source.dropped.add("the message ids by which XADD IDMP finds duplicates")
+        source.string()
+        for _ in range(source.length()):
+            source.string()
+            _read_id(source)
+    source.length(), source.length()
+
+
+def _read_id(source: Source) -> Id:
+    ms = source.length()
+    return id_of(ms, source.length())
+
+
+def _blocks(source: Source) -> list[Block]:
+    blocks: list[Block] = []
+    top = -1
+    for _ in range(source.length()):
+        key = source.string()
+        if len(key) != 16:
+            raise Corrupt("the key of a stream block is not an id")
+        block = _read_block(int.from_bytes(key, "big"), source.string())
+        if block.key <= top:
+            raise Corrupt("the blocks of a stream are not in ascending order")
+        top = block.top
+        if block or not blocks:
+            blocks.append(block)
+    return blocks
+
+
+def _read_block(key: Id, blob: bytes) -> Block:
+    items = iter(listpack.read(blob))
+    try:
+        count, deleted = _number(items), _number(items)
+        block = Block(key, _words(items, _number(items)))
+        if _number(items) != 0:
+            raise Corrupt("the master entry of a stream block has no end marker")
+        for _ in range(count + deleted):
+            deleted -= _read_entry(items, block)
+    except StopIteration:
+        raise Corrupt("a stream block is truncated") from None
+    if deleted or next(items, None) is not None:
+        raise Corrupt("the number of entries of a stream block does not match its header")
+    block.size = len(blob)
+    return block
+
+
+def _read_entry(items: Iterator[bytes], block: Block) -> bool:
+    """Read the next entry into the block. Return whether it is a deleted one."""
+    flags = _number(items)
+    ms, sequence = _number(items), _number(items)
+    id_ = id_of(ms + (block.key >> 64) & HALF_MAX, sequence + (block.key & HALF_MAX) & HALF_MAX)
+    if flags & _SAME_FIELDS:
+        values = _words(items, len(block.fields))
+        words = [word for pair in zip(block.fields, values, strict=True) for word in pair]
+        elements = 3 + len(values)
+    else:
+        words = _words(items, 2 * _number(items))
+        elements = 4 + len(words)
+    if _number(items) != elements:
+        raise Corrupt("the number of elements of a stream entry does not match its trailer")
+    if id_ < block.key or (id_ <= block.top and block.taken):
+        raise Corrupt("the entries of a stream are not in ascending order")
+    block.add(id_, words)
+    if flags & _DELETED:
+        block.drop(len(block) - 1, len(block))
+    return bool(flags & _DELETED)
+
+
+def _number(items: Iterator[bytes]) -> int:
+    item = next(items)
+    if not is_int64(item):
+        raise Corrupt(f"{item[:40]!r} in a stream block must be a number")
+    return int(item)
+
+
+def _words(items: Iterator[bytes], count: int) -> list[bytes]:
+    if count < 0:
+        raise Corrupt("a stream block has a negative number of fields")
+    return [next(items) for _ in range(count)]
+
+
+def _read_group(source: Source, kind: int, group: Group) -> None:
+    pending: dict[Id, tuple[int, int]] = {}
+    count = source.length()
+    for _ in range(count):
+        id_ = int.from_bytes(source.take(16), "big")
+        pending[id_] = source.milliseconds(), signed(source.length())
+    if len(pending) != count:
+        raise Corrupt("a stream group has the same pending id twice")
+    held: list[Held] = []
+    for _ in range(source.length()):
+        name, seen_ms = source.string(), source.milliseconds()
+        if name in group.consumers:
+            raise Corrupt("a stream group has two consumers of the same name")
+        consumer = group.add_consumer(name, seen_ms)
+        consumer.active_ms = source.milliseconds() if kind >= WITH_ACTIVE else seen_ms
+        for _ in range(source.length()):
+            id_ = int.from_bytes(source.take(16), "big")
+            if id_ not in pending:
+                raise Corrupt("a consumer's pending id is missing in its group or has two consumers")
+            held.append((id_, name, *pending.pop(id_)))
+    for _ in range(source.length() if kind >= WITH_RELEASED else 0):
+        id_ = int.from_bytes(source.take(16), "big")
+        if id_ not in pending:
+            raise Corrupt("a released id is missing in its group or has a consumer")
+        source.dropped.add(f"the marks of XNACK: such entries belong to the consumer `{RELEASED.decode()}`")
+        if RELEASED not in group.consumers:
+            group.add_consumer(RELEASED, 0)
+        held.append((id_, RELEASED, 0, pending.pop(id_)[1]))
+    if pending:
+        raise Corrupt("a pending id belongs to no consumer")
+    group.hold_all(sorted(held))

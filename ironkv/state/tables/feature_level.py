@@ -1,0 +1,59 @@
+"""Feature level: a number that says which commands and results all cluster members can apply.
+
+A version supports every level up to `LEVEL`. The level in use is state (`Keyspace.feature_level`). The leader
+raises it by a log entry, once all members support a higher one (`replication.feature_level`).
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ironkv.errors import Fault
+
+LOWEST: Final = 1
+"""Level of a state that does not contain one."""
+AS_REDIS_8: Final = 2
+"""Level from which writes accept the arguments of Redis 8, and have its effects. Level 1 followed Redis 7."""
+SESSIONS: Final = 3
+"""Level from which the state has sessions, so that a request can be sent again (`state.tables.sessions`)."""
+RESEALING: Final = 3
+"""Level from which the log can replace the sealed password of a migration."""
+STANDBYS: Final = 3
+"""Level from which a configuration can name standbys (`raft.configuration`)."""
+SUBSCRIBER_COUNTS: Final = 3
+"""Level of nodes that tell each other of their subscribers (`features.pubsub.census`)."""
+ARCHIVE_MARKS: Final = 3
+"""Level from which a node takes the marks of archives from its peers (`replication.archive_marks`)."""
+SHARDS: Final = 3
+"""Level from which a cluster can be a shard (`state.tables.sharding`)."""
+BLOCKED_NOTICES: Final = 4
+"""Level of nodes that tell a forwarding node when its client's command blocks (`ironkv.repetition`)."""
+STRICT_WEIGHTS: Final = 3
+"""Level from which SORT rejects an empty number, and one with blanks, as Redis 8.8 does."""
+SIZE_LIMITS: Final = 4
+"""Level from which applying an entry keeps users and evaluated scripts within `state.tables.size_limits`."""
+SHARED_IN_PIECES: Final = 4
+"""Level from which a shard logs only those users and libraries that it lacks (`shards.shared_state`)."""
+AUDITED_DENIALS: Final = 4
+"""Level from which the leader reports its denials of forwarded requests for the audit log."""
+SHARD_HISTORIES: Final = 4
+"""Level from which a shard records histories and past maps, and gives up only slots that it has frozen."""
+MOVES_IN_PIECES: Final = 4
+"""Level from which a shard takes a large value in pieces (`state.machine.shards.pieces`)."""
+RESTARTED_MOVES: Final = 4
+"""Level from which the first shard restarts a move that has failed after its freeze."""
+FAIR_SESSIONS: Final = 4
+"""Level from which the user that holds most sessions or kept replies loses first (`tables.sessions`)."""
+SLOW_CLOCK: Final = 4
+"""Level from which a cluster clock may run slowly. An older node would undo that when it is elected."""
+LEVEL = 4
+"""The highest level that this version supports. CONTRIBUTING.md says when to raise it."""
+
+
+def check_supported(level: int) -> None:
+    """Raise Fault if the cluster uses a level that this version does not support."""
+    if level > LEVEL:
+        raise Fault(
+            f"the cluster uses feature level {level}, this version of IronKV supports {LEVEL}: "
+            "upgrade this node"
+        )

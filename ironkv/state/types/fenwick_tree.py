@@ -1,0 +1,62 @@
+"""Fenwick tree: finds the block of the n-th element, and counts the elements before a block.
+
+Long collections are stored in blocks of a few hundred elements. The tree holds the sizes of the blocks.
+Changing a size, a prefix sum and a search take O(log blocks). When blocks are added or removed, the tree is
+dropped, and rebuilt at the next query. That is rare: hundreds of insertions add one block.
+
+https://en.wikipedia.org/wiki/Fenwick_tree
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from ironkv.state.types.overlay import layered_list
+
+
+class FenwickTree:
+    """Prefix sums of block sizes: `_tree[i]` (from 1) sums the `i & -i` sizes that end with block i - 1."""
+
+    __slots__ = ("_top", "_tree")
+
+    def __init__(self, sizes: Iterable[int]) -> None:
+        tree = [0, *sizes]
+        for position in range(1, len(tree)):
+            parent = position + (position & -position)
+            if parent < len(tree):
+                tree[parent] += tree[position]
+        self._tree = tree
+        self._top = 1 << len(tree).bit_length() - 1
+        """The largest power of two that is a valid index."""
+
+    def fork(self) -> FenwickTree:
+        """Return an equal tree that may change while this one does not."""
+        new = FenwickTree.__new__(FenwickTree)
+        new._tree, new._top = layered_list(self._tree), self._top
+        return new
+
+    def add(self, block: int, amount: int) -> None:
+        """Add `amount`, which may be negative, to the size of a block."""
+        tree, position = self._tree, block + 1
+        while position < len(tree):
+            tree[position] += amount
+            position += position & -position
+
+    def before(self, block: int) -> int:
+        """Count the elements in the blocks before this one."""
+        tree, total = self._tree, 0
+        while block:
+            total += tree[block]
+            block &= block - 1
+        return total
+
+    def find(self, index: int) -> tuple[int, int]:
+        """Return the block that holds element `index`, which must exist, and the position in that block."""
+        tree, block, step = self._tree, 0, self._top
+        while step:
+            further = block + step
+            if further < len(tree) and tree[further] <= index:
+                block = further
+                index -= tree[further]
+            step >>= 1
+        return block, index

@@ -1,0 +1,219 @@
+"""Hashes: values by field.
+
+A small hash is a plain dict, in insertion order. A large hash, or one with a long field or value, permanently
+uses the structure described in `random_access`. Its values are in a list beside the names. These are Redis's
+`listpack` and `hashtable`, and clients and tests depend on the limits between them.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterable, Iterator
+from typing import Any, ClassVar, Self
+
+from ironkv.interruption import interruptible
+from ironkv.state.tables import encoding_limits
+from ironkv.state.types.overlay import layered, layered_list
+from ironkv.state.types.random_access import append_all, index, random_index, random_sample, swap_remove, walk
+
+Pair = tuple[bytes, bytes]
+
+
+class Hash:
+    """A hash. It is never empty while it is in a database (K3)."""
+
+    __slots__ = ("_names", "_table", "_values")
+
+    type_name: ClassVar[bytes] = b"hash"
+
+    def __init__(self, *, indexed: bool = False) -> None:
+        self._table: dict[bytes, Any] = {}
+        """Small: field -> value. Indexed: field -> position."""
+        self._names: list[bytes] | None = [] if indexed else None
+        """Fields by position, or None if the hash is small."""
+        self._values: list[bytes] = []
+        """Indexed: values by position."""
+
+    @classmethod
+    def rebuilt(cls, encoding: bytes, pairs: Iterable[Pair]) -> Self:
+        """Build a hash with this encoding and these pairs, in this order."""
+        new = cls()
+        new._table = dict(pairs)
+        if encoding == b"hashtable":
+            new._index()
+        return new
+
+    def encoding(self) -> bytes:
+        return b"listpack" if self._names is None else b"hashtable"
+
+    def copy(self) -> Self:
+        return self.rebuilt(self.encoding(), self.pairs().items())
+
+    def fork(self) -> Self:
+        new = self.__class__.__new__(self.__class__)
+        new._table, new._values = layered(self._table), layered_list(self._values)
+        new._names = None if self._names is None else layered_list(self._names)
+        return new
+
+    def pieces(self, maximum: int) -> Iterator[list[bytes]]:
+        """Yield lists of about `maximum` pairs: field, value, field, value, and so on."""
+        names = self._names
+        if names is None:
+            piece = [b""] * (2 * len(self._table))
+            piece[::2], piece[1::2] = self._table, self._table.values()
+            yield piece
+            return
+        for at in range(0, len(names), maximum):
+            piece = [b""] * (2 * len(part := names[at : at + maximum]))
+            piece[::2], piece[1::2] = part, self._values[at : at + maximum]
+            yield piece
+
+    @classmethod
+    def from_pieces(cls, encoding: bytes, items: list[bytes]) -> Self:
+        words = iter(items)
+        return cls.rebuilt(encoding, zip(words, words, strict=True))
+
+    def extend(self, items: list[bytes]) -> None:
+        if self._names is None:
+            self._table.update(zip(items[::2], items[1::2], strict=True))
+        else:
+            append_all(self._names, self._table, items[::2])
+            self._values += items[1::2]
+
+    # -- reading
+
+    def __len__(self) -> int:
+        return len(self._table)
+
+    def __contains__(self, field: bytes) -> bool:
+        return field in self._table
+
+    def get(self, field: bytes) -> bytes | None:
+        if self._names is None:
+            return self._table.get(field)
+        position = self._table.get(field)
+        return None if position is None else self._values[position]
+
+    @interruptible
+    def get_all(self, fields: list[bytes]) -> list[bytes | None]:
+        """Return the value of each field."""
+        simple = self._names is None and type(self) is Hash
+        return [*map(self._table.get if simple else self.get, fields)]
+
+    def fields(self) -> list[bytes]:
+        return list(self._table if self._names is None else self._names)
+
+    def values(self) -> list[bytes]:
+        return list(self._table.values()) if self._names is None else list(self._values)
+
+    def pairs(self) -> dict[bytes, bytes]:
+        """Return a copy of all pairs as a dict, in order."""
+        if self._names is None:
+            return self._table.copy()
+        return dict(zip(self._names, self._values, strict=True))
+
+    def deadline(self, field: bytes) -> int | None:
+        """Return the deadline of a field in ms, or None. Only an `ExpiringHash` has deadlines."""
+        return None
+
+    def deadlines_by_field(self) -> dict[bytes, int]:
+        """Return the deadlines in ms of all fields that have one, in the order of the fields."""
+        return {}
+
+    @interruptible
+    def scan(self, cursor: int, maximum: int) -> tuple[int, list[Pair]]:
+        """Return the next cursor and the next pairs. A small hash returns all pairs at once."""
+        names, values = self._names, self._values
+        if names is None:
+            return 0, list(self._table.items())
+        positions = walk(len(names), cursor, maximum)
+        return positions.start, [(names[position], values[position]) for position in reversed(positions)]
+
+    def random_pairs(self, count: int, rng: random.Random) -> Iterator[Pair]:
+        """Yield `count` random pairs with repetition, all about equally likely."""
+        names, values, size = self._by_position()
+        for _ in range(count):
+            position = random_index(size, rng)
+            yield names[position], values[position]
+
+    def distinct_pairs(self, count: int, rng: random.Random) -> Iterator[Pair]:
+        """Return `count` different random pairs, or all pairs in order if there are fewer."""
+        names, values, size = self._by_position()
+        positions = range(size) if count >= size else random_sample(size, count, rng)
+        return ((names[position], values[position]) for position in positions)
+
+    def _by_position(self) -> tuple[list[bytes], list[bytes], int]:
+        if self._names is None:
+            return list(self._table), list(self._table.values()), len(self._table)
+        return self._names, self._values, len(self._names)
+
+    # -- writing
+
+    def set(self, field: bytes, value: bytes) -> bool:
+        """Set a field and return whether it is new."""
+        table = self._table
+        if self._names is None:
+            limits = encoding_limits.active
+            if len(field) <= limits.hash_value and len(value) <= limits.hash_value:
+                is_new = field not in table
+                table[field] = value
+                if is_new and len(table) > limits.hash_entries:
+                    self._index()
+                return is_new
+            self._index()
+            return Hash.set(self, field, value)
+        position = table.get(field)
+        if position is not None:
+            self._values[position] = value
+            return False
+        table[field] = len(self._names)
+        self._names.append(field)
+        self._values.append(value)
+        return True
+
+    def set_all(self, words: list[bytes]) -> int:
+        """Set fields from [field, value, ...] and return how many are new."""
+        self.expect(words)
+        if self._names is not None or type(self) is not Hash:  # a field may have a deadline
+            return sum(map(self.set, words[::2], words[1::2]))
+        before = len(self._table)
+        rest = iter(words)
+        for field in rest:
+            self._table[field] = next(rest)
+        added = len(self._table) - before
+        if len(self._table) > encoding_limits.active.hash_entries:
+            self._index()
+        return added
+
+    change = set
+    """Set a field, and keep its deadline if it has one (`field_expiry`)."""
+
+    def expect(self, words: list[bytes]) -> None:
+        """Choose the encoding before the first of many fields is set, as Redis does."""
+        limits = encoding_limits.active
+        if self._names is not None:
+            return
+        if len(words) > 2 * limits.hash_entries:
+            self._index()
+            return
+        for word in words:
+            if len(word) > limits.hash_value:
+                self._index()
+                return
+
+    def remove(self, field: bytes) -> bool:
+        """Remove a field and return whether it existed."""
+        if self._names is None:
+            return self._table.pop(field, None) is not None
+        position = swap_remove(self._names, self._table, field)
+        if position is None:
+            return False
+        last = self._values.pop()
+        if position < len(self._values):
+            self._values[position] = last
+        return True
+
+    def _index(self) -> None:
+        self._names = list(self._table)
+        self._values = list(self._table.values())
+        self._table = index(self._names)

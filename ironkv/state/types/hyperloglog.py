@@ -1,0 +1,440 @@
+"""HyperLogLogs: estimate the number of different elements to about 0.81 %, in Redis's string format.
+
+    0   HYLL
+    4   1 byte: DENSE or SPARSE; then 3 unused bytes
+    8   64 bits, little-endian: the last computed cardinality; the highest bit says that it is out of date
+    16  the registers, 2^14 of 6 bits
+
+The lower 14 bits of an element's hash select a register. The register holds the longest run of zeros, plus
+one, with which the other 50 bits of any element began. The dense format packs the registers one after the
+other, each from the lowest free bit on. The sparse format stores runs in as few bytes as possible:
+
+    00xxxxxx            x + 1 registers that are 0
+    01xxxxxx yyyyyyyy   xy + 1 registers that are 0
+    1vvvvvxx            x + 1 registers that are v + 1
+
+How runs are split depends on the order of the elements. It follows Redis exactly, because dumps and replicas
+are compared by their bytes. The estimate is that of Otmar Ertl, https://arxiv.org/abs/1702.01284.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from math import floor, inf, sqrt
+from struct import iter_unpack
+from typing import Final
+from zlib import adler32
+
+from ironkv.errors import CommandError
+from ironkv.state.types.recent import recent
+
+MAGIC: Final = b"HYLL"
+DENSE: Final = 0
+SPARSE: Final = 1
+HEADER: Final = 16
+
+_INDEX_BITS: Final = 14
+REGISTERS: Final = 1 << _INDEX_BITS
+_RUN_MAX: Final = 64 - _INDEX_BITS + 1
+"""Maximum value of a register."""
+DENSE_SIZE: Final = HEADER + REGISTERS * 6 // 8
+
+_STALE: Final = 0x80
+_VALUE_MAX: Final = 32
+"""Maximum value of a run."""
+_VALUES_MAX: Final = 4
+"""Maximum registers in a run that are not 0."""
+_ZEROS_MAX: Final = 64
+"""Maximum registers in a one-byte run of zeros."""
+
+_ALPHA: Final = 0.721347520444481703680
+_MASK64: Final = 2**64 - 1
+_SEED: Final = 0xADC83B19
+_MULTIPLIER: Final = 0xC6A4A7935BD1E995
+
+EMPTY: Final = MAGIC + bytes((SPARSE,)) + bytes(11) + b"\x7f\xff"
+
+_runs_of = re.compile(rb"[\x40-\x7f].?|[^\x40-\x7f]", re.DOTALL).findall
+_long_runs_of = re.compile(rb"[\x40-\x7f].", re.DOTALL).findall
+_not_zero = re.compile(rb"[^\0]").finditer
+_LONG_STARTS: Final = bytes(range(0x40, 0x80))
+_LENGTHS: Final = bytes(
+    (byte & 3) + 1 if byte >= 0x80 else byte + 1 if byte < 0x40 else 0 for byte in range(256)
+)
+"""Registers of a run of one byte; 0 for the first byte of a long run."""
+_VALUES: Final = bytes((byte >> 2 & 31) + 1 if byte >= 0x80 else 0 for byte in range(256))
+"""Value of a run, by its first byte."""
+_SHORT_RUNS: Final = {bytes((byte,)): bytes((_VALUES[byte],)) * _LENGTHS[byte] for byte in range(256)}
+"""Registers of each run of one byte."""
+_LEAP_MIN: Final = 12
+_LEAP_MAX: Final = 1_000
+"""Bytes of runs that are skipped at once. Their lengths must add up to less than the modulus of Adler-32."""
+_JOINED: Final = 5
+"""Positions at which Redis tries to merge runs after a change."""
+_HIGH_BITS: Final = int.from_bytes(b"\x80" * REGISTERS)
+
+_LOW: Final = bytes(byte & 63 for byte in range(256))
+_SHIFTED: Final = {
+    shift: bytes((byte << shift if shift > 0 else byte >> -shift) & 63 for byte in range(256))
+    for shift in (-6, -4, -2, 2, 4)
+}
+_UP: Final = {shift: bytes(byte << shift & 255 for byte in range(256)) for shift in (2, 4, 6)}
+_DOWN: Final = {shift: bytes(byte >> shift for byte in range(256)) for shift in (2, 4)}
+
+
+class Corrupt(CommandError):
+    """A sparse HyperLogLog with runs that do not cover all registers."""
+
+    def __init__(self) -> None:
+        super().__init__("INVALIDOBJ Corrupted HLL object detected")
+
+
+def is_hyperloglog(value: bytes) -> bool:
+    """Return whether a string looks like a HyperLogLog. A sparse one may still be corrupt."""
+    if len(value) < HEADER or value[:4] != MAGIC:
+        return False
+    return value[4] == SPARSE or (value[4] == DENSE and len(value) == DENSE_SIZE)
+
+
+# -- hashing
+
+
+def murmur64(data: bytes) -> int:
+    """Return MurmurHash64A of `data` with Redis's seed.
+
+    https://github.com/aappleby/smhasher
+    """
+    multiplier, mask = _MULTIPLIER, _MASK64
+    result = _SEED ^ (len(data) * multiplier & mask)
+    whole = len(data) & ~7
+    for (word,) in iter_unpack("<Q", data[:whole]):
+        word = word * multiplier & mask
+        word = (word ^ word >> 47) * multiplier & mask
+        result = (result ^ word) * multiplier & mask
+    if whole < len(data):
+        result = (result ^ int.from_bytes(data[whole:], "little")) * multiplier & mask
+    result = (result ^ result >> 47) * multiplier & mask
+    return result ^ result >> 47
+
+
+def register_of(element: bytes) -> tuple[int, int]:
+    """Return an element's register and the minimum value that the register must have."""
+    number = murmur64(element)
+    rest = number >> _INDEX_BITS | 1 << (64 - _INDEX_BITS)
+    return number & (REGISTERS - 1), (rest & -rest).bit_length()
+
+
+# -- writing
+
+
+class Dense:
+    """The registers of a dense HyperLogLog while they are changed."""
+
+    def __init__(self, packed: bytes) -> None:
+        self._packed = bytearray(packed)
+
+    def raise_to(self, index: int, value: int) -> bool:
+        """Raise a register to at least `value`, and return whether it was lower."""
+        packed = self._packed
+        position, shift = divmod(6 * index, 8)
+        window = int.from_bytes(packed[position : position + 2], "little")
+        old = window >> shift & 63
+        if value <= old:
+            return False
+        window += value - old << shift
+        packed[position : position + 2] = window.to_bytes(min(2, len(packed) - position), "little")
+        return True
+
+    def encoded(self) -> bytes:
+        return bytes(self._packed)
+
+
+class Sparse:
+    """The runs of a sparse HyperLogLog while they are changed. Only those around a register are decoded."""
+
+    def __init__(self, body: bytes) -> None:
+        self._body = body
+        self._seen: dict[int, int] = {}
+        """Registers that were found high enough. Finding one takes up to 40 µs, and elements may repeat."""
+
+    def raise_to(self, index: int, value: int, sparse_max: int) -> bool | None:
+        """Raise a register to at least `value`, and return whether it was lower.
+
+        Return None if the result needs the dense format: `value` does not fit into a run, or the runs do not
+        fit into `sparse_max` bytes. Raises Corrupt.
+        """
+        if value > _VALUE_MAX:
+            return None
+        if self._seen.get(index, 0) >= value:
+            return False
+        body = self._body
+        start, stop, before, after = _locate(body, index)
+        old = _VALUES[body[start]]
+        if old >= value:
+            self._seen[index] = old
+            return False
+        cut = _run(old, before) + _run(value, 1) + _run(old, after)
+        growth = len(cut) - (stop - start)
+        if growth > 0 and len(body) + growth > sparse_max:
+            return None
+        previous = _run_start(body, start - 1) if start else 0
+        end = stop + 2 * _JOINED + 2
+        self._body = body[:previous] + _joined(body[previous:start] + cut + body[stop:end]) + body[end:]
+        return True
+
+    def encoded(self) -> bytes:
+        return self._body
+
+
+def _locate(body: bytes, index: int) -> tuple[int, int, int, int]:
+    """Find the run with a register -> (its start, its stop, its registers before and after that one).
+
+    Registers are spread evenly, so a few leaps lead close to it. Raises Corrupt.
+    """
+    start, leap = 0, len(body) * index // REGISTERS
+    while (leap := min(leap * 15 // 16 - 4, _LEAP_MAX, len(body) - start)) >= _LEAP_MIN:
+        runs = body[start : _run_start(body, start + leap)]
+        skipped = _covered(runs)
+        if skipped <= index:
+            start, index = start + len(runs), index - skipped
+        leap = len(runs) * index // skipped
+    try:
+        while True:
+            length, stop = _LENGTHS[body[start]], start + 1
+            if not length:
+                length, stop = ((body[start] & 0x3F) << 8 | body[stop]) + 1, stop + 1
+            if index < length:
+                return start, stop, index, length - index - 1
+            start, index = stop, index - length
+    except IndexError:
+        raise Corrupt from None
+
+
+def _run_start(body: bytes, position: int) -> int:
+    """Return the start of the run with this byte. Bytes that could begin a long run form pairs."""
+    return position - (position - len(body[:position].rstrip(_LONG_STARTS)) & 1)
+
+
+def _covered(runs: bytes) -> int:
+    """Return the number of registers in whole runs of at most `_LEAP_MAX` bytes."""
+    long_runs = b"".join(_long_runs_of(runs))
+    seconds = long_runs[1::2]
+    # The lower half of Adler-32 is the sum of the bytes, and several times as fast as `sum`.
+    in_short = adler32(runs.translate(_LENGTHS), 0) - adler32(seconds.translate(_LENGTHS), 0) & 0xFFFF
+    return in_short + (sum(long_runs[::2]) - 0x40 * len(seconds) << 8) + sum(seconds) + len(seconds)
+
+
+def _joined(runs: bytes) -> bytes:
+    """Merge adjacent runs of the same value among the first ones, as Redis does."""
+    position = 0
+    for _ in range(_JOINED):
+        if position + 1 >= len(runs):
+            break
+        one, other = runs[position], runs[position + 1]
+        if (
+            one >= 0x80
+            and one >> 2 == other >> 2
+            and (both := _LENGTHS[one] + _LENGTHS[other]) <= _VALUES_MAX
+        ):
+            runs = runs[:position] + _run(_VALUES[one], both) + runs[position + 2 :]
+        else:
+            position += 1 if _LENGTHS[one] else 2
+    return runs
+
+
+@recent(None)
+def _length(run: bytes) -> int:
+    """Return the number of registers in a run."""
+    first = run[0]
+    if _is_long(run):
+        return ((first & 0x3F) << 8 | run[-1]) + 1
+    return (first & 3 if first >= 0x80 else first) + 1
+
+
+def _is_long(run: bytes) -> bool:
+    """Return whether a run has two bytes by its first byte. The second byte may be missing."""
+    return 0x40 <= run[0] < 0x80
+
+
+@recent(None)
+def _run(value: int, length: int) -> bytes:
+    """Encode a run, or return no bytes for no registers."""
+    if not length:
+        return b""
+    if value:
+        return bytes((0x80 | value - 1 << 2 | length - 1,))
+    if length > _ZEROS_MAX:
+        return bytes((0x40 | length - 1 >> 8, length - 1 & 0xFF))
+    return bytes((length - 1,))
+
+
+class HyperLogLog:
+    """A HyperLogLog while it is changed."""
+
+    def __init__(self, value: bytes, sparse_max: int) -> None:
+        """Decode `value`. `sparse_max` is the maximum size in bytes of the sparse format."""
+        self._header = value[:HEADER]
+        self._sparse_max = sparse_max - HEADER
+        body = value[HEADER:]
+        self._registers: Dense | Sparse = Dense(body) if value[4] == DENSE else Sparse(body)
+
+    def raise_to(self, index: int, value: int) -> bool:
+        """Raise a register to at least `value`, and return whether it was lower. Raises Corrupt."""
+        if isinstance(self._registers, Sparse):
+            done = self._registers.raise_to(index, value, self._sparse_max)
+            if done is not None:
+                return done
+            self.become_dense()
+        assert isinstance(self._registers, Dense)
+        return self._registers.raise_to(index, value)
+
+    def add(self, element: bytes) -> bool:
+        """Add an element, and return whether a register changed. Raises Corrupt."""
+        return self.raise_to(*register_of(element))
+
+    def merge(self, values: bytes) -> None:
+        """Raise all registers to these values, none of which is lower than its register. Raises Corrupt."""
+        if isinstance(self._registers, Sparse):
+            present = _spread(self._registers.encoded())
+            higher = (int.from_bytes(values) ^ int.from_bytes(present)).to_bytes(REGISTERS)
+            for match in _not_zero(higher):
+                self.raise_to(match.start(), values[match.start()])
+                if self._header[4] == DENSE:
+                    break
+        if isinstance(self._registers, Dense):
+            self._registers = Dense(_packed(values))
+
+    def become_dense(self) -> None:
+        """Convert to the dense format. Raises Corrupt."""
+        if isinstance(self._registers, Sparse):
+            self._registers = Dense(_packed(_spread(self._registers.encoded())))
+            self._header = self._header[:4] + bytes((DENSE,)) + self._header[5:]
+
+    def encoded(self) -> bytes:
+        """Return the string, with its cardinality marked as out of date."""
+        stale = bytes((self._header[HEADER - 1] | _STALE,))
+        return self._header[: HEADER - 1] + stale + self._registers.encoded()
+
+
+# -- all registers at once, one byte each
+
+
+def registers(value: bytes) -> bytes:
+    """Return the registers of a HyperLogLog. Raises Corrupt."""
+    body = value[HEADER:]
+    return _unpacked(body) if value[4] == DENSE else _spread(body)
+
+
+def runs_described(value: bytes) -> Iterator[bytes]:
+    """Yield the runs of a sparse HyperLogLog in the format of PFDEBUG DECODE.
+
+    These are `z:12`, `Z:16000` and `v:value,length`.
+    """
+    for run in _runs_of(value[HEADER:]):
+        length, held = _length(run), _VALUES[run[0]]
+        if held:
+            yield b"v:%d,%d" % (held, length)
+        else:
+            yield b"%b:%d" % (b"Z" if _is_long(run) else b"z", length)
+
+
+def greater(one: bytes, other: bytes) -> bytes:
+    """Return the higher value of each register."""
+    first, second = int.from_bytes(one), int.from_bytes(other)
+    is_first = ((first | _HIGH_BITS) - second) & _HIGH_BITS  # in each byte: whether it needed no borrow
+    return (second ^ (first ^ second) & (is_first - (is_first >> 7))).to_bytes(REGISTERS)
+
+
+def _spread(body: bytes) -> bytes:
+    runs = _runs_of(body)
+    if sum(map(_length, runs)) != REGISTERS:
+        raise Corrupt
+    return b"".join([_SHORT_RUNS.get(run) or bytes(_length(run)) for run in runs])
+
+
+def _unpacked(packed: bytes) -> bytes:
+    """Unpack four registers from every three bytes."""
+    low, middle, high = packed[::3], packed[1::3], packed[2::3]
+    found = bytearray(REGISTERS)
+    found[::4] = low.translate(_LOW)
+    found[1::4] = _either(low.translate(_SHIFTED[-6]), middle.translate(_SHIFTED[2]))
+    found[2::4] = _either(middle.translate(_SHIFTED[-4]), high.translate(_SHIFTED[4]))
+    found[3::4] = high.translate(_SHIFTED[-2])
+    return bytes(found)
+
+
+def _packed(values: bytes) -> bytes:
+    first, second, third, fourth = (values[position::4] for position in range(4))
+    found = bytearray(REGISTERS * 6 // 8)
+    found[::3] = _either(first, second.translate(_UP[6]))
+    found[1::3] = _either(second.translate(_DOWN[2]), third.translate(_UP[4]))
+    found[2::3] = _either(third.translate(_DOWN[4]), fourth.translate(_UP[2]))
+    return bytes(found)
+
+
+def _either(one: bytes, other: bytes) -> bytes:
+    """Return the bitwise or of two strings of the same length."""
+    return (int.from_bytes(one) | int.from_bytes(other)).to_bytes(len(one))
+
+
+# -- counting
+
+
+def cardinality(value: bytes) -> int:
+    """Return the approximate number of elements that were added. Raises Corrupt."""
+    if not value[HEADER - 1] & _STALE:
+        return int.from_bytes(value[8:HEADER], "little")
+    return _recent_cardinality(value) if len(value) <= DENSE_SIZE else estimate(registers(value))
+
+
+@recent(128)
+def _recent_cardinality(value: bytes) -> int:
+    """Count a HyperLogLog. Redis keeps the result in the string, which a read cannot do here."""
+    return estimate(registers(value))
+
+
+def with_cardinality(value: bytes, count: int) -> bytes:
+    """Return the string with this count in its header, as PFCOUNT leaves it in Redis."""
+    return value[:8] + count.to_bytes(8, "little") + value[HEADER:]
+
+
+def estimate(values: bytes) -> int:
+    """Estimate the number of elements from the registers. Raises Corrupt."""
+    size = float(REGISTERS)
+    counts = []
+    for value in range(_RUN_MAX + 1):  # few registers are left after the first values
+        rest = values.translate(None, bytes((value,))) if value in values else values
+        counts.append(len(values) - len(rest))
+        values = rest
+    total = size * _tau((size - counts[_RUN_MAX]) / size)
+    for value in range(_RUN_MAX - 1, 0, -1):
+        total = (total + counts[value]) * 0.5
+    total += size * _sigma(counts[0] / size)
+    if not total:  # values that no hash produces
+        raise Corrupt
+    return floor(_ALPHA * size * size / total + 0.5)
+
+
+def _sigma(x: float) -> float:
+    if x == 1.0:
+        return inf
+    weight, total, before = 1.0, x, -1.0
+    while total != before:
+        x *= x
+        before = total
+        total += x * weight
+        weight += weight
+    return total
+
+
+def _tau(x: float) -> float:
+    if x in (0.0, 1.0):
+        return 0.0
+    weight, total, before = 1.0, 1.0 - x, -1.0
+    while total != before:
+        x = sqrt(x)
+        before = total
+        weight *= 0.5
+        total -= (1.0 - x) ** 2 * weight
+    return total / 3

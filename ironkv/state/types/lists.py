@@ -1,0 +1,443 @@
+"""Lists: elements in blocks, so that both ends are O(1) and the middle is O(log n).
+
+Invariants between two commands
+    L1  no block is empty, except the only block of an empty list
+    L2  no block has more than 2 * BLOCK elements
+    L3  `_positions` is None or matches the sizes of the blocks
+    L4  `_size` is None or the bytes that Redis's listpack would need; if it is None for a listpack, they are
+        at most `_size_max`
+
+The encoding that Redis 7.2 would report depends on the list's history, so it is part of the state. A
+`listpack` of up to 8 KB (list-max-listpack-size) becomes a `quicklist`. The quicklist becomes a listpack
+again when removals have reduced it to half that size. Redis also requires it to be in one node by then, which
+depends on where the list was split. Here only the size decides.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain, islice
+from typing import ClassVar, Final, Self
+
+from ironkv.interruption import interruptible
+from ironkv.state.tables import encoding_limits
+from ironkv.state.types.fenwick_tree import FenwickTree
+from ironkv.state.types.overlay import layered_blocks
+from ironkv.state.types.values import is_int64
+
+BLOCK: Final = 512
+"""Elements of a block that was filled from one end."""
+
+TRIM_STEP: Final = 1 << 16
+"""Elements that a trim removes at a time. A list of all of them could take as much memory as their blocks."""
+
+LISTPACK_FRAME: Final = 7
+"""Bytes of a listpack without elements."""
+SIZED_MAX: Final = 4096
+"""Maximum elements of a quicklist with a tracked size. The size of a longer one is computed when needed."""
+
+ENTRY_FRAME_MAX: Final = 9
+"""Maximum bytes that an element of a listpack needs in addition to its own."""
+
+_NINE: Final = ord("9")
+_NUMBER_SIZES: Final = (2,) * 8 + (3,) * 5 + (4,) * 3 + (5,) * 8 + (6,) * 8 + (10,) * 33
+"""Bytes of a number in a listpack, by its bits without the sign. A negative number takes at least 3."""
+
+
+def number_size(number: int) -> int:
+    """Return the bytes of a signed 64-bit integer in a listpack."""
+    return (
+        _NUMBER_SIZES[number.bit_length()] if number >= 0 else max(3, _NUMBER_SIZES[(~number).bit_length()])
+    )
+
+
+def entry_size(item: bytes) -> int:
+    """Return the bytes of an element in a listpack."""
+    size = len(item)
+    if size < 19 and item.isdigit() and (item[0] != 0x30 or size == 1):  # most numbers
+        return _NUMBER_SIZES[int(item).bit_length()]
+    if size <= 20 and item[-1:].isdigit() and item[0] <= _NINE and is_int64(item):
+        return number_size(int(item))
+    if size < 64:
+        return size + 2
+    size += 2 if size < 4096 else 5
+    return size + (1 if size < 1 << 7 else 2 if size < 1 << 14 else 3 if size < 1 << 21 else 4)
+
+
+def _total(items: Iterable[bytes]) -> int:
+    return sum(map(entry_size, items))
+
+
+class List:
+    """A list. It is never empty while it is in a database (K3). Indexes start at 0 and must exist."""
+
+    __slots__ = ("_blocks", "_is_quicklist", "_length", "_positions", "_size", "_size_max")
+
+    type_name: ClassVar[bytes] = b"list"
+
+    def __init__(self) -> None:
+        self._blocks: list[list[bytes]] = [[]]
+        self._length = 0
+        self._positions: FenwickTree | None = None
+        self._is_quicklist = False
+        self._size: int | None = None
+        self._size_max = LISTPACK_FRAME
+        """Upper bound of `_size`, which is much cheaper. It suffices for most short lists."""
+
+    @classmethod
+    def rebuilt(cls, encoding: bytes, items: Sequence[bytes]) -> Self:
+        """Build a list with this encoding and these elements."""
+        new = cls()
+        new._is_quicklist = encoding == b"quicklist"
+        new._fill(items)
+        if not new._is_quicklist:
+            new._size_max += sum(map(len, items)) + ENTRY_FRAME_MAX * len(items)
+        return new
+
+    @classmethod
+    def of(cls, items: Sequence[bytes]) -> Self:
+        """Create a list of these elements: a listpack if they fit into one."""
+        size, count = encoding_limits.active.list_bounds
+        fits = len(items) <= count and LISTPACK_FRAME + _total(items) <= size
+        return cls.rebuilt(b"listpack" if fits else b"quicklist", items)
+
+    def encoding(self) -> bytes:
+        return b"quicklist" if self._is_quicklist else b"listpack"
+
+    @property
+    def is_quicklist(self) -> bool:
+        """Whether the list was too large for a listpack. Pushing elements never changes it back."""
+        return self._is_quicklist
+
+    @property
+    def has_index(self) -> bool:
+        """Whether finding an element in the middle needs no pass over the blocks."""
+        return self._positions is not None
+
+    def copy(self) -> Self:
+        return self._with(list(map(list.copy, self._blocks)))
+
+    def fork(self) -> Self:
+        new = self._with(layered_blocks(self._blocks, list.copy))
+        new._positions = None if self._positions is None else self._positions.fork()
+        return new
+
+    def _with(self, blocks: list[list[bytes]]) -> Self:
+        """Return an equal list that holds these blocks."""
+        new = self.__class__.__new__(self.__class__)
+        new._blocks = blocks
+        new._length, new._size, new._is_quicklist = self._length, self._size, self._is_quicklist
+        new._size_max, new._positions = self._size_max, None
+        return new
+
+    def pieces(self, maximum: int) -> Iterator[list[bytes]]:
+        """Yield the elements from head to tail, `maximum` at a time.
+
+        The blocks must not show: they differ between replicas, which compare digests of these pieces.
+        """
+        if 0 < self._length <= maximum and len(self._blocks) == 1:
+            yield self._blocks[0][:]
+            return
+        elements = iter(self)
+        while piece := list(islice(elements, maximum)):
+            yield piece
+
+    @classmethod
+    def from_pieces(cls, encoding: bytes, items: list[bytes]) -> Self:
+        return cls.rebuilt(encoding, items)
+
+    def extend(self, items: list[bytes]) -> None:
+        was_quicklist = self._is_quicklist
+        self._is_quicklist = True  # so that the limits of a listpack do not convert it
+        self._size = None
+        self.push_right(items)
+        self._is_quicklist = was_quicklist
+        if not was_quicklist:
+            self._size = LISTPACK_FRAME + _total(self)
+
+    def _fill(self, items: Sequence[bytes]) -> None:
+        if len(items) <= BLOCK:
+            self._blocks = [list(items)]
+        else:
+            self._blocks = [list(items[at : at + BLOCK]) for at in range(0, len(items), BLOCK)]
+        self._length = len(items)
+        self._positions = None
+
+    # -- reading
+
+    def __len__(self) -> int:
+        return self._length
+
+    def __iter__(self) -> Iterator[bytes]:
+        return chain.from_iterable(self._blocks)
+
+    def __getitem__(self, index: int) -> bytes:
+        block, position = self._locate(index)
+        return self._blocks[block][position]
+
+    @interruptible
+    def range(self, start: int, stop: int) -> list[bytes]:
+        """Return the elements from `start` to before `stop`."""
+        if start >= stop:
+            return []
+        block, position = self._locate(start)
+        found = self._blocks[block][position : position + stop - start]
+        while len(found) < stop - start:
+            block += 1
+            found += self._blocks[block][: stop - start - len(found)]
+        return found
+
+    @interruptible
+    def indexes_of(self, item: bytes, maximum: int) -> Iterator[int]:
+        """Yield the indexes of equal elements, from the head.
+
+        Checks at least the first `maximum` elements, by whole blocks.
+        """
+        start = 0
+        for block in self._blocks:
+            if item in block:
+                yield from (start + position for position, other in enumerate(block) if other == item)
+            start += len(block)
+            if start >= maximum:
+                return
+
+    @interruptible
+    def indexes_of_from_tail(self, item: bytes, maximum: int) -> Iterator[int]:
+        """Yield the indexes of equal elements, from the tail.
+
+        Checks at least the last `maximum` elements, by whole blocks.
+        """
+        start = self._length
+        for block in reversed(self._blocks):
+            start -= len(block)
+            if item in block:
+                yield from (start + p for p in range(len(block) - 1, -1, -1) if block[p] == item)
+            if self._length - start >= maximum:
+                return
+
+    def _locate(self, index: int) -> tuple[int, int]:
+        """Return the block and the position in it of element `index`."""
+        blocks = self._blocks
+        if index < len(blocks[0]):
+            return 0, index
+        from_end = self._length - index
+        if from_end <= len(blocks[-1]):
+            return len(blocks) - 1, len(blocks[-1]) - from_end
+        if self._positions is None:
+            self._positions = FenwickTree(map(len, blocks))
+        return self._positions.find(index)
+
+    # -- growing
+
+    def push_left(self, items: Sequence[bytes]) -> None:
+        """Insert the elements before the first one, one after the other."""
+        if not self._is_quicklist:
+            self._prepare_for(items)
+        blocks = self._blocks
+        first = blocks[0]
+        if len(items) == 1 and len(first) < BLOCK:
+            first.insert(0, items[0])
+            self._has_grown(0, items)
+            return
+        at = 0
+        while at < len(items):
+            if len(first) >= BLOCK:
+                first = []
+                blocks.insert(0, first)
+                self._positions = None
+            some = items[at : at + BLOCK - len(first)]
+            first[:0] = some[::-1]
+            at += len(some)
+        self._has_grown(0, items)
+
+    def push_right(self, items: Sequence[bytes]) -> None:
+        """Append the elements."""
+        if not self._is_quicklist:
+            self._prepare_for(items)
+        blocks = self._blocks
+        last = blocks[-1]
+        at = 0
+        while at < len(items):
+            if len(last) >= BLOCK:
+                last = []
+                blocks.append(last)
+                self._positions = None
+            some = items[at : at + BLOCK - len(last)]
+            last += some
+            at += len(some)
+        self._has_grown(len(blocks) - 1, items)
+
+    def insert(self, pivot: bytes, item: bytes, *, after: bool) -> bool:
+        """Insert the element next to the first `pivot`. Return False if there is none."""
+        self._prepare_for((item,))
+        for number, block in enumerate(self._blocks):
+            if pivot in block:
+                self._blocks[number].insert(block.index(pivot) + after, item)
+                self._has_grown(number, (item,))
+                self._split(number)
+                return True
+        return False
+
+    def replace(self, index: int, item: bytes) -> None:
+        """Replace the element at `index`."""
+        self._prepare_for((item,))
+        block, position = self._locate(index)
+        old, self._blocks[block][position] = self._blocks[block][position], item
+        if self._size is not None:
+            self._size += entry_size(item)
+        self._has_shrunk((old,))
+
+    def expect(self, item: bytes) -> None:
+        """Convert as if the element were added, although it will not be: Redis converts the list first."""
+        self._prepare_for((item,))
+
+    def _split(self, number: int) -> None:
+        block = self._blocks[number]
+        if len(block) > 2 * BLOCK:
+            self._blocks.insert(number + 1, block[BLOCK:])
+            del block[BLOCK:]
+            self._positions = None
+
+    def _prepare_for(self, items: Sequence[bytes]) -> None:
+        """Convert to a quicklist if a listpack might be too small (listTypeTryConversionAppend)."""
+        if not self._is_quicklist:
+            size, count = encoding_limits.active.list_bounds
+            added = len(items[0]) if len(items) == 1 else sum(map(len, items))
+            if self._size is None:
+                self._size_max += added + ENTRY_FRAME_MAX * len(items)
+                if self._size_max > size:
+                    self._size = LISTPACK_FRAME + _total(self)
+            is_too_large = self._size is not None and self._size + added > size
+            self._is_quicklist = is_too_large or self._length + len(items) > count
+
+    def _has_grown(self, block: int, items: Sequence[bytes]) -> None:
+        """Count added elements. All are in block `block`, unless blocks were added."""
+        self._length += len(items)
+        if self._positions is not None:
+            self._positions.add(block, len(items))
+        if self._size is not None:
+            if self._is_quicklist and self._length > SIZED_MAX:
+                self._size = None
+            else:
+                self._size += entry_size(items[0]) if len(items) == 1 else _total(items)
+
+    # -- shrinking
+
+    def take_left(self, count: int) -> list[bytes]:
+        """Remove and return up to `count` elements from the head, the first one first."""
+        blocks = self._blocks
+        if count == 1:
+            taken = [blocks[0].pop(0)] if self._length else []
+            emptied = 0 if blocks[0] else 1
+        else:
+            taken, emptied = [], 0
+            while emptied < len(blocks) and len(taken) + len(blocks[emptied]) <= count:
+                taken += blocks[emptied]
+                emptied += 1
+            if emptied < len(blocks):
+                part = count - len(taken)
+                taken += blocks[emptied][:part]
+                del blocks[emptied][:part]
+        if emptied or count != 1:
+            del blocks[:emptied]
+            self._positions = None
+        elif self._positions is not None:
+            self._positions.add(0, -1)
+        self._has_lost(taken)
+        return taken
+
+    def take_right(self, count: int) -> list[bytes]:
+        """Remove and return up to `count` elements from the tail, the last one first."""
+        blocks = self._blocks
+        if count == 1 and len(blocks[-1]) > 1:
+            taken = [blocks[-1].pop()]
+            if self._positions is not None:
+                self._positions.add(len(blocks) - 1, -1)
+            self._length -= 1
+            self._has_shrunk(taken)
+            return taken
+        taken = []
+        keep = len(blocks)
+        while keep and len(taken) + len(blocks[keep - 1]) <= count:
+            keep -= 1
+            taken += reversed(blocks[keep])
+        part = count - len(taken)
+        if keep and part:
+            taken += blocks[keep - 1][: -part - 1 : -1]
+            del blocks[keep - 1][-part:]
+        if keep < len(blocks):
+            del blocks[keep:]
+            self._positions = None
+        elif self._positions is not None:
+            self._positions.add(keep - 1, -part)
+        self._has_lost(taken)
+        return taken
+
+    def trim(self, start: int, stop: int) -> None:
+        """Keep the elements from `start` to before `stop`."""
+        while self._length > stop:
+            self.take_right(min(self._length - stop, TRIM_STEP))
+        for left in range(start, 0, -TRIM_STEP):
+            self.take_left(min(left, TRIM_STEP))
+
+    def remove(self, item: bytes, count: int) -> int:
+        """Remove the first `count` elements equal to `item`, the last ones if negative, or all if 0.
+
+        Return how many were removed.
+        """
+        left = abs(count) or self._length
+        removed = 0
+        positions = range(len(self._blocks))
+        for number in reversed(positions) if count < 0 else positions:
+            block = self._blocks[number]
+            here = block.count(item)
+            if here > left - removed:
+                here = left - removed
+                _remove_some(block, item, here, from_end=count < 0)
+            elif here == 1:
+                block.remove(item)
+            elif here:
+                block[:] = [other for other in block if other != item]
+            removed += here
+            if removed == left:
+                break
+        if removed:
+            self._length -= removed
+            if not all(self._blocks):
+                self._blocks[:] = [block for block in self._blocks if block] or [[]]
+            self._positions = None
+            if len(self._blocks) > 16 and self._length < len(self._blocks) * BLOCK // 4:
+                self._fill(list(self))
+            if self._size is not None:
+                self._size -= removed * entry_size(item)
+            self._follow_size()
+        return removed
+
+    def _has_lost(self, items: Sequence[bytes]) -> None:
+        if not self._blocks:
+            self._blocks = [[]]
+        self._length -= len(items)
+        self._has_shrunk(items)
+
+    def _has_shrunk(self, items: Iterable[bytes]) -> None:
+        if self._size is not None:
+            self._size -= _total(items)
+        self._follow_size()
+
+    def _follow_size(self) -> None:
+        """Convert back to a listpack if the list is small enough."""
+        if not self._is_quicklist:
+            return
+        maximum, count = encoding_limits.active.list_bounds_again
+        # An element takes at least two bytes.
+        if self._length > count or 2 * self._length > maximum:
+            return
+        if self._size is None:
+            self._size = LISTPACK_FRAME + _total(self)
+        self._is_quicklist = self._size > maximum
+
+
+def _remove_some(block: list[bytes], item: bytes, count: int, *, from_end: bool) -> None:
+    positions = [position for position, other in enumerate(block) if other == item]
+    for position in reversed(positions[-count:] if from_end else positions[:count]):
+        del block[position]

@@ -1,0 +1,167 @@
+"""Packing: a small hash, set, sorted set or list that is not in use is stored as one string of bytes.
+
+As a structure, such a value needs an object for each element and several tables: up to 14 times the memory
+that Redis needs. Handlers never see the packed form, because `Database.find` unpacks it (decision 33):
+
+    a write  gets a structure that has already replaced the packed value in its slot. So no change has to be
+             stored back. The key joins `Keyspace.unpacked`, and is packed again some commands later.
+    a read   gets a copy, which it shares with other reads and must not change.
+
+Invariants
+    P1  the form is not part of the state: replies, images and digests are the same for both forms, and
+        replicas need not agree on it
+    P2  a value is packed only between two commands, when no handler holds its structure
+
+A packed value is the MessagePack array [form, [item, …]]. The items are those of `Structure.pieces`, as in a
+snapshot, except that the members of an intset are numbers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import lru_cache
+from typing import Any, ClassVar, Final, NamedTuple
+
+from ironkv.message_pack import Packed, pack_fast, unpack_trusted
+from ironkv.state.types.hashes import Hash
+from ironkv.state.types.lists import List
+from ironkv.state.types.sets import INTSET, Set
+from ironkv.state.types.values import Structure, Value
+from ironkv.state.types.zsets import SortedSet
+
+ELEMENTS_MAX: Final = 128
+"""Maximum elements of a packed hash, set or list. The time to unpack a value grows with them."""
+SCORED_MAX: Final = 64
+"""Maximum members of a packed sorted set, which must be sorted when it is unpacked."""
+BYTES_MAX: Final = 8192
+"""Maximum bytes of the strings in a packed value."""
+UNPACKED_MAX: Final = 1024
+"""Maximum keys that stay unpacked after a write, so that further writes find their structures."""
+PACKED_AT_ONCE: Final = 64
+"""Keys that are packed in one step, which takes less than a millisecond."""
+COPIES_MAX: Final = 256
+"""Maximum copies that are kept for reads."""
+
+
+class _Form(NamedTuple):
+    """A type with one of its encodings."""
+
+    number: int
+    structure: type[Structure]
+    encoding: bytes
+    items_each: int
+    """Items of one element."""
+
+
+_FORMS: Final = [
+    _Form(number, *each)
+    for number, each in enumerate(
+        (
+            (Hash, b"listpack", 2),
+            (Hash, b"hashtable", 2),
+            (Set, INTSET, 1),
+            (Set, b"listpack", 1),
+            (Set, b"hashtable", 1),
+            (SortedSet, b"listpack", 2),
+            (SortedSet, b"skiplist", 2),
+            (List, b"listpack", 1),
+            (List, b"quicklist", 1),
+        )
+    )
+]
+_BY_NAMES: Final = {(form.structure.type_name, form.encoding): form for form in _FORMS}
+_PACKABLE: Final = frozenset(form.structure for form in _FORMS)
+_HEADS: Final = [pack_fast((form.number, None))[:-1] for form in _FORMS]
+"""Bytes in front of the array of items, by number of the form."""
+_ARRAY_16: Final = 0xDC
+"""First byte of a MessagePack array of 16 to 65,535 items. That of a shorter one ends with its length."""
+
+
+class PackedValue(bytes):
+    """A packed value. It tells its type, its encoding and its length without being unpacked."""
+
+    __slots__ = ()
+
+    # Code that takes this for a structure must fail, and not find the bytes.
+    __iter__: ClassVar[None] = None  # type: ignore[assignment]
+    __contains__: ClassVar[None] = None  # type: ignore[assignment]
+
+    @property
+    def type_name(self) -> bytes:
+        return _FORMS[self[1]].structure.type_name
+
+    def encoding(self) -> bytes:
+        return _FORMS[self[1]].encoding
+
+    def __len__(self) -> int:
+        """Return the number of elements."""
+        items = self[3] << 8 | self[4] if self[2] == _ARRAY_16 else self[2] & 0x0F
+        return items // _FORMS[self[1]].items_each
+
+    def items(self) -> list[Any]:
+        """Return the concatenated pieces of the structure."""
+        items: list[Any]
+        number, items = unpack_trusted(self)
+        if _FORMS[number].encoding is INTSET:
+            return (b"%d " * len(items) % tuple(items)).split()
+        return items
+
+    def unpacked(self) -> Structure:
+        """Return the value as a new structure."""
+        _, structure, encoding, _ = _FORMS[self[1]]
+        return structure.from_pieces(encoding, self.items())
+
+
+shared_copy: Final = lru_cache(COPIES_MAX)(PackedValue.unpacked)
+"""Returns a structure for reads. It is found by the packed bytes, so it is never out of date."""
+
+
+def readable(value: Value) -> Value:
+    """Return a stored value as a string or a structure, which the caller must not change."""
+    return shared_copy(value) if type(value) is PackedValue else value
+
+
+def packed(value: Value) -> Value:
+    """Return a value as it is stored while it is not in use: packed if it is a small collection."""
+    kind = type(value)
+    maximum = SCORED_MAX if kind is SortedSet else ELEMENTS_MAX
+    if kind not in _PACKABLE or not 0 < len(value) <= maximum:
+        return value
+    (items,) = value.pieces(maximum)
+    if sum(map(len, items[::2] if kind is SortedSet else items)) > BYTES_MAX:
+        return value
+    form = _BY_NAMES[kind.type_name, value.encoding()]
+    return PackedValue(pack_fast((form.number, [*map(int, items)] if form.encoding is INTSET else items)))
+
+
+def from_encoded(
+    values: list[bytes | tuple[bytes, bytes, Packed]], decoded: Callable[[bytes, bytes, Packed], Structure]
+) -> list[Value]:
+    """Return strings and (type, encoding, encoded items) as they are stored. Most items are not decoded.
+
+    `decoded` gets those that must be decoded to tell whether and how their value is packed.
+    """
+    found: list[Value] = []
+    type_name = encoding = head = b""
+    maximum = certain = 0
+    for each in values:
+        if type(each) is not tuple:
+            found.append(each)
+            continue
+        if each[0] != type_name or each[1] != encoding:
+            type_name, encoding, _ = each
+            form = _BY_NAMES.get((type_name, encoding))
+            head, maximum, certain = b"", 0, 0
+            if form is not None and form.encoding is not INTSET:
+                head = _HEADS[form.number]
+                maximum = SCORED_MAX if form.structure is SortedSet else ELEMENTS_MAX
+                # An item takes at least two bytes, so most values need not be counted.
+                certain = min(2 * form.items_each * maximum, BYTES_MAX)
+        items = each[2]
+        if len(items) <= certain:
+            found.append(PackedValue(head + items))
+        elif head and len(items) <= BYTES_MAX and len(value := PackedValue(head + items)) <= maximum:
+            found.append(value)
+        else:
+            found.append(packed(decoded(*each)))
+    return found

@@ -1,0 +1,207 @@
+"""Sets: members without duplicates.
+
+A small set is a plain dict, in insertion order. A large set, or one with a long member, permanently uses the
+structure described in `random_access`. Redis 7.2 has three encodings, and clients and tests depend on the
+limits between them: `intset` (only integers, shown in ascending order), `listpack` and `hashtable`.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterable, Iterator
+from typing import ClassVar, Final, Self
+
+from ironkv.state.tables import encoding_limits
+from ironkv.state.types.overlay import layered, layered_list
+from ironkv.state.types.random_access import append_all, index, random_index, random_sample, swap_remove, walk
+from ironkv.state.types.values import is_int64
+
+NUMBER_LONGEST: Final = 20
+"""Maximum characters of a 64-bit integer, including its sign."""
+
+INTSET: Final = b"intset"
+LISTPACK: Final = b"listpack"
+HASHTABLE: Final = b"hashtable"
+
+
+class Set:
+    """A set. It is never empty while it is in a database (K3)."""
+
+    __slots__ = ("_encoding", "_names", "_positions")
+
+    type_name: ClassVar[bytes] = b"set"
+
+    def __init__(self, encoding: bytes = INTSET) -> None:
+        self._encoding = encoding
+        self._positions: dict[bytes, int] = {}
+        """The members. Positions are valid only for a hashtable."""
+        self._names: list[bytes] | None = [] if encoding == HASHTABLE else None
+        """Members by position, or None if the set is small."""
+
+    @classmethod
+    def rebuilt(cls, encoding: bytes, members: Iterable[bytes]) -> Self:
+        """Build a set with this encoding and these members, in this order."""
+        new = cls(encoding)
+        if new._names is not None:
+            new._names += members
+            new._positions = index(new._names)
+        else:
+            new._positions = dict.fromkeys(members, 0)
+        return new
+
+    @classmethod
+    def expecting(cls, first: bytes, count: int) -> Self:
+        """Create a set that will receive `count` members. Its encoding is chosen as in Redis."""
+        limits = encoding_limits.active
+        if count <= limits.set_integers and is_int64(first):
+            return cls(INTSET)
+        return cls(LISTPACK if count <= limits.set_entries else HASHTABLE)
+
+    def encoding(self) -> bytes:
+        return self._encoding
+
+    def copy(self) -> Self:
+        return self.rebuilt(self._encoding, self)
+
+    def fork(self) -> Self:
+        new = self.__class__.__new__(self.__class__)
+        new._encoding, new._positions = self._encoding, layered(self._positions)
+        new._names = None if self._names is None else layered_list(self._names)
+        return new
+
+    def pieces(self, maximum: int) -> Iterator[list[bytes]]:
+        """Yield the members in order, `maximum` at a time."""
+        names = self._by_position()
+        for at in range(0, len(names), maximum):
+            yield names[at : at + maximum]
+
+    @classmethod
+    def from_pieces(cls, encoding: bytes, items: list[bytes]) -> Self:
+        return cls.rebuilt(encoding, items)
+
+    def extend(self, items: list[bytes]) -> None:
+        if self._names is None:
+            self._positions.update(dict.fromkeys(items, 0))
+        else:
+            append_all(self._names, self._positions, items)
+
+    # -- reading
+
+    def __len__(self) -> int:
+        return len(self._positions)
+
+    def __contains__(self, member: bytes) -> bool:
+        return member in self._positions
+
+    def __iter__(self) -> Iterator[bytes]:
+        """Iterate over the members in the order that is part of the state."""
+        return iter(self._positions if self._names is None else self._names)
+
+    def in_order(self) -> list[bytes]:
+        """Return the members in that order as a list."""
+        return list(self._positions if self._names is None else self._names)
+
+    def members(self) -> list[bytes]:
+        """Return the members in the order that clients see."""
+        return sorted(self._positions, key=int) if self._encoding == INTSET else self.in_order()
+
+    def scan(self, cursor: int, maximum: int) -> tuple[int, list[bytes]]:
+        """Return the next cursor and the next members. A small set returns all members at once."""
+        if self._names is None:
+            return 0, self.members()
+        positions = walk(len(self._names), cursor, maximum)
+        return positions.start, self._names[positions.start : positions.stop][::-1]
+
+    def random_members(self, count: int, rng: random.Random) -> Iterator[bytes]:
+        """Yield `count` random members with repetition, all about equally likely."""
+        names = self._by_position()
+        return (names[random_index(len(names), rng)] for _ in range(count))
+
+    def distinct_members(self, count: int, rng: random.Random) -> Iterator[bytes]:
+        """Return `count` different random members, or all members in client order if there are fewer."""
+        names = self._by_position()
+        if count >= len(names):
+            return iter(self.members())
+        return (names[position] for position in random_sample(len(names), count, rng))
+
+    def _by_position(self) -> list[bytes]:
+        return list(self._positions) if self._names is None else self._names
+
+    # -- writing
+
+    def add(self, member: bytes) -> bool:
+        """Add a member and return whether it is new."""
+        positions, names = self._positions, self._names
+        if member in positions:
+            return False
+        if names is None:
+            self._prepare_for(member)
+            positions, names = self._positions, self._names
+        positions[member] = 0
+        if names is not None:
+            positions[member] = len(names)
+            names.append(member)
+        elif self._encoding == INTSET and len(positions) > encoding_limits.active.set_integers:
+            self._index()
+        return True
+
+    def _prepare_for(self, member: bytes) -> None:
+        """Convert a small set to the encoding that it needs with one more member."""
+        limits = encoding_limits.active
+        longest = len(member)
+        if self._encoding == INTSET:
+            if is_int64(member):
+                return
+            self._positions = dict.fromkeys(self.members(), 0)
+            self._encoding = LISTPACK
+            if limits.set_value < NUMBER_LONGEST:
+                longest = max(map(len, (member, *self._positions)))
+        if len(self._positions) >= limits.set_entries or longest > limits.set_value:
+            self._index()
+
+    def expect(self, count: int) -> None:
+        """Choose the encoding before the first of many members is added, as Redis does."""
+        limits = encoding_limits.active
+        if self._names is None and count > (
+            limits.set_integers if self._encoding == INTSET else limits.set_entries
+        ):
+            self._index()
+
+    def remove(self, member: bytes) -> bool:
+        """Remove a member and return whether it existed."""
+        if self._names is None:
+            return self._positions.pop(member, None) is not None
+        return swap_remove(self._names, self._positions, member) is not None
+
+    def become_intset(self) -> None:
+        """Convert to an intset if all members are integers and there are few enough."""
+        if len(self._positions) <= encoding_limits.active.set_integers and all(
+            map(is_int64, self._positions)
+        ):
+            self._positions = dict.fromkeys(self, 0)
+            self._encoding, self._names = INTSET, None
+
+    def pop(self, count: int, rng: random.Random) -> list[bytes]:
+        """Remove and return `count` random members, which must be fewer than there are.
+
+        A hashtable with few members left becomes a small set again, as in Redis.
+        """
+        names = self._by_position()
+        popped = [names[position] for position in random_sample(len(names), count, rng)]
+        self.take(popped)
+        return popped
+
+    def take(self, popped: list[bytes]) -> None:
+        """Remove members that were popped, which must be fewer than there are."""
+        for member in popped:
+            self.remove(member)
+        if self._names is not None and 5 * len(self._names) <= len(popped):
+            left, self._names = self._names, None
+            self._encoding, self._positions = LISTPACK, {}
+            for member in left:
+                self.add(member)
+
+    def _index(self) -> None:
+        self._names = self.members()
+        self._positions = index(self._names)
+        self._encoding = HASHTABLE

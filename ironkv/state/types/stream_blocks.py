@@ -1,0 +1,551 @@
+"""Stream entries, ordered by id, in blocks that are split exactly where Redis splits its radix tree's nodes.
+
+So `MAXLEN ~` removes the same entries as in Redis. For that, a block knows its size as a listpack, and how
+many entries it ever received. An id is one number of 128 bits: milliseconds in the upper half, a sequence
+number in the lower. A block stores the halves in two arrays of the narrowest type that holds them, and the
+packed values of all entries in one string of bytes. It stores field names once, as long as they equal those
+of its first entry. An entry with two short values takes about 30 bytes.
+
+Invariants between two commands
+    B1  ids ascend, within a block and from block to block; `_keys` are the keys of the blocks
+    B2  every block except the first holds an entry; the first may have only deleted ones
+    B3  key <= every id of a block <= top < the next block's key
+    B4  the fresh entries follow those of the last block, and there is a block if there are any
+"""
+
+from __future__ import annotations
+
+from array import array
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import accumulate
+from operator import itemgetter
+from sys import getsizeof
+from typing import Any, Final, NamedTuple, Self, TypeAlias
+
+from ironkv.interruption import interruptible
+from ironkv.message_pack import pack, small_packer, unpack_trusted
+from ironkv.state.tables import encoding_limits
+from ironkv.state.tables.feature_level import AS_REDIS_8
+from ironkv.state.types import recent
+from ironkv.state.types.lists import entry_size, number_size
+from ironkv.state.types.overlay import first_of, layered_blocks, layered_list
+
+Id: TypeAlias = int
+Entry: TypeAlias = tuple[Id, list[bytes]]
+"""An id, and its entry as field, value, field, value, and so on."""
+
+HALF_MAX: Final = 2**64 - 1
+ID_MAX: Final = 2**128 - 1
+
+_FRAME: Final = 7
+"""Bytes of a listpack without elements."""
+_SMALL: Final = 2
+"""Bytes of a number up to 127 in a listpack."""
+
+
+def id_of(ms: int, sequence: int) -> Id:
+    return ms << 64 | sequence
+
+
+def signed(number: int) -> int:
+    """Return the signed number with the same 64 bits, as C shows a counter that has overflowed."""
+    return (number + 2**63) % 2**64 - 2**63
+
+
+def _number_size(number: int) -> int:
+    """Return the bytes of a 64-bit number in a listpack, which treats it as signed."""
+    return _SMALL if 0 <= number <= 127 else number_size(signed(number))
+
+
+def _bytes_of(strings: list[bytes]) -> int:
+    """Return the memory of the strings in a list, with their headers."""
+    return 48 * len(strings) + sum(map(len, strings))
+
+
+def _narrow(numbers: Iterable[int]) -> array[int]:
+    """Return an array of the narrowest type that holds these unsigned 64-bit numbers."""
+    held = list(numbers)
+    bits = max(held, default=0).bit_length()
+    return array("B" if bits <= 8 else "H" if bits <= 16 else "I" if bits <= 32 else "Q", held)
+
+
+class _WordSizes(dict[bytes, int]):
+    """Bytes of recent words in a listpack. Field names and many values repeat from entry to entry."""
+
+    def __missing__(self, word: bytes) -> int:
+        size = entry_size(word)
+        if len(word) <= _REPEATED_MAX:
+            if len(self) >= _WORDS_KEPT:
+                self.clear()
+            self[word] = size
+        return size
+
+
+_REPEATED_MAX: Final = 64
+"""Maximum bytes of a word that is kept."""
+_WORDS_KEPT: Final = 256
+_word_sizes: Final = _WordSizes()
+_size_of: Final = _word_sizes.__getitem__
+recent.clearers.append(_word_sizes.clear)
+
+_id_of_entry: Final[Callable[[Entry], Id]] = itemgetter(0)
+
+_pack: Final = small_packer()
+"""Packs small entries. `pack` would allocate a new buffer for each."""
+_PACKED_MAX: Final = 64 << 10
+"""Maximum bytes of an entry for `_pack`, which keeps a buffer for the largest."""
+
+
+FRESH_MAX: Final = 500
+"""Maximum entries of a stream that are not packed."""
+FRESH_PART: Final = 16
+"""Only one entry of this number may be unpacked, because it takes several times the memory."""
+_BLOCK_BYTES: Final = 300
+_FRESH_BYTES: Final = 150
+"""Memory of a block and of an entry that is not packed, without their strings and arrays."""
+
+KEEP_REFERENCES: Final = b"KEEPREF"
+DELETE_REFERENCES: Final = b"DELREF"
+ACKNOWLEDGED: Final = b"ACKED"
+REFERENCES: Final = frozenset({KEEP_REFERENCES, DELETE_REFERENCES, ACKNOWLEDGED})
+"""What deleting an entry means for the groups in which it is pending.
+
+KEEPREF changes nothing there, and DELREF removes it there, too. ACKED deletes only entries that every group
+has read and acknowledged.
+"""
+
+
+class Cut(NamedTuple):
+    """What a trim keeps: the last `maximum` entries (all if None), and only ids from `minimum` on."""
+
+    maximum: int | None = None
+    minimum: Id = 0
+    roughly: bool = False
+    """True to remove whole blocks only."""
+    limit: int = 0
+    """Maximum entries to remove; 0 for no limit. Only useful together with `roughly`."""
+    references: bytes = KEEP_REFERENCES
+    """One of `REFERENCES`."""
+
+    def is_done(self, length: int, following: Id) -> bool:
+        """Return whether nothing is left to trim. `following` is the next id in order."""
+        return following >= self.minimum if self.maximum is None else length <= self.maximum
+
+
+class Block:
+    """Some consecutive entries."""
+
+    __slots__ = (
+        "base_ms", "data", "fields", "key", "later_ms", "lengths", "sequences", "size", "starts", "taken",
+        "top",
+    )  # fmt: skip
+
+    def __init__(self, key: Id, fields: list[bytes]) -> None:
+        self.key = key
+        """Id of the first entry that was added."""
+        self.top = key
+        """Id of the last entry that was added, deleted or not."""
+        self.fields = fields
+        """Field names of the first entry."""
+        self.taken = 0
+        """Entries that were added, including deleted ones."""
+        self.size = _FRAME + 3 * _SMALL + _number_size(len(fields)) + sum(map(_size_of, fields))
+        self.data = bytearray()
+        """Packed values of each entry; or None, field, value, field, value … if its field names differ.
+
+        Those of a deleted entry stay until the block is removed, as in Redis.
+        """
+        self.base_ms = 0
+        """At most the milliseconds of each entry. After XSETID, those of `key` may be higher."""
+        self.later_ms, self.sequences, self.starts, self.lengths = (array("B") for _ in range(4))
+        """By entry: its milliseconds after `base_ms`, its sequence number, and its place in `data`."""
+
+    def __len__(self) -> int:
+        return len(self.starts)
+
+    def copy(self) -> Self:
+        new = self.sharing_data()
+        new.data = self.data[:]
+        return new
+
+    def sharing_data(self) -> Self:
+        """Return a copy that must not be changed. It can share `data`, because that only grows."""
+        new = self.__class__.__new__(self.__class__)
+        new.key, new.fields, new.top, new.taken, new.size = (
+            self.key, self.fields, self.top, self.taken, self.size
+        )  # fmt: skip
+        new.data, new.later_ms, new.sequences = self.data, self.later_ms[:], self.sequences[:]
+        new.base_ms, new.starts, new.lengths = self.base_ms, self.starts[:], self.lengths[:]
+        return new
+
+    def packed(self) -> list[bytes]:
+        """Return the packed values of each entry."""
+        data = bytes(self.data)
+        return [data[start : start + length] for start, length in zip(self.starts, self.lengths, strict=True)]
+
+    def parts(self) -> tuple[Any, ...]:
+        """Return the contents as 64-bit numbers, bytes, and lists of these."""
+        ids = (self.key >> 64, self.key & HALF_MAX, self.top >> 64, self.top & HALF_MAX)
+        ms = [self.base_ms + each for each in self.later_ms]
+        return (*ids, self.taken, self.size, self.fields, ms, list(self.sequences), self.packed())
+
+    @classmethod
+    def from_parts(cls, *parts: Any) -> Self:
+        key_ms, key_sequence, top_ms, top_sequence, taken, size, fields, ms, sequences, packed = parts
+        new = cls(id_of(key_ms, key_sequence), fields)
+        new.top, new.taken, new.size = id_of(top_ms, top_sequence), taken, size
+        new.base_ms = min(ms, default=0)
+        new.later_ms, new.sequences = _narrow([each - new.base_ms for each in ms]), _narrow(sequences)
+        new.data, new.lengths = bytearray().join(packed), _narrow(map(len, packed))
+        new.starts = _narrow(accumulate(new.lengths, initial=0))[:-1]
+        return new
+
+    def footprint(self) -> int:
+        """Estimate the memory in bytes."""
+        arrays = self.data, self.later_ms, self.sequences, self.starts, self.lengths
+        return _BLOCK_BYTES + _bytes_of(self.fields) + sum(map(getsizeof, arrays))
+
+    def id_at(self, index: int) -> Id:
+        return (self.base_ms + self.later_ms[index]) << 64 | self.sequences[index]
+
+    def position_of(self, id_: Id) -> int:
+        """Return the position of the first entry with an id of at least `id_`."""
+        all_ms, ms = self.later_ms, (id_ >> 64) - self.base_ms
+        low = bisect_left(all_ms, ms)
+        if low == len(all_ms) or all_ms[low] != ms:
+            return low
+        return bisect_left(self.sequences, id_ & HALF_MAX, low, bisect_right(all_ms, ms, low))
+
+    def entry(self, index: int) -> Entry:
+        start = self.starts[index]
+        values: list[Any] = unpack_trusted(self.data[start : start + self.lengths[index]])
+        if values[0] is None:
+            del values[0]
+            return self.id_at(index), values
+        items = [b""] * (2 * len(values))
+        items[::2], items[1::2] = self.fields, values
+        return self.id_at(index), items
+
+    def add(self, id_: Id, words: list[bytes]) -> None:
+        """Append an entry. `words` are field, value, field, value, and so on."""
+        self.top = id_
+        self.taken += 1
+        ms, sequence = id_ >> 64, id_ & HALF_MAX
+        later_ms, further = ms - (self.key >> 64), sequence - (self.key & HALF_MAX)
+        size = _SMALL if later_ms <= 127 else _number_size(later_ms)
+        size += _SMALL if 0 <= further <= 127 else _number_size(further)
+        stored: Sequence[bytes | None]
+        # The entry also has flags, and its number of elements, so that Redis can iterate backwards.
+        if words[::2] == self.fields:
+            stored = words = words[1::2]
+            size += 2 * _SMALL if len(words) < 125 else _SMALL + _number_size(3 + len(words))
+        else:
+            stored, count = [None, *words], len(words)
+            size += 3 * _SMALL if count < 124 else _SMALL + _number_size(count // 2) + _number_size(4 + count)
+        size = sum(map(_size_of, words), size)
+        self.size += size
+        packed = _pack(stored) if size <= _PACKED_MAX else pack(stored)
+        count, start = len(self.starts), len(self.data)
+        self.data += packed
+        if not count:
+            self.base_ms = ms
+        try:
+            self.later_ms.append(ms - self.base_ms)
+            self.sequences.append(sequence)
+            self.starts.append(start)
+            self.lengths.append(len(packed))
+        except OverflowError:  # an array needs a wider type
+            self.later_ms = _narrow([*self.later_ms[:count], ms - self.base_ms])
+            self.sequences = _narrow([*self.sequences[:count], sequence])
+            self.starts = _narrow([*self.starts[:count], start])
+            self.lengths = _narrow([*self.lengths[:count], len(packed)])
+
+    def drop(self, start: int, stop: int) -> None:
+        """Delete the entries from position `start` to before `stop`."""
+        del self.later_ms[start:stop], self.sequences[start:stop]
+        del self.starts[start:stop], self.lengths[start:stop]
+
+
+class Entries:
+    """All entries of a stream.
+
+    The newest entries are not packed yet: `_fresh` has them in the same order. They are added to blocks
+    together, which costs much less for each of them.
+    """
+
+    __slots__ = ("_blocks", "_bounds", "_fresh", "_fresh_max", "_keys", "_length", "bytes_max", "words_max")
+
+    def __init__(self) -> None:
+        self._blocks: list[Block] = []
+        self._keys: list[Id] = []
+        self._fresh: list[Entry] = []
+        self._fresh_max = 0
+        """Number of fresh entries above which they are packed."""
+        self._bounds = encoding_limits.DEFAULT.stream_bounds
+        """Maximum (bytes, entries) of a block when the fresh entries were added."""
+        self._length = 0
+        """Number of entries, with the fresh ones."""
+        self.words_max = self.bytes_max = 0
+        """Upper bounds of the words and of the bytes of one entry, for estimates of costs (not state)."""
+
+    @classmethod
+    def of_blocks(cls, blocks: list[Block]) -> Self:
+        new = cls()
+        for block in blocks:
+            new.add_block(block)
+        return new
+
+    def add_block(self, block: Block) -> None:
+        """Append a block. There must be no fresh entries."""
+        self._blocks.append(block)
+        self._keys.append(block.key)
+        self._length += len(block)
+        if block:
+            # The header of an array in MessagePack grows with its length.
+            self.words_max = max(self.words_max, 2 * len(unpack_trusted(max(block.packed()))))
+            self.bytes_max = max(self.bytes_max, max(block.lengths) + sum(map(len, block.fields)))
+
+    def copy(self) -> Self:
+        return self.of_blocks([block.copy() for block in self.blocks])
+
+    def fork(self) -> Self:
+        """Return equal entries that may change while these do not."""
+        new = self.__class__.__new__(self.__class__)
+        new._blocks = layered_blocks(self._blocks, Block.copy)
+        new._keys, new._length = layered_list(self._keys), self._length
+        new._fresh, new._fresh_max, new._bounds = self._fresh[:], self._fresh_max, self._bounds
+        new.words_max, new.bytes_max = self.words_max, self.bytes_max
+        return new
+
+    def _packed(self) -> Self:
+        """Return equal entries that are all in blocks. Reading must not change these here."""
+        if not self._fresh:
+            return self
+        new = self.fork()
+        new._pack()
+        return new
+
+    @property
+    def blocks(self) -> Sequence[Block]:
+        """The blocks, read-only."""
+        return self._packed()._blocks
+
+    @property
+    def keys(self) -> Sequence[Id]:
+        """The keys of the blocks, read-only."""
+        return self._packed()._keys
+
+    # -- reading
+
+    def __len__(self) -> int:
+        return self._length
+
+    def __contains__(self, id_: Id) -> bool:
+        return self._locate(id_) is not None or bool(self._fresh_between(id_, id_))
+
+    def get(self, id_: Id) -> list[bytes] | None:
+        """Return the fields and values of an entry, or None."""
+        found = self._locate(id_)
+        if found is None:
+            return next((words[:] for _, words in self._fresh_between(id_, id_)), None)
+        return self._blocks[found[0]].entry(found[1])[1]
+
+    @interruptible
+    def weight(self) -> int:
+        """Return an upper bound of the bytes of all entries, with their field names."""
+        fresh = sum(sum(map(len, words)) + len(words) for _, words in self._fresh)
+        return fresh + sum(block.size + len(block) * sum(map(len, block.fields)) for block in self._blocks)
+
+    @interruptible
+    def words(self) -> int:
+        """Estimate the number of fields and values in all entries, without decoding them."""
+        total = sum(len(words) for _, words in self._fresh)
+        for block in self._blocks:
+            # An entry may have more fields than the first one of its block. These are part of `size`.
+            total += min(len(block) * self.words_max, len(block) * 2 * len(block.fields) + block.size // 8)
+        return total
+
+    @interruptible
+    def footprint(self, samples: int) -> int:
+        """Estimate the memory in bytes from about `samples` blocks, evenly spread; 0 takes all."""
+        blocks, fresh = self._blocks, self._fresh
+        step = max(1, len(blocks) // samples) if samples else 1
+        seen = [blocks[at] for at in range(len(blocks) - 1, -1, -step)]
+        size = sum(map(Block.footprint, seen)) * len(blocks) // max(len(seen), 1)
+        return size + sum(_FRESH_BYTES + _bytes_of(words) for _, words in fresh)
+
+    def count_near(self, first: Id, last: Id) -> int:
+        """Return an upper bound of the number of entries from id `first` to `last`."""
+        blocks = self._blocks[self._block_of(first) : self._block_of(last) + 1]
+        return sum(map(len, blocks)) + len(self._fresh)
+
+    def first(self) -> Id:
+        """Return the lowest id, or 0 without entries."""
+        for block in self._blocks[:2]:
+            if block.starts:
+                return block.id_at(0)
+        return self._fresh[0][0] if self._fresh else 0
+
+    def last(self) -> Id:
+        """Return the highest id, or 0 without entries."""
+        if self._fresh:
+            return self._fresh[-1][0]
+        return self._blocks[-1].id_at(-1) if self._length else 0
+
+    def between(self, first: Id, last: Id) -> Iterator[Entry]:
+        """Yield the entries from one id to another, both included."""
+        for at in range(self._block_of(first), len(self._blocks)):
+            block = self._blocks[at]
+            if block.key > last:
+                return
+            yield from map(block.entry, self._positions(block, first, last))
+        for id_, words in self._fresh_between(first, last):
+            yield id_, words[:]
+
+    def between_backwards(self, first: Id, last: Id) -> Iterator[Entry]:
+        """Yield the entries from one id to another, both included, from the highest id to the lowest."""
+        for id_, words in reversed(self._fresh_between(first, last)):
+            yield id_, words[:]
+        for at in range(bisect_right(self._keys, last) - 1, -1, -1):
+            block = self._blocks[at]
+            if block.top < first:
+                return
+            yield from map(block.entry, reversed(self._positions(block, first, last)))
+
+    def _fresh_between(self, first: Id, last: Id) -> list[Entry]:
+        """Return the fresh entries from one id to another. Their words must be copied before they leave."""
+        fresh = self._fresh
+        if not fresh or last < fresh[0][0]:
+            return []
+        low = bisect_left(fresh, first, key=_id_of_entry)
+        return fresh[low : bisect_right(fresh, last, low, key=_id_of_entry)]
+
+    def _positions(self, block: Block, first: Id, last: Id) -> range:
+        low = block.position_of(first) if first > block.key else 0
+        return range(low, len(block) if last >= block.top else block.position_of(last + 1))
+
+    def _block_of(self, id_: Id) -> int:
+        """Return the index of the block that would hold the id, or 0 if the id is below all blocks."""
+        return max(0, bisect_right(self._keys, id_) - 1)
+
+    def _locate(self, id_: Id) -> tuple[int, int] | None:
+        """Return the block and the position in it of an entry, or None."""
+        if self._blocks:
+            number = self._block_of(id_)
+            block = self._blocks[number]
+            index = block.position_of(id_)
+            if index < len(block) and block.id_at(index) == id_:
+                return number, index
+        return None
+
+    # -- writing
+
+    def add(self, id_: Id, words: list[bytes]) -> None:
+        """Add an entry. Its id must be higher than all previous ones. `words` must not change any more."""
+        bounds = encoding_limits.active.stream_bounds
+        if bounds is not self._bounds and bounds != self._bounds:
+            self._pack()
+            self._bounds = bounds
+        self._fresh.append((id_, words))
+        if len(words) > self.words_max:
+            self.words_max = len(words)
+        if (size := sum(map(len, words))) > self.bytes_max:
+            self.bytes_max = size
+        self._length += 1
+        if len(self._fresh) > self._fresh_max or self._length == 1:  # B4
+            self._pack()
+
+    def _pack(self) -> None:
+        """Add the fresh entries to blocks."""
+        block = self._blocks[-1] if self._blocks else None
+        maximum, entries = self._bounds
+        for id_, words in self._fresh:
+            if block is None or block.taken >= entries or sum(map(len, words), block.size) >= maximum:
+                block = Block(id_, words[::2])  # where Redis begins a new node
+                self._blocks.append(block)
+                self._keys.append(id_)
+            block.add(id_, words)
+        self._fresh.clear()
+        self._fresh_max = min(FRESH_MAX, self._length // FRESH_PART)
+
+    def remove(self, id_: Id) -> bool:
+        """Remove an entry and return whether it existed."""
+        self._pack()
+        found = self._locate(id_)
+        if found is None:
+            return False
+        number, index = found
+        self._blocks[number].drop(index, index + 1)
+        self._length -= 1
+        if not self._blocks[number]:
+            del self._blocks[number], self._keys[number]
+        return True
+
+    def to_trim(self, cut: Cut, may_remove: Callable[[Id], bool], level: int) -> Iterator[list[Id]]:
+        """Yield the ids that a trim removes if it must skip some entries, in the same steps as Redis.
+
+        The caller must remove the ids of one block before it asks for the next. A list of all ids would take
+        more memory than their entries.
+
+        It ends within the first block that it could not remove as a whole, also if it is rough. Below the
+        feature level `AS_REDIS_8`, a rough trim ends before that block, and an exact one goes on.
+        """
+        self._pack()
+        before = self._length
+        number = 0
+        while number < len(self._blocks):
+            block = self._blocks[number]
+            length, held = self._length, len(block)
+            if cut.is_done(length, block.key) or (cut.limit and before - length + held > cut.limit):
+                break
+            is_last = block.top >= cut.minimum if cut.maximum is None else held > length - cut.maximum
+            if is_last and cut.roughly and level < AS_REDIS_8:
+                break
+            found: list[Id] = []
+            for index in range(held):
+                id_ = block.id_at(index)
+                if cut.is_done(length - len(found), id_):
+                    break
+                if may_remove(id_):
+                    found.append(id_)
+            if found:
+                yield found
+            if is_last and level >= AS_REDIS_8:
+                break
+            if not found or len(found) < held:  # otherwise the next block has taken its place
+                number += 1
+
+    def trim(self, cut: Cut) -> int:
+        """Remove entries from the front, in the same steps as Redis. Return how many were removed."""
+        if cut.maximum is not None:  # most trims remove nothing
+            excess = self._length - cut.maximum
+            if excess <= 0 or (cut.roughly and excess < len(first_of(self._blocks).starts)):
+                return 0
+        if self._fresh and self._reaches_last_block(cut):
+            self._pack()
+        before, emptied = self._length, 0
+        for block in self._blocks:
+            surplus = None if cut.maximum is None else self._length - cut.maximum
+            if surplus is not None and surplus <= 0:
+                break
+            held = len(block)
+            if cut.limit and before - self._length + held > cut.limit:
+                break
+            if block.top < cut.minimum if surplus is None else held <= surplus:
+                self._length -= held
+                emptied += 1
+                continue
+            if not cut.roughly:
+                count = block.position_of(cut.minimum) if surplus is None else surplus
+                self._blocks[emptied].drop(0, count)
+                self._length -= count
+            break
+        del self._blocks[:emptied], self._keys[:emptied]
+        return before - self._length
+
+    def _reaches_last_block(self, cut: Cut) -> bool:
+        """Return whether a trim may remove entries of the last block, which the fresh entries continue."""
+        if cut.maximum is None:
+            return cut.minimum > self._keys[-1]
+        return cut.maximum < len(self._fresh) + len(self._blocks[-1:][0])

@@ -1,0 +1,240 @@
+"""Streams: entries in order of their ids (`stream_blocks`), and their consumer groups (`stream_groups`).
+
+A stream may be empty, because it remembers its last id and its groups. It also has three counters, from which
+Redis estimates the lag of a group. So they are part of the state.
+
+Invariants between two commands
+    S1  `last_id` is not below the id of any entry
+    S2  `added` is an unsigned 64-bit number, as in Redis; clients see it as a signed one
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import islice
+from typing import Any, ClassVar, NamedTuple, Self
+
+from ironkv.message_pack import pack, unpack
+from ironkv.state.tables.feature_level import AS_REDIS_8
+from ironkv.state.types.overlay import layered_by_key
+from ironkv.state.types.stream_blocks import (
+    ACKNOWLEDGED,
+    DELETE_REFERENCES,
+    HALF_MAX,
+    KEEP_REFERENCES,
+    Block,
+    Cut,
+    Entries,
+    Id,
+    id_of,
+    signed,
+)
+from ironkv.state.types.stream_groups import UNKNOWN, Group, Held
+
+_BLOCK, _GROUP, _CONSUMER, _PENDING = range(4)
+
+
+class Stream:
+    """A stream: the only structure that may be empty while it is in a database (K3)."""
+
+    __slots__ = ("added", "entries", "groups", "last_id", "max_deleted")
+
+    type_name: ClassVar[bytes] = b"stream"
+
+    def __init__(self) -> None:
+        self.entries = Entries()
+        self.groups: dict[bytes, Group] = {}
+        self.last_id: Id = 0
+        """The highest id that an entry ever had, or that XSETID set."""
+        self.max_deleted: Id = 0
+        """The highest id of an entry that was removed individually."""
+        self.added = 0
+        """Number of entries ever added."""
+
+    def encoding(self) -> bytes:
+        return b"stream"
+
+    def __len__(self) -> int:
+        return len(self.entries)
+
+    def copy(self) -> Self:
+        return self._with(self.entries.copy(), {name: group.copy() for name, group in self.groups.items()})
+
+    def fork(self) -> Self:
+        return self._with(self.entries.fork(), layered_by_key(self.groups, Group.fork))
+
+    def _with(self, entries: Entries, groups: dict[bytes, Group]) -> Self:
+        """Return an equal stream that holds these entries and groups."""
+        new = self.__class__.__new__(self.__class__)
+        new.entries, new.groups = entries, groups
+        new.last_id, new.max_deleted, new.added = self.last_id, self.max_deleted, self.added
+        return new
+
+    def groups_in_order(self) -> list[tuple[bytes, Group]]:
+        """Return the groups by name, as Redis lists them."""
+        return sorted(self.groups.items())
+
+    # -- adding and removing
+
+    def add(self, id_: Id, words: list[bytes]) -> None:
+        """Add an entry with an id above `last_id`. `words` are field, value, field, value, and so on."""
+        self.entries.add(id_, words)
+        self.last_id = id_
+        self.added = (self.added + 1) & HALF_MAX
+
+    def remove(self, id_: Id) -> bool:
+        """Remove an entry and return whether it existed."""
+        was_there = self.entries.remove(id_)
+        if was_there and id_ > self.max_deleted:
+            self.max_deleted = id_
+        return was_there
+
+    def trim(self, cut: Cut, level: int = AS_REDIS_8) -> int:
+        """Remove entries from the front and return how many were removed. `level` is the feature level."""
+        if cut.references == KEEP_REFERENCES or (level < AS_REDIS_8 and not self.groups):
+            return self.entries.trim(cut)
+        before = len(self.entries)
+        last = 0
+        for ids in self.entries.to_trim(cut, lambda id_: self._may_delete(id_, cut.references), level):
+            for id_ in ids:
+                self.entries.remove(id_)
+                self._release(id_, cut.references)
+            last = ids[-1]
+        if level < AS_REDIS_8 and self.entries and self.entries.first() < last:
+            self.max_deleted = max(self.max_deleted, last)
+        return before - len(self.entries)
+
+    def delete(self, id_: Id, references: bytes) -> bool | None:
+        """Remove an entry and return whether it existed. Return None if it must stay, because of ACKED."""
+        if not self._may_delete(id_, references):
+            return None
+        self._release(id_, references)
+        return self.remove(id_)
+
+    def _may_delete(self, id_: Id, references: bytes) -> bool:
+        return references != ACKNOWLEDGED or not any(
+            id_ > group.last_id or id_ in group.pending for group in self.groups.values()
+        )
+
+    def _release(self, id_: Id, references: bytes) -> None:
+        if references == DELETE_REFERENCES:
+            for name in self.groups:
+                self.groups[name].release(id_)
+
+    # -- progress of a group (streamEstimateDistanceFromFirstEverEntry and related functions)
+
+    def pass_on(self, group: Group, id_: Id, level: int = AS_REDIS_8) -> None:
+        """Record that a group received the entry after its last one. `level` is the feature level."""
+        if level < AS_REDIS_8:
+            is_next = not (self.max_deleted >= self.entries.first() and self._has_gaps_from(id_))
+        else:
+            is_next = group.last_id >= self.entries.first() and not self._has_gaps_from(group.last_id)
+        if group.entries_read != UNKNOWN and is_next:
+            group.entries_read = signed(group.entries_read + 1)
+        elif self.added:
+            group.entries_read = self.count_up_to(id_)
+        group.last_id = id_
+
+    def lag(self, group: Group) -> int | None:
+        """Return the number of entries that a group has not read yet, or None if it is unknown."""
+        if not self.added or not self.entries:
+            return 0
+        if max(group.last_id, self.max_deleted) < self.entries.first():
+            return len(self.entries)
+        read = group.entries_read
+        if read == UNKNOWN or self._has_gaps_from(group.last_id):
+            read = self.count_up_to(group.last_id)
+            if read == UNKNOWN:
+                return None
+        return signed(self.added - read)
+
+    def _has_gaps_from(self, id_: Id) -> bool:
+        """Return whether an entry with this id or a higher one may have been removed individually."""
+        return bool(self.max_deleted) and id_ <= self.max_deleted
+
+    def count_up_to(self, id_: Id) -> int:
+        """Return how many entries were ever added up to this id, or UNKNOWN."""
+        if not self.added:
+            return 0
+        if id_ == self.last_id or (not self.entries and id_ < self.last_id):
+            return signed(self.added)
+        first = self.entries.first()
+        if id_ < self.last_id and id_ <= first and (not self.max_deleted or self.max_deleted < first):
+            return signed(self.added - len(self.entries) + (id_ == first))
+        return UNKNOWN
+
+    # -- snapshots
+
+    def pieces(self, maximum: int) -> Iterator[list[bytes]]:
+        """Yield packed parts: the counters, the blocks, then each group with consumers and pending ids."""
+        groups = (_GroupImage.of(name, group, group.all_held) for name, group in self.groups_in_order())
+        return map(list, _pieces(self._counters(), self.entries.blocks, groups, maximum))
+
+    def pieces_now(self, maximum: int) -> Callable[[], Iterator[Iterable[bytes]]]:
+        """Return a function that yields what `pieces` yields now, whatever changes later.
+
+        Packing takes most of the time, and as much memory as the stream. So each item is packed only when it
+        is taken from its piece.
+        """
+        counters = self._counters()
+        blocks = [block.sharing_data() for block in self.entries.blocks]
+        groups = [_GroupImage.of(name, group, group.held_now()) for name, group in self.groups_in_order()]
+        return lambda: _pieces(counters, blocks, groups, maximum)
+
+    def _counters(self) -> list[int]:
+        return [*_halves(self.last_id), *_halves(self.max_deleted), self.added]
+
+    @classmethod
+    def from_pieces(cls, encoding: bytes, items: list[bytes]) -> Self:
+        new = cls()
+        head = unpack(items[0])
+        new.last_id, new.max_deleted, new.added = id_of(*head[:2]), id_of(*head[2:4]), head[4]
+        new.extend(items[1:])
+        return new
+
+    def extend(self, items: list[bytes]) -> None:
+        for kind, *parts in map(unpack, items):
+            if kind == _BLOCK:
+                self.entries.add_block(Block.from_parts(*parts))
+            elif kind == _GROUP:
+                name, ms, sequence, entries_read = parts
+                self.groups[name] = Group(id_of(ms, sequence), entries_read)
+            elif kind == _CONSUMER:
+                name, consumer, seen_ms, active_ms = parts
+                self.groups[name].add_consumer(consumer, seen_ms).active_ms = active_ms
+            else:
+                name, held = parts
+                self.groups[name].hold_all((id_of(*each[:2]), *each[2:]) for each in held)
+
+
+def _halves(id_: Id) -> tuple[int, int]:
+    return id_ >> 64, id_ & HALF_MAX
+
+
+class _GroupImage(NamedTuple):
+    """What the pieces of a stream say about one group."""
+
+    name: bytes
+    rows: list[list[Any]]
+    """The group itself, and then each consumer."""
+    held: Callable[[], Iterator[Held]]
+
+    @classmethod
+    def of(cls, name: bytes, group: Group, held: Callable[[], Iterator[Held]]) -> _GroupImage:
+        rows: list[list[Any]] = [[_GROUP, name, *_halves(group.last_id), group.entries_read]]
+        rows += ([_CONSUMER, name, each.name, each.seen_ms, each.active_ms] for each in group.in_order())
+        return cls(name, rows, held)
+
+
+def _pieces(
+    counters: list[int], blocks: Sequence[Block], groups: Iterable[_GroupImage], maximum: int
+) -> Iterator[Iterable[bytes]]:
+    yield [pack(counters)]
+    step = max(1, maximum // 100)
+    for at in range(0, len(blocks), step):
+        yield (pack([_BLOCK, *block.parts()]) for block in blocks[at : at + step])
+    for group in groups:
+        yield map(pack, group.rows)
+        held = group.held()
+        while part := [[*_halves(id_), *rest] for id_, *rest in islice(held, maximum)]:
+            yield [pack([_PENDING, group.name, part])]

@@ -1,0 +1,113 @@
+"""Copy-on-write snapshot of the keyspace while it serves commands, without a fork and without a pause.
+
+`walk` encodes the groups that changed since the last snapshot, slot by slot. Before a write changes a slot
+that was not encoded yet, `before_write` detaches it. So all images show the state at the moment when
+`Capture` was created. It also keeps the data of databases that are cleared or swapped meanwhile.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from itertools import compress
+from typing import Any
+
+from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.keyspace.slot_codec import GROUP_SLOTS, GROUPS, encode_detached, encode_globals, slots_of
+from ironkv.state.slots import SLOTS
+from ironkv.state.types.values import Value
+
+Place = tuple[int, int]
+"""(database, slot)."""
+
+
+class Capture:
+    """Snapshot in progress.
+
+    It is created between two commands, and the keyspace then reports slot changes.
+    """
+
+    def __init__(self, keyspace: Keyspace) -> None:
+        self._keyspace = keyspace
+        self.stamp_ms = keyspace.stamp_ms
+        self.keys = sum(map(len, keyspace.used()))
+        self.extras = encode_globals(keyspace)
+        self.groups: list[tuple[int, int]] = []
+        self._values: dict[int, list[dict[bytes, Value]]] = {}
+        self._deadlines: dict[int, list[dict[bytes, int] | None]] = {}
+        self._todo: dict[int, bytearray] = {}
+        self._where: dict[int, int] = {}
+        """Identity of a slot's dict → `database * SLOTS + slot` at the start. SWAPDB moves the dict.
+
+        Slots outside `groups` are missing.
+        """
+        for database, changed in keyspace.mark_images():
+            # Copy the lists, because clearing a database empties its lists slot by slot.
+            index, values = database.index, database.values[:]
+            self._values[index], self._deadlines[index] = values, database.deadlines[:]
+            todo = self._todo[index] = bytearray(SLOTS)
+            for group in range(GROUPS):
+                first = group * GROUP_SLOTS
+                if changed.find(1, first, first + GROUP_SLOTS) >= 0:
+                    self.groups.append((index, group))
+                    todo[first : first + GROUP_SLOTS] = b"\1" * GROUP_SLOTS
+            numbers = range(index * SLOTS, (index + 1) * SLOTS)
+            self._where.update(zip(map(id, compress(values, todo)), compress(numbers, todo), strict=True))
+        self._early: dict[Place, Iterator[bytes]] = {}
+        """Images of the slots that have changed before `walk` has reached them."""
+        self._walked = 0
+        keyspace.before_write = self.before_write
+
+    def before_write(self, values: dict[bytes, Value]) -> None:
+        """Keep the image of the slot with these values before it changes, unless that is done."""
+        number = self._where.get(id(values))
+        if number is None:
+            return
+        index, slot = place = divmod(number, SLOTS)
+        if self._todo[index][slot]:
+            self._early[place] = self._detach(index, slot)
+
+    def _detach(self, index: int, slot: int) -> Iterator[bytes]:
+        image = encode_detached(self._values[index][slot], self._deadlines[index][slot])
+        self._todo[index][slot] = 0
+        return image
+
+    def walk(self) -> Iterator[tuple[tuple[int, int], list[Any] | None]]:
+        """Yield the parts of each group as `(group, [slot, part])`, then `(group, None)` at its end.
+
+        The keyspace may change between two of them. The end of the iteration ends the capture.
+        """
+        for group in self.groups:
+            self._walked += 1
+            for slot in slots_of(group[1]):
+                place = group[0], slot
+                for part in self._parts(place):
+                    yield group, [slot, part]
+            yield group, None
+        self.end()
+
+    def _parts(self, place: Place) -> Iterator[bytes]:
+        index, slot = place
+        return self._detach(index, slot) if self._todo[index][slot] else self._early.pop(place)
+
+    @property
+    def progress(self) -> float:
+        """Fraction of the groups that `walk` has reached, from 0 to 1."""
+        return self._walked / max(len(self.groups), 1)
+
+    def end(self) -> None:
+        """Stop tracking changes and release the state, which may have been cleared meanwhile."""
+        if self._keyspace.before_write == self.before_write:
+            self._keyspace.before_write = None
+        self._values, self._deadlines, self._where, self._early = {}, {}, {}, {}
+
+    def abandon(self) -> None:
+        """Abort the capture. Its groups remain due for the next one."""
+        self.end()
+        mark_changed(self._keyspace, self.groups)
+
+
+def mark_changed(keyspace: Keyspace, groups: Iterable[tuple[int, int]]) -> None:
+    """Make the next `Capture` include these groups even if they do not change."""
+    for index, group in groups:
+        changed = keyspace.database(index).changed
+        changed[group * GROUP_SLOTS : (group + 1) * GROUP_SLOTS] = b"\1" * GROUP_SLOTS

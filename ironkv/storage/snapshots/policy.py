@@ -1,0 +1,169 @@
+"""Snapshot policy: decides when to take a snapshot, and how much of the journal to keep.
+
+A snapshot is due once the journal has grown by a number of bytes or entries since the last one, or once
+applying them has taken long, because a restart repeats that work. It is also due if the last one is old and
+anything has changed. The journal is then trimmed up to the newest snapshot, except for a tail. From this
+tail, a follower that was briefly disconnected catches up, which is cheaper than a transfer of the whole
+state. The journal also keeps entries that a follower will need soon. Otherwise a follower that receives a
+snapshot while clients write would need the next one immediately, and so on.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections import deque
+from math import inf
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from ironkv.storage.snapshots.store import Manifest
+
+if TYPE_CHECKING:
+    from ironkv.config.settings import SnapshotSection
+
+MARK_BYTES: Final = 1 << 20
+"""Approximate bytes between two recorded log positions."""
+SNAPSHOT_MS_PER_BYTE: Final = 1e-4
+"""Approximate processor time in ms for each compressed byte of a snapshot."""
+RETRY_MS: Final = 60_000.0
+"""Delay in ms before the next snapshot after a failed one."""
+SHORT_RETRY_MS: Final = 2_000.0
+"""Delay in ms if a follower waits for a snapshot, or if the disk is short of space.
+
+Any snapshot may free some, because keys may have been deleted.
+"""
+SPARED: Final = 4
+"""Maximum journal kept for a follower that catches up, as a multiple of the growth that makes a snapshot due.
+
+A follower that lags more receives less than is written. The journal would then grow until the disk is full.
+"""
+
+
+class LogPosition(msgspec.Struct, frozen=True):
+    """Position in the log: the applied entry, and the bytes and apply time of all entries up to it."""
+
+    index: int
+    bytes: int
+    work_ms: float = 0.0
+
+
+class SnapshotPolicy:
+    """Counts log growth; `due` and `trim_to` return the decisions. Times are in ms of the steady clock."""
+
+    def __init__(self, settings: SnapshotSection, now: float) -> None:
+        self._settings = settings
+        self.applied = LogPosition(0, 0)
+        self.marks: deque[LogPosition] = deque()
+        """Recorded log positions, oldest first."""
+        self._last = LogPosition(0, 0)
+        """Log position when the newest snapshot began."""
+        self._begun = self._last
+        self._last_at = now
+        self._failed_at = -inf
+        self._size = 0
+        """Compressed bytes of the newest snapshot."""
+        self.snapshot_index = 0
+
+    def recovered(self, index: int, size: int) -> None:
+        """Record that the state was loaded from a snapshot of `size` bytes."""
+        self.applied = self._last = self._begun = LogPosition(index, 0)
+        self.snapshot_index, self._size = index, size
+        self.marks.clear()
+
+    def advanced(self, index: int, size: int, took_ms: float = 0.0) -> None:
+        """Record that entries up to `index` were applied. The new ones, of `size` bytes, took `took_ms`."""
+        self.applied = LogPosition(index, self.applied.bytes + size, self.applied.work_ms + took_ms)
+        if not self.marks or self.applied.bytes - self.marks[-1].bytes >= MARK_BYTES:
+            self.marks.append(self.applied)
+            longest = max(self._settings.trailing_log_bytes, SPARED * self._enough)
+            while self.marks[0].bytes < self.applied.bytes - longest:
+                self.marks.popleft()
+
+    @property
+    def _enough(self) -> int:
+        """Bytes of journal growth that make a snapshot due.
+
+        They are at least the size of the last snapshot. Otherwise rewriting a large state would cost more
+        than the writes themselves.
+        """
+        return max(self._settings.after_journal_bytes, self._size)
+
+    def _share_since(self, position: LogPosition) -> float:
+        """Return the bytes or the work since a position, as a share of what makes a snapshot due.
+
+        As with the bytes, the work must at least equal that of a snapshot.
+        """
+        enough_ms = max(self._settings.after_work_ms, self._size * SNAPSHOT_MS_PER_BYTE)
+        applied = self.applied
+        return max(
+            (applied.bytes - position.bytes) / self._enough, (applied.work_ms - position.work_ms) / enough_ms
+        )
+
+    @property
+    def behind(self) -> bool:
+        """Whether the next snapshot is already due while one is being taken."""
+        return self._share_since(self._begun) >= 1
+
+    @property
+    def entries_since(self) -> int:
+        """Entries applied since the newest snapshot began."""
+        return self.applied.index - self._last.index
+
+    def due(self, now: float, *, short_of_room: bool = False, wanted: bool = False) -> bool:
+        """Return whether a snapshot should begin.
+
+        `short_of_room`: the disk is short of space, and any snapshot lets the journal be trimmed. `wanted`: a
+        follower needs a snapshot, and there is none.
+        """
+        settings, entries = self._settings, self.entries_since
+        is_urgent = short_of_room or wanted
+        if entries <= 0 or now < self._failed_at + (SHORT_RETRY_MS if is_urgent else RETRY_MS):
+            return False
+        if wanted:
+            return True
+        if short_of_room:
+            return now - self._last_at >= SHORT_RETRY_MS
+        old = settings.interval_s and now - self._last_at >= settings.interval_s * 1000.0
+        return self._share_since(self._last) >= 1 or entries >= settings.after_entries or bool(old)
+
+    def is_near(self, now: float, within_ms: float) -> bool:
+        """Return whether a snapshot will soon be due: at half of the growth, or within `within_ms`."""
+        settings, share = self._settings, self._share_since(self._last)
+        old = settings.interval_s and now + within_ms - self._last_at >= settings.interval_s * 1000.0
+        return 2 * share >= 1 or 2 * self.entries_since >= settings.after_entries or bool(old)
+
+    def begun(self, now: float) -> None:
+        """Record that a snapshot of the applied state has begun."""
+        self._begun, self._last_at = self.applied, now
+
+    def finished(self, manifest: Manifest | None, size: int, now: float) -> None:
+        """Record the end of a snapshot: `size` is that of all its images. `manifest` is None if it failed."""
+        if manifest is None:
+            self._failed_at = now
+            return
+        self._last = self._begun
+        self.snapshot_index, self._size = manifest.index, size
+
+    def trim_to(self, pinned: int, matched: int, keep_tail: bool = True) -> int:
+        """Return the last entry that the journal may drop.
+
+        `pinned` is the index of the oldest snapshot that is being sent: its receiver needs all later entries.
+        `matched` is the highest index that all reachable followers have. Without `keep_tail`, free space is
+        more important than a short catch-up.
+        """
+        if not keep_tail:
+            return min(self.snapshot_index, pinned)
+        tail = max(
+            self.applied.index - self._settings.trailing_log_entries,
+            self._back(self._settings.trailing_log_bytes),
+        )
+        spared = max(matched, self._back(SPARED * self._enough))
+        return min(self.snapshot_index, pinned, tail, spared)
+
+    def _back(self, size: int) -> int:
+        """Return the entry after which about `size` bytes were applied; 0 if there were fewer."""
+        if self.applied.bytes <= size:
+            return 0
+        place = bisect_left(self.marks, self.applied.bytes - size, key=lambda mark: mark.bytes)
+        return self.marks[min(place, len(self.marks) - 1)].index

@@ -1,0 +1,549 @@
+"""Snapshot store: complete states by log index, in an LMDB environment of their own.
+
+Because of that, writing a snapshot never delays a commit of the journal.
+
+Tables      manifests   index u64 → record(manifest): a complete snapshot
+            images      database u8 | group u16 | index u64 | chunk u32 → record(chunk)
+
+    key      = the numbers, big-endian, so that LMDB sorts by them
+    record   = crc u32 | format u8 | flags u8 | body            (little-endian; the crc covers key and record)
+    chunk    = msgpack([slot, part, slot, part, …])             zstd; parts: see `state.keyspace.slot_codec`
+    manifest = msgpack of the fields of `Manifest`
+
+A group of eight slots is written if one of them has changed since the last snapshot. So a snapshot's image of
+a group is the one with the highest index from the snapshot's `base` to its own index. Snapshots share
+unchanged images. The state outside the slots is stored as group 0 of database 255.
+
+Invariants
+    S1  a manifest exists only if everything it needs is durable: it is written last, in its own transaction
+    S2  nothing that a kept manifest needs is removed before a newer manifest is durable
+    S3  images above the newest manifest are leftovers of an incomplete snapshot
+    S4  the manifest's digest covers all its groups, so a missing image is detected like a damaged one
+"""
+
+from __future__ import annotations
+
+import logging
+import struct
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass, fields
+from itertools import chain, islice
+from pathlib import Path
+from struct import Struct
+from typing import Any, Final, NamedTuple, TypeAlias
+
+import lmdb
+import zstandard
+from isal.isal_zlib import crc32
+
+from ironkv.errors import Fault
+from ironkv.message_pack import UnpackError, pack, unpack
+from ironkv.raft.configuration import ALONE, Configuration
+from ironkv.state.keyspace import slot_codec
+from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.storage.disk_space import is_full, preallocated_bytes
+from ironkv.storage.lmdb_env import open_env
+
+log = logging.getLogger(__name__)
+
+FORMAT: Final = 1
+LEVEL: Final = 1
+EXTRAS: Final = (255, 0)
+"""Group that stores the state outside the slots."""
+PRUNE_KEYS: Final = 1_000
+"""Maximum images removed in one transaction."""
+LOAD_BYTES: Final = 1 << 20
+"""Bytes of the records that are read at once while a snapshot is loaded."""
+WHOLE: Final = 1 << 62
+"""Size limit in bytes that no image reaches."""
+
+_KEY: Final = Struct(">BHQI")
+_INDEX: Final = Struct(">Q")
+_HEAD: Final = Struct("<IBB")
+_ZSTD, _LAST, _EMPTY = 1, 2, 4
+_RECEIVED = 1
+"""Flag of a manifest: the snapshot came from another node, and may be ahead of the journal."""
+
+Group: TypeAlias = tuple[int, int]
+"""(database, group)."""
+Record: TypeAlias = tuple[bytes, bytes]
+"""Key and value, as stored in the images table and as sent to a follower."""
+
+
+@dataclass(frozen=True, slots=True)
+class Manifest:
+    """Description of a complete snapshot."""
+
+    index: int
+    """Last entry whose effects it includes."""
+    term: int
+    """Term of that entry."""
+    base: int
+    """Minimum index of its images."""
+    stamp_ms: int
+    """Cluster time of the state, in ms."""
+    digest: bytes
+    """Result of `state.keyspace.slot_codec.digest_of_state`."""
+    membership: tuple[int, Configuration] = (0, ALONE)
+    """Members of the cluster as of `index`: the index of the entry that names them, and the configuration.
+
+    Index 0 means the members that the data directory was created with. See `StateMachine.membership`.
+    """
+    taken_ms: int = 0
+    """Wall-clock time in ms, for display only."""
+    took_ms: int = 0
+    keys: int = 0
+    bytes_written: int = 0
+    """Compressed bytes of the groups that had changed."""
+
+    def packed(self, flags: int = 0) -> bytes:
+        """Encode this manifest as a record of the manifests table."""
+        plain = {field.name: getattr(self, field.name) for field in fields(self)}
+        index, configuration = self.membership
+        plain["membership"] = [index, configuration.encode() if configuration.voters else b""]
+        return _sealed(_INDEX.pack(self.index), flags, pack(plain))
+
+    @classmethod
+    def unpacked(cls, record: bytes) -> Manifest:
+        """Decode a manifest record. Raises Damaged, or Fault if it is of another version."""
+        if len(record) < _HEAD.size:
+            raise Damaged("a snapshot's manifest is cut short")
+        try:
+            plain = unpack(record[_HEAD.size :])
+            key = _INDEX.pack(plain["index"])
+        except (ValueError, TypeError, LookupError, struct.error, UnpackError) as damage:
+            raise Damaged(f"a snapshot's manifest cannot be read: {damage!r}") from damage
+        _verified(key, record, f"the manifest of snapshot {plain['index']}")
+        if "members" in plain:  # format from before members could change
+            del plain["members"]
+            plain["membership"] = [0, b""]
+        if set(plain) != {field.name for field in fields(cls)}:
+            raise Fault(
+                f"the manifest of snapshot {plain['index']} has fields that this ironkv does not know: "
+                "upgrade this node"
+            )
+        if not _is_manifest(plain):
+            raise Damaged(f"the manifest of snapshot {plain['index']} is not valid")
+        index, configuration = plain["membership"]
+        try:
+            plain["membership"] = index, Configuration.decode(configuration) if configuration else ALONE
+        except Fault as fault:
+            raise Damaged(f"the manifest of snapshot {plain['index']}: {fault}") from fault
+        return cls(**plain)
+
+
+def lost_for_good(error: BaseException | None) -> bool:
+    """Return whether LMDB has reported its own state as unreliable (MDB_PANIC)."""
+    return isinstance(error, lmdb.PanicError) or isinstance(
+        getattr(error, "__cause__", None), lmdb.PanicError
+    )
+
+
+def _is_manifest(plain: dict[str, Any]) -> bool:
+    """Return whether all fields have the right types. The manifest may come from another node."""
+    membership = plain["membership"]
+    return (
+        type(plain["digest"]) is bytes
+        and type(membership) is list
+        and [type(part) for part in membership] == [int, bytes]
+        and all(type(value) is int for key, value in plain.items() if key not in ("digest", "membership"))
+    )
+
+
+class Chunk(NamedTuple):
+    """Part of a group's image. `last` marks the end of the group."""
+
+    group: Group
+    number: int
+    content: list[Any]
+    """Slots and their parts: slot, part, slot, part …."""
+    last: bool
+
+
+class Damaged(Fault):
+    """Error: an image or a manifest fails verification."""
+
+
+class SnapshotStore:
+    """Snapshots of one data directory. One thread writes; any thread reads, in short transactions."""
+
+    def __init__(self, path: Path, map_size: int = 1 << 40, *, readonly: bool = False) -> None:
+        self.path = path
+        try:
+            self._env = open_env(path, map_size, (b"manifests", b"images"), readonly=readonly)
+            self._manifests = self._env.open_db(b"manifests", create=False)
+            self._images = self._env.open_db(b"images", create=False)
+        except lmdb.Error as error:
+            raise Fault(f"snapshots {path} cannot be opened: {error}") from error
+        self.received: set[int] = set()
+        """Indexes of snapshots that came from another node (`storage.snapshots.journal_check`)."""
+        self._compress = zstandard.ZstdCompressor(level=LEVEL).compress
+        try:
+            self.manifests = self._read_manifests()
+        except BaseException:
+            self._env.close()
+            raise
+        self.room_for: Callable[[int, int, int], bool] = lambda size, held, written: True
+        """Whether the disk has space for further images (`DiskSpace.for_snapshot`)."""
+        self._written = 0
+        """Bytes of the images since `clear_leftovers`, with which each snapshot begins."""
+        self.digests: dict[Group, bytes] = {}
+        """Digests of the newest snapshot's groups, set by `load` and by `SnapshotWriter`."""
+
+    # -- contents
+
+    @property
+    def newest(self) -> Manifest | None:
+        return self.manifests[-1] if self.manifests else None
+
+    def _read_manifests(self) -> list[Manifest]:
+        try:
+            with self._env.begin(db=self._manifests) as txn:
+                records = [record for _, record in txn.cursor()]
+            manifests = [Manifest.unpacked(record) for record in records]
+        except Fault as fault:
+            raise type(fault)(f"{self.path}: {fault}") from fault
+        flagged = zip(manifests, records, strict=True)
+        self.received = {manifest.index for manifest, record in flagged if record[5] & _RECEIVED}
+        return manifests
+
+    def view(self) -> dict[str, int]:
+        """Return sizes in bytes."""
+        info, page = self._env.info(), self._env.stat()["psize"]
+        with self._env.begin() as txn:
+            used = page * sum(_pages(dict(txn.stat(db))) for db in (self._images, self._manifests))
+        size = page * (info["last_pgno"] + 1)
+        size += preallocated_bytes(self.path / "data.mdb", size)
+        return {"bytes_used": size, "bytes_free": max(0, size - used), "bytes_mapped": info["map_size"]}
+
+    # -- writing (one thread)
+
+    def clear_leftovers(self) -> None:
+        """Remove the images of a snapshot that was not completed (S3)."""
+        newest = self.newest.index if self.newest is not None else -1
+        self._remove(key for key, index in self._all_keys() if index > newest)
+        self._written = 0
+
+    def put(self, index: int, chunks: Iterable[Chunk]) -> int:
+        """Write images of the snapshot at `index` durably. Return their size in bytes. Raises Fault."""
+        return self.put_records([self._record(index, chunk) for chunk in chunks])
+
+    def put_records(self, records: list[Record]) -> int:
+        """Write image records durably, for example those of another node.
+
+        Return their bytes. Raises Fault.
+        """
+        size = sum(len(value) for _, value in records)
+        if not self.room_for(size, self.view()["bytes_free"], self._written):
+            raise Fault(
+                f"no room for a snapshot in {self.path}: the rest of the disk is the journal's reserve"
+            )
+        try:
+            with self._env.begin(write=True, db=self._images) as txn:
+                txn.cursor().putmulti(records)
+        except lmdb.Error as error:
+            raise Fault(self._explain(error)) from error
+        self._written += size
+        return size
+
+    def _explain(self, error: lmdb.Error) -> str:
+        why = "the disk is full" if is_full(self.path) else str(error)
+        return f"snapshots {self.path} could not be written: {why}"
+
+    def _record(self, index: int, chunk: Chunk) -> Record:
+        key = _KEY.pack(*chunk.group, index, chunk.number)
+        flags = _LAST if chunk.last else 0
+        body: bytes = b""
+        if chunk.content:
+            body = pack(chunk.content)
+            small = self._compress(body)
+            if len(small) < len(body):
+                body, flags = small, flags | _ZSTD
+        else:
+            flags |= _EMPTY
+        return key, _sealed(key, flags, body)
+
+    def finish(self, manifest: Manifest, *, received: bool = False) -> None:
+        """Write the manifest, which makes the snapshot current (S1).
+
+        `received`: it came from another node.
+        """
+        key = _INDEX.pack(manifest.index)
+        try:
+            with self._env.begin(write=True, db=self._manifests) as txn:
+                txn.put(key, manifest.packed(_RECEIVED if received else 0))
+        except lmdb.Error as error:
+            raise Fault(self._explain(error)) from error
+        self.received = self.received | {manifest.index} if received else self.received - {manifest.index}
+        self.manifests = [*(each for each in self.manifests if each.index < manifest.index), manifest]
+
+    def forget_above(self, index: int) -> None:
+        """Delete the manifests of all snapshots after `index`. Their images become leftovers (S3)."""
+        gone = [manifest for manifest in self.manifests if manifest.index > index]
+        with self._env.begin(write=True, db=self._manifests) as txn:
+            for manifest in gone:
+                txn.delete(_INDEX.pack(manifest.index))
+        self.manifests = [manifest for manifest in self.manifests if manifest.index <= index]
+
+    def prune(self, keep: int, pinned: int) -> None:
+        """Remove all snapshots except the `keep` newest and those from index `pinned` on (S2).
+
+        Images are removed in small transactions.
+        """
+        old = [manifest for manifest in self.manifests[:-keep] if manifest.index < pinned]
+        kept = self.manifests[len(old) :]
+        if old:
+            with self._env.begin(write=True, db=self._manifests) as txn:
+                for manifest in old:
+                    txn.delete(_INDEX.pack(manifest.index))
+            self.manifests = kept
+        if kept:
+            self._remove(self._superseded(kept[0]))
+
+    def _superseded(self, oldest: Manifest) -> Iterator[bytes]:
+        """Yield the keys of images that neither `oldest` nor a later snapshot needs."""
+        held: list[bytes] = []
+        of: tuple[int, int, int] | None = None
+        for key, index in self._all_keys():
+            database, group, _, _ = _KEY.unpack(key)
+            if of != (database, group, index):
+                replaced = of is not None and of[:2] == (database, group) and index <= oldest.index
+                if replaced or (of is not None and of[2] < oldest.base):
+                    yield from held
+                of, held = (database, group, index), []
+            held.append(key)
+        if of is not None and of[2] < oldest.base:
+            yield from held
+
+    def _all_keys(self) -> Iterator[tuple[bytes, int]]:
+        """Yield each image's key and its snapshot's index, read in short transactions."""
+        start = b""
+        while True:
+            with self._env.begin(db=self._images) as txn:
+                cursor = txn.cursor()
+                if not cursor.set_range(start):
+                    return
+                keys = list(islice(cursor.iternext(values=False), PRUNE_KEYS))
+            for key in keys:
+                if len(key) != _KEY.size:
+                    raise Damaged(f"{self.path} has an image under {key[:32]!r}, which is not a valid key")
+                yield key, _KEY.unpack(key)[2]
+            start = keys[-1] + b"\0"
+
+    def image_indexes(self) -> Iterator[int]:
+        """Return the snapshot index of every stored chunk."""
+        return (index for _, index in self._all_keys())
+
+    def _remove(self, keys: Iterator[bytes]) -> None:
+        while batch := list(islice(keys, PRUNE_KEYS)):
+            with self._env.begin(write=True, db=self._images) as txn:
+                for key in batch:
+                    txn.delete(key)
+
+    # -- reading
+
+    def plan(self, manifest: Manifest) -> list[tuple[Group, int]]:
+        """Return the groups of a snapshot, each with the index of its image."""
+        newest: dict[Group, int] = {}
+        for key, index in self._all_keys():
+            if manifest.base <= index <= manifest.index:
+                database, group, _, _ = _KEY.unpack(key)
+                newest[database, group] = index
+        return list(newest.items())
+
+    def records(self, group: Group, index: int, after: int = -1, maximum: int = WHOLE) -> list[Record]:
+        """Return the records of one image after its chunk `after`, until they exceed `maximum` bytes.
+
+        Return none if the image does not have that chunk. Raises Damaged if records are missing.
+        """
+        begin = _KEY.pack(*group, index, max(after, 0))
+        found: list[Record] = []
+        size, cut = 0, False
+        with self._env.begin(db=self._images) as txn:
+            cursor = txn.cursor()
+            cursor.set_range(begin)
+            for key, value in cursor:
+                if key[:-4] != begin[:-4]:
+                    break
+                found.append((key, value))
+                size += len(value) if self.chunk_of(key) > after else 0
+                if cut := size > maximum and not _is_last(value):
+                    break
+        if found or after < 0:
+            check_whole(self.path, group, found, f" of snapshot {index}", first=max(after, 0), cut=cut)
+        return found if after < 0 else found[1:]
+
+    @staticmethod
+    def group_of(key: bytes) -> Group:
+        """Return the group of a record."""
+        database, group, _, _ = _KEY.unpack(key)
+        return database, group
+
+    @staticmethod
+    def chunk_of(key: bytes) -> int:
+        """Return the number of a record's chunk within its group."""
+        chunk: int = _KEY.unpack(key)[3]
+        return chunk
+
+    def load(self, manifest: Manifest, keyspace: Keyspace) -> Iterator[float]:
+        """Fill an empty keyspace. Yield the progress from 0 to 1, so that the caller may pause.
+
+        Verifies every checksum, and finally the digest of the whole state. Raises Damaged.
+        """
+        plan = self.plan(manifest)
+        digests: dict[Group, bytes] = {}
+
+        held = (self._image(group, index) for group, index in plan)
+        for done in loading(self.path, manifest, held, keyspace, digests):
+            yield done / len(plan)
+        self.digests = digests
+
+    def verify(self, manifest: Manifest) -> Iterator[float]:
+        """Check a snapshot as `load` does, but keep none of its keys in memory. Raises Damaged."""
+        plan = self.plan(manifest)
+        held = (self._image(group, index) for group, index in plan)
+        try:
+            for done in loading(self.path, manifest, held, Keyspace(), {}, skips_keys=True):
+                yield done / len(plan)
+        except MemoryError as error:  # a record may claim any size
+            raise Damaged(f"{self.path}: a record does not fit into memory") from error
+
+    def _image(self, group: Group, index: int) -> Iterator[Record]:
+        """Yield the records of one image, which are read a few at a time. Raises Damaged."""
+        after = -1
+        while records := self.records(group, index, after, LOAD_BYTES):
+            yield from records
+            key, record = records[-1]
+            if _is_last(record):
+                return
+            after = self.chunk_of(key)
+
+    def close(self) -> None:
+        self._env.close()
+
+
+def loading(
+    path: Path,
+    manifest: Manifest,
+    held: Iterable[Iterable[Record]],
+    keyspace: Keyspace,
+    digests: dict[Group, bytes],
+    *,
+    skips_keys: bool = False,
+) -> Iterator[int]:
+    """Fill an empty keyspace from the records of all groups of a snapshot, one record at a time.
+
+    Yields the number of the present group, from 1, after each record. Stores the groups' digests in
+    `digests`. Raises Damaged if records are damaged or missing. With `skips_keys`, the keys are only hashed.
+    """
+    beside = b""
+    for number, image in enumerate(held, 1):
+        records = iter(image)
+        first = next(records)
+        group = SnapshotStore.group_of(first[0])
+        contents = (open_record(path, key, record) for key, record in chain([first], records))
+        if group == EXTRAS:
+            beside = b"".join(part for content in contents for part in content[1::2])
+            slot_codec.decode_globals(keyspace, beside)
+            yield number
+            continue
+        digest = slot_codec.GroupDigest()
+        loader = slot_codec.SlotLoader(keyspace.database(group[0]))
+        for content in contents:
+            digest.add(content)
+            if not skips_keys:
+                for slot, part in zip(content[::2], content[1::2], strict=True):
+                    loader.add(slot, part)
+            yield number
+        loader.end()
+        if value := digest.value():
+            digests[group] = value
+    if slot_codec.digest_of_state(digests, beside, manifest.stamp_ms) != manifest.digest:
+        raise Damaged(f"{path}: snapshot {manifest.index} is not whole: its digest does not match")
+    keyspace.advance(manifest.stamp_ms)
+    keyspace.applied_index = manifest.index
+
+
+def _pages(stat: dict[str, Any]) -> int:
+    return int(stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"])
+
+
+# -- records
+
+
+def _sealed(key: bytes, flags: int, body: bytes) -> bytes:
+    head = _HEAD.pack(0, FORMAT, flags)[4:]
+    return crc32(body, crc32(head, crc32(key))).to_bytes(4, "little") + head + body
+
+
+def _verified(key: bytes, record: bytes, what: str) -> bytes:
+    """Return the body of a record. Raises Damaged, or Fault if it has another format."""
+    if len(record) < _HEAD.size:
+        raise Damaged(f"{what} is cut short")
+    crc, version, _ = _HEAD.unpack_from(record)
+    if crc != crc32(memoryview(record)[4:], crc32(key)):
+        raise Damaged(f"{what} is damaged (checksum)")
+    if version != FORMAT:
+        raise Fault(f"{what} has format {version}, this ironkv reads {FORMAT}")
+    return record[_HEAD.size :]
+
+
+def open_record(path: Path, key: bytes, record: bytes) -> list[Any]:
+    """Return the content of a chunk's record: slot, part, slot, part …. Raises Damaged."""
+    what = _named(path, key)
+    body = _verified(key, record, what)
+    flags = record[5]
+    if flags & _EMPTY:
+        return []
+    try:
+        plain = zstandard.decompress(body) if flags & _ZSTD else body
+        content: list[Any] = unpack(plain)
+    except (zstandard.ZstdError, ValueError, UnpackError) as error:
+        raise Damaged(f"{what} cannot be read: {error}") from error
+    if type(content) is not list or [*map(type, content)] != [int, bytes] * (len(content) // 2):
+        raise Damaged(f"{what} is not valid")
+    return content
+
+
+def rekeyed(path: Path, key: bytes, record: bytes, index: int) -> Record:
+    """Return the same record for the snapshot at `index`. Raises Damaged."""
+    database, group, _, chunk = _KEY.unpack(key)
+    body = _verified(key, record, _named(path, key))
+    new = _KEY.pack(database, group, index, chunk)
+    return new, _sealed(new, record[5], body)
+
+
+def unsealed(path: Path, sent: Any, index: int) -> Record:
+    """Verify and return a record of the snapshot at `index` that another node sent. Raises Damaged."""
+    match sent:
+        case [bytes(key), bytes(record)] if len(key) == _KEY.size:
+            pass
+        case _:
+            raise Damaged("a node sent something that is not a snapshot record")
+    if _KEY.unpack(key)[2] != index:
+        raise Damaged("a node sent a record of another snapshot")
+    _verified(key, record, _named(path, key))
+    return key, record
+
+
+def _named(path: Path, key: bytes) -> str:
+    database, group, index, chunk = _KEY.unpack(key)
+    return f"{path}: chunk {chunk} of database {database}, group {group}, of snapshot {index}"
+
+
+def check_whole(
+    path: Path, group: Group, records: list[Record], of: str = "", *, first: int = 0, cut: bool = False
+) -> None:
+    """Raise Damaged unless the records are all chunks of an image from `first` on, in order.
+
+    `cut`: the last chunks were not requested.
+    """
+    numbers = [_KEY.unpack(key)[3] for key, _ in records]
+    lasts = [_is_last(value) for _, value in records]
+    expected = [False] * (len(records) - 1) + [not cut]
+    if numbers != list(range(first, first + len(records))) or lasts != expected:
+        raise Damaged(f"{path}: the image of database {group[0]}, group {group[1]}{of} is not whole")
+
+
+def _is_last(record: bytes) -> bool:
+    return len(record) > 5 and bool(record[5] & _LAST)

@@ -1,0 +1,316 @@
+"""Snapshot writer: encodes the state in slices on the event loop, and writes it in a separate thread.
+
+    begin → imaging (slices) → written → durable (the journal has all of it too) → current → old ones pruned
+
+The thread also computes the digests and compresses the images. A check walks the state in the same way but
+only hashes it: replicas compare the digests (`replication.comparison`). A group that a check has hashed is
+not hashed again until it changes, but still counts as changed for the next snapshot.
+
+No method waits: `step` does one slice and returns when to call it again.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from typing import Any, Final, Protocol
+
+from ironkv.raft.configuration import Configuration
+from ironkv.state.keyspace import slot_codec
+from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.storage.io_thread import Done
+from ironkv.storage.snapshots.capture import Capture, mark_changed
+from ironkv.storage.snapshots.chunks import Chunker, Digests, extras
+from ironkv.storage.snapshots.store import Chunk, Group, Manifest, SnapshotStore
+
+log = logging.getLogger(__name__)
+
+SLICE_MS: Final = 1.0
+PAUSE_MS: Final = 2.0
+BUSY_PAUSE_MS: Final = 20.0
+"""Pause in ms between two slices while clients keep the event loop busy.
+
+A snapshot costs clients more than its slices: copies before writes, and the thread's share of the
+interpreter. So it runs slowly: 16 s for a million keys.
+"""
+BEHIND_PAUSE_MS: Final = 6.0
+"""Pause in ms if the journal grows faster than snapshots are taken: only a complete one lets it be
+trimmed."""
+ORDER_BYTES: Final = 2 << 20
+"""Image bytes handed to the disk thread at once."""
+QUEUED_MAX: Final = 16 << 20
+"""Maximum image bytes waiting for the disk. Beyond that, the walk waits too."""
+REHASHED_SHARE: Final = 16
+"""One in this many groups is hashed again by each check even if unchanged, which reveals damaged memory."""
+
+
+class AppliedState(Protocol):
+    """The state to capture: what `state.machine.state_machine` has made of the log."""
+
+    keyspace: Keyspace
+    applied: int
+    membership: tuple[int, Configuration]
+
+
+class WriterEnv(Protocol):
+    """Everything that the writer needs from outside."""
+
+    def steady_ms(self) -> float: ...
+
+    def wall_ms(self) -> float: ...
+
+    def in_thread(self, work: Callable[[], object], done: Done) -> None:
+        """Run `work` outside the event loop, in order. `done` is then called on the loop."""
+
+    def durable_index(self) -> int:
+        """Return the highest journal entry on disk."""
+
+
+class _Job:
+    """Snapshot or check in progress."""
+
+    def __init__(
+        self,
+        imaging: Capture,
+        machine: AppliedState,
+        term: int,
+        started: float,
+        *,
+        stored: bool,
+        checked: bool,
+    ) -> None:
+        self.imaging = imaging
+        self.stored, self.checked = stored, checked
+        """Whether this is a snapshot, and whether other replicas hash the same state."""
+        self.index, self.membership = machine.applied, machine.membership
+        self.term, self.started = term, started
+        self.walk: Iterator[tuple[Group, list[Any] | None]] | None = imaging.walk()
+        self.cutter = Chunker()
+        self.chunks: list[Chunk] = []
+        """Complete chunks not yet handed to the disk thread."""
+        self.chunks_bytes = 0
+        self.orders = 0
+        """Number of tasks that the disk thread has not finished."""
+        self.queued = 0
+        """Image bytes waiting for the disk."""
+        self.digests = Digests()
+        self.digest = b""
+        """Digest of the whole state, once a check has computed it."""
+        self.bytes_written = 0
+        self.finishing = False
+
+
+class SnapshotWriter:
+    """Takes one snapshot at a time. It calls `finished(manifest)` on the loop, with None after a failure."""
+
+    def __init__(
+        self,
+        env: WriterEnv,
+        machine: AppliedState,
+        snapshots: SnapshotStore,
+        finished: Callable[[Manifest | None], None],
+        hashed: Callable[[int, bytes], None],
+    ) -> None:
+        """`hashed(index, digest)` is called on the loop, with a digest that other replicas compute too."""
+        self._env = env
+        self._machine = machine
+        self._snapshots = snapshots
+        self._finished = finished
+        self._hashed = hashed
+        self._job: _Job | None = None
+        self._digests: dict[Group, bytes] = {}
+        """Digests of groups that, according to checks, differ from their newest images."""
+        self._checks = 0
+        self.keep = 1
+        self.pinned = 1 << 63
+        """Index from which on all snapshots are kept, because one of them is being sent."""
+        self.error: str | None = None
+        """Error of the newest attempt, if it failed."""
+        self.longest_slice_ms = 0.0
+
+    @property
+    def active(self) -> bool:
+        """Whether a snapshot is being taken."""
+        return self._job is not None and self._job.stored
+
+    @property
+    def checking(self) -> bool:
+        """Whether the state is being hashed for a check only."""
+        return self._job is not None and not self._job.stored
+
+    @property
+    def progress(self) -> float:
+        """Fraction of the current snapshot that is encoded, from 0 to 1."""
+        return self._job.imaging.progress if self._job is not None and self._job.stored else 0.0
+
+    def begin(self, term: int, *, checked: bool = False) -> bool:
+        """Begin a snapshot of the current state. Return False if one is in progress or nothing is new.
+
+        `term` is that of the last applied entry. `checked`: other replicas hash the same state.
+        """
+        newest = self._snapshots.newest
+        if self.active or self._machine.applied <= (newest.index if newest is not None else 0):
+            return False
+        self.abandon()
+        now = self._env.steady_ms()
+        imaging = Capture(self._machine.keyspace)
+        job = self._job = _Job(imaging, self._machine, term, now, stored=True, checked=checked)
+        job.orders += 1
+        self._env.in_thread(self._snapshots.clear_leftovers, lambda error: self._written(job, 0, error))
+        return True
+
+    def check(self) -> None:
+        """Begin to hash the current state, unless a snapshot or a check is in progress."""
+        if self._job is not None:
+            return
+        keyspace = self._machine.keyspace
+        self._checks += 1
+        again = range(self._checks % REHASHED_SHARE, slot_codec.GROUPS, REHASHED_SHARE)
+        mark_changed(keyspace, [(database.index, group) for database in keyspace.used() for group in again])
+        now = self._env.steady_ms()
+        self._job = _Job(Capture(keyspace), self._machine, 0, now, stored=False, checked=True)
+
+    def abandon(self) -> None:
+        """Abort the current job and forget the results of checks: the state will be replaced or captured."""
+        if self._job is not None:
+            self._job.imaging.abandon()
+            self._job = None
+        mark_changed(self._machine.keyspace, self._digests)
+        self._digests = {}
+
+    def step(self, busy: bool, *, hurry: bool = False) -> float | None:
+        """Do one slice. Return the ms until the next call, or None if nothing is in progress."""
+        job = self._job
+        if job is None:
+            return None
+        if job.walk is None:
+            self._try_to_finish(job)
+        elif job.queued < QUEUED_MAX:
+            started = self._env.steady_ms()
+            self._walk(job, job.walk, started + SLICE_MS)
+            self.longest_slice_ms = max(self.longest_slice_ms, self._env.steady_ms() - started)
+        if not busy:
+            return PAUSE_MS
+        return BEHIND_PAUSE_MS if hurry else BUSY_PAUSE_MS
+
+    # -- on the event loop
+
+    def _walk(self, job: _Job, walk: Iterator[tuple[Group, list[Any] | None]], until: float) -> None:
+        take, chunks = job.cutter.take, job.chunks
+        for group, piece in walk:
+            if piece is not None:
+                job.chunks_bytes += len(piece[1])
+            if (chunk := take(group, piece)) is not None:
+                chunks.append(chunk)
+                if job.chunks_bytes >= ORDER_BYTES:
+                    chunks = self._order(job)
+            if self._env.steady_ms() >= until:
+                return
+        job.walk = None
+        job.chunks.append(extras(job.imaging.extras))
+        self._order(job)
+
+    def _order(self, job: _Job) -> list[Chunk]:
+        """Hand the complete chunks to the disk thread. Return the list for the next ones."""
+        chunks, size = job.chunks, job.chunks_bytes
+        job.chunks, job.chunks_bytes = [], 0
+        job.queued += size
+        job.orders += 1
+        self._env.in_thread(lambda: self._write(job, chunks), lambda error: self._written(job, size, error))
+        return job.chunks
+
+    def _written(self, job: _Job, size: int, error: BaseException | None) -> None:
+        job.queued -= size
+        job.orders -= 1
+        if error is not None and job is self._job:
+            self._fail(job, error)
+
+    def _try_to_finish(self, job: _Job) -> None:
+        """Make the snapshot current once it is written and the journal has all its entries on disk."""
+        # Wait for every task, however small: if one failed, the manifest would refer to missing images.
+        if job.orders or job.finishing or self._env.durable_index() < job.index:
+            return
+        job.finishing = True
+        if not job.stored:
+            self._env.in_thread(lambda: self._digest(job), lambda error: self._checked(job, error))
+            return
+        newest = self._snapshots.newest
+        manifest = Manifest(
+            index=job.index,
+            term=job.term,
+            base=newest.base if newest is not None else job.index,
+            stamp_ms=job.imaging.stamp_ms,
+            digest=b"",
+            membership=job.membership,
+            taken_ms=int(self._env.wall_ms()),
+            took_ms=int(self._env.steady_ms() - job.started),
+            keys=job.imaging.keys,
+            bytes_written=job.bytes_written,
+        )
+        self._env.in_thread(lambda: self._finish(job, manifest), lambda error: self._ended(job, error))
+
+    def _ended(self, job: _Job, error: BaseException | None) -> None:
+        if job is not self._job:
+            return
+        if error is not None:
+            self._fail(job, error)
+            return
+        self._job = None
+        self.error = None
+        newest = self._snapshots.newest
+        self._finished(newest)
+        if job.checked and newest is not None:
+            self._hashed(newest.index, newest.digest)
+        # Prune in a separate task: the snapshot is current and the journal may be trimmed, even if pruning
+        # fails.
+        self._env.in_thread(lambda: self._snapshots.prune(self.keep, self.pinned), self._pruned)
+
+    def _checked(self, job: _Job, error: BaseException | None) -> None:
+        if job is not self._job:
+            return
+        if error is not None:
+            log.error("the state at entry %d could not be hashed: %s", job.index, error)
+            self.abandon()
+            return
+        self._job = None
+        stored = self._snapshots.digests
+        changed = {**self._digests, **job.digests.by_group}
+        self._digests = {
+            group: digest for group, digest in changed.items() if digest != stored.get(group, b"")
+        }
+        self._hashed(job.index, job.digest)
+
+    def _pruned(self, error: BaseException | None) -> None:
+        if error is not None:
+            log.error("old snapshots could not be removed; the next snapshot will retry: %s", error)
+
+    def _fail(self, job: _Job, error: BaseException) -> None:
+        if not job.stored:
+            self.abandon()
+            return
+        self.error = str(error)
+        log.error("the snapshot at entry %d failed: %s", job.index, error)
+        self.abandon()
+        self._finished(None)
+
+    # -- in the thread
+
+    def _write(self, job: _Job, chunks: list[Chunk]) -> None:
+        for chunk in chunks:
+            job.digests.add(chunk)
+        if job.stored:
+            job.bytes_written += self._snapshots.put(job.index, chunks)
+
+    def _digest(self, job: _Job) -> None:
+        changed = {**self._snapshots.digests, **self._digests, **job.digests.by_group}
+        digests = {group: digest for group, digest in changed.items() if digest}
+        job.digest = slot_codec.digest_of_state(digests, job.imaging.extras, job.imaging.stamp_ms)
+
+    def _finish(self, job: _Job, manifest: Manifest) -> None:
+        snapshots = self._snapshots
+        changed = {**snapshots.digests, **job.digests.by_group}
+        digests = {group: digest for group, digest in changed.items() if digest}
+        digest = slot_codec.digest_of_state(digests, job.imaging.extras, manifest.stamp_ms)
+        snapshots.finish(replace(manifest, digest=digest))
+        snapshots.digests = digests

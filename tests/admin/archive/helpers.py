@@ -1,0 +1,102 @@
+"""What the tests of archives share."""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import json
+import subprocess
+import sys
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from ironkv.admin.archive.bucket import Bucket
+from ironkv.admin.archive.objects import Archive
+from ironkv.admin.archive.source import Source
+from ironkv.admin.archive.upkeep import Policy
+from ironkv.admin.archive.uploader import Uploader
+from ironkv.admin.client.access import Access
+from ironkv.admin.client.connection import ErrorReply, info
+from ironkv.admin.diagnosis.node_status import fields
+from ironkv.cli.__main__ import main
+from ironkv.storage.snapshots.store import Manifest
+from ironkv.testing import Node, wait_for
+
+
+class Ran(NamedTuple):
+    status: int
+    out: str
+    err: str
+
+    @property
+    def json(self) -> Any:
+        assert self.status == 0, self.out + self.err
+        return json.loads(self.out)
+
+
+def ironkv(*words: object) -> Ran:
+    """Run a command line in this process."""
+    out, err = io.StringIO(), io.StringIO()
+    with contextlib.redirect_stdout(out), contextlib.redirect_stderr(err):
+        status = main([*map(str, words)])
+    return Ran(status, out.getvalue(), err.getvalue())
+
+
+def at_owner(node: Access, *words: Any) -> Any:
+    """Run a command, and follow MOVED. redis-py leaves sockets to the garbage collector after a redirect."""
+    while True:
+        try:
+            with node.connect() as client:
+                return client.call(*words)
+        except ErrorReply as error:
+            if error.code == "MOVED":
+                node = replace(node, port=int(str(error).rpartition(":")[2]))
+            elif error.code not in ("TRYAGAIN", "CLUSTERDOWN"):
+                raise
+
+
+def restore(url: str, into: Path, *words: object) -> Ran:
+    return ironkv("restore", url, "--cluster", "restored", "--into", f"node1={into}", "--json", "-q", *words)
+
+
+def uploader_of(
+    url: str, node: Node, policy: Policy | None = None, recipients: Sequence[Any] = ()
+) -> Uploader:
+    archive = Archive(Bucket(url, create=True), recipients=recipients)
+    uploader = Uploader(archive, lambda: Source([Access(node.host, node.port)]), policy or Policy())
+    uploader.upkeep.wait_for_entries = uploader.upload
+    return uploader
+
+
+def catch_up(uploader: Uploader) -> None:
+    while not uploader.upload():
+        pass
+
+
+def start_uploader(url: str, nodes: Sequence[Node], log: Path, *words: str) -> subprocess.Popen[bytes]:
+    """Start `ironkv archive` as a process."""
+    others = [word for node in nodes[1:] for word in ("--node", node.address)]
+    command = [sys.executable, "-m", "ironkv.cli", "archive", url, "-p", str(nodes[0].port), *others, *words]
+    with log.open("ab") as out:
+        return subprocess.Popen(command, stdout=out, stderr=out)
+
+
+def state_of(node: Node) -> Manifest:
+    """Return the index and the digest of a node's state, as the node itself computes it."""
+    found: list[Any] = []
+
+    def is_taken() -> bool:
+        with contextlib.suppress(ErrorReply, OSError), node.connect(timeout=120) as client:
+            found.append(client.call("IRONKV", "BACKUP"))
+        return bool(found)
+
+    wait_for(is_taken, "a snapshot", 120)
+    return Manifest.unpacked(found[0][0])
+
+
+def mark_of(node: Node) -> dict[str, str]:
+    """Return what a node reports about its first archive; nothing if it has none."""
+    with node.connect() as client:
+        return fields(info(client.call("INFO", "persistence")).get("ironkv_archive0", ""))

@@ -1,0 +1,150 @@
+"""Backup, archive and restore of a sharded cluster of real nodes, while slots move under writes."""
+
+from __future__ import annotations
+
+import shutil
+import threading
+import time
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from ironkv.cli.online import backup_shards, import_target
+from ironkv.state.rdb import file
+from ironkv.state.slots import slot_of
+from ironkv.testing import Node, ShardedCluster, wait_for
+from tests.admin.archive.helpers import Ran, at_owner, ironkv, start_uploader
+from tests.cli.test_shard_directories import state_of
+
+KEYS = 1_000
+COUNTERS = [b"counter:%d" % number for number in range(40)]
+
+
+@contextmanager
+def counting(node: Node) -> Iterator[Counter[bytes]]:
+    """Increment the counters during the block, and provide their acknowledged values."""
+    counts: Counter[bytes] = Counter(dict.fromkeys(COUNTERS, 0))
+    stopping = threading.Event()
+
+    def work() -> None:
+        while not stopping.wait(0.005):
+            key = COUNTERS[counts.total() % len(COUNTERS)]
+            counts[key] = at_owner(node.access, "INCR", key)
+
+    thread = threading.Thread(target=work)
+    thread.start()
+    try:
+        yield counts
+    finally:
+        stopping.set()
+        thread.join()
+
+
+def restore(source: object, nodes: Mapping[str, Node], into: Mapping[str, Path], *more: object) -> Ran:
+    words = [f"--into={name}/node1={path}" for name, path in into.items()]
+    first = f"--address=shard1/node1={nodes['shard1'].address}:{nodes['shard1'].settings.cluster_port}"
+    return ironkv("restore", source, "--cluster=new", *words, first, "--json", "-q", *more)
+
+
+def assert_whole(into: Mapping[str, Path], before: Mapping[bytes, int], after: Mapping[bytes, int]) -> None:
+    """Check that each key is once in the shard that serves it, and each counter within these limits."""
+    found: dict[bytes, object] = {}
+    for db in (state_of(path).database(0) for path in into.values()):
+        assert len(db) == db.key_count()
+        assert not found.keys() & {*db.keys()}
+        found |= {key: db.find(key) for key in db.keys()}  # noqa: SIM118
+    for key in COUNTERS:
+        value = found.pop(key, b"0")
+        assert isinstance(value, bytes)
+        assert before[key] <= int(value) <= after[key] + 1
+    assert found.keys() == {b"large", *(b"key:%d" % number for number in range(KEYS))}
+
+
+def import_keys(node: Node, path: Path) -> None:
+    items = [file.Item(0, b"key:%d" % number, b"v", None) for number in range(KEYS)]
+    with path.open("wb") as out:
+        file.write(out, [*items, file.Item(0, b"large", bytes(range(100)), None)])
+    assert ironkv("import", path, "-p", node.port, "--json").json["written"] == KEYS + 1
+
+
+def test_all_shards_are_restored_across_moves(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(import_target, "WHOLE_MAX", 50)
+    flaws, flaw_of = ["so the snapshots are repeated"], backup_shards.flaw_of
+    monkeypatch.setattr(backup_shards, "flaw_of", lambda files: flaws.pop() if flaws else flaw_of(files))
+    url = f"file://{tmp_path}/archive"
+
+    def archived() -> list[str]:
+        listed = ironkv("archive", "list", url, "--json")
+        shards = listed.json.get("shards", []) if listed.status == 0 else []
+        return [each["shard"] for each in shards if each["ranges"]]
+
+    with ShardedCluster(2, 1, parent=tmp_path) as cluster:
+        second = cluster.shards["shard2"].nodes[0]
+        import_keys(second, tmp_path / "dump.rdb")
+        uploader = start_uploader(url, [second], tmp_path / "uploader.log", "--interval=0.2")
+        try:
+            cluster.add_shard()
+            nodes = {name: each.nodes[0] for name, each in cluster.shards.items()}
+            wait_for(lambda: archived() == ["shard2", "shard3"], "all shards are archived", pause=0.2)
+            with counting(second) as counts:
+                wait_for(lambda: counts.total() > len(COUNTERS), "the counters exist")
+                cluster.move("4096-12287", "shard3", wait=False)
+                wait_for(lambda: cluster.status().shards[2].slots, "a move has ended", pause=0.0)
+                before = dict(counts)
+                time.sleep(0.002)
+                at_ms = time.time_ns() // 1_000_000
+                time.sleep(0.002)
+                at_most = dict(counts)
+                assert len(ironkv("backup", tmp_path / "b", "-p", second.port, "--json").json["shards"]) == 3
+                after = dict(counts)
+                cluster.wait_until_settled()
+            recover_second_shard(cluster, tmp_path)
+            wait_for(
+                lambda: archived() == ["shard2", "shard2", "shard3"], "its new log is archived", pause=0.2
+            )
+            assert ironkv("archive", "forget", url, "-p", second.port).status == 0
+            uploader.terminate()
+            assert uploader.wait(30) == 0, (tmp_path / "uploader.log").read_text()
+        finally:
+            uploader.kill()
+            uploader.wait()
+        assert ironkv("archive", url, "-p", second.port, "--once").status == 0
+        for node in nodes.values():
+            node.kill()
+            shutil.rmtree(node.data_dir)
+
+        assert ironkv("archive", "verify", url, "-q").out.endswith("all shards together: ok\n")
+        for source, more, limit in ((tmp_path / "b", (), after), (url, ("--at", at_ms), at_most)):
+            into = {name: tmp_path / f"restored{len(more)}" / name for name in nodes}
+            assert restore(source, nodes, into, *more).json
+            assert_whole(into, before, limit)
+
+        new = restore(url, nodes, {name: node.data_dir for name, node in nodes.items()}).json["shards"]
+        for each in new:
+            config = nodes[each["old_name"]].settings.config
+            config.write_text(config.read_text().replace(f'"{each["old_name"]}"', f'"{each["name"]}"'))
+            nodes[each["old_name"]].start()
+        cluster.move(f"{slot_of(COUNTERS[0])},16000", "new-3")
+        assert {key: int(at_owner(second.access, "GET", key)) for key in COUNTERS} == counts
+        assert sum(at_owner(node.access, "DBSIZE") for node in nodes.values()) == KEYS + 1 + len(COUNTERS)
+
+
+def recover_second_shard(cluster: ShardedCluster, tmp_path: Path) -> None:
+    """Replace a shard by its own directory. Its backup lacks a move, and is refused."""
+    node, rejoin = (
+        cluster.shards["shard2"].nodes[0],
+        ("--cluster=shard2", "--rejoin", "-p", cluster.nodes[2].port),
+    )
+    from_file = "restore", tmp_path / "b/shard2.backup", f"--into=node1={tmp_path / 'unused'}", *rejoin
+    assert "still has a leader" in ironkv(*from_file).err
+    cluster.move("16383", "shard1")
+    node.kill()
+    wait_for(lambda: not cluster.status().shards[1].up, "the first shard misses the second")
+    assert "16383 since" in ironkv(*from_file).err
+    node.data_dir.rename(tmp_path / "lost")
+    assert ironkv("recover", tmp_path / "lost", "--into", node.data_dir, "-y", "--json", *rejoin).json
+    node.start()
+    cluster.wait_until_settled()

@@ -1,0 +1,37 @@
+"""Survey of the keys for the console."""
+
+from __future__ import annotations
+
+from ironkv.node.http.key_survey import KeySurvey
+from ironkv.state.keyspace.keyspace import Keyspace
+
+
+def filled() -> Keyspace:
+    keyspace = Keyspace()
+    for number in range(20_000):
+        keyspace.database(0).set(b"%s:%d" % (b"session" if number % 4 else b"user", number), b"x" * 100)
+    keyspace.database(3).set(b"alone", b"x" * 5_000)
+    keyspace.database(0).set(b"big:1", b"x" * 1_000_000)
+    return keyspace
+
+
+def test_hot_keys_come_first_and_a_part_is_projected_to_all() -> None:
+    survey, keyspace = KeySurvey(), filled()
+    survey.scan_some(keyspace, [(0, b"big:1"), (0, b"deleted")])
+    assert survey.biggest()[0][1:] == (0, b"big:1")
+    while survey.progress < 0.2:
+        survey.scan_some(keyspace, [])
+    (_, sessions, size), *_ = [each for each in survey.prefixes() if each[0] == b"session"]
+    assert 10_000 < sessions < 20_000
+    assert 200 * sessions < size < 400 * sessions
+
+
+def test_complete_pass_is_exact_and_the_next_one_keeps_its_result() -> None:
+    survey, keyspace = KeySurvey(), filled()
+    while survey.progress < 1:
+        survey.scan_some(keyspace, [])
+    counts = {name: keys for name, keys, _ in survey.prefixes()}
+    assert counts == {b"session": 15_000, b"user": 5_000, b"big": 1, b"": 1}
+    assert [each[1:] for each in survey.biggest()[:2]] == [(0, b"big:1"), (3, b"alone")]
+    survey.scan_some(keyspace, [])
+    assert {name: keys for name, keys, _ in survey.prefixes()} == counts

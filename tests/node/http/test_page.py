@@ -1,0 +1,342 @@
+"""Page of the console in Chromium, connected to real nodes. All tests share one browser."""
+
+from __future__ import annotations
+
+import re
+import urllib.error
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from ironkv.admin.client.connection import Client
+from ironkv.testing import Cluster, Node, wait_for
+from tests.cluster.conftest import CALM
+from tests.features.migration.source_server import PASSWORD, running_source
+from tests.node.http.chromium import Page
+from tests.node.http.conftest import TOKEN, get, settled
+
+TABS = {"/": "Overview", "/keys": "Keys", "/commands": "Commands", "/cluster": "Cluster", "/shell": "Shell"}
+MARKUP = "<img src=x onerror=alert(1)>"
+
+
+@pytest.fixture(scope="module")
+def browser() -> Iterator[Page]:
+    with Page() as opened:
+        yield opened
+
+
+@pytest.fixture
+def page(browser: Page) -> Iterator[Page]:
+    """Return the browser. The test fails if a script fails, or the page's policy blocks anything."""
+    browser.problems.clear()
+    browser.emulate()
+    yield browser
+    browser.leave()
+    assert not [each for each in browser.problems if not each.startswith("Failed to load resource")]
+
+
+@pytest.fixture
+def cluster(with_token: Cluster) -> Cluster:
+    return settled(with_token)
+
+
+def url(node: Node, address: str = "/") -> str:
+    return f"http://127.0.0.1:{node.settings.http_port}{address}"
+
+
+def confirm(page: Page) -> None:
+    """Submit the open dialog, and wait until it has succeeded."""
+    page.click("dialog [value=yes]")
+    page.wait("!document.querySelector('dialog')")
+
+
+def press(page: Page, selector: str, key: str) -> None:
+    page.find(selector, then=f"it.dispatchEvent(new KeyboardEvent('keydown', {{key: '{key}'}}))")
+
+
+def run(page: Page, line: str, reply: str) -> None:
+    page.enter("#line", line)
+    page.click("#command button")
+    page.find("#output > :last-child", line + reply)
+
+
+# -- the frame
+
+
+def test_tabs_have_addresses(page: Page, node: Node) -> None:
+    page.log_in(url(node, "/cluster"), TOKEN)
+    page.find("#storage", " free of ")
+    for path, title in TABS.items():
+        page.click("#tabs a", title)
+        assert page.look("[location.pathname, document.title]") == [path, f"{title} · IronKV"]
+        assert page.look(
+            "[...document.querySelectorAll('section:not([hidden])')].map((it) => it.ariaLabel)"
+        ) == [title]
+    page.look("history.back()")
+    page.find("#members")
+    assert page.texts("#cluster-name") == [""], "the default name would repeat that of the product"
+
+
+def test_wrong_token_is_refused(page: Page, node: Node) -> None:
+    page.log_in(url(node), TOKEN)
+    page.look("sessionStorage.setItem('ironkv-token', 'wröng €')")
+    page.find("#login-error")
+    assert not page.look("document.getElementById('content').checkVisibility()")
+    page.enter("#token", TOKEN)
+    page.click("#login button")
+    page.find(".node")
+
+
+def test_page_says_that_http_token_is_not_set(page: Page, guarded: Node) -> None:
+    page.open(url(guarded))
+    page.find("#banner", "http.token")
+    assert page.texts("#verdict") == ["No access"]
+
+
+def test_phone_scrolls_only_within_tables(page: Page, watched: Cluster) -> None:
+    settled(watched).write("HSET", "k" * 300, "f" * 300, "v" * 300)
+    page.emulate(390, 760, phone=True, dark=True)
+    page.open(url(watched.nodes[0], "/keys#key=" + "k" * 300))
+    page.find("#elements", "vvv")
+    assert not page.look("document.getElementById('tree').checkVisibility()")
+    assert not page.texts("#edit, #ttl, #value .risky"), "there is no token"
+    for title in TABS.values():
+        page.click("#tabs a", title)
+        assert page.look("document.documentElement.scrollWidth") == 390, title
+    page.click("#tabs a", "Cluster")
+    box = "document.getElementById('storage').parentElement"
+    assert page.look(f"{box}.scrollLeft = 200; {box}.scrollLeft") == 200
+    left = "document.querySelector('#storage td').getBoundingClientRect().left"
+    assert page.look(f"{left} >= {box}.getBoundingClientRect().left"), "the node's name stays in view"
+
+
+# -- keys
+
+
+def test_tree_opens_prefixes_and_values_have_pages(page: Page, node: Node, client: Client) -> None:
+    client.call("SELECT", 3)
+    client.call("MSET", *(word for n in range(120) for word in (f"shop:user:{n}", "x")), "other", "x")
+    client.call("RPUSH", "shop:orders", *(f"order {n}" for n in range(250)))
+    page.log_in(url(node, "/keys"), TOKEN)
+    page.find("#tree", "This database is empty")
+    page.enter("#db", 3)
+    page.click("#tree button", "shop121")
+    page.click("#tree button", "user120")
+    assert page.texts("#tree .name")[:5] == ["shop", "user", "0", "1", "2"]
+    page.click("#tree button", "Show 20 more")
+    page.find("#tree a", "stringshop:user:119")
+    page.click("#tree a", "orders")
+    assert page.look("location.hash") == "#db=3&key=shop:orders"
+    for button, shown in (("Next", "101–200"), ("Last", "201–250"), ("Previous", "101–200")):
+        page.click(f"[aria-label='{button} page']")
+        page.find("#value .foot", f"Elements {shown} of 250")
+    assert page.texts("#elements td")[:2] == ["100", "order 100"]
+    page.enter("#pattern", "user:11")
+    page.click("[aria-label='Scan again']")
+    page.find("#scanned", "11 keys")
+
+
+def test_data_of_clients_is_never_markup(page: Page, node: Node, client: Client) -> None:
+    key = f"{MARKUP}:{MARKUP}"
+    client.call("XADD", key, "1-1", MARKUP, MARKUP)
+    client.call("XGROUP", "CREATE", key, MARKUP, 0)
+    client.call("SET", f"{MARKUP}:json", f'{{"{MARKUP}":[12345678901234567890,{{}}]}}')
+    page.log_in(url(node, "/keys"), TOKEN)
+    page.click("#tree a", key)
+    page.find("#groups", MARKUP)
+    page.click("[aria-label='Delete key']")
+    page.find("dialog", key)
+    assert page.look("document.images.length") == 1
+    page.click("dialog [value=no]")
+    page.click("#tree a", "json")
+    page.find(".viewer", f'{{\n  "{MARKUP}": [\n    12345678901234567890,\n    {{}}\n  ]\n}}')
+    assert page.look("document.images.length") == 1
+    assert client.call("EXISTS", key) == 1
+
+
+def test_editor_keeps_all_other_bytes(page: Page, node: Node, client: Client) -> None:
+    key = b"\xff\x00&#%\\"
+    client.call("SET", key, "", "EX", 3_600)
+    deadline = client.call("PEXPIRETIME", key)
+    page.log_in(url(node, "/keys#key=%FF%00%26%23%25%5C"), TOKEN)
+    page.find("#edit")
+    for value in (bytes(range(256)), "\ufeffa\r\nb".encode(), "C:\\new é 😀\n".encode()):
+        client.call("SET", key, value, "KEEPTTL")
+        page.click("[aria-label=Reload]")
+        page.find(".facts", f"Length{len(value)} bytes")
+        page.click("#edit")
+        page.find("dialog textarea", then="it.value += '!'")
+        confirm(page)
+        assert (client.call("GET", key), client.call("PEXPIRETIME", key)) == (value + b"!", deadline)
+
+
+def test_key_is_created_edited_expired_and_deleted(page: Page, node: Node, client: Client) -> None:
+    client.call("SELECT", 9)
+    page.log_in(url(node, "/keys#db=9"), TOKEN)
+    page.click("#create")
+    for name, text in (("key", "user:1"), ("type", "hash"), ("name", "city"), ("value", "Oslo")):
+        page.enter(f"dialog [name={name}]", text)
+    confirm(page)
+    page.find("#tree [aria-current]", "user:1")
+
+    page.click("[aria-label='Edit field']")
+    client.call("HSET", "user:1", "city", "Bergen")
+    page.enter("dialog [name=value]", "Tromsø")
+    page.click("dialog [value=yes]")
+    page.find("dialog .error", "has changed")
+    page.click("dialog [value=no]")
+    page.find("#elements", "Bergen")
+    page.click("[aria-label='Edit field']")
+    page.enter("dialog [name=value]", "Tromsø")
+    confirm(page)
+    page.find("#elements", "Tromsø")
+
+    page.click("#ttl")
+    page.enter("dialog [name=ttl]", 2.5)
+    page.enter("dialog [name=unit]", 86_400)
+    confirm(page)
+    page.find("#ttl", "2 d")
+    assert client.call("TTL", "user:1") in range(200_000, 216_001)
+
+    page.click("[aria-label='Delete key']")
+    confirm(page)
+    page.find("#tree", "This database is empty")
+    assert client.call("DBSIZE") == 0
+
+
+# -- the shell
+
+
+def test_shell_has_history_and_completion(page: Page, node: Node) -> None:
+    line = "document.getElementById('line').value"
+    page.log_in(url(node, "/shell"), TOKEN)
+    page.find("#reference", "HGETALL")
+    run(page, "SET typed <b>", "OK")
+    run(page, "GET typed", '"<b>"')
+    run(page, "AUTH secret", "(error)")
+    for key, recalled in (("ArrowUp", "GET typed"), ("ArrowUp", "SET typed <b>"), ("ArrowDown", "GET typed")):
+        press(page, "#line", key)
+        assert page.look(line) == recalled
+    page.enter("#line", "incrbyf")
+    press(page, "#line", "Tab")
+    assert (page.look(line), page.texts("#usage")) == ("INCRBYFLOAT ", ["INCRBYFLOAT key increment"])
+    run(page, "SELECT 2", "OK")
+    assert page.texts("#prompt") == ["node1[2]>"]
+
+
+# -- the cluster
+
+
+def samples(node: Node) -> dict[str, Any]:
+    """Return the samples that a node has of all nodes, nothing while it starts."""
+    try:
+        found: dict[str, Any] = get(node, "/api/history?span=3600", TOKEN).json["nodes"]
+    except urllib.error.URLError:
+        return {}
+    return found
+
+
+def test_overview_shows_a_failover_on_one_screen(page: Page, cluster: Cluster) -> None:
+    leader = cluster.wait_for_leader()
+    follower = cluster.followers(leader)[0]
+    page.log_in(url(follower), TOKEN)
+    page.find(f"[data-node={leader.id}][data-role=leader]")
+    page.find("#memory figcaption", " MB")
+    assert not [text for text in page.texts("figcaption") if "–" in text], (
+        "idle charts name their last values"
+    )
+    assert len(page.texts("#overview canvas")) == 4
+    wait_for(lambda: samples(follower).get(leader.id), "samples of the leader on another node")
+
+    leader.kill()
+    page.find(f"[data-node={leader.id}][data-role=unreachable]")
+    now = cluster.wait_for_leader(other_than=leader)
+    page.find("#verdict", "1 of 3 nodes unreachable")
+    page.find("#timeline > :last-child", f"{now.id} · term")
+    page.find("#findings", f"{leader.id} is down since")
+    (text,) = page.texts("#findings")
+    assert re.search(
+        r"is down since [\d :-]+\d\d:\d\d.*\. If one more fails, writes stop\. Start it with: ", text
+    )
+    assert f"start {leader.id} now" in page.texts("#findings code")
+    page.emulate(1280, 800)
+    assert page.look("document.getElementById('failures').getBoundingClientRect().bottom") <= 800
+    page.click("#tabs a", "Shell")
+    run(page, "SET after 1", "OK")
+
+    leader.start()
+    page.click("#tabs a", "Overview")
+    page.find(f"[data-node={leader.id}][data-role=follower]")
+    before = samples(follower)[leader.id]
+    follower.stop()
+    page.find("#banner", "This node has not answered since")
+    follower.start()
+    wait_for(lambda: leader.id in samples(follower), "the samples from before the restart")
+    assert samples(follower)[leader.id][: len(before)] == before
+
+
+def test_overview_shows_a_migration(page: Page, tmp_path: Path) -> None:
+    http = {"http": {"enabled": True, "token": TOKEN}}
+    with (
+        running_source(tmp_path / "redis") as source,
+        Cluster(2, parent=tmp_path, settings=CALM | http) as cluster,
+    ):
+        with source.connect() as client:
+            client.call("SET", "a", 1)
+        page.log_in(url(settled(cluster).followers()[0]), TOKEN)
+        assert page.look("document.getElementById('migration').hidden")
+        cluster.write("IRONKV", "FOLLOW", "127.0.0.1", source.port, "AUTH", "default", "wrong")
+        page.find("#migration", "WRONGPASS")
+        cluster.write("IRONKV", "FOLLOW", "127.0.0.1", source.port, "AUTH", "default", PASSWORD)
+        page.find("#migration", f"Following Redis at 127.0.0.1:{source.port}")
+        page.find("#migration", "1 key transferred, under 1 s behind the source")
+        cluster.write("IRONKV", "FOLLOW", "NO", "ONE")
+        page.wait("document.getElementById('migration').hidden")
+
+
+def test_overview_shows_an_archive(page: Page, cluster: Cluster) -> None:
+    leader = cluster.wait_for_leader()
+    page.log_in(url(leader), TOKEN)
+    with leader.connect() as client:
+        client.call("IRONKV", "ARCHIVED", "s3://backups/shop", 1, 1)
+        page.find("#archives", "behind, up to entry 1")
+        client.call("IRONKV", "FORGET-ARCHIVE", "s3://backups/shop")
+    page.wait("document.getElementById('archives').hidden")
+
+
+def test_leadership_is_transferred_after_a_confirmation(page: Page, cluster: Cluster) -> None:
+    leader = cluster.wait_for_leader()
+    to = cluster.followers(leader)[0]
+    page.log_in(url(leader, "/cluster"), TOKEN)
+    page.click(f"[data-change='transfer {to.id}']")
+    page.find("dialog", f"Make {to.id} the leader?")
+    confirm(page)
+    page.find("#members tr", f"{to.id}Leader")
+
+
+def test_page_of_a_follower_removes_a_member_and_adds_it_again(page: Page, cluster: Cluster) -> None:
+    asked, gone = cluster.followers()
+    page.log_in(url(asked, "/cluster"), TOKEN)
+    page.click(f"[data-change='remove {gone.id}']")
+    page.find("dialog", f"Remove {gone.id}")
+    confirm(page)
+    page.find("#quorum", "2 of 2 voters")
+    page.click("#add")
+    given = {
+        "id": gone.id,
+        "host": "127.0.0.1",
+        "port": gone.port,
+        "cluster_port": gone.settings.cluster_port,
+    }
+    for name, value in given.items():
+        page.enter(f"dialog [name={name}]", value)
+    confirm(page)
+    page.find("#members tr", f"{gone.id}Followervoter")
+
+
+def test_closed_browser_leaves_no_connection_to_the_garbage_collector() -> None:
+    with Page() as closed:
+        pass
+    assert closed._socket.closed

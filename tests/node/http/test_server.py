@@ -1,0 +1,147 @@
+"""HTTP server with a node that does not respond, and with clients that send nothing."""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+import urllib.error
+import urllib.request
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from ironkv.config.settings import HttpSection
+from ironkv.node.http import server
+from ironkv.node.http.server import HttpServer
+from ironkv.testing import free_ports, wait_for
+
+
+class Hung:
+    """Node whose event loop does not respond."""
+
+    silent = 0.0
+    id = "node1"
+    data_dir = Path("/nowhere")
+
+    def call(self, work: Callable[[], Any]) -> Future[Any]:
+        return Future()
+
+    def stats(self) -> dict[str, Any]:
+        raise AssertionError("nobody may ask for them on another thread")
+
+    def is_open(self) -> bool:
+        return True
+
+    def silent_s(self) -> float:
+        return self.silent
+
+
+@pytest.fixture
+def hung(monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[Hung, int]]:
+    monkeypatch.setattr(server, "FIRST_S", 0.2)
+    monkeypatch.setattr(server, "ANSWER_S", 0.2)
+    node = Hung()
+    (port,) = free_ports(1)
+    serving = HttpServer(HttpSection(port=port), node)
+    serving.start()
+    yield node, port
+    serving.stop()
+
+
+def status_of(url: str) -> tuple[int, str]:
+    try:
+        with urllib.request.urlopen(url, timeout=30) as response:
+            return response.status, response.read().decode()
+    except urllib.error.HTTPError as refused:
+        with refused:
+            return refused.code, refused.read().decode()
+
+
+def test_requests_to_a_hung_node_time_out(hung: tuple[Hung, int]) -> None:
+    _, port = hung
+    for path in ("metrics", "status", "readyz", "health"):
+        assert status_of(f"http://127.0.0.1:{port}/{path}") == (503, "the node's loop does not answer\n")
+
+
+def test_node_that_hangs_for_30_s_is_not_live(hung: tuple[Hung, int]) -> None:
+    node, port = hung
+    node.silent = 29.0  # this may be a long command: a restart would lose the data in memory
+    assert status_of(f"http://127.0.0.1:{port}/livez") == (200, "ok")
+    node.silent = 31.0
+    status, text = status_of(f"http://127.0.0.1:{port}/livez")
+    assert status == 503
+    assert "[-]loop failed: the node's loop has not answered for 31 s" in text
+
+
+def test_connection_with_an_unfinished_request_is_closed(hung: tuple[Hung, int]) -> None:
+    _, port = hung
+    with socket.create_connection(("127.0.0.1", port), timeout=60) as slow:
+        slow.sendall(b"GET /livez HTTP/1.1\r\nHost: x\r\n")
+        with contextlib.suppress(ConnectionResetError):
+            assert slow.recv(100) == b""
+
+
+@pytest.mark.parametrize(
+    ("host", "status"),
+    [("127.0.0.1:1", 404), ("localhost", 404), ("[::1]:1", 404), ("evil.example", 421), ("", 421)],
+)
+def test_requests_with_a_foreign_host_header_are_refused(
+    hung: tuple[Hung, int], host: str, status: int
+) -> None:
+    """The owner of a domain may let it point to 127.0.0.1 (DNS rebinding)."""
+    _, port = hung
+    with socket.create_connection(("127.0.0.1", port), timeout=30) as browser:
+        browser.sendall(b"GET /api/nothing HTTP/1.1\r\nHost: %b\r\n\r\n" % host.encode())
+        assert browser.recv(4096).startswith(b"HTTP/1.1 %d " % status)
+
+
+def test_remote_callers_cannot_read_data_without_a_token() -> None:
+    (port,) = free_ports(1)
+    serving = HttpServer(HttpSection(port=port, bind="0.0.0.0"), Hung())
+    serving.start()
+    try:
+        assert status_of(f"http://127.0.0.1:{port}/api/keys")[0] == 403
+        assert status_of(f"http://127.0.0.1:{port}/livez")[0] == 200
+    finally:
+        serving.stop()
+
+
+def test_idle_connections_do_not_block_new_ones(
+    hung: tuple[Hung, int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Neither connections without any request, nor served connections that stay open, may do so."""
+    monkeypatch.setattr(server, "FIRST_S", 60)
+    _, port = hung
+    with contextlib.ExitStack() as opened:
+        held = [opened.enter_context(socket.create_connection(("127.0.0.1", port), 30)) for _ in range(100)]
+        for one in held[:50]:
+            one.sendall(b"GET /livez HTTP/1.1\r\nHost: x\r\n\r\n")
+            assert one.recv(1000).startswith(b"HTTP/1.1 200 OK")
+        for _ in range(3):
+            assert status_of(f"http://127.0.0.1:{port}/livez") == (200, "ok")
+        with contextlib.suppress(ConnectionResetError):
+            assert held[0].recv(100) == b"", "the oldest goes"
+        held[-1].sendall(b"GET /livez HTTP/1.1\r\nHost: x\r\n\r\n")
+        assert held[-1].recv(1000).startswith(b"HTTP/1.1 200 OK")
+
+
+def test_connections_that_wait_for_a_response_stay_open(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(server, "CONNECTIONS_MAX", 3)
+    monkeypatch.setattr(server, "ANSWER_S", 30)
+    (port,) = free_ports(1)
+    serving = HttpServer(HttpSection(port=port), Hung())
+    serving.start()
+    try:
+        with contextlib.ExitStack() as opened:
+            for _ in range(3):
+                one = opened.enter_context(socket.create_connection(("127.0.0.1", port), 30))
+                one.sendall(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n")
+            wait_for(lambda: len(serving._asking) == 3, "all three wait")
+            beyond = opened.enter_context(socket.create_connection(("127.0.0.1", port), 30))
+            with contextlib.suppress(ConnectionResetError):
+                assert beyond.recv(100) == b""
+    finally:
+        serving.stop()

@@ -1,0 +1,128 @@
+"""Liveness probes: what a node concludes from a peer that does not answer."""
+
+from __future__ import annotations
+
+import socket
+import time
+from collections.abc import Iterator
+from random import Random
+
+import pytest
+
+from ironkv.raft.config import HardState, RaftConfig
+from ironkv.raft.core import RaftCore
+from ironkv.raft.messages import Append, Entry, PreVote
+from ironkv.replication.peers.probes import BUSY_LIMIT_S, CpuTimer, Probe
+from ironkv.testing import free_ports, wait_for
+from tests.replication.peers.test_links import End, run, until
+
+
+@pytest.fixture
+def connection() -> Iterator[tuple[socket.socket, socket.socket]]:
+    """Yield both ends of a TCP connection: the probe's, and that of a peer that does not read."""
+    with (
+        socket.create_server(("127.0.0.1", 0)) as server,
+        socket.create_connection(server.getsockname()) as mine,
+    ):
+        theirs, _ = server.accept()
+        with theirs:
+            yield mine, theirs
+
+
+def test_a_peer_that_reads_nothing_is_busy_until_the_limit(
+    connection: tuple[socket.socket, socket.socket],
+) -> None:
+    mine, _ = connection
+    probe = Probe(mine, lambda: mine.sendall(b"?"))
+    began = time.monotonic()
+    assert not probe.check(began), "nothing has been asked yet"
+    assert not probe.check(began), "it had no time to answer"
+    wait_for(lambda: probe.check(time.monotonic()), "the kernel answers for it")
+    time.sleep(0.1)
+    assert not probe.check(began + BUSY_LIMIT_S + 0.1), "its loop is taken for dead"
+    probe.answered()
+    time.sleep(0.1)
+    assert not probe.check(began + BUSY_LIMIT_S + 1), "it has answered: it is not busy"
+    time.sleep(0.1)
+    assert probe.check(began + BUSY_LIMIT_S + 2), "busy once more, with a limit of its own"
+
+
+def test_a_peer_without_tcp_acknowledgements_is_not_busy(
+    connection: tuple[socket.socket, socket.socket],
+) -> None:
+    mine, _ = connection
+    mine.settimeout(0.2)
+    with pytest.raises(TimeoutError):
+        mine.sendall(bytes(64 << 20))  # more than the other side's kernel takes
+    probe = Probe(mine, lambda: None)
+    assert not any(probe.check(time.monotonic() + number) for number in range(4))
+
+
+class NoJournal:
+    first_index = 1
+    last_index = 0
+
+    def term(self, index: int) -> int:
+        return 0
+
+    def entries(self, low: int, high: int, max_bytes: int) -> list[Entry]:
+        raise AssertionError("nothing is stored")
+
+
+def follower_of(leader: str, term: int) -> RaftCore:
+    core = RaftCore(RaftConfig("n1", frozenset({"n1", "n2", "n3"})), HardState(), NoJournal(), Random(1), 0.0)
+    core.step(Append(leader, "n1", term, 0, 0, 0, 1, ()), 0.0)
+    return core
+
+
+def asks_for_votes(core: RaftCore, until: float) -> bool:
+    asked = False
+    now = 0.0
+    while now < until:
+        now += 10
+        core.tick(now)
+        while (ready := core.ready(now)) is not None:
+            asked |= any(isinstance(message, PreVote) for message in ready.messages)
+            if ready.persist is not None:
+                core.persisted(ready.persist.mark, now)
+    return asked
+
+
+@pytest.mark.parametrize(("sender", "term"), [("n3", 5), ("n2", 4), ("n2", 0)])
+def test_only_busy_heartbeats_of_the_current_leader_count(sender: str, term: int) -> None:
+    silent, told = follower_of("n2", 5), follower_of("n2", 5)
+    for now in range(0, 200, 10):
+        told.on_busy_heartbeat(sender, term, float(now))
+    assert told.next_wakeup() == silent.next_wakeup()
+    assert asks_for_votes(told, 700.0)
+
+
+def test_the_cpu_timer_reports_computing_but_not_sleeping_threads() -> None:
+    reports: list[float] = []
+    timer = CpuTimer(lambda frame: reports.append(time.monotonic()))
+    timer.start()
+    try:
+        until = time.monotonic() + 60
+        while len(reports) < 2:
+            assert time.monotonic() < until
+        asleep = time.monotonic()
+        time.sleep(0.5)
+        assert not [at for at in reports if at > asleep + 0.1]
+    finally:
+        timer.stop()
+
+
+def test_a_busy_heartbeat_reaches_probing_peers() -> None:
+    async def test() -> None:
+        ports = dict(zip("ab", free_ports(2), strict=True))
+        a, b = await End("a", ports).start(), await End("b", ports).start()
+        heard: list[int] = []
+        b.links.events.on_busy_heartbeat = lambda peer, term: heard.append(term)
+        await until(lambda: a.links._probing and b.links._probing and heard, "both have probed")
+        a.links.leads = lambda: 7
+        a.links.send_busy_heartbeat()
+        await until(lambda: 7 in heard, "the busy heartbeat is heard")
+        await a.links.close()
+        await b.links.close()
+
+    run(test)

@@ -1,0 +1,135 @@
+"""Published messages between nodes: in order, at most once, and never in the way of Raft messages."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import pytest
+
+from ironkv.raft.messages import Vote
+from ironkv.replication.peers import links as module
+from ironkv.replication.peers import wire
+from tests.replication.peers.test_links import before_b, ends, run, until
+
+Message = tuple[bool, bytes, bytes]
+
+
+def listen(end: Any, heard: list[Message]) -> None:
+    end.links.events.on_published = lambda published: heard.extend(published.messages)
+
+
+def test_each_frame_has_its_numbers_unless_the_peer_is_older() -> None:
+    async def test() -> None:
+        async with ends("a", "b", "c") as (a, b, c):
+            await until(lambda: len(a.ups) == 2, "a is connected")
+            a.links.feature_levels.update(b=wire.NUMBERED_LEVEL, c=wire.NUMBERED_LEVEL - 1)
+            heard: dict[str, list[wire.Published]] = {"b": [], "c": []}
+            b.links.events.on_published, c.links.events.on_published = heard["b"].append, heard["c"].append
+            a.links.publish(wire.Published([], 77, 5))
+            a.links.publish(wire.Published([(False, b"a", bytes(1 << 20))] * 2, 77, 5))
+            await until(lambda: (len(heard["b"]), len(heard["c"])) == (3, 2), "all frames arrive")
+            assert [each[1:] for each in heard["b"]] == [(77, 5), (77, 5), (77, 6)]
+            assert [each[1:] for each in heard["c"]] == [(0, 0), (0, 0)]
+
+    run(test)
+
+
+def test_all_peers_get_all_messages_in_order() -> None:
+    async def test() -> None:
+        async with ends("a", "b", "c") as (a, b, c):
+            await until(lambda: all(len(end.ups) == 2 for end in (a, b, c)), "all are connected")
+            heard: dict[str, list[Message]] = {"b": [], "c": []}
+            listen(b, heard["b"])
+            listen(c, heard["c"])
+            sent = [(n % 7 == 0, b"channel", b"%d" % n * (n % 50)) for n in range(3000)]
+            sent[1000] = (False, b"large", bytes(3 << 20))
+            for at in range(0, 3000, 100):
+                a.links.publish(wire.Published(sent[at : at + 100]))
+            await until(lambda: all(len(each) == 3000 for each in heard.values()), "it arrives")
+            assert heard == {"b": sent, "c": sent}
+            assert a.links.missed == 0
+
+    run(test)
+
+
+def test_publishing_without_peers_misses_nothing() -> None:
+    async def test() -> None:
+        async with before_b() as a:
+            a.links.publish(wire.Published([(False, b"a", b"b")]))
+            assert a.links.missed == 0
+
+    run(test)
+
+
+def test_a_slow_peer_misses_messages_but_raft_continues(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "PUBLISHED_QUEUED_MAX", 1 << 20)
+
+    async def test() -> None:
+        async with ends("a", "b") as (a, b):
+            await until(lambda: a.ups and b.ups, "connected")
+            heard: list[Message] = []
+            listen(b, heard)
+            for accepted in b.links._accepted:
+                accepted.transport.pause_reading()
+            for n in range(200):
+                a.links.publish(wire.Published([(False, b"a", b"%06d" % n + bytes(100_000))]))
+            assert 0 < a.links.missed < 200
+            assert a.links._dialled["b"].transport.get_write_buffer_size() < (1 << 20) + 200_000
+            a.say("b", 7)
+            for accepted in b.links._accepted:
+                accepted.transport.resume_reading()
+            await until(lambda: b.mail, "Raft's message was not refused")
+            numbers = [int(message[2][:6]) for message in heard]
+            assert len(numbers) == 200 - a.links.missed
+            assert numbers == sorted(set(numbers))
+
+    run(test)
+
+
+def test_messages_on_an_older_connection_are_dropped() -> None:
+    """The peer has replaced the connection. Unread messages on the first one would be out of order."""
+
+    async def test() -> None:
+        async with before_b() as a:
+            heard: list[Message] = []
+            listen(a, heard)
+            first, second = [await _speaker(a.port) for _ in range(2)]
+            first.write(wire.published([(False, b"a", b"1")]))
+            await until(lambda: len(heard) == 1, "the first connection is heard")
+            second.write(wire.published([(False, b"a", b"3")]))
+            await until(lambda: len(heard) == 2, "so is the second")
+            first.write(wire.published([(False, b"a", b"2")]))
+            first.write(wire.raft_messages(wire.plain([Vote("b", "a", 1, 0, 0, False)]), 0, 0))
+            await until(lambda: a.mail, "of Raft's messages none is refused for that")
+            assert heard == [(False, b"a", b"1"), (False, b"a", b"3")]
+            for writer in (first, second):
+                writer.close()
+
+    run(test)
+
+
+def test_messages_of_unknown_nodes_are_dropped() -> None:
+    async def test() -> None:
+        async with before_b() as a:
+            heard: list[Message] = []
+            listen(a, heard)
+            stranger, member = await _speaker(a.port, "stranger"), await _speaker(a.port)
+            stranger.write(wire.published([(False, b"a", b"1")]))
+            stranger.write(wire.raft_messages(wire.plain([Vote("stranger", "a", 1, 0, 0, False)]), 0, 0))
+            await until(lambda: a.mail, "both frames have arrived")
+            member.write(wire.published([(False, b"a", b"2")]))
+            await until(lambda: heard, "a member is heard")
+            assert heard == [(False, b"a", b"2")]
+            for writer in (stranger, member):
+                writer.close()
+
+    run(test)
+
+
+async def _speaker(port: int, name: str = "b") -> asyncio.StreamWriter:
+    """Connect as this node and return the writer."""
+    reader, writer = await asyncio.open_connection("127.0.0.1", port)
+    writer.write(wire.hello("c", name))
+    await reader.readexactly(len(wire.hello("c", "a")))
+    return writer

@@ -1,0 +1,270 @@
+"""Estimates of costs: for every command, they bound the work and the memory of a request on large values."""
+
+from __future__ import annotations
+
+import contextlib
+import gc
+import tracemalloc
+from time import thread_time_ns
+
+import pytest
+
+from ironkv.errors import CommandError
+from ironkv.resp.replies import encode
+from ironkv.state.commands import registry  # noqa: F401  (fills the table)
+from ironkv.state.commands.costs.model import (
+    REPLACED,
+    Cost,
+    Growths,
+    Sizes,
+    cost_of_request,
+    cost_of_state,
+    words_of,
+)
+from ironkv.state.commands.table import LOCAL, WRITE, Args, every, find
+from ironkv.state.keyspace.keyspace import Database, Keyspace
+from ironkv.state.rdb import payload
+from ironkv.state.rdb.checksum import crc64
+from ironkv.state.rdb.extent import extent
+
+COUNT = 5_000
+SLOWER = 4
+"""Factor by which a run may exceed its estimate on a slow or busy machine."""
+NOISE_NS, NOISE_BYTES = 1_000_000, 50_000
+
+SAMPLES = """
+APPEND str x; BITCOUNT str; BITFIELD new SET u8 80000000 1; BITFIELD_RO str GET u8 0; BITOP XOR new str str
+BITPOS str 1; COPY set new; COPY list new; COPY zset new; COPY hash new; COPY stream new; COPY str new; DBSIZE
+DECR str; DECRBY str 1; DELEX str IFDEQ 0123456789abcdef; DELIFEQ str x; DIGEST str; DUMP zset; DUMP stream
+DUMP list; EXISTS set; EXPIRE set 99; EXPIREAT set 99999999999; EXPIRETIME set; PEXPIRE set 99999
+PEXPIREAT set 99999999999999; PEXPIRETIME set; PERSIST set; TTL set; PTTL set; TYPE set; TOUCH set; RANDOMKEY
+GET small; GETBIT str 9; GETEX small; GETRANGE str 1 -1; SUBSTR str 1 -1; GETSET small 1; INCR str; STRLEN str
+INCRBY str 1; INCRBYFLOAT str 1; INCREX str; LCS small small; MGET small*20; MSET new 1; MSETEX 1 new 1
+MSETNX new 1; PSETEX new 99 1; SETEX new 99 1; SETNX new 1; SET str 1 IFDEQ 0123456789abcdef; SET new 1
+SETBIT new 80000000 1; SETRANGE new 10000000 x; KEYS *a*; SCAN 0 COUNT 9999; MEMORY USAGE set SAMPLES 0
+MOVE small 0; RENAME set set; RENAMENX set list; SWAPDB 1 2; RESTORE new 0 <zset>; RESTORE new 0 <list>
+RESTORE new 0 <stream>; RESTORE new 0 <hash>; RESTORE new 0 <set>; SORT list STORE new
+SORT_RO set BY w* GET #
+SORT list BY nosort GET # GET # GET # STORE new; OBJECT ENCODING set; OBJECT REFCOUNT set; OBJECT FREQ set
+OBJECT IDLETIME set; PFADD log a; PFCOUNT log*5; PFMERGE new log*5; PFDEBUG GETREG log
+HDEL hash 1; HEXISTS hash 2; HEXPIRE hash 99 FIELDS 1 x; HEXPIREAT hash 99 FIELDS 1 x; HGET hash 2
+HEXPIRETIME hash FIELDS 1 2; HGETALL hash; HGETDEL hash FIELDS 1 3; HGETEX hash FIELDS 1 2; HINCRBY hash 2 1
+HINCRBYFLOAT hash 4 1; HKEYS hash; HLEN hash; HMGET hash 2*20; HMSET hash 2 1; HPERSIST hash FIELDS 1 2
+HPEXPIRE hash 99 FIELDS 1 x; HPEXPIREAT hash 99 FIELDS 1 x; HPEXPIRETIME hash FIELDS 1 2; HSET new a 1
+HPTTL hash FIELDS 1 2; HRANDFIELD hash -9999 WITHVALUES; HSCAN hash 0 COUNT 9999; HSETEX hash FIELDS 1 2 1
+HSETNX hash 2 1; HSTRLEN hash 2; HTTL hash FIELDS 1 2; HVALS hash
+BLMOVE list list LEFT RIGHT 0; BLMPOP 0 1 list LEFT; BLPOP list 0; BRPOP list 0; BRPOPLPUSH list list 0
+LINDEX list 999; LINSERT list AFTER x y; LLEN list; LMOVE list list LEFT RIGHT; LMPOP 1 list LEFT; LPOP list
+LMOVEM list list LEFT RIGHT COUNT 4000 BULK; LPOS list x; LPUSH list 1; LPUSHX list 1; LRANGE list 0 -1
+LREM list 0 x; LSET list 999 1; LTRIM list 0 -1; RPOP list; RPOPLPUSH list list; RPUSH new 1; RPUSHX list 1
+SADD new 1; SCARD set; SDIFF set small2*50; SDIFFCARD 2 set small2; SDIFFSTORE new set small2; SINTER set*5
+SINTERCARD 5 set*5; SINTERSTORE new set*5; SISMEMBER set 1; SMEMBERS set; SMISMEMBER set 1; SMOVE set small2 1
+SPOP set; SRANDMEMBER set -9999; SREM set 2; SSCAN set 0 COUNT 9999; SUNION set*60; SUNIONCARD 60 set*60
+SUNIONSTORE new set*150
+BZMPOP 0 1 zset MIN; BZPOPMAX zset 0; BZPOPMIN zset 0; ZADD new 1 a; ZCARD zset; ZCOUNT zset 0 9999
+ZDIFF 2 zset small2 WITHSCORES; ZDIFFSTORE new 2 zset small2; ZINCRBY zset 1 9; ZINTER 5 zset*5
+ZINTERCARD 5 zset*5; ZINTERSTORE new 5 zset*5; ZLEXCOUNT zset - +; ZMPOP 1 zset MIN; ZMSCORE zset 9
+ZPOPMAX zset; ZPOPMIN zset; ZRANDMEMBER zset -9999 WITHSCORES; ZRANGE zset 0 -1 WITHSCORES; ZRANK zset 99
+ZRANGEBYLEX zset - +; ZRANGEBYSCORE zset 0 inf; ZRANGESTORE new zset 0 -1; ZREM zset 20; ZREVRANK zset 99
+ZREMRANGEBYLEX zset [99 (99; ZREMRANGEBYRANK zset 9 9; ZREMRANGEBYSCORE zset 30 31; ZREVRANGE zset 0 -1
+ZREVRANGEBYLEX zset + -; ZREVRANGEBYSCORE zset inf 0; ZSCAN zset 0 COUNT 9999; ZSCORE zset 99
+ZUNION 5 zset*5; ZUNIONSTORE new 5 zset*5
+GEOADD new 1 1 a; GEODIST geo 1 2; GEOHASH geo 1; GEOPOS geo 1; GEORADIUS geo 1 1 99 km WITHCOORD
+GEORADIUSBYMEMBER geo 1 99 km STORE new; GEORADIUSBYMEMBER_RO geo 1 99 km; GEORADIUS_RO geo 1 1 99 km
+GEOSEARCH geo FROMMEMBER 1 BYRADIUS 99 km; GEOSEARCHSTORE new geo FROMMEMBER 1 BYBOX 99 99 km
+XACK stream g 1; XACKDEL stream g ACKED IDS 1 2; XADD new * a 1; XADD stream ACKED MAXLEN 0 * a 1
+XAUTOCLAIM stream g c 0 0 COUNT 9999; XCLAIM stream g c 0 9*500; XDEL stream 3; XDELEX stream DELREF IDS 1 4
+XGROUP CREATE stream h 0; XGROUP CREATECONSUMER stream g d; XGROUP DELCONSUMER stream g d; XLEN stream
+XREADGROUP GROUP h c STREAMS stream >; XREADGROUP GROUP g c STREAMS stream stream 0 0; XGROUP SETID stream h 0
+XINFO CONSUMERS stream g; XINFO GROUPS stream; XINFO STREAM stream FULL COUNT 0; XPENDING stream g - + 9999
+XRANGE stream - +; XREAD STREAMS stream stream 0 0; XREVRANGE stream + -; XSETID stream 99999999999999
+XTRIM stream MAXLEN 0 ACKED
+"""
+"""Requests that cost much for their size. `word*n` repeats a word, and `<key>` is the key's DUMP."""
+REMOVING = {"DEL", "UNLINK", "GETDEL", "FLUSHALL", "FLUSHDB", "XGROUP|DESTROY"}
+"""Commands that only free what they are given. Adding it has cost more."""
+WITHOUT_KEYS = {"ACL", "EXEC", "FUNCTION", "IRONKV", "SCRIPT", "SHARDS"}
+
+
+def run(db: Database, args: Args) -> None:
+    db.keyspace.applying = True
+    with contextlib.suppress(CommandError):
+        encode(find(args).handler(db, args, 1), 2)
+
+
+@pytest.fixture
+def db() -> Database:
+    db = Keyspace().database(0)
+    db.keyspace.swap(1, 2)  # a database is created once
+    numbers = [b"%d" % number for number in range(1, COUNT)]
+    pairs = [word for number in numbers for word in (number, number)]
+    db.set(b"str", b"0" * (10 << 20))
+    for args in (
+        [b"SET", b"small", b"0" * 500],
+        [b"SADD", b"small2", b"x"],
+        [b"SADD", b"set", *numbers],
+        [b"RPUSH", b"list", *numbers],
+        [b"HSET", b"hash", *pairs],
+        [b"ZADD", b"zset", *pairs],
+        [b"PFADD", b"log", *numbers],
+        [b"GEOADD", b"geo", *(word for each in numbers[:500] for word in (b"1", b"1.0" + each, each))],
+        *([b"XADD", b"stream", number, b"field", number] for number in numbers),
+        b"XGROUP CREATE stream g 0".split(),
+        b"XREADGROUP GROUP g c STREAMS stream >".split(),
+    ):
+        run(db, args)
+    return db
+
+
+def samples(db: Database) -> list[Args]:
+    def words(text: str) -> list[bytes]:
+        word, _, times = text.rpartition("*")
+        if text[0] == "<":
+            return [payload.dump(db.find(text[1:-1].encode()))]
+        return [word.encode()] * int(times) if word and times.isdigit() else [text.encode()]
+
+    lines = SAMPLES.strip().replace("\n", ";").split(";")
+    return [[word for text in line.split() for word in words(text)] for line in lines]
+
+
+def estimate(db: Database, args: Args, earlier: Growths | None = None) -> Cost:
+    row = find(args)
+    cost = cost_of_request(row, args)
+    if row.has_estimate(args):
+        cost += cost_of_state(row, Sizes(db, 1 << 60, [earlier] if earlier else []), args)
+    return cost
+
+
+def test_every_command_has_a_sample(db: Database) -> None:
+    needed = {
+        row.name
+        for row in every()
+        if row.route is not LOCAL
+        and not (row.subcommands or row.runs_lua or row.name.endswith("|HELP"))
+        and row.name.partition("|")[0] not in WITHOUT_KEYS
+    }
+    assert needed - REMOVING == {find(args).name for args in samples(db)}
+
+
+def test_estimates_bound_the_work(db: Database) -> None:
+    def took_ns(args: Args) -> int:
+        db.remove(b"new")
+        began = thread_time_ns()
+        run(db, args)
+        return thread_time_ns() - began
+
+    gc.disable()
+    try:
+        for args in samples(db):
+            db.remove(b"new")
+            allowed = SLOWER * estimate(db, args).work + NOISE_NS
+            assert any(took_ns(args) <= allowed for _ in range(3)), args[:4]  # the fastest run counts
+    finally:
+        gc.enable()
+
+
+def test_estimates_bound_the_memory(db: Database) -> None:
+    for args in samples(db):
+        if find(args).route is WRITE and len(args) < 100:
+            db.remove(b"new")
+            cost = estimate(db, args)
+            tracemalloc.start()
+            try:
+                run(db, args)
+                kept = tracemalloc.get_traced_memory()[0]
+            finally:
+                tracemalloc.stop()
+            replaced = 10 << 20 if args[1] == b"str" else 0  # the old value was not traced
+            assert kept - replaced <= cost.memory + NOISE_BYTES + cost.scratch // 8 * (b"new" not in args), (
+                args[:4]
+            )
+
+
+def test_no_estimate_fails_for_unknown_sizes_or_odd_arguments(db: Database) -> None:
+    unknown = Growths()
+    unknown.is_unknown = True
+    for args in samples(db):
+        estimate(db, args, unknown)
+        row = find(args)
+        for place in range(1 + ("|" in row.name), min(len(args), 8)):
+            for odd in (
+                args[:place],
+                *([*args[:place], word, *args[place + 1 :]] for word in (b"-1", b"hash")),
+            ):
+                with contextlib.suppress(CommandError):
+                    find(odd).verify(odd, db.keyspace)
+                    assert estimate(db, odd).work >= 0
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "SINTER missing <s>",
+        "SINTERSTORE new missing <s>",
+        "SDIFF missing <s>",
+        "ZINTERSTORE new 301 missing <s>",
+        "SORT numbers BY nosort GET h*->1 STORE new",
+        "MSETEX 300 <h=> XX",
+    ],
+)
+def test_estimates_bound_the_unpacking_of_many_keys(line: str) -> None:
+    """A packed value needs many times its memory while a command holds it."""
+    db, names = Keyspace().database(0), [b"%d" % number for number in range(300)]
+    run(db, [b"RPUSH", b"numbers", *names])
+    for name in names:
+        run(db, [b"SADD", b"s" + name, *names[:127], b"1" + name])
+        run(db, [b"HSET", b"h" + name, *names[:254], b"own", name])
+    while db.keyspace.unpacked:
+        db.keyspace.pack_oldest()
+    many = {b"<s>": [b"s" + name for name in names], b"<h=>": [w for n in names for w in (b"h" + n, n)]}
+    args = [each for word in line.encode().split() for each in many.get(word, [word])]
+    cost = estimate(db, args)
+    tracemalloc.start()
+    try:
+        run(db, args)
+        peak = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert peak <= cost.memory + cost.scratch + NOISE_BYTES
+
+
+def test_sort_counts_the_values_of_each_pattern(db: Database) -> None:
+    run(db, [b"SET", b"large1", b"x" * (1 << 20)])
+    assert estimate(db, b"SORT list BY w* GET large* GET large* STORE new".split()).memory >= 2 << 20
+
+
+def test_write_that_stores_makes_only_its_destination_unknown() -> None:
+    for line in ("SUNIONSTORE d a b", "ZUNIONSTORE d 2 a b", "BITOP OR d a", "COPY a d", "SORT a STORE d"):
+        growths, args = Growths(), line.encode().split()
+        growths.add(find(args), args)
+        assert growths.by_key == {b"d": REPLACED}
+
+
+def test_compressed_payload_counts_with_its_full_size() -> None:
+    data = b"\x00x" + b"\xe0\xff\x00" * 10_000
+    size = 1 + 264 * 10_000
+    body = b"\x00\xc3\x80%b\x80%b%b\x0a\x00" % (len(data).to_bytes(4), size.to_bytes(4), data)
+    whole = body + crc64(body).to_bytes(8, "little")
+    assert len(payload.load(whole)) == size <= extent(whole).size
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "COPY text",
+        "COPY members",
+        "SUNIONSTORE new members",
+        "ZUNIONSTORE new 1 members",
+        "SORT members ALPHA STORE",
+    ],
+)
+def test_stored_strings_are_not_shared(line: str) -> None:
+    """Shared strings take no memory until a restart, so `maxmemory` would not limit them."""
+    db, large = Keyspace().database(0), b"x" * (1 << 20)
+    run(db, [b"SET", b"text", large])
+    run(db, [b"SADD", b"members", large])
+    run(db, line.encode().split() + [b"new"] * ("new" not in line))
+    new = db.find(b"new")
+    (stored,) = [new] if type(new) is bytes else words_of(new)
+    assert stored == large
+    assert stored is not large

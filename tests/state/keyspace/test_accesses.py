@@ -1,0 +1,203 @@
+"""Records of uses, and the choice of victims: which keys count as cold."""
+
+from __future__ import annotations
+
+import random
+from collections import Counter, OrderedDict
+from itertools import accumulate
+
+import pytest
+
+from ironkv.state.commands.bulk import BULK_HANDLERS
+from ironkv.state.keyspace.accesses import BUSY, CHECKED, AccessFrequencies, AccessTimes
+from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.keyspace.victims import POLICIES, SLOT_KEYS_MAX, VictimChooser
+from ironkv.state.slots import SLOTS, slot_of
+
+MINUTE_MS = 60_000
+
+
+def keyspace_with(kind: type[AccessTimes] | type[AccessFrequencies] = AccessTimes) -> Keyspace:
+    keyspace = Keyspace()
+    keyspace.make_accesses = lambda index: kind(0)
+    return keyspace
+
+
+def chooser_of(keyspace: Keyspace, **policies: str) -> VictimChooser:
+    """Return a chooser with the given policies: `db3="allkeys-lru"`."""
+    chooser = VictimChooser(keyspace)
+    chooser.policies = [POLICIES[policies.get(f"db{index}", "noeviction")] for index in range(16)]
+    return chooser
+
+
+def test_idle_time_counts_from_the_last_use() -> None:
+    db = keyspace_with().database(0)
+    assert isinstance(db.accesses, AccessTimes)
+    db.set(b"k", b"v")
+    slot = slot_of(b"k")
+    db.accesses.advance(5_400, db.values)
+    assert db.accesses.idle_s(slot, b"k") == 5
+    assert db.peek(b"k") == b"v"
+    assert db.accesses.idle_s(slot, b"k") == 5, "a look is no use"
+    db.find(b"k")
+    assert db.accesses.idle_s(slot, b"k") == 0
+    db.accesses.set_idle(slot, b"k", 1_000)
+    assert db.accesses.idle_s(slot, b"k") == 1_000
+
+
+def test_records_end_with_their_keys() -> None:
+    keyspace = keyspace_with()
+    db = keyspace.database(0)
+    assert isinstance(db.accesses, AccessTimes)
+    for key in (b"removed", b"expired", b"cleared"):
+        db.set(key, b"v")
+    db.set_deadline(b"expired", 1)
+    db.remove(b"removed")
+    db.find(b"missing")
+    keyspace.advance(10_000)
+    keyspace.purge(10)
+    assert [records for records in db.accesses.by_slot if records] == [{b"cleared": 0}]
+    db.accesses.note(slot_of(b"temporary"), b"temporary")  # a script has created and deleted it
+    for _ in range(SLOTS // CHECKED):
+        db.accesses.advance(10_000, db.values)
+    assert [records for records in db.accesses.by_slot if records] == [{b"cleared": 0}]
+    db.clear()
+    assert not any(db.accesses.by_slot)
+
+
+def test_busy_node_records_a_sample_of_the_runs(monkeypatch: pytest.MonkeyPatch) -> None:
+    db = keyspace_with().database(0)
+    accesses = db.accesses
+    assert isinstance(accesses, AccessTimes)
+    keys = [b"%d" % n for n in range(100)]
+
+    def run() -> None:
+        BULK_HANDLERS[b"SET"][0](db, [[b"SET", key, b"v"] for key in keys])
+
+    def recorded() -> int:
+        return sum(map(len, filter(None, accesses.by_slot)))
+
+    for _ in range(BUSY // 100):
+        run()
+    assert recorded() == 100
+    seen = Counter()
+    for turn in range(200):
+        accesses.clear()
+        accesses.now_ms = 1_000 * turn
+        run()
+        seen[recorded()] += 1
+        assert {accesses.idle_s(slot_of(key), key) for key in keys} == {0}, (
+            "a new key must not be the first victim"
+        )
+    assert seen[0] + seen[100] == 200
+    assert 50 < seen[0] < 150
+    db.keyspace.for_others = True
+    accesses.clear()
+    for _ in range(20):
+        run()
+    assert not recorded(), "a busy follower records no writes of the leader's clients"
+    for _ in range(100 + SLOTS // CHECKED):
+        accesses.advance(300_000, db.values)
+    assert recorded() == 100, "without load, the missing records follow"
+    assert {accesses.idle_s(slot_of(key), key) for key in keys} == {300 - 199}
+
+
+def test_frequency_grows_by_the_logarithm_and_decays() -> None:
+    """The expected counters are those of the table in Redis's redis.conf, for lfu-log-factor 10."""
+    frequencies = AccessFrequencies(0)
+    frequencies._random = random.Random(1).random
+    seen = {}
+    for uses in range(1, 100_001):
+        frequencies.note(0, b"k")
+        if uses in (1, 100, 1_000, 100_000):
+            seen[uses] = frequencies.frequency(0, b"k")
+    assert seen[1] == 5, "a new key"
+    assert 7 <= seen[100] <= 13
+    assert 14 <= seen[1_000] <= 23
+    assert 125 <= seen[100_000] <= 160
+    before = seen[100_000]
+    frequencies.advance(30 * MINUTE_MS, [[b"k"]] * SLOTS)
+    assert frequencies.frequency(0, b"k") == before - 30
+    frequencies.tune(10, 0)
+    assert frequencies.frequency(0, b"k") == before, "lfu-decay-time 0: never"
+    frequencies.set_frequency(0, b"k", 200)
+    assert frequencies.frequency(0, b"k") == 200
+
+
+@pytest.mark.parametrize("policy", [name for name, policy in POLICIES.items() if policy and policy.volatile])
+def test_volatile_policies_choose_only_keys_with_deadlines(policy: str) -> None:
+    keyspace = keyspace_with(AccessFrequencies if "lfu" in policy else AccessTimes)
+    db = keyspace.database(0)
+    chooser = chooser_of(keyspace, db0=policy)
+    for n in range(100):
+        db.set(b"%d" % n, b"v")
+    assert chooser.coldest(5) == {}
+    db.set_deadline(b"7", 1_000)
+    assert chooser.coldest(5) == {db: [b"7"]}
+
+
+def test_nearest_deadlines_are_chosen_first() -> None:
+    keyspace = Keyspace()
+    db = keyspace.database(0)
+    for n in range(200):
+        db.set(b"%d" % n, b"v")
+        db.set_deadline(b"%d" % n, 1_000 + n)
+    chooser = chooser_of(keyspace, db0="volatile-ttl")
+    chooser.samples = 25
+    found = chooser.coldest(20)
+    assert sorted(found[db]) == sorted(b"%d" % n for n in range(20)), "200 keys are examined"
+
+
+def test_databases_with_different_orders_give_up_keys_by_their_sizes() -> None:
+    keyspace = Keyspace()
+    for index, count in ((1, 3_000), (2, 1_000), (3, 5_000)):
+        for n in range(count):
+            keyspace.database(index).set(b"%d" % n, b"v")
+            keyspace.database(index).set_deadline(b"%d" % n, 1_000)
+    chooser = chooser_of(keyspace, db1="allkeys-random", db2="volatile-ttl")
+    chosen = Counter(db.index for _ in range(400) for db in chooser.coldest(1))
+    assert chosen[1] + chosen[2] == 400
+    assert 250 < chosen[1] < 350
+
+
+def test_slot_with_many_keys_is_examined_in_part() -> None:
+    keyspace = keyspace_with()
+    db = keyspace.database(0)
+    for n in range(5 * SLOT_KEYS_MAX):
+        db.set(b"{tag}%d" % n, b"v")
+    chooser = chooser_of(keyspace, db0="allkeys-lru")
+    found = {key for _ in range(50) for key in chooser.coldest(100)[db]}
+    assert len(found) > 4 * 100, "other parts are examined each time"
+
+
+@pytest.mark.parametrize("at_once", [1, 50])
+def test_hit_rate_is_that_of_exact_lru(at_once: int) -> None:
+    """A cache holds a quarter of the keys, and a Zipf distribution chooses the keys that are read."""
+    choose = random.Random(5)
+    weights = [*accumulate(1 / (n + 1) for n in range(8_000))]
+    reads = choose.choices([b"%d" % n for n in range(8_000)], cum_weights=weights, k=60_000)
+    keyspace = keyspace_with()
+    db = keyspace.database(0)
+    chooser = chooser_of(keyspace, db0="allkeys-lru")
+    exact: OrderedDict[bytes, None] = OrderedDict()
+    hits: Counter[str] = Counter()
+    size = 0
+    for turn, key in enumerate(reads):
+        assert isinstance(db.accesses, AccessTimes)
+        db.accesses.advance(turn // 50, db.values)  # many reads share a time, as in a turn of the event loop
+        if key in exact:
+            exact.move_to_end(key)
+            hits["exact"] += 1
+        else:
+            exact[key] = None
+            if len(exact) > 2_000:
+                exact.popitem(last=False)
+        if db.find(key) is not None:
+            hits["ours"] += 1
+        else:
+            db.set(key, b"v")
+            size += 1
+            if size >= 2_000 + at_once:
+                victims = chooser.coldest(at_once)
+                size -= len(db.remove_all(victims[db]))
+    assert hits["ours"] > 0.98 * hits["exact"], hits

@@ -1,0 +1,231 @@
+"""Limits of script runs: the caller or a lack of memory ends a run. Hostile scripts do no other harm."""
+
+from __future__ import annotations
+
+import contextlib
+import subprocess
+import sys
+import threading
+import time
+from pathlib import Path
+
+import pytest
+
+from ironkv.errors import CommandError
+from ironkv.resp.replies import Reply
+from ironkv.state.lua.interpreter import ARGUMENT_BYTES, MEMORY_BYTES, PIECE, Interpreter
+from tests.state.lua.callers import MANY, Echo, Ended, run
+from tests.state.lua.hostile import SCRIPTS
+
+RUN_S = 0.05
+PROCESSOR_S = 6
+"""Maximum processor time of a hostile script: a second between two polls, on a slow machine."""
+
+interpreter = Interpreter("7.2.4")
+
+ENDLESS = {
+    "loop": "while true do end",
+    "pcall": "while true do pcall(function() while true do end end) end",
+    "pcall of an error": "while true do pcall(error) end",
+    "handler": "xpcall(error, function() while true do end end)",
+    "handler of the end": "local function f() while true do end end while true do xpcall(f, f) end",
+    "coroutine": "local co = coroutine.wrap(function() while true do end end) while true do pcall(co) end",
+    "coroutines": "while true do coroutine.wrap(function() end)() end",
+    "resumed": "local co = coroutine.create(function() while true do coroutine.yield() end end) "
+    "while true do coroutine.resume(co) end",
+    "metamethod": "return setmetatable({}, {__index = function() while true do end end}).x",
+    "comparison": "table.sort({1, 2, 3, 4, 5}, function() while true do end end)",
+    "gsub": "return (('x'):gsub('x', function() while true do end end))",
+    "commands": "while true do redis.call('get', 'x') end",
+    "failing commands": "while true do pcall(redis.call, 'fail') end",
+    "maps": "redis.setresp(3) while true do redis.call('map') end",
+    "load": "load(function() while true do end end)",
+    "reply": "local a = {} a[1], a[2] = a, a return a",
+    "log": "while true do redis.log(redis.LOG_WARNING, 'x') end",
+}
+
+
+@pytest.mark.parametrize("name", ENDLESS)
+def test_a_caller_can_end_a_run(name: str, caplog: pytest.LogCaptureFixture) -> None:
+    with pytest.raises(Ended):
+        run(interpreter, ENDLESS[name], caller=Echo(RUN_S))
+    assert run(interpreter, "return 1") == 1
+    assert not caplog.messages, "the run will be repeated"
+
+
+def test_an_exception_in_a_command_ends_a_run() -> None:
+    for script in ("redis.call('crash')", "pcall(redis.call, 'crash')", "xpcall(redis.pcall, type, 'crash')"):
+        with pytest.raises(ZeroDivisionError):
+            run(interpreter, f"{script} redis.call('crash') return 1")
+
+
+def test_a_run_is_polled_often() -> None:
+    """The caller is polled at least 100 times per second of processor time."""
+    caller, began = Echo(0.5), time.thread_time()
+    with pytest.raises(Ended):
+        run(interpreter, "local n = 0 while true do n = n + 1 end", caller=caller)
+    assert caller.polls > 100 * (time.thread_time() - began)
+
+
+@pytest.mark.parametrize("name", MANY)
+def test_the_conversion_of_a_large_reply_is_polled(name: bytes) -> None:
+    """Lua may need long for strings whose hashes collide."""
+    caller = Echo()
+    assert run(interpreter, b"return #redis.call('%b')" % name, caller=caller) == 50_000
+    assert caller.polls >= 50_000 // PIECE
+
+
+def test_a_run_without_memory_is_an_error() -> None:
+    for script in ("local s = 'x' while true do s = s .. s end", "return ('x'):rep(1e9)"):
+        with pytest.raises(CommandError, match="not enough memory"):
+            run(interpreter, script)
+        assert run(interpreter, "return 1") == 1
+
+
+def test_a_run_takes_no_more_memory_than_the_process_can_get() -> None:
+    limited = Interpreter("7.2.4")
+    growing = "local t = {} for i = 1, 60 do t[i] = i .. ('x'):rep(2^20) end return #t"
+    assert run(limited, growing) == 60
+    limited.fit_into(0)
+    limited.fit_into(0)  # the garbage of that run has counted the first time
+    with pytest.raises(CommandError, match="not enough memory"):
+        run(limited, growing)
+    with pytest.raises(CommandError, match="not enough memory"):
+        run(limited, "return 1", b"x" * (50 << 20))
+    assert run(limited, "return 1") == 1
+    limited.fit_into(1 << 40)
+    assert run(limited, growing) == 60
+
+
+FULL = """
+    local keep, new, char = {}, {}, string.char
+    for i = 1, 255000 do keep[i] = char(i % 256, math.floor(i / 256) % 256, math.floor(i / 65536), 1) end
+    for i = 1, 20000 do new[i] = 1 end
+    local function free() return LIMIT - collectgarbage('count') end
+    for _, kb in ipairs({16384, 512, 64}) do
+        while free() > 4 * kb + 600 do keep[#keep + 1] = ('x'):rep(kb * 1024 - #keep % 1000) end
+    end
+    for i = 1, 20000 do new[i] = redis.call('new') end
+    return 1"""
+
+
+class NewStrings(Echo):
+    """Answers each command with another string."""
+
+    answered = 0
+
+    def call(self, args: list[bytes]) -> Reply:
+        self.answered += 1
+        return b"new%d" % self.answered
+
+
+def fill_memory() -> None:
+    """Add strings to a nearly full memory, so that Lua's table of strings doubles while lupa adds one."""
+    script = FULL.replace("LIMIT", str(MEMORY_BYTES >> 10))
+    assert run(Interpreter("7.2.4"), script, caller=NewStrings(60)) == 1
+
+
+def test_new_strings_in_a_full_memory_do_not_hang_the_process() -> None:
+    code = f"from {__name__} import fill_memory; fill_memory()"
+    subprocess.run([sys.executable, "-c", code], cwd=Path(__file__).parents[3], timeout=60, check=True)
+
+
+def test_arguments_too_big_for_lua_are_refused() -> None:
+    with pytest.raises(CommandError, match="arguments have more than"):
+        run(interpreter, "return 1", b"x" * ARGUMENT_BYTES, b"x")
+
+
+class Large(Echo):
+    """Answers GET and MGET with a string of 70 MB, and other commands with the bytes of their arguments."""
+
+    def call(self, args: list[bytes]) -> Reply:
+        if args[0] in (b"GET", b"MGET"):
+            digits = b"1" * (70 << 20)
+            return digits if args[0] == b"GET" else [digits]
+        return sum(map(len, args))
+
+
+@pytest.mark.parametrize("source", ["redis.call('GET', 'k')", "redis.call('MGET', 'k')[1]"])
+def test_host_copies_no_more_arguments_than_fit_into_lua(source: str) -> None:
+    script = f"local s = {source} return redis.call('EXISTS'{', s' * 10})"
+    with pytest.raises(CommandError, match="not enough memory"):
+        run(Interpreter("7.2.4"), script, caller=Large(60))
+
+
+@pytest.mark.parametrize("source", ["redis.call('GET', 'k')", "redis.call('MGET', 'k')[1]"])
+def test_hook_runs_more_often_after_a_large_reply(source: str) -> None:
+    """Each addition reads the whole string, and allocates nothing that would start the garbage collector."""
+    interpreter, began = Interpreter("7.2.4"), time.thread_time()
+    with pytest.raises(Ended):
+        run(interpreter, f"local s = {source} while true do local n = s + 1 end", caller=Large(RUN_S))
+    assert time.thread_time() - began < PROCESSOR_S
+
+
+def test_garbage_is_collected_during_a_run() -> None:
+    script = "local x = ARGV[1] for i = 1, 70 do local s = x .. i end return #x"
+    assert run(interpreter, script, b"x" * 10**7, caller=Echo(60)) == 10**7
+
+
+def test_a_script_thread_does_not_block_a_busy_one() -> None:
+    """Lua runs without Python's global interpreter lock, and takes it for each command and poll."""
+    outcomes: list[object] = []
+
+    def work() -> None:
+        try:
+            outcomes.append(run(interpreter, "for i = 1, 200 do redis.call('get', i) end return 7"))
+            run(interpreter, "while true do end", caller=Echo(0.3))
+        except Ended:
+            outcomes.append("ended")
+
+    thread = threading.Thread(target=work, daemon=True)
+    thread.start()
+    deadline, turns = time.monotonic() + 30, 0
+    while thread.is_alive() and time.monotonic() < deadline:
+        turns += 1
+    assert outcomes == [7, "ended"]
+    assert turns > 1_000
+    assert run(interpreter, "return 1") == 1, "in this thread again"
+
+
+def test_a_long_script_compiles_fast() -> None:
+    began = time.process_time()
+    run(interpreter, "local a, f " + "if a then return f() end " * 160_000)
+    assert time.process_time() - began < 5, "it took minutes"
+
+
+def test_errors_in_a_long_script_are_fast() -> None:
+    """Lua does not keep the line of `return f()`, so each error needs a search in the text."""
+    began = time.process_time()
+    script = "local function f() return unpack({}, 1, 1e9) end for i = 1, 20 do pcall(f) end return 1"
+    assert run(interpreter, script + "\n" * 4_000_000, caller=Echo(60)) == 1
+    assert time.process_time() - began < 5, "it took half a minute"
+
+
+@pytest.mark.parametrize("name", SCRIPTS)
+def test_a_hostile_script_does_not_end_its_process(name: str) -> None:
+    """Each script runs in its own process, which a flaw in C would end."""
+    done = subprocess.run(
+        [sys.executable, "-m", "tests.state.lua.hostile", name],
+        cwd=Path(__file__).parents[3],
+        capture_output=True,
+        text=True,
+        timeout=60,
+        check=False,
+    )
+    assert done.returncode == 0, done.stderr[-2000:]
+    assert float(done.stdout.split()[0]) < PROCESSOR_S, done.stdout
+
+
+def test_a_run_may_end_while_its_function_is_looked_up() -> None:
+    """The hook counts instructions across runs, so one of many first calls meets it in the lookup."""
+    source = b"""for i = 1, 1000 do
+        redis.register_function('f' .. i, function() for _ = 1, i % 7 do end return i end)
+    end"""
+    fresh, late = Interpreter("7.2.4"), Echo(-1)
+    for library in range(20):
+        sha = b"%d" % library
+        assert fresh.call(b"f1", sha, source, [], [], Echo(60)) == 1
+        for i in range(2, 1001):
+            with contextlib.suppress(Ended):
+                assert fresh.call(b"f%d" % i, sha, source, [], [], late) == i
+    assert late.polls

@@ -1,0 +1,32 @@
+"""Replies that are far larger than the Lua values from which they are made."""
+
+from __future__ import annotations
+
+import pytest
+
+from ironkv.state.lua.interpreter import Interpreter
+from tests.state.lua import callers
+
+interpreter = Interpreter("7.2.4")
+REPEATED = "local s, t = string.rep('x', 2^21), {} for i = 1, %d do t[i] = %s end return %s"
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        REPEATED % (1_000, "s", "t"),
+        REPEATED % (1_000, "s", "{map = t}"),
+        REPEATED % (1_000, "{verbatim_string = {format = 'txt', string = s}}", "t"),
+        "local t = {string.rep('x', 20000)} for i = 1, 40 do t = {t, t} end return t",
+    ],
+    ids=["array", "map", "verbatim", "nested"],
+)
+def test_reply_is_limited_before_it_is_built(script: str) -> None:
+    assert str(callers.run(interpreter, script)).startswith(
+        "ERR the reply of this script takes more than 64 MB"
+    )
+
+
+def test_each_reply_has_the_whole_limit() -> None:
+    for _ in range(2):
+        assert len(callers.run(interpreter, REPEATED % (20, "s", "t"))) == 20

@@ -1,0 +1,23 @@
+"""One redis-server for all tests of RDB data, and clusters for imports."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from ironkv.testing import Cluster
+from tests.state.commands.oracle import Oracle, running_oracle
+
+
+@pytest.fixture(scope="session")
+def oracle() -> Iterator[Oracle]:
+    with running_oracle() as server:
+        yield server
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[Cluster]:
+    with Cluster(parent=tmp_path, settings={"raft": {"election_timeout_ms": 1_000}}) as running:
+        yield running

@@ -1,0 +1,211 @@
+"""Imports while connections break and leaders change. The cluster is a keyspace in this process."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from random import Random
+from typing import Any
+
+import pytest
+
+from ironkv.admin.client.access import Access, Unreachable
+from ironkv.admin.client.connection import ErrorReply
+from ironkv.cli.offline.export_rdb import items
+from ironkv.cli.online import import_target
+from ironkv.cli.online.import_target import Cluster, Import, Refused
+from ironkv.errors import CommandError
+from ironkv.resp.replies import Status
+from ironkv.state.rdb.file import Item
+from tests.state.commands.local import Local
+from tests.state.rdb.keys import making, seen
+
+
+class Nodes:
+    """A cluster whose `faults` decide what happens to each command: a function per command, or None."""
+
+    def __init__(self) -> None:
+        self.local = Local(now_ms=1_700_000_000_000)
+        self.faults: Callable[[], str] = lambda: ""
+        self.connections = 0
+        self.writes = 0
+        self.term = 1
+
+    def execute(self, command: Sequence[bytes]) -> Any:
+        reply = self.local.reply([bytes(word) for word in command])
+        self.writes += command[0] == b"RESTORE"
+        if isinstance(reply, CommandError):
+            return ErrorReply(str(reply))
+        return reply.text.decode() if isinstance(reply, Status) else reply
+
+
+class Connection:
+    """Implements the part of `admin.client.connection.Client` that an import uses."""
+
+    def __init__(self, nodes: Nodes) -> None:
+        self._nodes = nodes
+
+    def call(self, *words: Any) -> Any:
+        if words == ("RAFT", "STATUS"):
+            return {b"role": b"leader", b"term": self._nodes.term}
+        if words[0] == "RAFT":
+            return [{b"id": b"n2", b"host": b"other", b"port": 2}]
+        self._nodes.local.index = words[1]
+        return "OK"
+
+    def pipeline(self, commands: Sequence[Sequence[bytes]]) -> list[Any]:
+        replies = []
+        for command in commands:
+            fault = self._nodes.faults()
+            if fault == "lost before":
+                raise ConnectionResetError(fault)
+            if fault == "not leader":
+                replies.append(ErrorReply("NOTLEADER the leader is n2 at other:2"))
+                continue
+            replies.append(self._nodes.execute(command))
+            if fault == "lost after":
+                raise ConnectionResetError(fault)
+            if fault == "unknown":
+                replies[-1] = ErrorReply("UNKNOWN leadership moved while this write was in flight")
+        return replies
+
+    def close(self) -> None:
+        pass
+
+
+@dataclass(frozen=True, slots=True)
+class Way(Access):
+    nodes: Any = None
+
+    def connect(self, host: str = "", port: int = 0, name: str = "", timeout: float = 10.0) -> Any:
+        self.nodes.connections += 1
+        if self.nodes.faults() == "down":
+            raise Unreachable("down")
+        return Connection(self.nodes)
+
+
+@pytest.fixture(autouse=True)
+def _short_waits(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(import_target, "RETRY_S", 0.0)
+    monkeypatch.setattr(import_target, "BATCH_KEYS", 7)
+
+
+def _source(seed: int, count: int = 60) -> Local:
+    local, chance = Local(now_ms=1_700_000_000_000), Random(seed)
+    for number in range(count):
+        local.index = number // 40
+        for command in making(b"key:%d" % number, chance):
+            local.ask(command)
+        if number % 5 == 0:
+            local.ask([b"PEXPIREAT", b"key:%d" % number, b"4102444800000"])
+    return local
+
+
+def _import(nodes: Nodes, keys: list[Item], *, replace: bool = False) -> Import:
+    done = Import(Cluster(Way(nodes=nodes)), replace=replace)
+    for item in keys:
+        done.add(item)
+    done.flush()
+    return done
+
+
+def _all_of(local: Local) -> dict[tuple[int, bytes], list[Any]]:
+    found = {}
+    for db in local.keyspace.used():
+        local.index = db.index
+        found |= {(db.index, key): seen(local.ask, key) for key in list(db.keys())}
+    return found
+
+
+@pytest.mark.parametrize("replace", [False, True])
+@pytest.mark.parametrize("whole_max", [8 << 20, 600])
+@pytest.mark.parametrize("seed", range(6))
+def test_every_key_arrives_once_whatever_breaks(
+    seed: int, whole_max: int, replace: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(import_target, "WHOLE_MAX", whole_max)
+    monkeypatch.setattr(import_target, "PART_ITEMS", 40)
+    source, nodes, chance = _source(seed), Nodes(), Random(seed)
+    faults = ["lost before", "lost after", "unknown", "not leader", "down"]
+    nodes.faults = lambda: chance.choice(faults) if nodes.connections and chance.random() < 0.01 else ""
+    done = _import(nodes, list(items(source.keyspace)), replace=replace)
+    expected = _all_of(source)
+    assert _all_of(nodes.local) == expected
+    assert (done.keys, done.different) == (len(expected), 0)
+
+
+def test_an_import_that_is_repeated_writes_only_what_is_missing() -> None:
+    source, nodes = _source(1), Nodes()
+    keys = list(items(source.keyspace))
+    first = _import(nodes, keys[:40])
+    assert (first.written, nodes.writes) == (40, 40)
+    again = _import(nodes, keys)
+    assert (again.there_already, again.written, again.different) == (40, len(keys) - 40, 0)
+    assert nodes.writes < len(keys) + 2 * import_target.BATCH_KEYS
+
+
+@pytest.mark.parametrize("whole_max", [8 << 20, 1])
+def test_a_key_with_another_value_or_deadline_is_kept_or_replaced(
+    whole_max: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(import_target, "WHOLE_MAX", whole_max)
+    nodes = Nodes()
+    nodes.local.do("MSET a old c 3")
+    nodes.local.do("SET b 2 PXAT 4102444800000")
+    keys = [Item(0, b"a", b"new", None), Item(0, b"b", b"2", None), Item(0, b"c", b"3", None)]
+    done = _import(nodes, keys)
+    assert (done.written, done.there_already, done.different) == (0, 1, 2)
+    assert nodes.local.do("GET a") == b"old"
+    done = _import(nodes, keys, replace=True)
+    assert (done.written, done.there_already, done.different) == (2, 1, 0)
+    assert (nodes.local.do("GET a"), nodes.local.do("PTTL b")) == (b"new", -1)
+
+
+def test_without_a_leader_the_import_ends(monkeypatch: pytest.MonkeyPatch) -> None:
+    nodes = Nodes()
+    nodes.faults = lambda: "lost before" if nodes.writes else ""
+    cluster = Cluster(Way(nodes=nodes))
+    cluster.run(0, [[b"RESTORE", b"k", b"0", b"", b"x"]])
+    monkeypatch.setattr(import_target, "TIMEOUT_S", 0.05)
+    with pytest.raises(Refused, match="no leader for 0 s"):
+        cluster.run(0, [[b"GET", b"k"]])
+
+
+@pytest.mark.parametrize(("whole_max", "deadly"), [(8 << 20, b"RESTORE"), (0, b"APPEND")])
+def test_a_key_that_costs_two_leaders_ends_the_import(
+    monkeypatch: pytest.MonkeyPatch, whole_max: int, deadly: bytes
+) -> None:
+    monkeypatch.setattr(import_target, "WHOLE_MAX", whole_max)
+    monkeypatch.setattr(import_target, "TIMEOUT_S", 1.0)
+    source, nodes = Local(), Nodes()
+    source.ask([b"SET", b"k", b"v"])
+    execute = nodes.execute
+
+    def crash(command: Sequence[bytes]) -> Any:
+        if command[0] == deadly:
+            nodes.term += 1
+            assert nodes.term <= 3, "a third leader has got the command"
+            raise ConnectionResetError
+        return execute(command)
+
+    monkeypatch.setattr(nodes, "execute", crash)
+    with pytest.raises(Refused, match="two leaders were lost"):
+        _import(nodes, list(items(source.keyspace)))
+
+
+def test_a_node_that_never_answered_is_reported_at_once() -> None:
+    nodes = Nodes()
+    nodes.faults = lambda: "down"
+    with pytest.raises(Refused, match="down"):
+        Cluster(Way(nodes=nodes)).run(0, [[b"GET", b"k"]])
+    assert nodes.connections == 1
+
+
+def test_values_of_equal_content_are_the_same_in_any_order() -> None:
+    nodes = Nodes()
+    nodes.local.do("SADD s a b c")
+    nodes.local.do("HSET h f 1 g 2")
+    source = Local(now_ms=1_700_000_000_000)
+    source.do("SADD s c a b")
+    source.do("HSET h g 2 f 1")
+    assert _import(nodes, list(items(source.keyspace))).there_already == 2
