@@ -121,7 +121,8 @@ def every_node_answers(on: Subject) -> None:
 @check("commands")
 def strings(on: Subject) -> None:
     """strings: SET GET APPEND GETRANGE SETRANGE STRLEN GETDEL MSET MGET"""
-    k, other = on.key("s"), on.key("s2")
+    k = on.key("s")
+    other = on.key("s2")
     _conversation(
         on,
         (("SET", k, "hello"), "OK"),
@@ -217,7 +218,9 @@ def client_library(on: Subject) -> str | None:
     except ImportError:
         raise Skipped("redis-py is not installed: tools/venv dev") from None
     leader = on.leader()
-    host, port, password = leader.settings.host, leader.port, leader.password or None
+    host = leader.settings.host
+    port = leader.port
+    password = leader.password or None
     for protocol in (2, 3):
         library = redis.Redis(host, port, password=password, protocol=protocol, decode_responses=True)
         with contextlib.closing(library):
@@ -386,7 +389,8 @@ def one_leader(on: Subject) -> str:
 def writes_on_followers(on: Subject) -> None:
     """followers handle writes as the setting on_follower_write says"""
     leader = on.leader()
-    key, refused = on.key("followers"), True
+    key = on.key("followers")
+    refused = True
     for node in on.cluster.followers(leader):
         with node.connect() as client:
             wanted = smoke_test.answer_of_follower(client, key, leader)

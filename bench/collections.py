@@ -172,7 +172,8 @@ def _microseconds(client: Client, command: list[Argument], size_of_reply: int) -
 
     The reply is not parsed, which would take as long again.
     """
-    request, link = encode(command), client.socket
+    request = encode(command)
+    link = client.socket
     took = []
     for _ in range(LOOKS):
         began = time.perf_counter_ns()

@@ -74,8 +74,10 @@ def cases() -> Iterator[Case]:
 
 def _values(size: int) -> dict[str, list[Request]]:
     """Return the requests that make each value, by its key."""
-    rng, numbers = Random(1), range(size)
-    members, others = [f"m{n:05}" for n in numbers], [f"m{n + size // 2:05}" for n in numbers]
+    rng = Random(1)
+    numbers = range(size)
+    members = [f"m{n:05}" for n in numbers]
+    others = [f"m{n + size // 2:05}" for n in numbers]
     places = [(13.4 + rng.uniform(-0.05, 0.05), 52.5 + rng.uniform(-0.05, 0.05), each) for each in members]
 
     def scored(names: list[str]) -> list[object]:
@@ -121,7 +123,9 @@ class _Bench:
     """Both servers, with the values of one size."""
 
     def __init__(self, servers: list[Server], drivers: list[Driver], size: str) -> None:
-        self._servers, self._drivers, self._size = servers, drivers, size
+        self._servers = servers
+        self._drivers = drivers
+        self._size = size
         values = _values(SIZES[size][0])
         self._keys = [*values]
         self._send([("FLUSHALL",), *(each for requests in values.values() for each in requests)])
@@ -137,10 +141,12 @@ class _Bench:
     def measure(self, case: Case, rounds: int) -> tuple[float, float]:
         """Return the lowest µs for a request in each server. The first round finds their number."""
         times: list[list[float]] = []
-        first, count = 0, 2
+        first = 0
+        count = 2
         for _ in range(1 + rounds):
             times.append(self._round(case, range(first, first + count)))
-            first, count = first + count, max(2, min(CONNECTIONS, int(ROUND_US / times[-1][0])))
+            first = first + count
+            count = max(2, min(CONNECTIONS, int(ROUND_US / times[-1][0])))
         own, its = map(min, zip(*times[1:], strict=True))
         used = [key for key in self._keys if key in case.request.split()]
         self._send([("SELECT", 1), *(("COPY", key, key, "DB", 0, "REPLACE") for key in used), ("SELECT", 0)])

@@ -24,7 +24,9 @@ from bench.targets import Target
 from bench.throughput import Run, Workload, run
 from ironkv.testing import Cluster, free_ports, wait_for
 
-IRONKV, FLOOR, REDIS = "ironkv", "floor", "redis-always"
+IRONKV = "ironkv"
+FLOOR = "floor"
+REDIS = "redis-always"
 LIMITS: Final = {
     Workload(1, 1, "SET"): ((1.8, 1.4), (0.27, 0.36)),
     Workload(1, 50, "SET"): ((1.6, 1.3), (0.40, 0.50)),

@@ -79,7 +79,8 @@ def check(parent: Path) -> bool:
 
 def _check_applications(own: Server, reference: Server) -> bool:
     """Return whether no application takes more processor time of all nodes than with the earlier commit."""
-    passed, style = True, workloads.STYLES["multiplexed"]
+    passed = True
+    style = workloads.STYLES["multiplexed"]
     with workloads.prepared(own.port), workloads.prepared(reference.port):
         for name, operation in workloads.APPLICATIONS.items():
             rng = Random(name)

@@ -70,7 +70,9 @@ class Driver:
 
     def run(self, chunks: Iterable[Chunk]) -> float:
         """Send each chunk over the next free connection, and return the seconds until the last reply."""
-        began, left, busy = time.perf_counter(), iter(chunks), 0
+        began = time.perf_counter()
+        left = iter(chunks)
+        busy = 0
         for connection, first in zip(self._connections, left, strict=False):
             connection.send(first)
             busy += 1

@@ -59,7 +59,8 @@ def measure(parent: Path, rounds: int, requests: int, log: Callable[[str], None]
     found = {clients: Rates() for clients in CLIENTS}
     rng = Random(1)
     writes = [("SET", f"key:{rng.randrange(KEYS):012d}", "x" * VALUE_BYTES) for _ in range(requests)]
-    plain, waiting = [chunk_of([each]) for each in writes], [chunk_of([each, WAIT]) for each in writes]
+    plain = [chunk_of([each]) for each in writes]
+    waiting = [chunk_of([each, WAIT]) for each in writes]
     try:
         with _replicated_redis(parent) as port, ironkv(parent, is_filled=False) as cluster:
             for clients, rates in found.items():

@@ -21,7 +21,8 @@ from ironkv.testing import Cluster, Node, free_ports
 WORKLOADS: Final = (
     Workload(1, 50, "SET"), Workload(1, 50, "GET"), Workload(16, 50, "SET"), Workload(16, 50, "GET"),
 )  # fmt: skip
-USER, PASSWORD = "bench", "a password of the bench"
+USER = "bench"
+PASSWORD = "a password of the bench"
 UNREACHED: Final = 1 << 30
 """Rate limit that is tracked but never reached."""
 KEPT: Final = 0.75
@@ -43,7 +44,8 @@ class Compared:
         return statistics.median(b / a for a, b in zip(self.without, self.within, strict=True))
 
     def answers(self) -> str:
-        a, b = statistics.median(self.without), statistics.median(self.within)
+        a = statistics.median(self.without)
+        b = statistics.median(self.within)
         return f"{b:,.0f}/s, without {a:,.0f}/s: {self.ratio:.2f}"
 
 
@@ -188,7 +190,8 @@ def encrypted(
 
 def certified(directory: Path) -> tuple[str, str]:
     """Create a self-signed certificate for 127.0.0.1, and return the paths of certificate and key."""
-    certificate, key = directory / "cert.pem", directory / "key.pem"
+    certificate = directory / "cert.pem"
+    key = directory / "key.pem"
     subprocess.run(
         ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "2", "-subj", "/CN=localhost",
          "-addext", "subjectAltName=DNS:localhost,IP:127.0.0.1", "-keyout", key, "-out", certificate],

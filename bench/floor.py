@@ -67,7 +67,8 @@ class Leader:
     """Collects SETs while the journal is busy. Each batch is one entry."""
 
     def __init__(self, journal: Journal, loop: asyncio.AbstractEventLoop) -> None:
-        self._journal, self._loop = journal, loop
+        self._journal = journal
+        self._loop = loop
         self.links: list[asyncio.WriteTransport] = []
         self._open: list[tuple[Client, list[bytes]]] = []
         self._batches: dict[int, list[tuple[Client, list[bytes]]]] = {}
@@ -85,7 +86,8 @@ class Leader:
         self._woken = False
         if self._writing or not self._open:
             return
-        batch, self._open = self._open, []
+        batch = self._open
+        self._open = []
         self._last += 1
         data = msgpack.packb([self._last, int(time.time() * 1000), [args for _, args in batch]])
         self._batches[self._last] = batch
@@ -117,7 +119,8 @@ class Client(asyncio.Protocol):
     transport: Any
 
     def __init__(self, leader: Leader) -> None:
-        self._leader, self._reader = leader, hiredis.Reader()
+        self._leader = leader
+        self._reader = hiredis.Reader()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = transport
@@ -142,7 +145,8 @@ class Link(asyncio.Protocol):
     """The leader's connection to a follower, which sends the index of each durable entry."""
 
     def __init__(self, leader: Leader) -> None:
-        self._leader, self._rest = leader, b""
+        self._leader = leader
+        self._rest = b""
 
     def connection_made(self, transport: Any) -> None:
         self._leader.links.append(transport)
@@ -161,7 +165,8 @@ class Follower(asyncio.Protocol):
     transport: Any
 
     def __init__(self, journal: Journal) -> None:
-        self._journal, self._buffer = journal, bytearray()
+        self._journal = journal
+        self._buffer = bytearray()
         self._unwritten: list[Entry] = []
         self._unapplied: list[Any] = []
         self._writing = False
@@ -171,7 +176,8 @@ class Follower(asyncio.Protocol):
         self.transport = transport
 
     def data_received(self, data: bytes) -> None:
-        buffer, at = self._buffer, 0
+        buffer = self._buffer
+        at = 0
         buffer += data
         while len(buffer) - at >= _HEAD.size:
             size, commit = _HEAD.unpack_from(buffer, at)
@@ -191,8 +197,10 @@ class Follower(asyncio.Protocol):
 
     def _write(self) -> None:
         if not self._writing and self._unwritten:
-            entries, self._unwritten = self._unwritten, []
-            self._writing, self._last = True, entries[-1][0]
+            entries = self._unwritten
+            self._unwritten = []
+            self._writing = True
+            self._last = entries[-1][0]
             self._journal.write(entries, self._written)
 
     def _written(self) -> None:

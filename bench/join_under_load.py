@@ -47,7 +47,8 @@ class Steady(threading.Thread):
 
     def __init__(self, port: int, per_second: float, keys: int) -> None:
         super().__init__(daemon=True)
-        self._port, self._keys = port, keys
+        self._port = port
+        self._keys = keys
         self._number = max(1, round(per_second * self.EVERY_S))
         self._over = threading.Event()
 

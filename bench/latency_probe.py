@@ -111,7 +111,8 @@ class _Bystander:
                     "worst": took[-1], "errors": self.errors,
                 }  # fmt: skip
                 print(json.dumps(waits), flush=True)
-            self.took, self.errors = [], 0
+            self.took = []
+            self.errors = 0
 
 
 async def _main(port: int) -> None:

@@ -39,7 +39,8 @@ class Pings:
 
     def slowest_ms(self) -> float:
         """Return the slowest PING since the last call, in ms."""
-        slowest, self._slowest = self._slowest, 0.0
+        slowest = self._slowest
+        self._slowest = 0.0
         return slowest * 1000
 
     def _run(self) -> None:
@@ -64,7 +65,8 @@ def load(port: int, keys: int) -> Iterator[None]:
 
 def rate(node: Node, seconds: float = 0.0, until: Callable[[], bool] | None = None) -> float:
     """Return commands per second, measured for `seconds` or until `until` is true."""
-    began, before = time.monotonic(), _processed(node)
+    began = time.monotonic()
+    before = _processed(node)
     if until is None:
         time.sleep(seconds)
     else:

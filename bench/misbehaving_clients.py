@@ -67,7 +67,8 @@ def unread_writes(port: int, until: float) -> str:
 def _pour(port: int, block: bytes, until: float) -> int:
     sender = _dial(port, receive=4096)
     sender.setblocking(False)
-    sent, at = 0, 0
+    sent = 0
+    at = 0
     while sent < PIPELINE_BYTES and time.monotonic() < until:
         try:
             taken = sender.send(memoryview(block)[at:])
@@ -76,7 +77,8 @@ def _pour(port: int, block: bytes, until: float) -> int:
             continue
         except ConnectionError:
             break
-        sent, at = sent + taken, (at + taken) % len(block)
+        sent = sent + taken
+        at = (at + taken) % len(block)
     while time.monotonic() < until:
         time.sleep(0.05)
     _hang_up([sender])
@@ -85,7 +87,8 @@ def _pour(port: int, block: bytes, until: float) -> int:
 
 def dropped_connections(port: int, until: float) -> str:
     """Open and close 10,000 connections, every other one with a reset (RST)."""
-    began, done = time.monotonic(), 0
+    began = time.monotonic()
+    done = 0
     pace = (until - began) / DROPPED
     while done < DROPPED and time.monotonic() < until:
         with contextlib.suppress(OSError):

@@ -174,7 +174,8 @@ def resident_mb(node: Node) -> float:
 @contextlib.contextmanager
 def _peak(node: Node) -> Iterator[list[float]]:
     """Sample the node's memory twenty times a second, and yield a list with the maximum in MB."""
-    maximum, over = [resident_mb(node)], threading.Event()
+    maximum = [resident_mb(node)]
+    over = threading.Event()
 
     def read() -> None:
         while not over.wait(0.05):

@@ -10,8 +10,12 @@ from bench.servers import IRONKV, REDIS_ALWAYS, REDIS_MEMORY, TITLES
 from bench.throughput import Cell
 
 SERIES = ((IRONKV, "#c2410c"), (REDIS_ALWAYS, "#64748b"), (REDIS_MEMORY, "#cbd5e1"))
-WIDTH, LEFT, RIGHT, TOP = 860, 190, 120, 84
-BAR, GAP = 14, 12
+WIDTH = 860
+LEFT = 190
+RIGHT = 120
+TOP = 84
+BAR = 14
+GAP = 12
 
 
 def throughput(cells: Sequence[Cell], caption: str) -> str:
@@ -50,7 +54,8 @@ def throughput(cells: Sequence[Cell], caption: str) -> str:
 def speeds(found: Mapping[str, Mapping[str, Sequence[float]]], caption: str) -> str:
     """Return an SVG of speeds by workload and style: a bar to the median of the rounds, and their range."""
     styles = dict(zip(next(iter(found.values())), ("#c2410c", "#fdba74"), strict=True))
-    group, left = (BAR + 2) * len(styles) + GAP, 110
+    group = (BAR + 2) * len(styles) + GAP
+    left = 110
     height = TOP + group * len(found) + 8
     unit = (WIDTH - left - RIGHT) / max(1.0, *(max(each) for row in found.values() for each in row.values()))
     parts = [
@@ -67,8 +72,10 @@ def speeds(found: Mapping[str, Mapping[str, Sequence[float]]], caption: str) -> 
     for i, (name, row) in enumerate(found.items()):
         parts.append(_text(left - 10, TOP + i * group + BAR + 5, name, anchor="end"))
         for j, (style, color) in enumerate(styles.items()):
-            y, middle = TOP + i * group + j * (BAR + 2), median(row[style])
-            low, high = left + unit * min(row[style]), left + unit * max(row[style])
+            y = TOP + i * group + j * (BAR + 2)
+            middle = median(row[style])
+            low = left + unit * min(row[style])
+            high = left + unit * max(row[style])
             parts.append(
                 f'<rect x="{left}" y="{y}" width="{unit * middle:.1f}" height="{BAR}" fill="{color}"/>'
             )
@@ -78,7 +85,8 @@ def speeds(found: Mapping[str, Mapping[str, Sequence[float]]], caption: str) -> 
 
 
 def _legend() -> list[str]:
-    parts, x = [], 16.0
+    parts = []
+    x = 16.0
     for name, color in SERIES:
         title = TITLES[name] + ("" if name == IRONKV else "  (×: IronKV to it)")
         parts.append(f'<rect x="{x:.0f}" y="58" width="12" height="12" fill="{color}"/>')

@@ -59,7 +59,8 @@ def main() -> None:
     options = parser.parse_args()
     raise_open_files_limit(2 * CONNECTIONS)
     with Cluster(3) as cluster, contextlib.ExitStack() as stack:
-        port, leader = urlsplit(cluster.url).port or 0, cluster.wait_for_leader()
+        port = urlsplit(cluster.url).port or 0
+        leader = cluster.wait_for_leader()
         process = leader.process()
         assert process is not None
         pids = [cluster.proxy().child.pid, process.pid]

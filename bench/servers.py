@@ -13,7 +13,9 @@ from typing import Protocol
 from ironkv.admin.client.connection import Client, ErrorReply
 from ironkv.testing import Cluster, free_ports, wait_for
 
-IRONKV, REDIS_ALWAYS, REDIS_MEMORY = "ironkv", "redis-always", "redis-memory"
+IRONKV = "ironkv"
+REDIS_ALWAYS = "redis-always"
+REDIS_MEMORY = "redis-memory"
 TITLES = {
     IRONKV: "IronKV, 3 nodes",
     REDIS_ALWAYS: "redis, appendfsync always",

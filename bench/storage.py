@@ -56,7 +56,8 @@ def measure(parent: Path, keys: int, overwrites: int, log: Callable[[str], None]
         empty = _resident(node), _redis_resident(other.port())
         fill(node.port, keys)
         fill(other.port(), keys)
-        mine, its = _resident(node) - empty[0], _redis_resident(other.port()) - empty[1]
+        mine = _resident(node) - empty[0]
+        its = _redis_resident(other.port()) - empty[1]
         found.add(MEMORY, mine / its)
         found.report("memory per key", f"{mine / keys:.0f} bytes, redis {its / keys:.0f}")
         _snapshots(node, keys, found, log)

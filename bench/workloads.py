@@ -83,7 +83,8 @@ def _queue(rng: Random) -> list[Request]:
 
 
 def _leaderboard(rng: Random) -> list[Request]:
-    player, dice = _key(rng, "player"), rng.random()
+    player = _key(rng, "player")
+    dice = rng.random()
     if dice < 0.4:
         return [("ZINCRBY", "app:board", round(rng.random() * 10, 2), player)]
     if dice < 0.7:
@@ -111,7 +112,8 @@ def _counters(rng: Random) -> list[Request]:
 
 
 def _locks(rng: Random) -> list[Request]:
-    key, token = _key(rng, "lock"), rng.getrandbits(64)
+    key = _key(rng, "lock")
+    token = rng.getrandbits(64)
     return [("SET", key, token, "NX", "PX", 5000), ("EVALSHA", RELEASE_SHA, 1, key, token)]
 
 
@@ -192,7 +194,8 @@ def processor_us(server: Server, load: list[Chunk], connections: int) -> tuple[f
     """Return the µs of processor time for a load: of the process that serves it, and of all processes."""
     leader = Server(server.port, server.processes[:1])
     with Driver(server.port, connections, LOGIN) as driver:
-        own, total = leader.processor_us(), server.processor_us()
+        own = leader.processor_us()
+        total = server.processor_us()
         driver.run(load)
         return leader.processor_us() - own, server.processor_us() - total
 
@@ -206,7 +209,8 @@ def measure(
         other = Server(process.port(), [process.process])
         with prepared(own.port), prepared(other.port):
             for name in filter(is_wanted, WORKLOADS):
-                operation, rng = WORKLOADS[name], Random(name)
+                operation = WORKLOADS[name]
+                rng = Random(name)
                 load = chunks(WORKLOADS["SET"] if name == "GET" else operation, rng, 32, 2 * operations)
                 for server in (own, other):
                     processor_us(server, load, 8)

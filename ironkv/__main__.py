@@ -97,7 +97,8 @@ def _begin_log(settings: Settings) -> None:
 @contextlib.contextmanager
 def _free_ports(settings: Settings) -> Iterator[None]:
     """Replace port 0 by a free port in the settings, from which the node's parts take their addresses."""
-    server, http = settings.server, settings.http
+    server = settings.server
+    http = settings.http
     with contextlib.ExitStack() as held:
         for section, wanted in ((server, not server.unixsocket), (http, http.enabled)):
             if wanted and not section.port:

@@ -42,7 +42,8 @@ def _head(git: Path) -> str:
     head = _text(git / "HEAD")
     if not head.startswith("ref: "):
         return head
-    name, common = head.removeprefix("ref: "), git / _text(git / "commondir")
+    name = head.removeprefix("ref: ")
+    common = git / _text(git / "commondir")
     packed = re.search(rf"^(\w+) {re.escape(name)}$", _text(common / "packed-refs"), re.MULTILINE)
     return _text(common / name) or (packed[1] if packed else "")
 

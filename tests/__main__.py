@@ -202,7 +202,8 @@ def main(words: list[str]) -> int:
         case _:
             return runner.run([*PYTEST, *words])
     used = resource.getrusage(resource.RUSAGE_CHILDREN)
-    seconds, worked = time.monotonic() - began, used.ru_utime + used.ru_stime
+    seconds = time.monotonic() - began
+    worked = used.ru_utime + used.ru_stime
     print(f"{seconds:.0f} s in all; the processors worked for {worked:.0f} s", flush=True)
     return next((status for status in statuses if status), 0)
 

@@ -118,7 +118,9 @@ def pytest_runtest_protocol() -> Generator[None, object, object]:
 
     Some tests call entry points of programs, which change them for the whole process.
     """
-    environment, mask, level = dict(os.environ), os.umask(0o022), logging.getLogger().level
+    environment = dict(os.environ)
+    mask = os.umask(0o022)
+    level = logging.getLogger().level
     os.umask(mask)
     try:
         return (yield)

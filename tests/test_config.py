@@ -78,7 +78,8 @@ def test_node_files_match_the_built_in_nodes(n: int) -> None:
     file = load(["--config", str(CONFIG / f"node{n}.toml")], {})
     flags = load(["--cluster", "--node-id", f"node{n}"], {})
     assert (file.server.on_follower_write, file.raft.priority) == ("reject", int(n == 1))
-    file.server.on_follower_write, file.raft.priority = "forward", 0
+    file.server.on_follower_write = "forward"
+    file.raft.priority = 0
     assert file == flags
     assert (file.server.port, file.cluster.port) == (6377 + 2 * n, 6378 + 2 * n)
     assert file.node.data_dir == f"data/node{n}"

@@ -67,7 +67,8 @@ def quoted_names() -> Iterator[tuple[Path, str]]:
 
 def is_defined(dotted: str) -> bool:
     """Return whether a dotted name below the package is a module, or consists of words in one."""
-    path, parts = PACKAGE, dotted.split(".")
+    path = PACKAGE
+    parts = dotted.split(".")
     while parts and (path / parts[0]).is_dir():
         path /= parts.pop(0)
     if not parts:

@@ -234,7 +234,8 @@ def cycles(graph: Mapping[str, set[str]]) -> set[frozenset[str]]:
     """Return the groups of modules in which each reaches all others."""
     reached: dict[str, set[str]] = {}
     for start in graph:
-        found, pending = reached.setdefault(start, set()), [start]
+        found = reached.setdefault(start, set())
+        pending = [start]
         while pending:
             new = graph.get(pending.pop(), set()) - found
             found |= new

@@ -30,7 +30,8 @@ MARK: Final = Command(
 @contextmanager
 def as_version(level: int) -> Iterator[None]:
     """Run the version that supports `level`."""
-    before, knew = feature_level.LEVEL, NAME in TABLE
+    before = feature_level.LEVEL
+    knew = NAME in TABLE
     _become(level, knows=level >= NEW)
     try:
         yield

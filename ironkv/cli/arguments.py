@@ -181,7 +181,8 @@ class NodeDirectories(argparse.Action):
             node, new = name(node), path(directory)
         except argparse.ArgumentTypeError:
             raise argparse.ArgumentError(self, "must have the form ID=DIR") from None
-        here, others = _real(new), [_real(each) for each in nodes.values()]
+        here = _real(new)
+        others = [_real(each) for each in nodes.values()]
         if node in nodes or here in others:
             raise argparse.ArgumentError(self, "each id and each directory may be given only once")
         if any(here in other.parents or other in here.parents for other in others):

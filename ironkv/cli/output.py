@@ -47,16 +47,19 @@ class _Progress:
 
     def __init__(self, bars: Progress) -> None:
         self._bars = bars
-        self._stage, self._task = "", bars.add_task("", visible=False)
+        self._stage = ""
+        self._task = bars.add_task("", visible=False)
         self._began = time.monotonic()
         self._next = self._began + (LINE_S if bars.disable else 0)
 
     def __call__(self, doing: str, done: float | None) -> None:
-        now, stage = time.monotonic(), doing.partition(":")[0]
+        now = time.monotonic()
+        stage = doing.partition(":")[0]
         if stage != self._stage:
             self._bars.remove_task(self._task)
             self._task = self._bars.add_task(doing, total=None if done is None else 1.0)
-            self._stage, self._began = stage, now
+            self._stage = stage
+            self._began = now
         if now < self._next:
             return
         if self._bars.disable:

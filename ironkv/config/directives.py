@@ -178,7 +178,8 @@ class Translation:
 
     def _translate(self, directive: Directive) -> dict[str, object]:
         """Return the settings of a directive; none if it has no effect. Raises Refused."""
-        name, text = canonical(directive.name), " ".join(directive.words)
+        name = canonical(directive.name)
+        text = " ".join(directive.words)
         if not directive.file and name == "cluster":
             if directive.words:
                 raise Refused("takes no value; the settings file comes before all flags")
@@ -212,7 +213,8 @@ class Translation:
             return _min_version(text)
         if name in PATHS and text:
             text = os.path.join(self._base, text)
-        parameter, settings = PARAMETERS[name], Settings()
+        parameter = PARAMETERS[name]
+        settings = Settings()
         if isinstance(parameter, MemoryShare) and text.endswith("%") and "maxmemory" in self._last:
             settings.change(PARAMETERS["maxmemory"].changes(self._last["maxmemory"], settings))
         return parameter.changes(text, settings)

@@ -217,7 +217,8 @@ class DatabasePolicies(Changeable):
     """Eviction policies of single databases: `3 allkeys-lru 5 noeviction`."""
 
     def parse(self, text: str, settings: Settings) -> object:
-        words, policies = text.lower().split(), settings.choices("limits.maxmemory_policy")
+        words = text.lower().split()
+        policies = settings.choices("limits.maxmemory_policy")
         databases = words[::2]
         if len(words) % 2 or not set(databases) <= set(map(str, range(DATABASES))):
             raise Refused(f"argument must be pairs of a database (0 to {DATABASES - 1}) and its policy")

@@ -434,7 +434,8 @@ def _type_of(key: str) -> object:
 
 def _conflicts(settings: Settings) -> Iterator[tuple[Path, str]]:
     """Yield the settings that contradict another one, with their allowed values."""
-    raft, cluster = settings.raft, settings.cluster
+    raft = settings.raft
+    cluster = settings.cluster
     if raft.election_timeout_ms < 2 * raft.heartbeat_ms:
         minimum = f"at least {2 * raft.heartbeat_ms}, twice raft.heartbeat_ms ({raft.heartbeat_ms})"
         yield ("raft", "election_timeout_ms"), minimum

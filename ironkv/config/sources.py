@@ -55,7 +55,8 @@ def load(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
     file, flags = parse_arguments(argv)
     directives, of_file = _file(file)
     translation = Translation([*directives, *flags])
-    wrong, warnings = [*translation.problems], list[str]()
+    wrong = [*translation.problems]
+    warnings = list[str]()
     given = translation.layer(flags), _environment(environ), translation.layer(directives), of_file
     layers = [_updated(layer, warnings, wrong) for layer in given]
     tree: Tree = {}
@@ -70,7 +71,8 @@ def load(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
         raise ConfigError("\n".join(wrong))
     sources = {key: source_of(tuple(key.split(".")), layers) for key in keys(Settings)}
     settings.sources = {key: source for key, source in sources.items() if source != DEFAULT}
-    settings.config_file, settings.warnings = "" if file == "-" else file, tuple(warnings)
+    settings.config_file = "" if file == "-" else file
+    settings.warnings = tuple(warnings)
     settings.ignored, settings.redis_files = tuple(translation.ignored), translation.data_files()
     return settings
 
@@ -133,7 +135,8 @@ def _updated(layer: Layer, warnings: list[str], wrong: list[str]) -> Layer:
 
     Messages about these go to `warnings`, and those that refuse the settings to `wrong`.
     """
-    tree, sources = dict(layer.tree), dict(layer.sources)
+    tree = dict(layer.tree)
+    sources = dict(layer.sources)
 
     def warn(key: str, instead: str) -> None:
         warnings.append(f"{key} ({layer.sources.get(key, layer.otherwise)}) is outdated: {instead}")

@@ -76,7 +76,8 @@ class Problem(NamedTuple):
 
     def message(self, layers: Sequence[Layer]) -> str:
         """Return the line about this problem."""
-        key, value = dotted(self.path), ""
+        key = dotted(self.path)
+        value = ""
         if self.value is not None:
             hidden = self.value and key in SECRETS
             value = " = " + ("***" if hidden else json.dumps(self.value, ensure_ascii=False, default=str))
@@ -106,7 +107,8 @@ class Validator:
             self.problems.append(Problem(path, f"must be {_allowed(kind, path)}", value))
 
     def _convert_table(self, table: Tree, kind: Any, path: Path) -> Any:
-        known, values = fields(kind), {}
+        known = fields(kind)
+        values = {}
         for name, field in known.items():
             place = (*path, name)
             if table.get(name) is not None:
@@ -155,7 +157,8 @@ def _allowed(kind: Any, path: Path) -> str:
         return either([f'"{choice}"' for choice in get_args(plain)])
     if plain is not int:
         return "true or false" if plain is bool else "a string"
-    low, high = constraint(kind, "ge"), constraint(kind, "le")
+    low = constraint(kind, "ge")
+    high = constraint(kind, "le")
     if IS_SIZE in get_args(kind):
         return f"a size from {_size_text(low)} to {_size_text(high)}"
     return f"an integer from {low} to {high}"

@@ -69,10 +69,12 @@ class Announcements(Feature):
         leader = self.group.leader()
         if leader is None or leader not in self._address_book.clients:
             return
-        has_led, self._leader = self._leader == self._me, leader
+        has_led = self._leader == self._me
+        self._leader = leader
         if has_led and leader != self._me and not self.settings.forwards:
             self._send_moving(leader)
-        before, self._leader_address = self._leader_address, self._address_book.clients[leader]
+        before = self._leader_address
+        self._leader_address = self._address_book.clients[leader]
         if before is None or before == self._leader_address:
             return
         old, new = (b"%b %d" % (host.encode(), port) for host, port in (before, self._leader_address))
@@ -96,7 +98,8 @@ class Announcements(Feature):
 
     def _send_moving(self, node: str) -> None:
         """Send MOVING with the node's address to all clients that want it. The term numbers the messages."""
-        addresses, term = self._address_book.clients, self.group.driver.core.term
+        addresses = self._address_book.clients
+        term = self.group.driver.core.term
         host, port = addresses[node]
         is_same_port = port == addresses.get(self._me, (host, port))[1]
         for client in [*self.server.clients.by_id.values()]:

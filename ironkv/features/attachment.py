@@ -83,7 +83,8 @@ class Attachment(Feature):
         RESUMED says that the client has had other connections, and WATCHING that it has lost a watch there.
         NOTICES asks for a message whenever a command blocks.
         """
-        options, by_id = {word.upper() for word in args[3:]}, self.server.clients.by_id
+        options = {word.upper() for word in args[3:]}
+        by_id = self.server.clients.by_id
         if not options <= {b"RESUMED", b"WATCHING", b"NOTICES"}:
             raise SyntaxFault
         if client.state(Attached) or client.state(Subscriptions) or by_id.get(client.id) is not client:
@@ -95,7 +96,8 @@ class Attachment(Feature):
             earlier.kill()
         if id_ not in by_id:
             del by_id[client.id]
-            client.id, by_id[id_] = id_, client
+            client.id = id_
+            by_id[id_] = client
         written_index = self.group.driver.core.last_index if b"RESUMED" in options else 0
         client.enter(Attached(digest, written_index, hears_blocked=b"NOTICES" in options))
         client.enter(ServedByFeeds())
@@ -115,7 +117,8 @@ class Attachment(Feature):
     def _position(self, client: Client, watch: Watch) -> Reply:
         if client.state(Attached) is None or watch.dirty or len(watch.keys) > WATCHED_MAX:
             return OK
-        group, expires_at_ms = self.group, self._transactions.watches.expires_at_ms(watch)
+        group = self.group
+        expires_at_ms = self._transactions.watches.expires_at_ms(watch)
         return Status(b"OK %d %d %d" % (group.driver.applied_term, group.machine.applied, expires_at_ms))
 
     @serves("IRONKV|WATCHED-SINCE")
@@ -127,17 +130,20 @@ class Attachment(Feature):
         if watching is None or len(watching.watch.keys) > WATCHED_MAX:
             self._transactions.fail_watch(client)
         elif not watching.watch.dirty:  # so a client that may not send WATCH starts no search
-            watch, now_ms = watching.watch, max(self.keyspace.stamp_ms, self.group.leader_time_ms())
+            watch = watching.watch
+            now_ms = max(self.keyspace.stamp_ms, self.group.leader_time_ms())
             entries = None if 0 < expires_at_ms <= now_ms else self._entries_after(term, index)
             watch.dirty = entries is None or may_have_touched(entries, {name for _, name in watch.keys})
         return OK
 
     def _entries_after(self, term: int, index: int) -> list[Entry] | None:
         """Return the applied entries behind this one; None if they are gone or too large."""
-        log, applied = self.group.driver.core.log, self.group.machine.applied
+        log = self.group.driver.core.log
+        applied = self.group.machine.applied
         if not (0 < index <= applied and log.knows(index) and log.term(index) == term):
             return None
-        entries, left = list[Entry](), SEARCHED_BYTES
+        entries = list[Entry]()
+        left = SEARCHED_BYTES
         while index + len(entries) < applied and left > 0:
             more = log.slice(index + len(entries) + 1, applied, left)
             entries += more

@@ -58,7 +58,8 @@ class Monitors(Feature):
             self.server.loop.filters.remove(self._show_requests)
 
     def _show_requests(self, sender: Client, requests: list[Args], size: int) -> list[Args]:
-        now, database = time.time(), sender.db_index
+        now = time.time()
+        database = sender.db_index
         lines: list[str] = []
         heard = None
         """Number of lines that a client sees of its own requests. RESET ends its MONITOR."""

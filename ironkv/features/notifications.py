@@ -35,7 +35,8 @@ class Notifications(Feature):
         The letters stand for classes of events. `K` and `E` select the two kinds of channels.
         """
         letters = set(self.settings.server.notify_keyspace_events.replace("A", ALL))
-        self._by_key, self._by_event = "K" in letters, "E" in letters
+        self._by_key = "K" in letters
+        self._by_event = "E" in letters
         self._events = frozenset(event for event, letter in CLASS_OF.items() if letter in letters)
         self._connect()
 
@@ -48,7 +49,8 @@ class Notifications(Feature):
     def _on_event(self, database: Database, event: bytes, key: bytes) -> None:
         index = database.keyspace.applied_index
         # Events are counted before they are selected, so that positions do not depend on this node's setting.
-        self._part, self._index = self._part + 2 if index == self._index else 0, index
+        self._part = self._part + 2 if index == self._index else 0
+        self._index = index
         if event not in self._events or self.group.is_replay(index):
             return
         if self._by_key:

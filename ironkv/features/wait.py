@@ -83,7 +83,8 @@ class Waits(Feature):
         """Return the reply, or a future for it if too few nodes have the entry yet. 0 is no timeout."""
         if not self.group.leading:
             raise self.group.redirects.not_leader()
-        driver, future = self.group.driver, ReplyFuture(on_cancel=self._drop_finished)
+        driver = self.group.driver
+        future = ReplyFuture(on_cancel=self._drop_finished)
         attached = client.state(Attached)
         entry = max(client.batch.index if client.batch else 0, attached.written_index if attached else 0)
         wait = Wait(entry, local, replicas, aof, future, attached is not None)

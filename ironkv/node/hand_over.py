@@ -27,7 +27,9 @@ async def hand_over(group: Group, features: Features) -> None:
     """Hand over. The node accepts no new clients any more."""
     features.priority.leave()
     group.end_hold(group.redirects.not_leader())
-    driver, forwarded, pause = group.driver, features.forwarded, features.pause
+    driver = group.driver
+    forwarded = features.forwarded
+    pause = features.pause
     forwarded.leave()
     await wait_until(group, lambda: forwarded.settled)
     await wait_until(group, lambda: not driver.transferring)  # an operator's transfer, which may fail

@@ -44,7 +44,8 @@ def first_configuration(settings: Settings) -> Configuration:
 
 def _join_with_retry(settings: Settings) -> Configuration:
     """Call `join`, and retry for `TIMEOUT_S` while that may help. Raises Fault or OSError."""
-    until, last_error = time.monotonic() + TIMEOUT_S, ""
+    until = time.monotonic() + TIMEOUT_S
+    last_error = ""
     while True:
         try:
             return join(settings)
@@ -91,7 +92,8 @@ def check_duplicate_id(me: str, mine: set[tuple[str, int]], members: list[dict[s
     This node would take that member's place, and the other nodes would no longer connect to it.
     """
     for each in members:
-        host, port = each["host"], each["port"]
+        host = each["host"]
+        port = each["port"]
         if each["id"] == me and each["online"] and (host, port) not in mine:
             raise Fault(f"{me} is already a member and runs at {host}:{port}: give this node another id")
 

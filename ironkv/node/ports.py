@@ -93,7 +93,8 @@ class Ports:
 
     async def open_client_ports(self, plain: Listener) -> None:
         """Open the client port, the TLS port if it differs, and the Unix socket. Raises OSError or Fault."""
-        server, section = self._settings.server, self._settings.tls
+        server = self._settings.server
+        section = self._settings.tls
         context = self._of_clients()
         asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, self._on_hangup)
         self._plain = plain
@@ -121,7 +122,8 @@ class Ports:
         context: ssl.SSLContext | None,
     ) -> list[str]:
         """Open the port of a setting on the addresses of server.bind, and return these. Raises OSError."""
-        bind, port = self._settings.server.bind, self._settings.value(setting)
+        bind = self._settings.server.bind
+        port = self._settings.value(setting)
         return await open_port(setting, bind, port, lambda host: listen(host, port, context))
 
     def stop_accepting(self) -> None:

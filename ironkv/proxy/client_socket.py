@@ -199,9 +199,11 @@ class ClientSocket(asyncio.Protocol):
         parser = self.parser
         if parser.error is not None:
             return [], b""
-        requests, wire = parser.more(), b""
+        requests = parser.more()
+        wire = b""
         while self._input and not requests and parser.error is None:
-            chunk, was_idle = self._input.popleft(), parser.idle
+            chunk = self._input.popleft()
+            was_idle = parser.idle
             self._input_bytes -= len(chunk)
             requests = parser.feed(chunk)
             wire = chunk if was_idle and parser.idle and parser.error is None else b""
@@ -259,7 +261,8 @@ class ClientSocket(asyncio.Protocol):
         self._out.append(new)
         if is_last:
             self._out += self._pushes
-            self.partial, self._pushes = None, []
+            self.partial = None
+            self._pushes = []
 
     def push(self, wire: bytes) -> None:
         """Add a message that is no reply. It never interrupts one."""

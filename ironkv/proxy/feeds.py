@@ -79,14 +79,19 @@ class Feeds:
         for feed in self._feeds.values():
             feed.close()
         self._feeds, self._merge, self._timer = {}, Merge(), None
-        self._added, self._ended, self._confirmations, self._held, self._held_bytes = [], [], [], [], 0
+        self._added = []
+        self._ended = []
+        self._confirmations = []
+        self._held = []
+        self._held_bytes = 0
 
     # -- changes of the subscriptions
 
     def change(self, names: list[Name], confirmations: list[bytes], *, is_end: bool) -> None:
         """Begin or end subscriptions. The client gets `confirmations` once all feeds have done so."""
         since = self._merge.since
-        self._confirmations, self._changed_at = confirmations, self._proxy.now
+        self._confirmations = confirmations
+        self._changed_at = self._proxy.now
         if is_end:
             self._ended = [name for name in names if name in since]
         else:
@@ -114,13 +119,17 @@ class Feeds:
             return
         if self._ended:
             if all(feed.is_trusted for feed in feeds):
-                ended, self._ended = self._ended, []
+                ended = self._ended
+                self._ended = []
                 self._merge.end(ended)
                 self._change_all(one_by_one(b"unsubscribe", ended))
             return
         for wire in self._confirmations:
             self._socket.push(wire)
-        held, self._confirmations, self._held, self._held_bytes = self._held, [], [], 0
+        held = self._held
+        self._confirmations = []
+        self._held = []
+        self._held_bytes = 0
         for message in held:
             self._pass_on(message)
         self._socket.flush()
@@ -176,7 +185,9 @@ class Feeds:
         for feed in self._feeds.values():
             if not feed.is_trusted and (not merge.since or (feed.start and merge.covers(feed.start))):
                 feed.is_trusted = True
-                backlog, feed.backlog, feed.backlog_bytes = feed.backlog, [], 0
+                backlog = feed.backlog
+                feed.backlog = []
+                feed.backlog_bytes = 0
                 for message in backlog:
                     self._pass_on(message)
                 merge.cover(feed.progress)
@@ -191,7 +202,8 @@ class Feeds:
         _, pause_s = self._retries.get(feed.node, (0.0, 0.0))
         pause_s = min(2 * pause_s or RETRY_FIRST_S, RETRY_REFUSED_MAX_S if feed.is_refused else RETRY_MAX_S)
         self._retries[feed.node] = self._proxy.now + pause_s, pause_s
-        others, merge = self._trusted(), self._merge
+        others = self._trusted()
+        merge = self._merge
         if not merge.since:
             return
         if not others:
@@ -203,7 +215,8 @@ class Feeds:
 
     def _check(self) -> None:
         """Replace feeds as needed, and plan the next check."""
-        now, is_subscribed = self._proxy.now, bool(self._merge.since or self._added)
+        now = self._proxy.now
+        is_subscribed = bool(self._merge.since or self._added)
         nodes = self._proxy.shard.leader.nodes()
         self._drop_useless(nodes)
         if self._socket.closing:
@@ -232,7 +245,8 @@ class Feeds:
             self._socket.flush()
 
     def _drop_useless(self, nodes: Collection[str]) -> None:
-        now, timeout_s = self._proxy.now, self._proxy.options.failover_timeout_s
+        now = self._proxy.now
+        timeout_s = self._proxy.options.failover_timeout_s
         if self._added and not self._feeds and now - self._changed_at > timeout_s:
             self._socket.give_up("no node accepts its subscriptions")
         late = [feed for feed in self._feeds.values() if feed.silent_s > SILENT_S or feed.node not in nodes]
@@ -245,7 +259,8 @@ class Feeds:
                     self._drop(feed, "no answer")
             elif not feed.is_trusted and now - feed.opened_at > timeout_s:
                 self._socket.give_up(f"it has missed messages that node {feed.node} has delivered")
-        trusted, leader = self._trusted(), self._proxy.shard.leader.current
+        trusted = self._trusted()
+        leader = self._proxy.shard.leader.current
         if len(trusted) > 2 and leader is not None:
             others = [feed for feed in trusted if feed.node != leader.id]
             self._drop(
@@ -261,8 +276,10 @@ class Feeds:
 
     def _open_missing(self) -> None:
         """Open feeds until there are two, and one at the leader, which has logged messages first."""
-        watch, now = self._proxy.shard.leader, self._proxy.now
-        nodes, leader = watch.nodes(), watch.current.id if watch.current else ""
+        watch = self._proxy.shard.leader
+        now = self._proxy.now
+        nodes = watch.nodes()
+        leader = watch.current.id if watch.current else ""
         due = {node: self._retries.get(node, (0.0, 0.0))[0] for node in nodes if node not in self._feeds}
         for node in sorted(due, key=lambda node: (node != leader, due[node], node)):
             if watch.level < SUBSCRIBER_COUNTS:  # the messages of older nodes have no positions

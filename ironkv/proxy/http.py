@@ -34,7 +34,8 @@ class _Metrics(Collector):
         self._proxy = proxy
 
     def collect(self) -> Iterator[Metric]:
-        proxy, leader = self._proxy, self._proxy.shard.leader.current
+        proxy = self._proxy
+        leader = self._proxy.shard.leader.current
         for name, text in COUNTERS.items():
             yield CounterMetricFamily(f"ironkv_proxy_{name}", text, value=getattr(proxy.statistics, name))
         for name, text, value in (

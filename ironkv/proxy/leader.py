@@ -98,13 +98,16 @@ class _Probe(Receiver):
             if waited < REDIAL_S:
                 return
             self._link = Link(self._watch.network, self.address, self)
-        self._is_asking, self._asked_at = True, self._watch.now
+        self._is_asking = True
+        self._asked_at = self._watch.now
         self._link.ask(request, lambda wire: self._on_answer(number, wire))
 
     def _on_answer(self, number: int, wire: bytes) -> None:
         self._is_asking = False
-        answer, self.is_shard = _parse(wire), wire == NO_PROXY.wire
-        watch, address = self._watch, self.address
+        answer = _parse(wire)
+        self.is_shard = wire == NO_PROXY.wire
+        watch = self._watch
+        address = self.address
         if answer is None:
             self.problem = text_of(wire)
             if self.is_shard:
@@ -114,9 +117,12 @@ class _Probe(Receiver):
                 watch.heard_at = watch.now  # an error says nothing about its role, but it is alive
             return
         if address.node and (answer.node != address.node or self.cluster not in (0, answer.cluster)):
-            self.answer, self.problem = None, f"this is not the cluster's {address.node}"
+            self.answer = None
+            self.problem = f"this is not the cluster's {address.node}"
         else:
-            self.answer, self.answered, self.problem = answer, number, ""
+            self.answer = answer
+            self.answered = number
+            self.problem = ""
         watch.choose(self)
 
     def describe(self) -> str:
@@ -136,7 +142,9 @@ class _Probe(Receiver):
     def close(self) -> None:
         if self._link is not None:
             self._link.abort()
-        self._link, self.answer, self._is_asking = None, None, False
+        self._link = None
+        self.answer = None
+        self._is_asking = False
 
 
 class LeaderWatch:
@@ -205,7 +213,8 @@ class LeaderWatch:
         is_sure = self.current is not None and self.confirmed >= self._wanted
         if is_sure and now - self._asked_at < ASK_EVERY_S:
             return
-        self._asked, self._asked_at = self._asked + 1, now
+        self._asked = self._asked + 1
+        self._asked_at = now
         request = [b"IRONKV", b"LEADER", session] if session else [b"IRONKV", b"LEADER"]
         for probe in [*self._probes.values()]:
             probe.ask(self._asked, request)
@@ -229,12 +238,15 @@ class LeaderWatch:
         if best is None or best.answer is None or self.has_old_leader:
             self.current = None
             return
-        answer, current = best.answer, self.current
+        answer = best.answer
+        current = self.current
         if current is None or (current.address, current.term) != (best.address, term):
             self.current = Leader(best.address, answer.node, term)
         elif changed is not best:
             return
-        self.level, self.heard_at, self.confirmed = max(self.level, answer.level), self.now, best.answered
+        self.level = max(self.level, answer.level)
+        self.heard_at = self.now
+        self.confirmed = best.answered
         self._members = {answer.node, *(address.node for address in answer.members)}
         for address in sorted(self._probes.keys() - self._seeds - {*answer.members, best.address}):
             self._probes.pop(address).close()

@@ -141,7 +141,9 @@ class Link(asyncio.Protocol):
 
     def abort(self) -> None:
         """End the link. No callback follows."""
-        transport, self._transport, self._receiver = self._transport, None, _NOBODY
+        transport = self._transport
+        self._transport = None
+        self._receiver = _NOBODY
         self._asked = None
         if transport is not None:
             transport.abort()
@@ -157,7 +159,8 @@ class Link(asyncio.Protocol):
         self._early.clear()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        receiver, self._transport = self._receiver, None
+        receiver = self._receiver
+        self._transport = None
         self.abort()
         receiver.on_lost(exc)
 

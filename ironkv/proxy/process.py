@@ -62,7 +62,8 @@ class _Sockets:
     """The real `Network`."""
 
     def __init__(self, context: ssl.SSLContext | None, sni: str) -> None:
-        self.context, self._sni = context, sni
+        self.context = context
+        self._sni = sni
         self._loop = asyncio.get_running_loop()
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -101,7 +102,8 @@ class _Checked(asyncio.Protocol):
     """Protocol that hands a new connection over to a link, if the certificate is that of the node."""
 
     def __init__(self, link: asyncio.Protocol, context: ssl.SSLContext | None, names: list[str]) -> None:
-        self._link, self._names = link, names
+        self._link = link
+        self._names = names
         self._verifies = context is not None and context.verify_mode is not ssl.CERT_NONE
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -137,7 +139,8 @@ def _tune(transport: asyncio.BaseTransport) -> None:
 
 async def serve(options: Options, ports: Ports) -> None:
     """Run a proxy until SIGTERM or SIGINT. SIGHUP reloads the certificates. Raises OSError, HasShards."""
-    loop, stopping = asyncio.get_running_loop(), asyncio.Event()
+    loop = asyncio.get_running_loop()
+    stopping = asyncio.Event()
     of_clients, of_nodes = ports.contexts()
     network = _Sockets(of_nodes, ports.sni)
     proxy = Proxy(options, network)

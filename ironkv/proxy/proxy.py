@@ -146,7 +146,8 @@ class Proxy:
         if self._is_stopped:
             return
         self.network.call_later(TICK_S, self._tick)
-        before, self._ticked_at = self._ticked_at, self.network.now()
+        before = self._ticked_at
+        self._ticked_at = self.network.now()
         self.now += min(self._ticked_at - before, STEP_MAX_S)
         self.shard.tick(self.now)
         watch = self.shard.leader
@@ -170,7 +171,8 @@ class Proxy:
     def wake(self) -> None:
         """Let the waiting clients see whether they can continue."""
         if self.waiting:
-            waiting, self.waiting = self.waiting, {}
+            waiting = self.waiting
+            self.waiting = {}
             for client in waiting:
                 try:
                     client.on_tick()

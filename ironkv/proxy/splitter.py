@@ -40,20 +40,28 @@ class Splitter:
     def feed(self, data: bytes) -> list[bytes]:
         """Return the replies that `data` completes. Raises ValueError if it is not RESP."""
         if self._line:
-            data, self._line = self._line + data, b""
+            data = self._line + data
+            self._line = b""
         replies = []
-        start, at, size, left, is_inside = 0, self._skip, len(data), self._left, self.is_inside
+        start = 0
+        at = self._skip
+        size = len(data)
+        left = self._left
+        is_inside = self.is_inside
         while at <= size:
             if not left:
                 if is_inside:
                     replies.append(self.take() + data[start:at] if self._pieces else data[start:at])
-                    start, is_inside = at, False
+                    start = at
+                    is_inside = False
                 if at == size:
                     break
-                left, is_inside = 1, True
+                left = 1
+                is_inside = True
             end = data.find(b"\n", at)
             if end < 0:
-                self._line, size = data[at:], at
+                self._line = data[at:]
+                size = at
                 break
             kind = data[at]
             left -= 1
@@ -63,7 +71,9 @@ class Splitter:
             elif kind in _ITEMS:
                 left += _ITEMS[kind] * max(int(data[at + 1 : end]), 0) + (kind == _ATTRIBUTE)
             at = end + 1
-        self._skip, self._left, self.is_inside = at - size, left, is_inside
+        self._skip = at - size
+        self._left = left
+        self.is_inside = is_inside
         if start < size:
             self._pieces.append(data[start:size])
             self.held += size - start
@@ -76,7 +86,9 @@ class Splitter:
 
     def take(self) -> bytes:
         """Remove and return what has arrived of the incomplete reply. `feed` will return only the rest."""
-        pieces, self._pieces, self.held = self._pieces, [], 0
+        pieces = self._pieces
+        self._pieces = []
+        self.held = 0
         return b"".join(pieces)
 
     def count(self, data: bytes) -> int:

@@ -69,7 +69,8 @@ class Watch:
         """Arguments of IRONKV WATCHED-SINCE; empty if the watch must fail at the next leader."""
         self.keys.update(dict.fromkeys(args[1:]))
         if not self.position or max(map(len, args)) > WATCHED_KEY_BYTES:
-            self.keys, self.position = {}, []
+            self.keys = {}
+            self.position = []
 
 
 class ConnectionState:

@@ -61,7 +61,8 @@ class Subscriptions:
 
     def abandon(self) -> None:
         """Forget the request in flight, because it has got an error or has lost its link."""
-        self._due, self._confirmations = 0, []
+        self._due = 0
+        self._confirmations = []
 
     @property
     def come_as_arrays(self) -> bool:
@@ -90,7 +91,8 @@ class Subscriptions:
         self._due -= 1
         if self._due:
             return False
-        confirmations, self._confirmations = self._confirmations, []
+        confirmations = self._confirmations
+        self._confirmations = []
         names = [(kind, decode(each)[1]) for each in confirmations]
         (self._names.difference_update if is_end else self._names.update)(names)
         self._state.note_subscription()

@@ -387,7 +387,8 @@ class RaftCore:
                 self._become_follower(self._hard.term, None, now)
         elif self.leader is not None:
             self._follower.send_ack(self.leader, self._stickiness.heard_round[1])
-        log, persist = self._log, None
+        log = self._log
+        persist = None
         committed: tuple[Entry, ...] = ()
         if self._writing is None and not (self._hard.written and log.written == log.last_index):
             persist = self._begin_write(now)

@@ -26,8 +26,12 @@ class Election:
         self, me: str, every: float, members: Members, log: Log, hard: PersistentState, outbox: list[Message]
     ) -> None:
         """`every` is the interval in ms after which unanswered requests are repeated."""
-        self._me, self._every = me, every
-        self._members, self._log, self._hard, self._outbox = members, log, hard, outbox
+        self._me = me
+        self._every = every
+        self._members = members
+        self._log = log
+        self._hard = hard
+        self._outbox = outbox
         self.ask_at = inf
         """Time when `ask` is due again, in ms."""
         self._words: dict[str, bool] | None = None
@@ -51,8 +55,10 @@ class Election:
 
         `handed_over_in` is the round of the leader's TimeoutNow, if any.
         """
-        self._words, self._votes = None, {}
-        log, handed_over = self._log, handed_over_in is not None
+        self._words = None
+        self._votes = {}
+        log = self._log
+        handed_over = handed_over_in is not None
         self._request = Vote(
             self._me, "", self._hard.term, log.last_index, log.last_term, handed_over, handed_over_in or 0
         )

@@ -32,7 +32,11 @@ class Follower:
     def __init__(
         self, me: str, log: Log, members: Members, hard: PersistentState, outbox: list[Message]
     ) -> None:
-        self._me, self._log, self._members, self._hard, self._outbox = me, log, members, hard, outbox
+        self._me = me
+        self._log = log
+        self._members = members
+        self._hard = hard
+        self._outbox = outbox
         self._matched = log.commit
         self._acked = 0
         self._ack_owed = False
@@ -58,7 +62,8 @@ class Follower:
 
         `round_number` is the newest round that was heard. Raises Fault if committed entries differ.
         """
-        prev, log = message.prev_index, self._log
+        prev = message.prev_index
+        log = self._log
         last = prev + len(message.entries)
         if message.entries and (message.entries[0].index != prev + 1 or message.entries[-1].index != last):
             return
@@ -92,7 +97,8 @@ class Follower:
             raise Fault(
                 f"{message.sender} sent an entry {message.prev_index} that differs from the committed one"
             )
-        log, hard = self._log, self._hard
+        log = self._log
+        hard = self._hard
         hint = max(log.last_with_term_up_to(message.prev_term, message.prev_index), log.first_index - 1)
         reply = AppendReply(
             self._me, message.sender, hard.term, round_number, None, hint, log.term(hint), hard.recovering

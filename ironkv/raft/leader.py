@@ -123,7 +123,8 @@ class Leader:
 
     def advance_commit(self, now: float) -> None:
         """Commit what a majority has on disk. This node's own disk counts like any other."""
-        followers, counts = self.followers, self.counts
+        followers = self.followers
+        counts = self.counts
         index = self._members.voters.quorum_value(
             self._log.durable,
             lambda peer: each.match if not (each := followers[peer]).recovering_since or counts(peer) else 0,
@@ -267,7 +268,8 @@ class Leader:
         quick = progress.goal and now - progress.goal_set <= self._config.election_timeout_ms
         if quick and self._in_sync(peer, now):
             self.change(current.promoted(peer), now)
-        progress.goal, progress.goal_set = self._log.last_index, now
+        progress.goal = self._log.last_index
+        progress.goal_set = now
 
     # -- replies of followers -----------------------------------------------------------------
 
@@ -308,7 +310,8 @@ class Leader:
 
     def counts(self, peer: str) -> bool:
         """Return whether a follower's acknowledgements and confirmations may count (voters.py)."""
-        followers, since = self.followers, self.followers[peer].recovering_since
+        followers = self.followers
+        since = self.followers[peer].recovering_since
         if not since:
             return True
         voters = self._members.voters
@@ -333,7 +336,8 @@ class Leader:
 
     def lowest_match(self, now: float) -> int:
         """Return the highest index that all reachable followers have, except those that need a snapshot."""
-        first, since = self._log.first_index, now - AWAY_TIMEOUTS * self._config.election_timeout_ms
+        first = self._log.first_index
+        since = now - AWAY_TIMEOUTS * self._config.election_timeout_ms
         there = [each for each in self.followers.values() if not each.lost and each.heard >= since]
         return min((each.match for each in there if each.next >= first), default=self._log.commit)
 
@@ -370,7 +374,8 @@ class Leader:
             self._confirm_round()
 
     def _confirm_round(self) -> None:
-        followers, counts = self.followers, self.counts
+        followers = self.followers
+        counts = self.counts
         number = self._members.voters.quorum_value(
             self.rounds.number,
             lambda peer: each.round if not (each := followers[peer]).recovering_since or counts(peer) else 0,
@@ -495,7 +500,8 @@ class Leader:
         known to run. Time in which this node's event loop was blocked does not count, as it could read no
         reply. All this only keeps a leader in office. It confirms no round and renews no lease.
         """
-        followers, counts = self.followers, self.counts
+        followers = self.followers
+        counts = self.counts
         present = self._members.voters.quorum_value(
             sys.maxsize,
             lambda peer: (
@@ -538,7 +544,8 @@ class Leader:
         """Put everything that followers may receive now into the outbox."""
         if self._reads.gathering:
             self._start_reads(now)
-        log, config = self._log, self._config
+        log = self._log
+        config = self._config
         first = 0
         entries: tuple[Entry, ...] = ()
         """Entries from `first` on. The second follower mostly needs the same as the first one."""

@@ -221,8 +221,10 @@ class Log:
             self._tail.clear()
             self.tail_bytes = 0
             self._tail_first = index + 1
-            self.last_index, self.last_term = index, term
-            self._base, self._base_given = (index, term), False
+            self.last_index = index
+            self.last_term = term
+            self._base = (index, term)
+            self._base_given = False
         # If the snapshot matches, entries after it stay (§7).
         self.commit = self.handed = index
         return replaced
@@ -241,7 +243,8 @@ class Log:
         """Record that the write in progress is on disk, as far as its entries are still part of this log."""
         self.durable = max(self.durable, self._writing)
         if self._base_given:
-            self._base, self._base_given = None, False
+            self._base = None
+            self._base_given = False
 
     @property
     def volatile_bytes(self) -> int:
@@ -252,11 +255,13 @@ class Log:
 
     def slice(self, low: int, high: int, max_bytes: int) -> Sequence[Entry]:
         """Return entries low..high: at most `max_bytes`, but at least one entry."""
-        held, first = self._tail, self._tail_first
+        held = self._tail
+        first = self._tail_first
         if low < first:
             # Clipped again below, because the journal may count bytes differently.
             high = min(high, first - 1)
-            held, first = self._stored.entries(low, high, max_bytes), low
+            held = self._stored.entries(low, high, max_bytes)
+            first = low
             high = min(high, low + len(held) - 1)
         start = end = low - first
         while end <= high - first and (max_bytes > 0 or end == start):

@@ -114,7 +114,10 @@ class ForwardedReads:
     def __init__(
         self, me: str, timeout: float, outbox: list[Message], grants: list[ReadGrant], random: Random
     ) -> None:
-        self._me, self._timeout, self._outbox, self._grants = me, timeout, outbox, grants
+        self._me = me
+        self._timeout = timeout
+        self._outbox = outbox
+        self._grants = grants
         self._waiting: dict[int, tuple[int, float, ReadIndex]] = {}
         """Requests by their id on the wire: (read id, time of the next repeat in ms, request)."""
         # Each start draws new ids, so that a reply to an earlier process matches no request.

@@ -18,10 +18,12 @@ class TermLimit:
 
     def __init__(self, timeout: float, term: int, now: float) -> None:
         self._timeout = timeout
-        self._base, self._since = term, now
+        self._base = term
+        self._since = now
 
     def allows(self, wanted: int, term: int, now: float) -> bool:
         """Return whether a message may raise the present `term` to `wanted`."""
         if now >= self._since + self._timeout:
-            self._base, self._since = term, now
+            self._base = term
+            self._since = now
         return wanted <= self._base + TERMS_PER_TIMEOUT

@@ -118,7 +118,8 @@ class Voters:
 
     def quorum_value(self, mine: int, theirs: Callable[[str], int]) -> int:
         """Return the highest number that a majority has reached. `theirs` gives that of another voter."""
-        me, sets = self._me, self._sets
+        me = self._me
+        sets = self._sets
         if len(sets) == 1:
             return majority_index([mine if each == me else theirs(each) for each in sets[0]])
         return min(

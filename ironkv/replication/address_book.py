@@ -48,7 +48,8 @@ class AddressBook:
 
         A member that only `applied` has stays in `peers`, because it must still learn of its removal.
         """
-        self.rules, self.applied = rules, applied
+        self.rules = rules
+        self.applied = applied
         spoken_to = self._found(rules.everybody | applied.everybody)
         founders = self._found(applied.former_founders - {self._me, *spoken_to})
         self.founders = {node: (where.host, where.cluster_port) for node, where in founders.items()}

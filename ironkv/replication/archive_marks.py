@@ -122,7 +122,8 @@ class ArchiveMarks:
                 mark.since_ms = 0
             if 0 < uploaded < needed:
                 mark.gap_ms = self._group.clock_us() // 1000
-            mark.uploaded, mark.needed = uploaded, needed
+            mark.uploaded = uploaded
+            mark.needed = needed
         if len(self.marks) != count:
             self._save()
 
@@ -147,7 +148,8 @@ class ArchiveMarks:
 
     def _may_trim_to(self) -> int:
         """Return the last entry that the journal may drop. A full disk matters more than a gap."""
-        journal, disk = self._group.persistence.journal, self._group.persistence.disk
+        journal = self._group.persistence.journal
+        disk = self._group.persistence.disk
         needed = sorted(mark.needed for mark in self.marks.values() if mark.needed >= journal.first_index - 1)
         kept = needed if disk.lacking is None and disk.keeps_for_followers else []
         if kept and kept[0] <= journal.first_index and not journal.trimming:  # it holds only the backlog
@@ -164,7 +166,8 @@ class ArchiveMarks:
         """Return the state of each archive; of none while the node loads."""
         if self._group.loading or not self.marks:
             return []
-        now_ms, found = self._group.clock_us() // 1000, []
+        now_ms = self._group.clock_us() // 1000
+        found = []
         for name, mark in sorted(self.marks.items()):
             mark.since_ms = mark.since_ms or self._first_stamp_after(mark.uploaded, now_ms)
             lag_s = max(now_ms - mark.since_ms, 0) / 1000 if mark.since_ms else 0.0

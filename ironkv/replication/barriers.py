@@ -46,8 +46,10 @@ class Barriers:
     def release(self) -> None:
         """End the waits of `at` that are over."""
         if self.waiting:
-            applied, now = self._group.machine.applied, self._group.scheduler.steady_ms()
-            waiting, self.waiting = self.waiting, []
+            applied = self._group.machine.applied
+            now = self._group.scheduler.steady_ms()
+            waiting = self.waiting
+            self.waiting = []
             for wait in waiting:
                 if wait[0] <= applied or wait[1] <= now:
                     wait[2]()

@@ -252,13 +252,15 @@ class Batch:
 
     def replace(self, position: int, item: Args | Item) -> None:
         """Replace an item by its outcome."""
-        before, self.items[position] = self.items[position], item
+        before = self.items[position]
+        self.items[position] = item
         self.typed += isinstance(item, Item) - isinstance(before, Item)
         self.unprepared -= isinstance(before, NeedsState)
 
     def decide(self) -> None:
         """Make the decision, if there is one. Replace an item that must not be logged by its reply."""
-        decision, self.decision = self.decision, None
+        decision = self.decision
+        self.decision = None
         refusal = None if decision is None else decision()
         if refusal is not None:
             self.replace(1 if type(self.items[0]) is int else 0, KnownReply(refusal))
@@ -288,7 +290,9 @@ class Batch:
         rest.state = SEALED
         replies = sum(type(item) is not int for item in self.items[:position])
         rest.items = [database, *self.items[position:]]
-        rest.database, rest.unprepared, self.unprepared = self.database, self.unprepared, 0
+        rest.database = self.database
+        rest.unprepared = self.unprepared
+        self.unprepared = 0
         del self.items[position:]
         rest.memory = _memory_of(rest.items)  # the other writes behind it run on the draft
         rest.typed = sum(isinstance(item, Item) for item in rest.items)

@@ -61,7 +61,8 @@ class CatchUp:
         group = self._group
         if group.loading or not self.is_behind:
             return
-        core, applied = group.driver.core, group.machine.applied
+        core = group.driver.core
+        applied = group.machine.applied
         if applied >= core.commit and not (core.recovering or group.is_replay(applied + 1)):
             self._end()
 

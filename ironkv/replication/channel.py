@@ -170,7 +170,8 @@ def _frames(messages: deque[bytes]) -> list[bytes]:
         size += len(message)
         if size >= FRAME_BYTES:
             frames.append(wire.forwarded(some))
-            some, size = [], 0
+            some = []
+            size = 0
     if some:
         frames.append(wire.forwarded(some))
     return frames

@@ -68,7 +68,8 @@ class ReplicaComparison(ReplyReceiver):
         """Suspect members: the index of their newest failure, and the steady time in ms of their report."""
         self._requested_at = 0
         """Applied index at this node's last request for a comparison."""
-        self._retry_at, self._retry_ms = 0.0, RETRY_MS
+        self._retry_at = 0.0
+        self._retry_ms = RETRY_MS
         group.persistence.on_hashed = self.hashed
         group.events.serving_changed.subscribe(self._on_serving_changed)
         group.events.snapshot_part.subscribe(self.received)
@@ -127,8 +128,10 @@ class ReplicaComparison(ReplyReceiver):
         if group.leading:
             self._request_comparison()
             return
-        self.differing, self._requested_at = (), 0
-        now, leader = group.scheduler.steady_ms(), group.leader()
+        self.differing = ()
+        self._requested_at = 0
+        now = group.scheduler.steady_ms()
+        leader = group.leader()
         is_due = now >= self._report_at or group.is_suspect
         if leader is not None and self._me in self._reports and is_due:
             self._report_at = now + REPORT_EVERY_MS
@@ -158,7 +161,8 @@ class ReplicaComparison(ReplyReceiver):
 
     def _report_suspicion(self) -> None:
         group = self._group
-        index, members = group.machine.suspect_index, group.driver.core.configuration.everybody
+        index = group.machine.suspect_index
+        members = group.driver.core.configuration.everybody
         peers = sorted(members - {self._me})
         for peer in peers:
             if group.links.feature_levels.get(peer, feature_level.LEVEL) != feature_level.LEVEL:
@@ -224,7 +228,8 @@ class ReplicaComparison(ReplyReceiver):
     def _request_comparison(self) -> None:
         """Log a request for a comparison if a member is suspect, and no digests can decide about it."""
         group = self._group
-        now, applied = group.scheduler.steady_ms(), group.machine.applied
+        now = group.scheduler.steady_ms()
+        applied = group.machine.applied
         self._suspects = {name: each for name, each in self._suspects.items() if now - each[1] < SUSPECT_MS}
         if not self._suspects:
             self._retry_ms = RETRY_MS
@@ -236,7 +241,8 @@ class ReplicaComparison(ReplyReceiver):
             if now < self._retry_at or group.persistence.is_hashing or self._have_all_reported(failed_at):
                 return
             self._retry_ms *= 2
-        self._requested_at, self._retry_at = applied, now + self._retry_ms
+        self._requested_at = applied
+        self._retry_at = now + self._retry_ms
         group.proposals.close_batch()
         group.submit_item(self, Effects([]), FREE)  # it is logged as `effects.CHECK`
 
@@ -293,7 +299,8 @@ class ReplicaComparison(ReplyReceiver):
 
     def _note_differences(self, index: int, digests: dict[str, bytes], right: bytes) -> None:
         if len({*digests.values()}) == 1:
-            self.differing, self.equal_index = (), index
+            self.differing = ()
+            self.equal_index = index
             return
         differing = tuple(sorted(name for name in digests if digests[name] != right))
         if differing != self.differing:

@@ -72,7 +72,8 @@ class Cron:
         self._scheduler.call_later(self._wait_s, self._timer)
 
     def _run_due(self, now_s: float, delay_s: float) -> None:
-        self.now_s, self.delay_s = now_s, delay_s
+        self.now_s = now_s
+        self.delay_s = delay_s
         pause_ms = 1000 * delay_s
         wait_ms = self._run_raft_timer(pause_ms if pause_ms > self._pause_min_ms else 0.0)
         self._wait_s = wait_ms / 1000.0

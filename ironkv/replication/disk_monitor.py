@@ -38,7 +38,8 @@ class DiskMonitor:
     def run_periodic(self, durable_index: int, now_ms: float) -> None:
         """Check the space if the journal has grown, if the disk is full, or after `IDLE_EVERY_MS`."""
         if durable_index != self._index or now_ms >= self._due_ms or self.lacking is not None:
-            self._index, self._due_ms = durable_index, now_ms + IDLE_EVERY_MS
+            self._index = durable_index
+            self._due_ms = now_ms + IDLE_EVERY_MS
             self._check()
 
     def check_entry(self, size: int) -> None:

@@ -321,7 +321,8 @@ class Driver:
         The clients of that entry then join it. So one full entry follows, in place of two half-full ones that
         are in flight by turns.
         """
-        core, proposals = self.core, self.proposals
+        core = self.core
+        proposals = self.proposals
         return (
             core.commit < core.last_index
             and len(proposals.open_batch.items) < self._expected
@@ -362,7 +363,9 @@ class Driver:
 
     def _process_ready(self, now: float) -> None:
         """Do what the core asks until it asks for nothing more."""
-        core, env, reads = self.core, self._env, self.reads
+        core = self.core
+        env = self._env
+        reads = self.reads
         if self._is_applying:  # an event amid an entry: nothing may see or change the half-applied state
             env.wake()
             return
@@ -471,8 +474,10 @@ class Driver:
 
     def _role_changed(self, now: float) -> None:
         core = self.core
-        before, self._seen = self._seen, (core.role, core.term, core.leader)
-        led, leads = before[0] is LEADER, core.role is LEADER
+        before = self._seen
+        self._seen = (core.role, core.term, core.leader)
+        led = before[0] is LEADER
+        leads = core.role is LEADER
         if led and (not leads or before[1] != core.term):
             self.clock.note_shown(before[1], self.clock.now_ms(now))  # for reads that it has granted itself
             self.clock.step_down(now)
@@ -484,7 +489,8 @@ class Driver:
                 log.warning(
                     "this machine's clock is %+.1f s off the cluster's: using the cluster's time", off / 1000
                 )
-        self.leading, self._expected = leads, 0
+        self.leading = leads
+        self._expected = 0
         if not leads:
             self.proposals.refuse(self._not_leader())
         self._env.role_changed()

@@ -29,7 +29,9 @@ class Environment:
         self._group = group
         self._events = group.events
         self.scheduler = group.scheduler
-        self.wake, self.flush, self.leader = group.wake, group.flush, group.leader
+        self.wake = group.wake
+        self.flush = group.flush
+        self.leader = group.leader
         self.append_tick = group.append_tick
         self.requests_seen = requests_seen
         self._requests = 0
@@ -109,7 +111,8 @@ class Environment:
         self._group.driver.persisted(persist.mark)
 
     def has_persisted(self) -> bool:
-        before, self._requests = self._requests, self.requests_seen()
+        before = self._requests
+        self._requests = self.requests_seen()
         if before != self._requests:  # clients of this node need the event loop
             return False
         if not self._group.persistence.writer.has_written():
@@ -134,10 +137,12 @@ class Environment:
 
     def role_changed(self) -> None:
         group = self._group
-        core, group.leading = group.driver.core, group.driver.leading
+        core = group.driver.core
+        group.leading = group.driver.leading
         group.stats.role_changed(time.time(), core.role, core.term, core.leader)
         group.redirects.changed()
-        before, self._led_term = self._led_term, core.term if group.leading else 0
+        before = self._led_term
+        self._led_term = core.term if group.leading else 0
         if self._led_term != before:
             self.end_hold()  # also that of a follower: a new leader could apply nothing until its end
             if before:

@@ -31,7 +31,9 @@ class FeatureLevel(ReplyReceiver):
         A new cluster does not wait for members that are away: they have no data that an older version could
         misread.
         """
-        group, keyspace, wanted = self._group, self._group.keyspace, feature_level.LEVEL
+        group = self._group
+        keyspace = self._group.keyspace
+        wanted = feature_level.LEVEL
         if keyspace.feature_level >= wanted or self.pending or not group.leading:
             return
         known = group.links.feature_levels

@@ -140,7 +140,9 @@ class Group:
 
     def start(self) -> None:
         """Build the Raft core from the recovered state."""
-        settings, persistence, environment = self.settings, self.persistence, self.environment
+        settings = self.settings
+        persistence = self.persistence
+        environment = self.environment
         self.address_book.learn(persistence.directory.first)
         self._replayed_term = persistence.journal.term(persistence.journal.last_index)
         core = build_core(settings, persistence, self.machine.applied, self.read_mode != "read_index")
@@ -194,7 +196,8 @@ class Group:
         """
         now = clock.boot_s() * 1000.0  # every read passes here, so calls of functions are avoided
         if now < self.driver.readable_until:
-            keyspace, now_ms = self.keyspace, int(self.time.rate * now + self.time.offset_ms)
+            keyspace = self.keyspace
+            now_ms = int(self.time.rate * now + self.time.offset_ms)
             keyspace.now_ms = now_ms if now_ms > keyspace.stamp_ms else keyspace.stamp_ms
             return True
         if (accepts_stale or self.read_mode == "stale") and not self.address_book.is_removed:

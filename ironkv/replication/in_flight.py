@@ -70,7 +70,8 @@ class InFlight:
         """Deliver the replies of a batch that changes nothing. The state must be current."""
         keyspace = self._machine.keyspace
         keyspace.now_ms = max(keyspace.stamp_ms, batch.stamp_ms)
-        batch.index, batch.term = self._machine.applied, 0
+        batch.index = self._machine.applied
+        batch.term = 0
         self.batches.append(batch)
         batch.replies = [item.reply(None) for item in batch.items if isinstance(item, Item)]
         self._deliver_replies()
@@ -89,14 +90,16 @@ class InFlight:
 
     def _fail(self, batch: Batch, error: ReplyError) -> None:
         batch.decide()  # it also ends the watch
-        batch.error, batch.replies = error, []
+        batch.error = error
+        batch.replies = []
 
     def _replies_after_failure(self, batch: Batch, error: ReplyError) -> list[Reply]:
         """Return the replies of the oldest batch, which has failed. Observers may take its requests first."""
         if isinstance(error, NotAvailable) and not isinstance(error, NoRoom):
             failed = takewhile(lambda each: type(each.error) is NotAvailable, self.batches)
             self._events.refused([batch, *failed])
-        owned, batch.error = [*batch.owned()], None
+        owned = [*batch.owned()]
+        batch.error = None
         return [
             self.reply_after_failure(item) if isinstance(item, Deferred) and owner is not TAKEN else error
             for owner, item, _ in owned
@@ -133,10 +136,12 @@ class InFlight:
                 self._fail(batch, not_done())
 
     def _run(self, batch: Batch) -> None:
-        stats, machine = self._stats, self._machine
+        stats = self._stats
+        machine = self._machine
         stats.last_commit_ms = took_ms = stats.now_ms - batch.began_ms
         stats.commits.add(int(1000 * took_ms))
-        failures, began = machine.failures, perf_counter_ns()
+        failures = machine.failures
+        began = perf_counter_ns()
         self._running = batch
         batch.replies = machine.run(batch.index, batch.stamp_ms, batch.items, batch.receipts)
         self._running = None
@@ -183,8 +188,12 @@ class InFlight:
                 at += count
             # Receivers keep their last batch because they need its index. Its commands must not stay in
             # memory.
-            batch.items, batch.owners, batch.counts, batch.replies = [], [], [], []
-            batch.growths, batch.receipts = None, ()
+            batch.items = []
+            batch.owners = []
+            batch.counts = []
+            batch.replies = []
+            batch.growths = None
+            batch.receipts = ()
         if not batches:
             self._orphaned = False
 

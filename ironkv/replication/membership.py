@@ -235,7 +235,8 @@ class Membership:
 
     def _found(self, request: _Request) -> bool:
         """Return whether a current state shows the requested change. If not, start another check."""
-        poll, current = request.poll, False
+        poll = request.poll
+        current = False
         if poll is not None:
             if poll.seen is None:
                 return False
@@ -273,7 +274,8 @@ class Membership:
         if request.arguments[0] == b"TRANSFER":
             return False
         _, done = _meaning(request.arguments, self._env.member_addresses())
-        applied, rules = self._driver.machine.membership[1], self._driver.core.configuration
+        applied = self._driver.machine.membership[1]
+        rules = self._driver.core.configuration
         return done(applied) and not applied.joint and rules == applied
 
     def _left_to_the_next(self, request: _Request) -> bool:
@@ -322,7 +324,8 @@ def _meaning(
     arguments: list[bytes], addresses: Mapping[str, Address]
 ) -> tuple[Wanted, Callable[[Configuration], bool]]:
     """Return two functions: one makes the requested configuration, one checks whether it is applied."""
-    what, node = arguments[0], arguments[1].decode("utf-8", "replace")
+    what = arguments[0]
+    node = arguments[1].decode("utf-8", "replace")
     if what == b"PROMOTE":
         return (
             lambda now: now.located(addresses).promoted(node),

@@ -22,7 +22,8 @@ class NoLeaderWarning:
 
     def check(self, leader: str | None, others: Iterable[str], now_s: float) -> None:
         if leader is not None:
-            self._since_s, self._warned = None, False
+            self._since_s = None
+            self._warned = False
         elif self._since_s is None:
             self._since_s = now_s
         elif not self._warned and now_s - self._since_s >= self._after_s:

@@ -49,7 +49,8 @@ class PeerEvents(LinkEvents):
         if group.loading:
             self.cluster_exists |= content.cluster_id != 0
             return
-        now, core = clock.boot_s() * 1000.0, group.driver.core
+        now = clock.boot_s() * 1000.0
+        core = group.driver.core
         if content.cluster_id not in (0, group.links.cluster_id):
             if group.links.cluster_id:
                 group.links.refuse(peer, OTHER_CLUSTER)

@@ -125,7 +125,8 @@ class Persistence:
         except BaseException:
             self.directory.close()
             raise
-        loss, is_empty = self.journal.loss, self.journal.hard is None
+        loss = self.journal.loss
+        is_empty = self.journal.hard is None
         self.mismatch = None if is_empty else find_mismatch(self.journal, self.snapshots) or loss
         """Reason why the journal has lost writes, or is not the one of the newest snapshot; or None."""
         missing = is_empty and (self.snapshots.newest is not None or loss is not None)
@@ -335,7 +336,8 @@ class Persistence:
 
     def _step(self) -> None:
         self._armed = False
-        commands, now = self._env.requests_seen(), self._env.steady_ms()
+        commands = self._env.requests_seen()
+        now = self._env.steady_ms()
         if commands - self._commands > BUSY_COMMANDS:
             self._busy_until = now + BUSY_MS
         self._commands = commands
@@ -367,7 +369,8 @@ class Persistence:
 
     def _reply_waiting(self, reply: Reply) -> None:
         """Send the reply to all clients that wait for the current snapshot."""
-        waiting, self._waiting = self._waiting, []
+        waiting = self._waiting
+        self._waiting = []
         for future in waiting:
             future.resolve(reply)
 
@@ -399,7 +402,8 @@ class Persistence:
         self.refetching.begin(index)
 
     def _request_snapshot(self, now: float) -> None:
-        leader, wanted = self._env.leader(), self.refetching.wanted
+        leader = self._env.leader()
+        wanted = self.refetching.wanted
         if wanted and leader not in (None, self._settings.node.id) and now >= self._request_at:
             self._request_at = now + REPEAT_MS
             self._env.links.send_snapshot_part(leader, [transfer.WANT, wanted])
@@ -459,7 +463,8 @@ class Persistence:
     # -- status
 
     def status(self) -> PersistenceStatus:
-        newest, snapshotting = self.snapshots.newest, self._snapshotting
+        newest = self.snapshots.newest
+        snapshotting = self._snapshotting
         return PersistenceStatus(
             **self.snapshots.view(),
             newest_index=newest.index if newest else 0,

@@ -53,7 +53,8 @@ class Preparation:
         The batch is PREPARED afterwards, or RUNNING until a run has ended in its thread.
         """
         batch = self._batch
-        batch.state, batch.stamp_ms = RUNNING, stamp_ms
+        batch.state = RUNNING
+        batch.stamp_ms = stamp_ms
         draft = Draft(self._keyspace, stamp_ms, index)
         try:
             slow = self._run_on(draft)
@@ -68,7 +69,8 @@ class Preparation:
         """Run items on the event loop. Return the first one if it needs a thread."""
         batch = self._batch
         writes = Application(draft, WRITE_HANDLERS, draft.now_ms)
-        size, is_unchanged = 0, True
+        size = 0
+        is_unchanged = True
         while batch.unprepared:
             item = batch.items[self._position]
             draft.has_chosen = False

@@ -87,7 +87,8 @@ class Priority:
         self._tell_leader()
 
     def _on_role_changed(self) -> None:
-        core, now = self._group.driver.core, self._group.scheduler.steady_ms()
+        core = self._group.driver.core
+        now = self._group.scheduler.steady_ms()
         self._offers.clear()
         if core.leader is None or (self._reign is not None and self._reign[:2] == (core.leader, core.term)):
             return
@@ -99,7 +100,8 @@ class Priority:
                 self._failures.pop(former, None)
         if self._tried not in (None, core.leader):
             self._count_failure(self._tried)
-        self._reign, self._tried = (core.leader, core.term, now), None
+        self._reign = (core.leader, core.term, now)
+        self._tried = None
         self._tell_leader()
 
     def _count_failure(self, node: str) -> None:
@@ -120,7 +122,8 @@ class Priority:
         leader = None if group.loading else group.leader_to_ask()
         if leader is None or leader == self._me or not group.links.online(leader):
             return
-        term, priority = group.driver.core.term, group.settings.raft.priority
+        term = group.driver.core.term
+        priority = group.settings.raft.priority
         if self._chosen == (leader, term):  # repeated, because a broken connection loses messages
             group.channel.send(leader, [messages.CHOSEN, term])
         elif priority:
@@ -139,9 +142,12 @@ class Priority:
             self._chosen = self._me, message[1]
 
     def _on_offer(self, peer: str, message: Message) -> None:
-        group, core = self._group, self._group.driver.core
-        priority, applied = int(message[1]), int(message[2])
-        now, progress = group.scheduler.steady_ms(), core.followers.get(peer)
+        group = self._group
+        core = self._group.driver.core
+        priority = int(message[1])
+        applied = int(message[2])
+        now = group.scheduler.steady_ms()
+        progress = core.followers.get(peer)
         last = self._offers.pop(peer, None)
         if progress is None or progress.recovering_since or peer not in core.configuration.voters:
             return
@@ -168,7 +174,9 @@ class Priority:
 
     def _may_hand_over(self) -> bool:
         """Return False while a transfer would undo an operator's choice, or make work begin again."""
-        group, core, migration = self._group, self._group.driver.core, self._group.keyspace.migration
+        group = self._group
+        core = self._group.driver.core
+        migration = self._group.keyspace.migration
         return not (
             self._chosen == (self._me, core.term)
             or self._is_stopping

@@ -108,7 +108,9 @@ class Proposals:
 
     def write(self, owner: ReplyReceiver, requests: list[Args], cost: Cost, database: int) -> None:
         """Add writes of one command. The first argument of each must be its upper-case name."""
-        batch, name, owners = self.open_batch, requests[0][0], self.open_batch.owners
+        batch = self.open_batch
+        name = requests[0][0]
+        owners = self.open_batch.owners
         if database != batch.database or len(batch.items) >= ENTRY_COMMANDS or batch.bytes >= ENTRY_BYTES:
             batch = self._open(database)
             owners = batch.owners
@@ -310,7 +312,9 @@ class Proposals:
                     batch.bytes += uncounted
                     self.in_flight.bytes += uncounted
                 self.in_flight.batches.append(batch)
-                batch.state, batch.index, batch.term = PROPOSED, entry.index, entry.term
+                batch.state = PROPOSED
+                batch.index = entry.index
+                batch.term = entry.term
                 batch.began_ms = self.stats.now_ms
                 self.stats.proposals += 1
                 self.stats.batches.add(len(batch.items))
@@ -338,7 +342,8 @@ class Proposals:
             if batch.unprepared:
                 Preparation(batch, self._keyspace, self._followers, self._postpone).run(stamp_ms, index)
             else:
-                batch.state, batch.stamp_ms = PREPARED, stamp_ms
+                batch.state = PREPARED
+                batch.stamp_ms = stamp_ms
         if batch.state in (PREPARED, CONFIRMED) and not batch.changes_something:
             reads = any(isinstance(item, Deferred) and item.reads for item in batch.items)
             if reads and self._keyspace.may_have_unlogged_expiry(batch.stamp_ms):
@@ -351,9 +356,11 @@ class Proposals:
         """Return what observers submit directly behind these commands, such as attempts of blocked pops."""
         if not self._events.submitted.callbacks:
             return None
-        outer, self.open_batch = self.open_batch, self._spare
+        outer = self.open_batch
+        self.open_batch = self._spare
         self._events.submitted(commands(), database)
-        followers, self.open_batch = self.open_batch, outer
+        followers = self.open_batch
+        self.open_batch = outer
         if self._spare.items:
             self._spare = Batch()
         return followers if followers.items else None

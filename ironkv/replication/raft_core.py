@@ -23,7 +23,8 @@ APPLY_BYTES: Final = 512 << 10
 
 def build_core(settings: Settings, persistence: Persistence, applied: int, lease_reads: bool) -> RaftCore:
     """Return the core for a state that has the entries up to `applied`."""
-    journal, clustered = persistence.journal, settings.cluster.enabled
+    journal = persistence.journal
+    clustered = settings.cluster.enabled
     return RaftCore(
         RaftConfig(
             settings.node.id,

@@ -44,7 +44,8 @@ async def recover(
     pause_at = started + SLICE_S
     for task, share in Recovery(group).steps():
         now = time.monotonic()
-        loaded.share, loaded.took_s = share, now - started
+        loaded.share = share
+        loaded.took_s = now - started
         if now > pause_at:
             await asyncio.sleep(0)
             now = time.monotonic()
@@ -78,7 +79,9 @@ class Recovery:
 
         Often yields (name of the task, completed share from 0 to 1), so that the caller may pause.
         """
-        persistence, journal, machine = self._persistence, self._journal, self._machine
+        persistence = self._persistence
+        journal = self._journal
+        machine = self._machine
         machine.membership = 0, self._directory.first
         newest = self._chosen()
         loaded = self._snapshot_share(newest)
@@ -112,7 +115,8 @@ class Recovery:
         if newest is None:
             return 0.0
         journal = self._journal
-        sizes, stored = journal.view(), journal.last_index + 1 - journal.first_index
+        sizes = journal.view()
+        stored = journal.last_index + 1 - journal.first_index
         after = max(journal.last_index - newest.index, 0) / max(stored, 1)
         replayed = (sizes["bytes_used"] - sizes["bytes_free"]) * min(after, 1.0)
         loaded = KEY_BYTES * newest.keys + self._snapshots.view()["bytes_used"]
@@ -179,8 +183,11 @@ class Recovery:
 
     def _reconcile(self, newest: Manifest | None) -> None:
         """Make the journal fit the snapshot (D1, D3). Raises Fault if entries are missing."""
-        journal, persistence = self._journal, self._persistence
-        mismatch, others, recovering = persistence.mismatch, persistence.other_voters, persistence.recovering
+        journal = self._journal
+        persistence = self._persistence
+        mismatch = persistence.mismatch
+        others = persistence.other_voters
+        recovering = persistence.recovering
         index, term = (newest.index, newest.term) if newest is not None else (0, 0)
         if journal.first_index > index + 1:
             raise Fault(

@@ -118,7 +118,8 @@ class StateRefetch:
     def _replay(self, copy: StateMachine) -> None:
         if copy is not self._copy:
             return
-        env, machine = self._env, self._machine
+        env = self._env
+        machine = self._machine
         until = env.steady_ms() + SLICE_MS
         while copy.applied < (last := min(machine.applied, env.durable_index())):
             copy.keyspace.for_others = True

@@ -65,9 +65,12 @@ class ReplicationStats:
         passed_s = max(at_s - self._sampled_s, 0.001)
         if self._sampled_s:
             per_second = max(commands - self._commands, 0) / passed_s
-            middle, worst = recent.percentile(50), recent.percentile(99)
+            middle = recent.percentile(50)
+            worst = recent.percentile(99)
             self.history.append((round(at_s, 1), round(per_second), middle, worst))
-        self._sampled_s, self._commands, self._commits = at_s, commands, commits
+        self._sampled_s = at_s
+        self._commands = commands
+        self._commits = commits
 
     def reset(self) -> None:
         """Clear the histograms. Elections stay, because they are the node's history."""

@@ -56,7 +56,8 @@ class Ticks:
             self._end(lambda wait: self.is_logged(wait.time_ms), is_logged=True)
 
     def _end(self, is_over: Callable[[_Wait], bool], *, is_logged: bool) -> None:
-        waits, self.waiting = self.waiting, []
+        waits = self.waiting
+        self.waiting = []
         for wait in waits:
             if is_over(wait):
                 wait.done(is_logged)

@@ -35,7 +35,8 @@ class Transfer:
 
     def begin(self, now: float) -> None:
         """Begin the requested transfer."""
-        target, self.target = self.target, None
+        target = self.target
+        self.target = None
         try:
             self._core.transfer(target, now)
         except NotAvailable as error:  # it was possible when it was requested

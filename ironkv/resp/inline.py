@@ -16,7 +16,8 @@ def split_words(line: bytes) -> list[bytes] | None:
     \\'.
     """
     words: list[bytes] = []
-    at, end = 0, len(line)
+    at = 0
+    end = len(line)
     while True:
         while at < end and line[at] in _SPACE:
             at += 1
@@ -40,7 +41,9 @@ def _quoted(line: bytes, at: int, word: bytearray) -> int | None:
 
     Return the index after its closing quote, or None.
     """
-    quote, at, end = line[at], at + 1, len(line)
+    quote = line[at]
+    at = at + 1
+    end = len(line)
     while at < end:
         byte = line[at]
         if byte == quote:

@@ -123,7 +123,9 @@ class Exact:
     def _finished(self) -> Request | None:
         if self._missing:
             return None
-        args, self._args, self._size = self._args, [], 0
+        args = self._args
+        self._args = []
+        self._size = 0
         return args
 
     def _line(self, too_long: str) -> bytes | None:

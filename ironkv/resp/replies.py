@@ -403,7 +403,8 @@ def size_of(reply: Reply) -> int:
     """Return the approximate bytes of a reply: those of its strings, and 8 for each element."""
     if type(reply) is bytes:
         return len(reply)
-    size, left = 0, [reply]
+    size = 0
+    left = [reply]
     while left:
         each = left.pop()
         if type(each) is bytes:

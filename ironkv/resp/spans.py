@@ -6,7 +6,8 @@ from __future__ import annotations
 def items_of(array: bytes) -> list[bytes]:
     """Return the encoded items of an encoded array."""
     head = array.index(b"\r\n")
-    at, items = head + 2, []
+    at = head + 2
+    items = []
     for _ in range(int(array[1:head])):
         end = _end(array, at)
         items.append(array[at:end])
@@ -19,8 +20,10 @@ def _end(data: bytes, at: int) -> int:
     left = 1
     while left:
         stop = data.index(b"\r\n", at)
-        kind, text = data[at : at + 1], data[at + 1 : stop]
-        at, left = stop + 2, left - 1
+        kind = data[at : at + 1]
+        text = data[at + 1 : stop]
+        at = stop + 2
+        left = left - 1
         if kind in (b"*", b"~", b">"):
             left += max(int(text), 0)
         elif kind == b"%":

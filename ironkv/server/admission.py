@@ -197,7 +197,8 @@ class Admission:
         is_large = not command.adds_data and sum(map(len, requests[0])) > LARGE_BYTES
         if is_large and not self.holds_copies([(command, requests[0])]):
             return MACHINE_IS_FULL
-        count, words = len(requests), requests[0]
+        count = len(requests)
+        words = requests[0]
         if count == 1:
             longest = len(words)
             has_options = longest != command.unchecked_size
@@ -291,14 +292,17 @@ class Admission:
         """
         work = memory = scratch = unlimited_ns = 0
         copies = 0  # a reply may hold each copy of a string until the whole entry is applied
-        limit_ns, is_exact = self.limits.write_ns, True
+        limit_ns = self.limits.write_ns
+        is_exact = True
         reads_ns = 0
         earlier: list[Growths] = []
         known = 0  # the commands before this position are in the last of `earlier`
         for position, (command, args, index) in enumerate(commands):
             if command.adds_data:
                 cost = cost_of_request(command, args)
-                work, memory, scratch = work + cost.work, memory + cost.memory, max(scratch, cost.scratch)
+                work = work + cost.work
+                memory = memory + cost.memory
+                scratch = max(scratch, cost.scratch)
             elif command.route is WRITE and not command.deletes:
                 work += command.word_ns * min(len(args), command.estimated_from)  # the estimate counts more
             if len(args) >= command.estimated_from and command.has_estimate(args):
@@ -330,7 +334,9 @@ class Admission:
                 elif cost.memory and self._proposals.open_batch.unprepared:
                     return None  # the batch may be split, and only a run is charged in the right part then
                 else:
-                    work, memory, scratch = work + cost.work, memory + cost.memory, max(scratch, cost.scratch)
+                    work = work + cost.work
+                    memory = memory + cost.memory
+                    scratch = max(scratch, cost.scratch)
                     is_exact = is_exact and sizes.is_exact
             if work > limit_ns:
                 return TooCostly("write", work, limit_ns) if is_exact else None
@@ -378,7 +384,8 @@ class Admission:
         if not owner.pending:
             return False
         # The newest batch is not enough: a cheap request behind a costly one begins another.
-        batches, total_ns = self._proposals.unresolved(), work_ns
+        batches = self._proposals.unresolved()
+        total_ns = work_ns
         for batch in batches:
             total_ns += batch.work
         if total_ns < ENTRY_WORK_NS:

@@ -82,7 +82,8 @@ class Backpressure:
     def release(self) -> None:
         """Resume the clients that `limits.max_proposal_bytes` has stopped, once half of it is free."""
         if self._in_flight.bytes <= self._limits.max_proposal_bytes // 2:
-            held_back, self.held_back = self.held_back, {}
+            held_back = self.held_back
+            self.held_back = {}
             for client in held_back:
                 client.resume_reading("proposals")
 

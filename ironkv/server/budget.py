@@ -32,7 +32,8 @@ class Budget:
 
     def spend(self, ns: int) -> None:
         """Count the nanoseconds of some work."""
-        before, self._spent_ns = self._spent_ns, self._spent_ns + ns
+        before = self._spent_ns
+        self._spent_ns = self._spent_ns + ns
         if before <= SLICE_NS < self._spent_ns:  # a timer in each iteration would cost too much
             self._group.scheduler.call_later(0, self._renew)
         self.is_spent = self._spent_ns > TURN_NS or self.is_held
@@ -52,7 +53,8 @@ class Budget:
             return
         if self.is_spent:
             self._group.wake()
-        self._spent_ns, self.is_spent = 0, False
+        self._spent_ns = 0
+        self.is_spent = False
         if self._was_emptied:  # the first client has spent the rest of that budget, so it is another's turn
             self.waiting.rotate(-1)
         while self.waiting and not self.is_spent:  # now, so that no new request overtakes them

@@ -78,12 +78,15 @@ class Client(Sender):
         self.parser = Parser(limits.proto_max_bulk_len, limits.client_query_buffer_limit)
         # The session, as CLIENT LIST shows it.
         self.id = clients.next_id()
-        self.user, self.authenticated = DEFAULT_NAME, True
+        self.user = DEFAULT_NAME
+        self.authenticated = True
         self.lib_name = self.lib_version = b""
-        self.local_address, self.fd = "", -1
+        self.local_address = ""
+        self.fd = -1
         self.created = self.last_active = clients.group.cron.now_s
         self.last_command: Command | None = None
-        self.proto, self.db_index = 2, 0
+        self.proto = 2
+        self.db_index = 0
         self.replies = "on"
         """Mode of CLIENT REPLY: `on`, `off`, `skip` (omit this reply) or `skip-next`. See also `record`."""
         self.readonly = self.no_evict = self.follows_redirects = False
@@ -161,7 +164,8 @@ class Client(Sender):
         return state  # type: ignore[return-value]
 
     def renew_gates(self) -> None:
-        gates, self.listens = self.clients.gates, False
+        gates = self.clients.gates
+        self.listens = False
         for state in self._states.values():
             self.listens |= state.listens
             if isinstance(state, Gate):
@@ -170,7 +174,9 @@ class Client(Sender):
 
     def reset(self) -> None:
         """Restore the session of a new client, for RESET."""
-        self.name, self.proto, self.db_index = b"", 2, 0
+        self.name = b""
+        self.proto = 2
+        self.db_index = 0
         self.set_replies("on")
         self.readonly = self.no_evict = self.follows_redirects = False
         for state in self.states:
@@ -369,13 +375,15 @@ class Client(Sender):
 
     def record(self, recorder: Recorder) -> None:
         """Show the next replies to a recorder. As a mode of `replies`, this costs other clients no check."""
-        self.recorder, self.replies = recorder, "recorded"
+        self.recorder = recorder
+        self.replies = "recorded"
 
     def _sends(self, reply: Reply) -> bool:
         """Record or drop a reply, as the mode of `replies` says. Return whether it is sent."""
         if self.replies == "recorded":
             if self.recorder is None or self.recorder.note(reply, self.user):
-                self.recorder, self.replies = None, "on"
+                self.recorder = None
+                self.replies = "on"
             return True
         for each in reply if type(reply) is list else (reply,):
             if type(each) is replies.Pushes:
@@ -384,7 +392,8 @@ class Client(Sender):
         return False
 
     def _show(self, reply: object) -> None:
-        on_reply, self.on_reply = self.on_reply, None
+        on_reply = self.on_reply
+        self.on_reply = None
         if on_reply is not None:
             on_reply(reply)
 
@@ -423,7 +432,8 @@ class Client(Sender):
 
     def deliver(self, settled: list[Reply], skipped: int = 0) -> None:
         """Take the replies of a batch, or those that follow the first `skipped` of them."""
-        count, clients = len(settled), self.clients
+        count = len(settled)
+        clients = self.clients
         self.pending_bytes -= self.pending_bytes * count // self.pending
         self.pending -= count
         if self.on_reply is not None:
@@ -473,11 +483,9 @@ class Client(Sender):
 
     def enforce_output_limit(self) -> None:
         """Close a client that does not keep up with its messages."""
-        unsent, limit, now_s = (
-            self.buffer_sizes()[1],
-            self.clients.output_limit,
-            self.clients.group.cron.now_s,
-        )
+        unsent = self.buffer_sizes()[1]
+        limit = self.clients.output_limit
+        now_s = self.clients.group.cron.now_s
         if not limit.soft or unsent < limit.soft:
             self._lags_since_s = None
         elif self._lags_since_s is None:

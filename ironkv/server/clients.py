@@ -115,7 +115,8 @@ class Clients:
             except Exception as error:
                 self.group.scheduler.report(callback, error)
         while self.dirty:
-            dirty, self.dirty = self.dirty, []
+            dirty = self.dirty
+            self.dirty = []
             for client in dirty:
                 try:
                     client.flush()

@@ -89,7 +89,8 @@ class CommandStats:
     def configure(self) -> None:
         """Apply the settings `slowlog` and `latency`."""
         group = self._group
-        slowlog, latency_ms = group.settings.slowlog, group.settings.latency.monitor_threshold_ms
+        slowlog = group.settings.slowlog
+        latency_ms = group.settings.latency.monitor_threshold_ms
         self.slow_log.bound(1000 * slowlog.log_slower_than, slowlog.max_len)
         self.latencies.min_ms = latency_ms
         self.slow_ns = min(self.slow_log.minimum, latency_ms * 1_000_000 or self.slow_log.minimum)
@@ -117,7 +118,8 @@ class CommandStats:
         self, client: Sender, command: Command, name: bytes, keys: list[bytes], ns: int
     ) -> None:
         """Record one call for each key. All of them together took `ns` nanoseconds."""
-        usage, calls = command.usage, len(keys)
+        usage = command.usage
+        calls = len(keys)
         if calls == 1 and ns < 1_024_000:  # as `Usage.took` does, without a call
             usage.ns += ns
             usage.counts[SMALL[ns // 1000]] += 1
@@ -140,7 +142,8 @@ class CommandStats:
         } | {EFFECTS: apply_effects}
 
     def _timed(self, command: Command) -> Handler:
-        handler, usage = command.handler, command.usage
+        handler = command.handler
+        usage = command.usage
 
         @functools.wraps(handler)
         def timed(database: Database, args: Args, now_ms: int) -> Reply:
@@ -150,7 +153,8 @@ class CommandStats:
             if keyspace.applied_index != self._announced and keyspace.applying and not self._group.loading:
                 self._announced = keyspace.applied_index
                 self._group.driver.announce_commit()
-            timed_ns, began = self._timed_ns, perf_counter_ns()
+            timed_ns = self._timed_ns
+            began = perf_counter_ns()
             try:
                 return handler(database, args, now_ms)
             finally:
@@ -215,7 +219,8 @@ class CommandStats:
         """
         assert batch.replies is not None
         if self._timed_ns:
-            ns, self._timed_ns = max(ns - self._timed_ns, 0), 0
+            ns = max(ns - self._timed_ns, 0)
+            self._timed_ns = 0
         calls = len(batch.replies) - batch.typed
         if batch.name is None:  # different commands, or none
             calls = self._charge_batch(batch, ns)
@@ -242,7 +247,8 @@ class CommandStats:
 
     def _note_slow_batch(self, batch: Batch, whole_ns: int) -> None:
         """Record the slow commands of a batch whose light commands took `whole_ns` together."""
-        slow, self._slow = self._slow, []
+        slow = self._slow
+        self._slow = []
         waiting = _waiting(batch)
         light = []
         for args in _writes(batch) if whole_ns >= self.slow_ns else ():

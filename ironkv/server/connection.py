@@ -74,7 +74,8 @@ class Connection(Client, asyncio.Protocol):
         is_tcp = sock.family != socket.AF_UNIX
         self.address = _host_port(transport.get_extra_info("peername")) if is_tcp else self.local_address
         self.transport.set_write_buffer_limits(high=OUT_SLICE)
-        clients, settings = self.clients, self.server.settings
+        clients = self.clients
+        settings = self.server.settings
         clients.statistics.connections_received += 1
         if len(clients.by_id) >= settings.limits.maxclients:
             self.close(TOO_MANY_CLIENTS)
@@ -95,7 +96,9 @@ class Connection(Client, asyncio.Protocol):
         if self._pauses:
             self._keep(data)
             return
-        parser, size, name = self.parser, len(data), data[8:11]
+        parser = self.parser
+        size = len(data)
+        name = data[8:11]
         request = parser.single(data) if size < SINGLE else None
         if name in GETS and size <= CHUNK_MAX:
             keys = (
@@ -124,7 +127,8 @@ class Connection(Client, asyncio.Protocol):
         one_by_one = not parser.trusted
         requests = parser.feed(data)
         if requests:
-            size, self._unfinished = len(data) + self._unfinished, 0
+            size = len(data) + self._unfinished
+            self._unfinished = 0
             self._loop.receive(self, requests, size)
             if one_by_one:
                 self._take_further()
@@ -183,7 +187,8 @@ class Connection(Client, asyncio.Protocol):
 
     def takes_replies(self) -> bool:
         unsent = self.transport.get_write_buffer_size()
-        before, self._unsent = self._unsent, unsent
+        before = self._unsent
+        self._unsent = unsent
         return unsent not in (0, before)
 
     # -- back-pressure
@@ -293,7 +298,8 @@ class Connection(Client, asyncio.Protocol):
 
     def _count_output(self) -> None:
         unsent = self.output_bytes + self.transport.get_write_buffer_size()
-        before, self._counted_output = self._counted_output, unsent
+        before = self._counted_output
+        self._counted_output = unsent
         self.clients.grew(max(0, unsent - before))
 
     def _send_slices(self) -> None:
@@ -301,13 +307,15 @@ class Connection(Client, asyncio.Protocol):
 
         The rest follows once the client has read these.
         """
-        out, at = self.out, 0
+        out = self.out
+        at = 0
         while at < len(out) and "slow reader" not in self._pauses:
             if len(out[at]) > OUT_SLICE:  # slices are views, so that a long string is never copied as a whole
                 view = memoryview(out[at])
                 pieces = [view[low : low + OUT_SLICE] for low in range(0, len(view), OUT_SLICE)]
                 out[at : at + 1] = cast("list[bytes]", pieces)
-            begin, size = at, 0
+            begin = at
+            size = 0
             while at < len(out) and size < OUT_SLICE and len(out[at]) <= OUT_SLICE:
                 size += len(out[at])
                 at += 1

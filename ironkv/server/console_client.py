@@ -60,7 +60,8 @@ class _NoSocket:
         self._reply += data[: REPLY_MAX - len(self._reply)]
 
     def close(self) -> None:
-        done, self._done = self._done, None
+        done = self._done
+        self._done = None
         if done is not None:
             database = self._client.db_index
             self._client.connection_lost(None)

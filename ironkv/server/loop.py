@@ -43,7 +43,8 @@ class RequestLoop:
     def __init__(self, clients: Clients, reads: Reads, writes: Writes, backpressure: Backpressure) -> None:
         self._cron = clients.group.cron
         self._scheduler = clients.group.scheduler
-        self._statistics, self._command_stats = clients.statistics, clients.command_stats
+        self._statistics = clients.statistics
+        self._command_stats = clients.command_stats
         self._backpressure = backpressure
         self._reads = reads
         self._keyspace = clients.group.keyspace
@@ -83,11 +84,15 @@ class RequestLoop:
         If `confirmed` is not 0, run only so many. A ReadIndex round has shown that the state is current for
         them.
         """
-        count, pending, steps = confirmed, client.pending, self.steps
+        count = confirmed
+        pending = client.pending
+        steps = self.steps
         if client.queue_bytes > CHUNK_MAX and not confirmed:
             count = self._backpressure.share_of(client)
         size = client.bytes_of(count) if count else client.queue_bytes
-        client.is_running, client.is_confirmed, client.is_current = True, confirmed > 0, confirmed > 0
+        client.is_running = True
+        client.is_confirmed = confirmed > 0
+        client.is_current = confirmed > 0
         for args in client.turn(count):
             # 1. The command exists, and has a valid number of arguments.
             command = command_named(args[0])

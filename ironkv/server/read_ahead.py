@@ -83,8 +83,10 @@ class ReadAhead:
 
     def _has_progressed(self) -> bool:
         """Return whether the client has read replies since the last call."""
-        before, self._unsent = self._unsent, self._connection.transport.get_write_buffer_size()
-        has_read, self.has_read = self.has_read, False
+        before = self._unsent
+        self._unsent = self._connection.transport.get_write_buffer_size()
+        has_read = self.has_read
+        self.has_read = False
         return has_read or self._unsent < before
 
     def _watch(self, delay_s: float) -> None:

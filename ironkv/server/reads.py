@@ -104,7 +104,8 @@ class Reads:
         budget: Budget | None = None,
     ) -> Reply:
         """Run a read, and return its reply or its error. Raises ExpiryNotLogged and WouldBlock."""
-        stats, began = self._stats, perf_counter_ns()
+        stats = self._stats
+        began = perf_counter_ns()
         try:
             if self.timer.is_up and self.timer.refuses(client.id, command):
                 raise ReadInterrupted
@@ -175,7 +176,8 @@ class Reads:
 
     def wait_for_round(self, client: Client) -> None:
         """Suspend a client until a ReadIndex round has confirmed the state for all its requests so far."""
-        count, group = client.queued + 1, self._group
+        count = client.queued + 1
+        group = self._group
         client.suspend("ReadIndex round")
         group.confirm(
             lambda is_current: self._continue(client, count, group.leader_time_ms(), is_current),

@@ -83,7 +83,8 @@ class Server:
         self.group.stats.sample(time.time(), self.statistics.commands_processed)
 
     def _limit_work(self) -> None:
-        given, limits = self.settings.limits, self.admission.limits
+        given = self.settings.limits
+        limits = self.admission.limits
         limits.write_ns = 1_000_000 * given.max_write_work_ms or UNKNOWN
         limits.read_ns = 1_000_000 * given.max_read_work_ms or UNKNOWN
         self.admission.forget()

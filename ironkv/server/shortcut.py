@@ -39,7 +39,8 @@ class Shortcut:
         filters: Sized,
     ) -> None:
         self._group = clients.group
-        self._statistics, self._command_stats = clients.statistics, clients.command_stats
+        self._statistics = clients.statistics
+        self._command_stats = clients.command_stats
         self._writes = writes
         self._backpressure = backpressure
         self._steps = steps
@@ -48,7 +49,8 @@ class Shortcut:
 
     def run_writes(self, client: Client, requests: list[Args], size: int) -> bool:
         """Run a chunk of `size` bytes if it is a pipeline of one write. Return False if nothing was done."""
-        name, writes = requests[0][0], self._writes
+        name = requests[0][0]
+        writes = self._writes
         if requests[-1][0] != name or [*map(_NAME, requests)].count(name) != len(requests):
             return False
         command = command_named(name)
@@ -77,7 +79,9 @@ class Shortcut:
 
     def run_gets(self, client: Client, name: bytes, keys: list[bytes], size: int) -> bytes | None:
         """Return the replies to GETs of `size` bytes, to be sent at once. None if nothing was done."""
-        group, stats, command = self._group, self._command_stats, self._get
+        group = self._group
+        stats = self._command_stats
+        command = self._get
         if client.pending or client.out or client.dirty or client.replies != "on" or not client.is_idle:
             return None
         if size >= stats.large_request or stats.large_reply <= LARGE or self._filters:  # the loop does that
@@ -97,7 +101,8 @@ class Shortcut:
             statistics = self._statistics
             statistics.commands_processed += len(keys)
             statistics.bytes_in += size
-            client.last_active, client.last_command = group.cron.now_s, command
+            client.last_active = group.cron.now_s
+            client.last_command = command
         return wire
 
 

@@ -49,7 +49,8 @@ class Statistics:
         """Return (commands, bytes in, bytes out) per second: their mean growth over the last samples."""
         if len(self._samples) < 2:
             return 0.0, 0.0, 0.0
-        first, last = self._samples[0], self._samples[-1]
+        first = self._samples[0]
+        last = self._samples[-1]
         span = max(last.at_s - first.at_s, 0.001)
         return (
             (last.commands - first.commands) / span,

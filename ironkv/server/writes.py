@@ -75,7 +75,8 @@ class UserChanges:
         return receiver
 
     def _resume(self) -> None:
-        waiting, self._waiting = self._waiting, []
+        waiting = self._waiting
+        self._waiting = []
         for client in waiting:
             if client.waits_for is self:
                 client.resume()
@@ -154,7 +155,8 @@ class Writes:
         """Log a script, a message, or a write whose cost only a draft will show."""
         cost = FREE  # a script or a message is charged when it runs
         if not (command.runs_on_leader or command.publishes):
-            client.written_name, args[0] = args[0], command.wire_name
+            client.written_name = args[0]
+            args[0] = command.wire_name
             cost = self.admission.cost_of_trial
         self._group.submit_item(client, self.on_draft(client, command, args), cost, client.db_index)
         if command.ends_entry:
@@ -179,7 +181,9 @@ class Writes:
             return 0
         count_noops, reply = command.noop_check
         keyspace = self._group.keyspace
-        database, hits, misses = keyspace.database(client.db_index), keyspace.hits, keyspace.misses
+        database = keyspace.database(client.db_index)
+        hits = keyspace.hits
+        misses = keyspace.misses
         began = perf_counter_ns()
         try:
             count = count_noops(database, requests)
@@ -189,7 +193,9 @@ class Writes:
             self._group.scheduler.report(count_noops, error)
             return 0
         finally:
-            keyspace.hits, keyspace.misses = hits, misses  # they count reads only
+            # They count reads only.
+            keyspace.hits = hits
+            keyspace.misses = misses
         if count:
             command.usage.took(perf_counter_ns() - began, count)
             client.answer(reply)  # a forwarded session inspects each reply there

@@ -138,11 +138,13 @@ class ExpiryIndex:
             return
         del self.parts[number]
         if self._opened == number:
-            self._opened, self._queue = None, []
+            self._opened = None
+            self._queue = []
 
     def _skip_empty(self) -> None:
         """Remove numbers from the top of the heap until the first one has a part with keys."""
-        order, parts = self._order, self.parts
+        order = self._order
+        parts = self.parts
         while order and not parts.get(order[0]):
             self._close_first()
 

@@ -71,7 +71,8 @@ class AsyncWriter:
         self._submitting = ctypes.c_long(self._submit), self._context, one, request
         self._ending = ctypes.c_long(self._events), self._context, one, one, self._event, None
         now, soon = (ctypes.create_string_buffer(_TIME.pack(0, ms * 1_000_000)) for ms in (0, WAIT_MS))
-        self._polling, self._waiting = (*self._ending[:-1], now), (*self._ending[:-1], soon)
+        self._polling = (*self._ending[:-1], now)
+        self._waiting = (*self._ending[:-1], soon)
         self._ended = False
         """Whether `_event` has the result of the write."""
 

@@ -66,7 +66,8 @@ class Mount(NamedTuple):
 def mount(directory: Path) -> Mount:
     """Return the mount that holds a directory; its kind is `unknown` if the system does not say."""
     path = str(directory.resolve())
-    best, found = "", Mount()
+    best = ""
+    found = Mount()
     try:
         mounts = Path("/proc/self/mounts").read_text().splitlines()
     except OSError:
@@ -76,7 +77,8 @@ def mount(directory: Path) -> Mount:
         where = where.replace("\\040", " ")
         inside = path == where or path.startswith(where.rstrip("/") + "/")
         if inside and len(where) >= len(best):
-            best, found = where, Mount(what, options, source)
+            best = where
+            found = Mount(what, options, source)
     return found
 
 
@@ -97,7 +99,9 @@ class DiskSpace:
 
     def __init__(self, path: Path, quota: int, reserve: int, map_size: int) -> None:
         self._path = path
-        self._quota, self._reserve, self._map_size = quota, reserve, map_size
+        self._quota = quota
+        self._reserve = reserve
+        self._map_size = map_size
 
     @property
     def reserve(self) -> int:
@@ -115,7 +119,8 @@ class DiskSpace:
         A small snapshot may use the reserve; `written` is its bytes so far. After deletes on a full disk,
         only such a snapshot lets the journal be trimmed.
         """
-        reserve, free = self.reserve, free_bytes(self._path)
+        reserve = self.reserve
+        free = free_bytes(self._path)
         if size <= held or written + size <= reserve // 8:
             return free >= reserve // 8 + size
         return free >= reserve + size - held
@@ -128,7 +133,8 @@ class DiskSpace:
         """
         if journal_used + size > self._map_size * MAP_SHARE_MAX:
             return f"the journal's map of {_mib(self._map_size)} has no room for {_mib(size)} more"
-        reserve, free = self.reserve, free_bytes(self._path)
+        reserve = self.reserve
+        free = free_bytes(self._path)
         if size <= max(free - reserve // 2, journal_free // 2 - reserve):
             return None
         return f"the disk has no room for {_mib(size)} at once: {_mib(free)} left, the last of it in reserve"
@@ -151,7 +157,8 @@ class DiskSpace:
             return f"the quota of {_mib(self._quota)} is used up"
         if journal_used >= self._map_size * MAP_SHARE:
             return f"the journal has nearly reached its map size of {_mib(self._map_size)}"
-        reserve, free = self.reserve, free_bytes(self._path)
+        reserve = self.reserve
+        free = free_bytes(self._path)
         if refusing:
             reserve = int(reserve * AGAIN)
         # A large entry needs adjacent pages. So the journal's free pages are enough by themselves only if

@@ -100,7 +100,8 @@ class Journal:
         So does one that has lost everything, because without `hard` it cannot pass for complete.
         """
         self.path = path
-        self._readonly, self._write_ahead = readonly, write_ahead
+        self._readonly = readonly
+        self._write_ahead = write_ahead
         try:
             if not readonly and not (path / "data.mdb").exists():
                 _set_aside(path / WAL_FILE)  # its records continue a file that is gone
@@ -150,7 +151,8 @@ class Journal:
     def _read_hard(self) -> None:
         """Read term and vote, and the records of the write-ahead log that LMDB does not contain."""
         with self._env.begin(db=self._node) as txn:
-            hard, wal = txn.get(_HARD), txn.get(_WAL)
+            hard = txn.get(_HARD)
+            wal = txn.get(_WAL)
         self.hard = codec.decode_hard(hard) if hard is not None else None
         version = codec.format_of(hard) if hard is not None else codec.HARD_FORMAT
         needs_wal = version > codec.HARD_FORMAT  # otherwise the node has stopped cleanly
@@ -169,7 +171,8 @@ class Journal:
         for payload in found.payloads:
             hard, first, records = unpack(payload)
             if hard:
-                self.hard, self._tail_hard = codec.decode_hard(hard), hard
+                self.hard = codec.decode_hard(hard)
+                self._tail_hard = hard
             self._tail.update(zip(range(first, first + len(records)), records, strict=True))
         if needs_wal and not self._wal.size:
             self._give_up_wal()
@@ -234,7 +237,8 @@ class Journal:
             self._chain = codec.crc_of(self._tail[last])
             self._last_term = codec.term_of(self._tail[last])
         with self._moving:
-            self._gone, self.last_index = begins.index, last
+            self._gone = begins.index
+            self.last_index = last
             if begins.index >= self._base.index:  # else `trim_to` is ahead of what is removed so far
                 self._base = begins
 
@@ -336,7 +340,8 @@ class Journal:
 
     def view(self) -> dict[str, int | float]:
         """Return sizes and indexes for INFO."""
-        info, page = self._env.info(), self._env.stat()["psize"]
+        info = self._env.info()
+        page = self._env.stat()["psize"]
         end = (info["last_pgno"] + 1) * page
         end += preallocated_bytes(self.path / "data.mdb", end)
         return {
@@ -440,7 +445,9 @@ class Journal:
 
     def _encode(self, persist: Persist) -> bytearray:
         """Return the payload for the write-ahead log. `_appended` follows once it is durable."""
-        first, chain, records = self.last_index + 1, self._chain, []
+        first = self.last_index + 1
+        chain = self._chain
+        records = []
         for entry in persist.entries:
             record, chain = codec.encode_entry(entry, chain)
             records.append(record)
@@ -474,7 +481,8 @@ class Journal:
             self._early_hint = persist.commit
         elif is_first_commit:
             self._early_hint = None
-        self._promise, self._hint_age = promise, 0
+        self._promise = promise
+        self._hint_age = 0
         hard = codec.Hard(persist.term, persist.voted_for, persist.commit, persist.recovering)
         return codec.encode_hard(hard, version)
 
@@ -512,7 +520,8 @@ class Journal:
                 txn.put(_HARD, self._tail_hard, db=self._node)
             txn.put(_WAL, codec.encode_wal(wal.identity, checkpoint), db=self._node)
             yield txn
-        self._tail, self._tail_hard = {}, b""
+        self._tail = {}
+        self._tail_hard = b""
         wal.end_checkpoint()
         try:
             flush_drive(self.path / "data.mdb")

@@ -147,7 +147,8 @@ class WriteAheadLog:
     def start(self, payload: bytes | bytearray, writer: AsyncWriter) -> int:
         """Start to write a record, as `append` does, and return its size on disk."""
         self.number += 1
-        record, size = self._pages.record(self.number, payload), copy_bytes(len(payload))
+        record = self._pages.record(self.number, payload)
+        size = copy_bytes(len(payload))
         writer.buffer[: len(record)] = writer.buffer[size : size + len(record)] = record
         writer.start(2 * size, self._at)
         self._at += 2 * size

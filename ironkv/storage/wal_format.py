@@ -70,7 +70,8 @@ class Pages:
 
     def __init__(self, identity: int) -> None:
         # Two stamps, so that a client's data at the top of a page is never read as a record.
-        self._first, self._further = _STAMP.pack(b"KWA1", identity), _STAMP.pack(b"KWA+", identity)
+        self._first = _STAMP.pack(b"KWA1", identity)
+        self._further = _STAMP.pack(b"KWA+", identity)
         self.free = self._further.ljust(PAGE, b"\0")
         """A free page."""
 
@@ -98,7 +99,8 @@ class Pages:
 
     def read(self, data: bytes, checkpoint: int) -> Contents:
         """Return what the file `data` holds beyond the checkpoint at which LMDB is."""
-        found, end = Contents(), START
+        found = Contents()
+        end = START
         while (payload := self._find(data, end, checkpoint + len(found.payloads) + 1)) is not None:
             found.payloads.append(payload)
             end += 2 * copy_bytes(len(payload))

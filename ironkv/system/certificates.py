@@ -46,7 +46,9 @@ class Certificates:
         `install` builds all contexts from `files()` and puts them to use, or raises TlsError and changes
         none. With `names`, peers verify the certificate with the same authorities, and expect one of these.
         """
-        self._files, self._install, self._names = files, install, names
+        self._files = files
+        self._install = install
+        self._names = names
         self._loaded = self._seen = self._versions()
         self._checks = 0
         self._task: asyncio.Task[None] | None = None
@@ -76,7 +78,8 @@ class Certificates:
 
     def check(self) -> None:
         """Load changed files, once they have stayed the same since the last check: a writer may be midway."""
-        before, self._seen = self._seen, self._versions()
+        before = self._seen
+        self._seen = self._versions()
         self._checks += 1
         retries = self.error and self._checks % RETRY_CHECKS == 0
         if self._seen == before and (self._seen != self._loaded or retries):
@@ -93,9 +96,11 @@ class Certificates:
 
     def reload(self) -> None:
         """Use the present files for new connections. Raises TlsError; the old ones then stay in use."""
-        files, versions = self._files(), self._versions()
+        files = self._files()
+        versions = self._versions()
         validity = _validity(files)
-        own, now = validity["certificate"], time.time()
+        own = validity["certificate"]
+        now = time.time()
         if not own.not_before <= now <= own.not_after:
             period = f"{_shown(own.not_before)} to {_shown(own.not_after)}"
             raise TlsError(f"tls.cert_file {files.certificate} is only valid from {period}")
@@ -105,7 +110,9 @@ class Certificates:
                 "for this node as a server and as a client, and tls.ca_cert_file must contain its issuer"
             )
         self._install()
-        self._loaded, self.validity, self.error = versions, validity, ""
+        self._loaded = versions
+        self.validity = validity
+        self.error = ""
         log.info("certificates reloaded for new connections; valid until %s", _shown(own.not_after))
 
     def _versions(self) -> list[object]:

@@ -69,7 +69,9 @@ def _listening_inodes(port: int) -> Iterator[str]:
         with contextlib.suppress(OSError):
             for row in (PROC / "net" / table).read_text().splitlines()[1:]:
                 fields = row.split()
-                local, state, inode = fields[1], fields[3], fields[9]
+                local = fields[1]
+                state = fields[3]
+                inode = fields[9]
                 if state == _TCP_LISTEN and int(local.rpartition(":")[2], 16) == port:
                     yield inode
 

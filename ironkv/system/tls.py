@@ -132,7 +132,8 @@ def peer_rejection(files: Files, *wanted: str) -> str:
 
     This runs a handshake in memory, so it covers all that OpenSSL checks. Raises TlsError.
     """
-    there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
+    there = ssl.MemoryBIO()
+    back = ssl.MemoryBIO()
     dialler = client_context(files).wrap_bio(back, there)
     acceptor = server_context(files._replace(clients="yes")).wrap_bio(there, back, server_side=True)
     try:
@@ -170,7 +171,10 @@ class _Acceptor:
         context: ssl.SSLContext | None,
         limits: PortLimits,
     ) -> None:
-        self._sock, self._factory, self._context, self._limits = sock, factory, context, limits
+        self._sock = sock
+        self._factory = factory
+        self._context = context
+        self._limits = limits
         self._loop = asyncio.get_running_loop()
         self._greeting: dict[asyncio.Task[None], None] = {}
         """Handshakes in progress, the oldest first."""
@@ -305,7 +309,8 @@ class Port:
 
     async def renew(self, context: ssl.SSLContext | None) -> None:
         """Use another context for new connections. No connection is refused during the change."""
-        before, self._servers = self._servers, []
+        before = self._servers
+        self._servers = []
         for sock in self._sockets:
             twin = sock.dup()
             twin.setblocking(False)
@@ -319,4 +324,5 @@ class Port:
             server.close()
         for sock in self._sockets:
             sock.close()
-        self._servers, self._sockets = [], []
+        self._servers = []
+        self._sockets = []

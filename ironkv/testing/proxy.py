@@ -45,7 +45,8 @@ class Proxy:
         tls = node.settings.tls
         if tls is None:
             return []
-        certificate, key = tls["cert_file"], tls["key_file"]
+        certificate = tls["cert_file"]
+        key = tls["key_file"]
         return [
             "--tls", "--insecure", "--cert", certificate, "--key", key,
             "--tls-port", str(self.port), "--tls-cert-file", certificate, "--tls-key-file", key,

@@ -34,8 +34,12 @@ class ShardedCluster:
     ) -> None:
         if count < 1:
             raise ValueError("a sharded cluster needs at least one shard")
-        self._count, self._size, self._parent, self._environment = count, size, parent, environment
-        self._settings, self._secret = settings or {}, secrets.token_hex(16)
+        self._count = count
+        self._size = size
+        self._parent = parent
+        self._environment = environment
+        self._settings = settings or {}
+        self._secret = secrets.token_hex(16)
         self._clusters: list[Cluster] = []
         self.shards: dict[str, Cluster] = {}
         """Cluster of each shard by its name, the first shard first."""

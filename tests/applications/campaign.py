@@ -30,7 +30,8 @@ class Verdict:
 
     def __str__(self) -> str:
         pauses = self.pauses_s or [float("nan")]
-        median, longest = statistics.median(pauses), max(pauses)
+        median = statistics.median(pauses)
+        longest = max(pauses)
         head = (
             f"{self.jobs:5} jobs; pause after a leader kill: median {median:.2f} s, longest {longest:.2f} s"
         )
@@ -47,7 +48,8 @@ def run(
     say: Callable[[str], None] = print,
 ) -> dict[str, Verdict]:
     """Kill the leader twice, then a follower, and so on. The logs go to the cluster's directory."""
-    chance, directory = Random(seed), Path(cluster.directory)
+    chance = Random(seed)
+    directory = Path(cluster.directory)
     leader_kills: list[float] = []
     with contextlib.ExitStack() as stack:
         port = stack.enter_context(running_proxy(cluster.addresses, directory / "proxy.log"))

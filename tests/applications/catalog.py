@@ -57,7 +57,8 @@ def install() -> None:
         as_root = [] if os.geteuid() == 0 else ["sudo", "-n"]
         _run(*as_root, "apt-get", "update", "-qq")
         _run(*as_root, "apt-get", "install", "-y", "-qq", "--no-install-recommends", *FROM_DEBIAN)
-    installed, wanted = OWN / "installed", " ".join((*FROM_PYPI, *FROM_NPM))
+    installed = OWN / "installed"
+    wanted = " ".join((*FROM_PYPI, *FROM_NPM))
     if not installed.exists() or installed.read_text() != wanted:
         _run(sys.executable, "-m", "venv", str(OWN / "venv"))
         _run(OWN_PYTHON, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", *FROM_PYPI)

@@ -49,7 +49,8 @@ class Running:
         self.name = name
         self.submitted: list[Submission] = []
         self._interval_s = interval_s
-        self._log, self._done = directory / f"{name}.log", directory / f"{name}.done"
+        self._log = directory / f"{name}.log"
+        self._done = directory / f"{name}.done"
         self._done.touch()
         self._banner_bytes = 0
         self._has_ended = False
@@ -77,7 +78,8 @@ class Running:
         assert producer.stdin is not None
         assert producer.stdout is not None
         for number in count(1):
-            began, line = time.monotonic(), b"%d\n" % number
+            began = time.monotonic()
+            line = b"%d\n" % number
             with contextlib.suppress(BrokenPipeError):
                 producer.stdin.write(line)
             if producer.stdout.readline() != line:

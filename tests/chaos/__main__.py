@@ -123,7 +123,9 @@ class Run:
         self.load.record.history.check()
 
     def report(self) -> None:
-        record, history, caches = self.load.record, self.load.record.history, self.load.cache_record
+        record = self.load.record
+        history = self.load.record.history
+        caches = self.load.cache_record
         faults = self.faults
         outages = [
             after - moment for moment in faults.leader_kills if (after := record.next_ack(moment)) is not None

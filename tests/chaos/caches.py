@@ -133,7 +133,8 @@ class Cache(asyncio.Protocol):
         future, key, self.alive_s = self._waiting.popleft()
         error: Violation | None = None
         if key is not None and not isinstance(reply, hiredis.ReplyError):
-            value, cached = int(reply or 0), self.values.get(key)
+            value = int(reply or 0)
+            cached = self.values.get(key)
             self._record.compared += cached is not None
             if cached not in (None, value) and not ("BCAST" in self._name and _invalidates(behind, key)):
                 error = Violation(f"{self._name}: {key!r} is {value}, the cache has {cached}")
@@ -169,7 +170,8 @@ class CachingClient:
             await asyncio.sleep(0.02)
 
     async def _use(self, address: str, over: asyncio.Event) -> None:
-        loop, name = asyncio.get_running_loop(), " ".join(map(str, [address, *self._mode]))
+        loop = asyncio.get_running_loop()
+        name = " ".join(map(str, [address, *self._mode]))
         async with asyncio.timeout(0.5):
             _, cache = await loop.create_connection(lambda: Cache(name, self._record), address, 6379)
         try:

@@ -101,7 +101,8 @@ class Client:
             await self._do(op)
 
     def _draw(self) -> Op | None:
-        chance, history = self._chance, self._record.history
+        chance = self._chance
+        history = self._record.history
         kind = chance.choice(list(KINDS))
         key = b"%s %d %d" % (kind.encode(), time.monotonic() // EPOCH_S, chance.randrange(KEYS))
         if history.open_of(key) > OPEN_MAX or history.size_of(key) > OPS_MAX:

@@ -116,7 +116,8 @@ class Faults:
     # -- disks and clocks
 
     def slow_disk(self) -> Undo:
-        host, sync_ms = self._leader_or_any(), self._chance.choice((5, 50, 400, 1500))
+        host = self._leader_or_any()
+        sync_ms = self._chance.choice((5, 50, 400, 1500))
         self._say(f"{host.id}: a sync takes {sync_ms} ms more")
         host.set_weather(sync_ms=sync_ms)
         return host.set_weather
@@ -134,7 +135,8 @@ class Faults:
         return mended
 
     def clock_jumps(self) -> Undo:
-        host, clock_ms = self._leader_or_any(), self._chance.choice((-3_600_000, -2_000, 500, 60_000, 10**9))
+        host = self._leader_or_any()
+        clock_ms = self._chance.choice((-3_600_000, -2_000, 500, 60_000, 10**9))
         self._say(f"{host.id}: its clock jumps by {clock_ms / 1000:+g} s")
         host.set_weather(clock_ms=clock_ms)
         return host.set_weather
@@ -156,7 +158,8 @@ class Faults:
 
     def one_way(self) -> Undo:
         """Drop all messages from one node, or all messages to it."""
-        host, deaf = self._leader_or_any(), self._chance.random() < 0.5
+        host = self._leader_or_any()
+        deaf = self._chance.random() < 0.5
         self._say(f"{host.id} {'hears nobody' if deaf else 'is heard by nobody'}")
         others = [other for other in self._hosts.members if other is not host]
         return self._cut(*(((other, host) if deaf else (host, other)) for other in others), both=False)
@@ -169,7 +172,8 @@ class Faults:
 
     def halves(self) -> Undo:
         members = self._chance.sample(self._hosts.members, len(self._hosts.members))
-        some, rest = members[: len(members) // 2], members[len(members) // 2 :]
+        some = members[: len(members) // 2]
+        rest = members[len(members) // 2 :]
         self._say(f"{', '.join(host.id for host in some)} | {', '.join(host.id for host in rest)}")
         return self._cut(*((one, other) for one in some for other in rest))
 

@@ -29,7 +29,8 @@ class Host(Node):
 
     def __init__(self, number: int, network: Network, directory: Path, guide: Guide | None = None) -> None:
         self.number = number
-        self._addresses, self._guide = network.addresses, guide
+        self._addresses = network.addresses
+        self._guide = guide
         file = self._file = directory / f"node{number + 1}.toml"
         file.write_text(_settings(number, network.addresses, "0.0.0.0:0" if guide else ""))
         self._weather = directory / f"weather{number + 1}"

@@ -55,7 +55,8 @@ def test_impossible_replies_are_detected(told: list[tuple[str, bytes, Any]]) -> 
     for at, (kind, value, reply) in enumerate(told):
         op = history.began(Op(kind, b"key", value, 10.0 * at))
         if reply is not UNKNOWN:
-            op.ended, op.reply = 10.0 * at + 5, reply
+            op.ended = 10.0 * at + 5
+            op.reply = reply
     with pytest.raises(Violation):
         history.check()
 

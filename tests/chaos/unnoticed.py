@@ -63,7 +63,9 @@ class Connection:
     def __init__(
         self, name: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, faults: LeaderFaults
     ) -> None:
-        self._name, self._reader, self._writer = name, reader, writer
+        self._name = name
+        self._reader = reader
+        self._writer = writer
         self._faults = faults
         self._parser = hiredis.Reader()
 
@@ -191,7 +193,8 @@ class Faults:
         self.costing_leaders = LeaderFaults()
 
     def inject(self, spared: Host) -> None:
-        hosts, chance = self._hosts, self._chance
+        hosts = self._hosts
+        chance = self._chance
         victim = chance.choice([host for host in hosts.members if host is not spared])
         if chance.random() < 0.75:
             if hosts.wait_for_leader() is spared:  # its clients must not notice that either
@@ -249,7 +252,8 @@ async def _work(workload: Workload, faults: Faults, hosts: Hosts, proxy: Address
     async with asyncio.TaskGroup() as whole_run:
         start_clients(whole_run, "the proxy", proxy, end)
         for number, first in enumerate(range(0, total, ROUND)):
-            spared, end_of_round = hosts.members[number % FIRST], asyncio.Event()
+            spared = hosts.members[number % FIRST]
+            end_of_round = asyncio.Event()
             async with asyncio.TaskGroup() as one_round:
                 start_clients(one_round, spared.id, (spared.host, spared.port), end_of_round)
                 for _ in range(min(ROUND, total - first)):

@@ -166,7 +166,8 @@ def test_every_flipped_or_missing_byte_is_detected(file: Path, tmp_path: Path) -
 def test_missing_record_is_detected_despite_valid_checksums(file: Path, tmp_path: Path) -> None:
     """All checksums of the file are valid. Only the digest of the state reveals the loss."""
     with opened(file) as reader:
-        header, records = reader.header, [record for batch in reader.records() for record in batch]
+        header = reader.header
+        records = [record for batch in reader.records() for record in batch]
     for place in range(len(records)):
         lacking = tmp_path / f"lacking{place}"
         with lacking.open("wb") as out:
@@ -186,7 +187,8 @@ def test_invalid_arguments_and_occupied_directories_are_refused(file: Path, tmp_
     assert main(["restore", str(file), "--cluster", name, *into, "--same-name"]) == 0
     assert main(["restore", str(file), "--cluster", "c2", *into]) == 1, "not empty"
     shutil.rmtree(tmp_path / "x")
-    same, inside = f"m={tmp_path}/./x", f"m={tmp_path}/x/m"
+    same = f"m={tmp_path}/./x"
+    inside = f"m={tmp_path}/x/m"
     for wrong in (["--into", "n"], [*into, "--into", same], [*into, "--into", inside]):
         assert main(["restore", str(file), "--cluster", "c2", *wrong]) == 64
         assert main(["import", "dump.rdb", *wrong]) == 64

@@ -15,7 +15,8 @@ from tests.cli.ports import port_for_a_cluster
 
 @pytest.mark.parametrize("count", [1, 5])
 def test_nodes_have_every_second_port(count: int, tmp_path: Path) -> None:
-    port, directory = port_for_a_cluster(), ClusterDirectory(tmp_path / "new" / "cluster")
+    port = port_for_a_cluster()
+    directory = ClusterDirectory(tmp_path / "new" / "cluster")
     directory.create(port, count)
     loaded = [load(["--config", str(file)], {}) for file in directory.files()]
     assert [each.server.port for each in loaded] == [port + 2 * number for number in range(count)]
@@ -23,7 +24,8 @@ def test_nodes_have_every_second_port(count: int, tmp_path: Path) -> None:
 
 
 def test_a_taken_http_port_is_passed_over(tmp_path: Path) -> None:
-    port, directory = port_for_a_cluster(), ClusterDirectory(tmp_path)
+    port = port_for_a_cluster()
+    directory = ClusterDirectory(tmp_path)
     with socket.create_server(("127.0.0.1", port + 2000)):
         directory.create(port, 2)
     assert [node.settings.http_port for node in directory.open().nodes] == [port + 2001, port + 2002]

@@ -40,7 +40,8 @@ def test_compaction_folds_the_log_and_frees_disk_space(
     for _ in range(300):
         builder.write(f"SET big {'x' * 5000}")
     builder.write("SET unsure x", commit=False)
-    digest, applied = slot_codec.digest_of_keyspace(builder.machine.keyspace), builder.machine.applied
+    digest = slot_codec.digest_of_keyspace(builder.machine.keyspace)
+    applied = builder.machine.applied
     path = builder.stop()
     assert main(["compact", str(path), "--dry-run"]) == 0
     assert "would replace" in capsys.readouterr().out

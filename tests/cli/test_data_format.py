@@ -30,7 +30,8 @@ def entries(path: Path) -> list[tuple[int, int, Any]]:
     node = dict(table(path, b"node"))
     base = node[b"base"]
     assert number(base[:4]) == crc32(base[4:])
-    index, chain = number(base[5:13]), number(base[21:25])
+    index = number(base[5:13])
+    chain = number(base[21:25])
     found = []
     for key, value in table(path, b"entries"):
         index += 1

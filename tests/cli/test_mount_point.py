@@ -27,7 +27,8 @@ def volume(tmp_path: Path) -> Iterator[Path]:
 @pytest.mark.parametrize("tool", ["restore", "recover", "import"])
 def test_tools_work_on_a_mount_point(tool: str, builder: Builder, volume: Path, tmp_path: Path) -> None:
     fill(builder)
-    old, file = str(builder.stop()), str(tmp_path / "file")
+    old = str(builder.stop())
+    file = str(tmp_path / "file")
     source = [file, "--into", f"n1={volume}"]
     if tool == "restore":
         with Server(parent=tmp_path) as node:

@@ -33,7 +33,8 @@ def readable(path: Path) -> list[str]:
 
 
 def test_data_directories_and_files_of_the_tools_are_private(tmp_path: Path) -> None:
-    backup, exported = tmp_path / "monday.backup", tmp_path / "dump.rdb"
+    backup = tmp_path / "monday.backup"
+    exported = tmp_path / "dump.rdb"
     with Server(parent=tmp_path) as node:
         with node.connect() as client:
             client.call("SET", "secret", "value")

@@ -118,7 +118,8 @@ def test_the_address_of_a_running_member_is_not_given_to_another(ctl: Ctl, clust
 
 def test_member_is_removed_and_added_again(ctl: Ctl, cluster: Cluster) -> None:
     ctl("members", "transfer", "node1")
-    gone, asked = cluster["node3"], cluster["node2"]
+    gone = cluster["node3"]
+    asked = cluster["node2"]
     assert ctl("members", "remove", "node3", "--yes", node=asked)[0] == 0
     assert [each["id"] for each in json.loads(ctl("members", "--json")[1])] == ["node1", "node2"]
     assert ctl("doctor")[0] >= 1, "two nodes bear no loss"
@@ -247,7 +248,8 @@ def test_tls_needs_valid_certificates_of_server_and_client(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     authority, (port,) = Authority(tmp_path / "authority"), free_ports(1)
-    files, mine = authority.files("127.0.0.1"), authority.files("me")
+    files = authority.files("127.0.0.1")
+    mine = authority.files("me")
     pem = {"cert_file": files.certificate, "key_file": files.key, "ca_cert_file": authority.file}
     settings = {"tls": {"port": port, **pem}, "server": {"requirepass": PASSWORD}}
     monkeypatch.setenv("REDISCLI_AUTH", PASSWORD)

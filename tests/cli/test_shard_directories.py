@@ -70,7 +70,8 @@ class Pair:
         self._stages = self._move()
 
     def _move(self) -> Iterator[tuple[str, Log]]:
-        one, two = self.one, self.two
+        one = self.one
+        two = self.two
         backlog = parts.Backlog(one.machine.keyspace.database(0), ((A, A),))
         two.step(Part(1, (1, 0), 0, []))
         two.step(Part(1, (1, 0), 1, backlog.take().records))
@@ -130,7 +131,8 @@ def state_of(path: Path) -> Keyspace:
 def backup_of(log: Log, entry: int, scratch: Path, made_ms: int = 0) -> bytes:
     with OfflineNode(log.path) as node:
         manifest = write_snapshot(scratch / f"{log.path.name}{entry}", node.state(entry), 1, lambda *_: None)
-    store, out = SnapshotStore(scratch / f"{log.path.name}{entry}", readonly=True), io.BytesIO()
+    store = SnapshotStore(scratch / f"{log.path.name}{entry}", readonly=True)
+    out = io.BytesIO()
     writer = backup_file.Writer(out, backup_file.Header(manifest, log.path.name, "0", made_ms))
     writer.add([word for each in store.plan(manifest) for record in store.records(*each) for word in record])
     writer.finish()
@@ -165,7 +167,8 @@ def listed(log: Log, *more: object) -> set[str]:
 
 
 def test_keys_that_arrive_or_are_left_over_are_neither_shown_nor_exported(pair: Pair, tmp_path: Path) -> None:
-    one, two = pair.until("released").one, pair.two
+    one = pair.until("released").one
+    two = pair.two
     assert (listed(one), listed(two)) == ({"b"}, set())
     assert listed(one, "--at", pair.entries["frozen"]) == {"b", "{a}kept"}
     assert ironkv("dump", two.path, "--key", "{a}kept").status
@@ -201,7 +204,8 @@ def test_slots_between_the_cuts_come_from_the_source_before_it_released_them(
     pair: Pair, tmp_path: Path
 ) -> None:
     """The source's newest snapshot follows the release, and the target's archive ends before the import."""
-    url, entries = f"file://{tmp_path}/archive", pair.until("swept").entries
+    url = f"file://{tmp_path}/archive"
+    entries = pair.until("swept").entries
     upload(url, pair.one, [4, entries["swept"]], entries["swept"], tmp_path)
     assert "there is nothing of two" in pair.restore(url).err
     upload(folder_of(url, "two", "0" * 16), pair.two, [2], entries["importing"], tmp_path)
@@ -212,7 +216,8 @@ def test_slots_between_the_cuts_come_from_the_source_before_it_released_them(
 
 
 def test_files_between_which_a_slot_has_moved_are_refused(pair: Pair, tmp_path: Path) -> None:
-    entries, folder = pair.until("swept").entries, tmp_path / "files"
+    entries = pair.until("swept").entries
+    folder = tmp_path / "files"
     folder.mkdir()
     (folder / "one.backup").write_bytes(backup_of(pair.one, entries["released"], tmp_path))
     (folder / "two.backup").write_bytes(backup_of(pair.two, entries["importing"], tmp_path))
@@ -228,7 +233,8 @@ def test_files_between_which_a_slot_has_moved_are_refused(pair: Pair, tmp_path: 
 
 
 def test_one_shard_alone_needs_a_decision(pair: Pair, tmp_path: Path) -> None:
-    one, new = pair.until("released").one, tmp_path / "new"
+    one = pair.until("released").one
+    new = tmp_path / "new"
     (tmp_path / "one.backup").write_bytes(backup_of(one, one.index, tmp_path))
     tools: list[Callable[..., Ran]] = [
         lambda *more: ironkv("recover", one.path, "--into", new / "a", "--cluster=x", "-y", *more),
@@ -267,7 +273,8 @@ def test_logs_that_version_0_3_has_archived_are_ordered_by_their_uploads(
     pair: Pair, tmp_path: Path, is_trimmed: bool
 ) -> None:
     """They have no record of their histories, and the later one has the earlier last write."""
-    two, entry = pair.until("served").two, pair.entries["served"]
+    two = pair.until("served").two
+    entry = pair.entries["served"]
     folders = []
     for name, written_ms, made_ms in (("later", 10, 50), ("dead", 20, 30)):
         archive = Archive(Bucket(f"file://{tmp_path}/{name}", create=True))

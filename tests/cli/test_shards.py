@@ -73,7 +73,8 @@ def test_a_cluster_is_not_joined_if_that_would_remove_its_password(ctl: Ctl) -> 
 
 def test_a_cluster_grows_and_shrinks(ctl: Ctl) -> None:
     with Cluster(1, settings=settings("a")) as a, Cluster(1, settings=settings("b")) as b:
-        at, new = ("-u", a.nodes[0].url), b.nodes[0].address
+        at = ("-u", a.nodes[0].url)
+        new = b.nodes[0].address
         with a.connect_to_leader() as client:
             client.pipeline([("SET", f"key{i}", "v" * 20_000) for i in range(1000)])
         with Cluster(1, settings=settings("a", secret="t" * 32)) as unfit:
@@ -121,7 +122,8 @@ def test_a_cluster_grows_and_shrinks(ctl: Ctl) -> None:
 
 def test_a_shard_with_another_secret_or_without_its_state_is_named(ctl: Ctl, tmp_path: Path) -> None:
     with Cluster(1, settings=settings("a")) as a, Cluster(1, settings=settings("b")) as b:
-        at, node = ("-u", a.nodes[0].url), b.nodes[0]
+        at = ("-u", a.nodes[0].url)
+        node = b.nodes[0]
         assert ctl("shards", "add", node.address, *at, "--yes")[0] == 0
         node.kill()
         file = node.settings.config
@@ -183,7 +185,9 @@ def cluster(running: ShardedCluster) -> Iterator[ShardedCluster]:
 def test_an_obstacle_is_shown_and_its_moves_can_be_cancelled(
     ctl: Ctl, cluster: ShardedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    at, target, reports = ("-p", cluster.nodes[0].port), cluster.shards["shard2"], []
+    at = ("-p", cluster.nodes[0].port)
+    target = cluster.shards["shard2"]
+    reports = []
     progress = shard_changes._progress
 
     def interrupt_at_the_obstacle(*given: Any) -> Any:
@@ -215,7 +219,8 @@ def test_an_obstacle_is_shown_and_its_moves_can_be_cancelled(
 def test_a_rebalance_survives_a_lost_reply_and_the_death_of_the_leader(
     ctl: Ctl, cluster: ShardedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    call, leader = Leader.call, cluster.first.wait_for_leader()
+    call = Leader.call
+    leader = cluster.first.wait_for_leader()
 
     def lose_the_reply(self: Leader, *command: Argument) -> Reply:
         if command[:2] == ("SHARDS", "MOVE") and leader.process():
@@ -269,7 +274,8 @@ def test_a_change_fails_if_its_moves_are_cancelled(
 
 @pytest.mark.filterwarnings("ignore:subprocess .* is still running")  # the nodes outlive the command
 def test_a_local_cluster_with_shards(ctl: Ctl, tmp_path: Path) -> None:
-    port, at = port_for_a_cluster(), ("--dir", tmp_path)
+    port = port_for_a_cluster()
+    at = ("--dir", tmp_path)
     try:
         started = document(ctl("cluster", "start", *at, "--shards", 2, "--nodes", 1, "-p", port, "--json"))
         assert [(each["name"], each["slots"]) for each in started["shards"]] == [

@@ -146,7 +146,8 @@ def test_cluster_runs_again_after_all_nodes_skip_the_entry(tmp_path: Path) -> No
         cluster.write("SET", "before", "1")
         cluster.wait_until_level()
         cluster.kill_all()  # an orderly stop hands over the leadership, and not all nodes get that entry
-        last, term = 0, 0
+        last = 0
+        term = 0
         for node in cluster.nodes:
             with OfflineNode(node.data_dir) as stopped:
                 last, term = max((last, term), (stopped.journal.last_index, stopped.journal.term_now))

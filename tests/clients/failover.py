@@ -160,7 +160,8 @@ def main() -> None:
                     errors.setdefault(each.name, Counter()).update(each.errors)
                 leader.start()
         for name, seconds in pauses.items():
-            median, worst = statistics.median(seconds), max(seconds)
+            median = statistics.median(seconds)
+            worst = max(seconds)
             print(f"{mode:9} {name:20} median {median:.2f} s, longest {worst:.2f} s", flush=True)
             for error, count in errors[name].items():
                 print(f"          {count} × {error}")

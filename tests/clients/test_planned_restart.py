@@ -88,7 +88,8 @@ def check(counted: Counted, library: str) -> None:
 
 
 def test_redis_py_sees_no_error(cluster: NodeSet) -> None:
-    counted, over = Counted(), threading.Event()
+    counted = Counted()
+    over = threading.Event()
 
     def run() -> None:
         with redis.Redis(HOSTS[0], cluster.nodes[0].port) as client:

@@ -61,7 +61,8 @@ def imitate_macos() -> None:
     """Add what macOS has instead of Linux's features, and count memory in its unit."""
     import uvloop  # noqa: F401  (it and the standard library must see the true system)
 
-    real_fcntl, real_usage = fcntl.fcntl, resource.getrusage
+    real_fcntl = fcntl.fcntl
+    real_usage = resource.getrusage
 
     def control(fd: int, command: int, *more: Any) -> object:
         if command != F_FULLFSYNC:

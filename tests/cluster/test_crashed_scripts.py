@@ -19,7 +19,8 @@ from tests.cluster.conftest import CALM
 from tests.server.test_tls import Authority
 
 COMMAND = (sys.executable, "-m", "tests.cluster.crashing_node")
-CRASH, HANG = "return 'crash'", "return 'hang'"
+CRASH = "return 'crash'"
+HANG = "return 'hang'"
 KILLS = int(os.environ.get("IRONKV_KILLS", "4"))
 
 
@@ -95,7 +96,8 @@ def test_a_script_that_hangs_a_leader_is_refused_by_the_others(tmp_path: Path) -
         others = cluster.followers(leader)
         asked = threading.Thread(target=ask, args=(leader, HANG))
         asked.start()
-        led, process = others[0].facts(), leader.process()
+        led = others[0].facts()
+        process = leader.process()
         assert led is not None
         assert process is not None
         while (now := others[0].facts()) is not None and process.is_alive():

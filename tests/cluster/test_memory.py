@@ -63,9 +63,11 @@ def test_used_memory_grows_with_the_process(alone: Node) -> None:
             before = used(client), resident(alone)
             load(client, kind)
             client.call("MEMORY", "PURGE")  # measures memory again
-            by, really = used(client) - before[0], resident(alone) - before[1]
+            by = used(client) - before[0]
+            really = resident(alone) - before[1]
             assert abs(by - really) < really / 4 + 4 * MB, f"{kind}: {by / MB:.1f} of {really / MB:.1f} MB"
-        all_of_it, really = used(client) - began[0], resident(alone) - began[1]
+        all_of_it = used(client) - began[0]
+        really = resident(alone) - began[1]
         assert abs(all_of_it - really) < really / 10 + 4 * MB
         client.call("SWAPDB", 0, 1)
         assert abs(used(client) - began[0] - all_of_it) < 4 * MB
@@ -103,7 +105,8 @@ def test_an_emptied_node_returns_the_memory_of_small_keys() -> None:
     """Each entry of the slow log, and each sample of the hot keys, would hold an arena of the allocator."""
     with Cluster(1) as cluster, cluster.connect_to_leader() as client:
         (alone,) = cluster.nodes
-        before, keys = resident(alone), [f"key:{n}" for n in range(128_000)]
+        before = resident(alone)
+        keys = [f"key:{n}" for n in range(128_000)]
         for low in range(0, len(keys), 1_000):
             client.pipeline([["SET", key, TEXT, "EX", 3600] for key in keys[low : low + 1_000]])
             slower_than = ["CONFIG", "SET", "slowlog-log-slower-than"]

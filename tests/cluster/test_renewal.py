@@ -82,7 +82,8 @@ class Users:
         self.context = ssl.create_default_context()
         for each in trusted:
             each.configure_trust(self.context)
-        self.values, self._ports = OLD, ports
+        self.values = OLD
+        self._ports = ports
         self.restarts = dict.fromkeys(ports, 0)
         """Counter by node, which is odd while the node restarts."""
         self.written: list[str] = []
@@ -130,7 +131,8 @@ class Users:
 
 @pytest.mark.nightly
 def test_renewal_and_rotation_under_load_cause_no_errors(tmp_path: Path) -> None:
-    first, second = trustme.CA(), trustme.CA()
+    first = trustme.CA()
+    second = trustme.CA()
     settings: Any = {
         **CALM, "server": {"on_follower_write": "forward"}, "http": {"enabled": True, "tls": True}
     }  # fmt: skip

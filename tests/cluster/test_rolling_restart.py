@@ -91,9 +91,11 @@ class Stayer(threading.Thread):
 
     def __init__(self, node: Node, stop: threading.Event) -> None:
         super().__init__(daemon=True)
-        self.name, self.done = f"count at {node.id}", 0
+        self.name = f"count at {node.id}"
+        self.done = 0
         self.errors: list[str] = []
-        self._node, self._stop_asked = node, stop
+        self._node = node
+        self._stop_asked = stop
 
     def run(self) -> None:
         client = redis.Redis(port=self._node.port, retry=Retry(ConstantBackoff(0.02), 0))

@@ -261,7 +261,8 @@ def test_command_of_the_backup_job_writes_a_backup(tmp_path: Path) -> None:
             client.call("CONFIG", "SET", "requirepass", "secret")
         script = script.replace("/backup/", f"{tmp_path}/").replace("find /backup", f"find {tmp_path}")
         script = script.replace("ironkv.ironkv.svc", f"127.0.0.1 --port {node.port}")
-        old, kept = tmp_path / "ironkv-20200101T000000Z.backup", tmp_path / "other"
+        old = tmp_path / "ironkv-20200101T000000Z.backup"
+        kept = tmp_path / "other"
         unseen = tmp_path / "lost+found" / old.name  # a pod may not even list this folder
         unseen.parent.mkdir()
         for path in (old, kept, unseen):

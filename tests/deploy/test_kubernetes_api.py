@@ -56,7 +56,8 @@ class Installed:
     """A release on the small API server. No controller runs there, so the test ends each rollout."""
 
     def __init__(self, api: KubernetesApi, connected: Any) -> None:
-        self.objects, self._connected = api.objects, connected
+        self.objects = api.objects
+        self._connected = connected
 
     def apply(self, **values: Any) -> None:
         action = self._connected.upgrade if SET in self.objects else self._connected.install
@@ -92,7 +93,8 @@ def release() -> Iterator[Installed]:
 
 def test_rotation_keeps_the_old_secrets_until_all_pods_have_restarted(release: Installed) -> None:
     release.apply(auth={"clusterSecret": OLD})
-    first, password = release.pod, release.secrets["password"]
+    first = release.pod
+    password = release.secrets["password"]
     release.apply()
     assert release.pod == first, "random values restart nothing"
     new = {"clusterSecret": NEW, "password": "new"}

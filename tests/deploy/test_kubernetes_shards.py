@@ -77,7 +77,8 @@ def test_selectors_match_one_shard_or_all(found: list[dict[str, Any]]) -> None:
         assert (each["spec"].get("type") == "LoadBalancer") == (name == "ironkv"), (
             "only the first is for clients"
         )
-    policy, monitor = one(found, "NetworkPolicy")["spec"], one(found, "ServiceMonitor")["spec"]
+    policy = one(found, "NetworkPolicy")["spec"]
+    monitor = one(found, "ServiceMonitor")["spec"]
     assert (
         selected(policy["podSelector"]) == selected(policy["ingress"][1]["from"][0]["podSelector"]) == NAMES
     )
@@ -119,7 +120,8 @@ def test_values_that_do_not_work_with_shards_are_refused(values: dict[str, Any],
 
 
 def test_restored_shards_start_only_after_their_job() -> None:
-    library, values = helm(), REQUIRED | REDIRECT | {"shards": 2, "founders": 1}
+    library = helm()
+    values = REQUIRED | REDIRECT | {"shards": 2, "founders": 1}
     restoring = values | {"restore": {"from": "s3://b/p", "identitySecret": "age"}}
     with (
         KubernetesApi() as api,
@@ -174,9 +176,11 @@ def check_of_lowering(values: dict[str, Any]) -> dict[str, Any]:
 def test_jobs_add_a_shard_and_keep_it_until_it_is_removed(tmp_path: Path) -> None:
     """The test runs the jobs' scripts with other addresses and names."""
     values = REQUIRED | REDIRECT | {"backup": {"enabled": True}}
-    add, check = script_of(one(objects(values | {"shards": 2}), "Job")), script_of(check_of_lowering(values))
+    add = script_of(one(objects(values | {"shards": 2}), "Job"))
+    check = script_of(check_of_lowering(values))
     with ShardedCluster(1, 1, parent=tmp_path) as cluster:
-        first, second = cluster.nodes[0], cluster.spare().nodes[0]
+        first = cluster.nodes[0]
+        second = cluster.spare().nodes[0]
 
         def run(shell: str, options: str, script: str) -> subprocess.CompletedProcess[str]:
             script = script.replace("ironkv-shard2.ironkv.svc:6379", f"127.0.0.1:{second.port}")

@@ -125,7 +125,8 @@ def test_programs_of_the_wheel_work_without_a_checkout(
 
 
 def test_local_cluster_works_without_a_checkout(release: Path, installed: Path, tmp_path: Path) -> None:
-    ironkv, port = installed / "ironkv", port_for_a_cluster()
+    ironkv = installed / "ironkv"
+    port = port_for_a_cluster()
     try:
         started = run(ironkv, "cluster", "start", "--dir", "demo", "--port", str(port), cwd=tmp_path)
         assert started.count("✅ RUNNING") == 3

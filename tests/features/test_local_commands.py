@@ -49,5 +49,6 @@ def test_script_kill_debug_and_help_reply_as_in_redis(session: Session, oracle: 
         args = line.encode().split()
         assert session.ask(args) == oracle.ask(args)
     assert b"not supported" in session.ask([b"SCRIPT", b"DEBUG", b"YES"])
-    ours, theirs = session.ask([b"SCRIPT", b"HELP"]), oracle.ask([b"SCRIPT", b"HELP"])
+    ours = session.ask([b"SCRIPT", b"HELP"])
+    theirs = oracle.ask([b"SCRIPT", b"HELP"])
     assert ours == theirs.replace(b"Prints this help", b"Print this help")

@@ -39,7 +39,8 @@ def restore(client: Any, *requests: str) -> Any:
     "forbidden", ["SELECT 1", "MONITOR", "CLIENT NO-EVICT ON", "CLIENT TRACKING ON BCAST", "SUBSCRIBE b"]
 )
 def test_it_gives_no_right(leader: VirtualNode, forbidden: str) -> None:
-    admin, client = leader.client(), leader.client()
+    admin = leader.client()
+    client = leader.client()
     admin.ask("CONFIG SET requirepass other")
     assert restore(leader.client(), forbidden).startswith("-NOAUTH")
     assert restore(client, "AUTH ann secret", "AUTH default guess", forbidden).startswith("-NOPERM")

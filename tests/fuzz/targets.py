@@ -29,7 +29,8 @@ from ironkv.state.rdb.corrupt import Corrupt
 from ironkv.storage import codec
 from ironkv.storage.snapshots import store
 
-BULK_MAX, REQUEST_MAX = 4096, 16384
+BULK_MAX = 4096
+REQUEST_MAX = 16384
 HERE = Path("fuzz")
 KEYSPACE = Keyspace()
 """Shared by all runs, because creating a keyspace takes longer than everything else here."""
@@ -40,7 +41,8 @@ def requests(data: bytes) -> None:
 
     Any split of the bytes gives the same requests, and the parser buffers little.
     """
-    whole, in_pieces = Parser(BULK_MAX, REQUEST_MAX), Parser(BULK_MAX, REQUEST_MAX)
+    whole = Parser(BULK_MAX, REQUEST_MAX)
+    in_pieces = Parser(BULK_MAX, REQUEST_MAX)
     if not data:
         return  # a socket never delivers zero bytes
     cut = data[0] + 1

@@ -112,7 +112,8 @@ def test_a_snapshot_of_a_later_term_is_refused(cluster: Cluster) -> None:
 
 def test_messages_of_unknown_nodes_do_not_raise_the_term(cluster: Cluster) -> None:
     """Without a secret, any host can connect, and forwarded requests name their user."""
-    last, term = wire.NUMBER_MAX - 2, cluster.leader().core.term
+    last = wire.NUMBER_MAX - 2
+    term = cluster.leader().core.term
     for node in cluster.nodes.values():
         for message in (
             AppendReply("stranger", node.id, last, 1, 1),

@@ -71,7 +71,8 @@ def main() -> int:
     parser.add_argument("--keep", action="store_true", help="keep Kubernetes running after a failure")
     parser.add_argument("--only", choices=PARTS, help="run only the steps without shards, or those with")
     parser.add_argument("--inside", type=Path, help=argparse.SUPPRESS)
-    options, programs = parser.parse_args(), image.ROOT / "build" / "kubernetes"
+    options = parser.parse_args()
+    programs = image.ROOT / "build" / "kubernetes"
     if options.inside:
         return inside(options.inside, programs, [options.only] if options.only else PARTS, keep=options.keep)
     if os.geteuid() != 0:

@@ -16,7 +16,8 @@ TOKEN: Final = "only-valid-inside-the-test"
 DOMAIN: Final = "cluster.local"
 
 _CONTEXT: Final = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-_CONTEXT.check_hostname, _CONTEXT.verify_mode = False, ssl.CERT_NONE
+_CONTEXT.check_hostname = False
+_CONTEXT.verify_mode = ssl.CERT_NONE
 
 
 def run(*words: object, given: str | None = None) -> str:
@@ -64,7 +65,8 @@ def serve_dns() -> None:
         server.bind((ADDRESS, 53))
         while True:
             query, client = server.recvfrom(512)
-            labels, at = [], 12
+            labels = []
+            at = 12
             while size := query[at]:
                 labels.append(query[at + 1 : at + 1 + size].decode().lower())
                 at += 1 + size

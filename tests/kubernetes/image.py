@@ -101,7 +101,8 @@ def _installed(requirements: Iterable[str], seen: set[str]) -> Iterator[tuple[st
 
 
 def _readable(member: tarfile.TarInfo) -> tarfile.TarInfo:
-    member.mode, member.mtime = 0o755, int(member.mtime)
+    member.mode = 0o755
+    member.mtime = int(member.mtime)
     return member
 
 

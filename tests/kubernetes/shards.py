@@ -109,7 +109,8 @@ class ShardOperator(Operator):
         assert self._slots(self.shop) == [8192, 8192]
 
     def back_up_and_restore(self) -> None:
-        keys, folder = [*self.writer.keys], self._back_up("last")
+        keys = [*self.writer.keys]
+        folder = self._back_up("last")
         self.writer.stop.set()
         self.writer.join()
         self._check_keys(self.shop, self.writer.keys)
@@ -125,7 +126,8 @@ class ShardOperator(Operator):
 
 def main() -> None:
     with tempfile.TemporaryDirectory(dir=Path.home()) as folder, S3Server(Path(folder), ADDRESS) as s3:
-        operator, began = ShardOperator(s3), time.monotonic()
+        operator = ShardOperator(s3)
+        began = time.monotonic()
         for step in (
             operator.install, operator.grow_to_three_shards, operator.shrink_to_two_shards,
             operator.back_up_and_restore,

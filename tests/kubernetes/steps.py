@@ -44,7 +44,9 @@ class Release:
     """One release of the chart, and what its clients know."""
 
     def __init__(self, name: str, namespace: str, context: ssl.SSLContext) -> None:
-        self.name, self.namespace, self._context = name, namespace, context
+        self.name = name
+        self.namespace = namespace
+        self._context = context
         self.password = self.service = ""
 
     def get(self, resource: str, name: str = "", group: str = "api/v1") -> Any:
@@ -71,7 +73,8 @@ class Release:
     def wait_for_rollout(self) -> None:
         def is_done() -> bool:
             found = self.get("statefulsets", group="apis/apps/v1")
-            status, count = found["status"], found["spec"]["replicas"]
+            status = found["status"]
+            count = found["spec"]["replicas"]
             seen = status.get("observedGeneration") == found["metadata"]["generation"]
             return seen and status.get("updatedReplicas", 0) == status.get("availableReplicas", 0) == count
 
@@ -138,8 +141,10 @@ class Operator:
 
     def __init__(self, s3: S3Server) -> None:
         self.namespace = f"test-{secrets.token_hex(2)}"
-        self._s3, self._identity = s3, pyrage.x25519.Identity.generate()
-        self.first, self.second = trustme.CA(), trustme.CA()
+        self._s3 = s3
+        self._identity = pyrage.x25519.Identity.generate()
+        self.first = trustme.CA()
+        self.second = trustme.CA()
         context = ssl.create_default_context()
         for authority in (self.first, self.second):
             authority.configure_trust(context)
@@ -252,7 +257,8 @@ class Operator:
         trust(self.second)
 
     def rotate_secrets(self) -> None:
-        shop, old = self.shop, self.shop.password
+        shop = self.shop
+        old = self.shop.password
         new = {
             f"auth.{name}": f"x{secrets.token_hex(16)}" for name in ("password", "clusterSecret", "httpToken")
         }
@@ -270,7 +276,8 @@ class Operator:
             assert json.loads(lines[-1])["result"] == "WRONGPASS"
 
     def enlarge_volumes(self) -> None:
-        shop, larger = self.shop, {"persistence.size": "2Gi"}
+        shop = self.shop
+        larger = {"persistence.size": "2Gi"}
         with pytest.raises(RuntimeError, match="--cascade=orphan"):
             shop.helm("upgrade", larger)
         before = [pod["metadata"]["uid"] for pod in shop.pods()]
@@ -289,7 +296,8 @@ class Operator:
         self.shop.wait_for_voters(5)
 
     def verify_archive(self) -> None:
-        shop, verify = self.shop, {"enabled": "true", "schedule": "* * * * *", "identitySecret": "age"}
+        shop = self.shop
+        verify = {"enabled": "true", "schedule": "* * * * *", "identitySecret": "age"}
         shop.upgrade({f"archive.verify.{name}": value for name, value in verify.items()})
 
         def has_succeeded() -> bool:
@@ -300,7 +308,8 @@ class Operator:
         assert re.search("gave the cluster's digest: [1-9]", said), said
 
     def back_up_and_restore(self) -> None:
-        keys, file = [*self.writer.keys], self._back_up("last")
+        keys = [*self.writer.keys]
+        file = self._back_up("last")
         self.writer.stop.set()
         self.writer.join()
         assert self.shop.call("EXISTS", *self.writer.keys) == len(self.writer.keys), "writes are lost"
@@ -315,7 +324,8 @@ class Operator:
         run("helm", "uninstall", "copy", "-n", self.namespace)
 
     def restore_archive(self) -> None:
-        heir, keys = self.heir, self.writer.keys
+        heir = self.heir
+        keys = self.writer.keys
         values = {
             "restore.from": "s3://backups/shop", "restore.identitySecret": "age", "clusterName": "heir",
             "founders": 1, "replicas": 1,
@@ -331,7 +341,8 @@ class Operator:
 
 
 def run_steps(operator: Operator) -> None:
-    writer, began = operator.writer, time.monotonic()
+    writer = operator.writer
+    began = time.monotonic()
     for step in (
         operator.install, operator.rolling_upgrade, operator.renew_certificate_and_authority,
         operator.rotate_secrets, operator.enlarge_volumes, operator.add_nodes, operator.verify_archive,

@@ -247,7 +247,8 @@ def test_node_removed_while_down_causes_no_election_and_can_return(cluster: Clus
     for _ in range(20):
         cluster.write("INCR", "count")
     assert cluster.facts()[leader.id].term == term  # type: ignore[union-attr]
-    host, port = sleeper.settings.host, sleeper.settings.port
+    host = sleeper.settings.host
+    port = sleeper.settings.port
     order(leader, "ADD", sleeper.id, host, port, sleeper.settings.cluster_port)
     cluster.nodes.append(sleeper)
     wait_for(lambda: sleeper.id in voters(sleeper), "it votes again")

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-STORIES, CORE, WHOLE, SHARDS = "stories", "core", "whole", "shards"
+STORIES = "stories"
+CORE = "core"
+WHOLE = "whole"
+SHARDS = "shards"
 RAFT: Final = (STORIES, CORE, WHOLE)
 SESSIONS = ("tests/features/sessions", "tests/features/forwarding/test_failover.py")
 REPETITION: Final = ("tests/features/forwarding/test_repetition.py", "tests/proxy/test_repetition.py")
@@ -625,8 +628,8 @@ PLANTS: Final = (
     Plant(
         "reads are served without a lease",
         "replication/group.py",
-        "        if now < self.driver.readable_until:\n            keyspace, now_ms =",
-        "        if self.leading:\n            keyspace, now_ms =",
+        "        if now < self.driver.readable_until:\n            keyspace =",
+        "        if self.leading:\n            keyspace =",
         READS,
     ),
     Plant(

@@ -47,7 +47,8 @@ class Beside:
     """Named clients, each connected to both servers."""
 
     def __init__(self, node: VirtualNode, oracle: Oracle) -> None:
-        self._node, self._oracle = node, oracle
+        self._node = node
+        self._oracle = oracle
         self._ours: dict[str, Client] = {}
         self._theirs: dict[str, RedisClient] = {}
         self._owed: Counter[str] = Counter()

@@ -22,7 +22,8 @@ def watch_marks(node: OpenNode, hit: Callable[[bytes, Client, Callable[[], None]
     Any node runs a read, and only the leader runs other commands. The commands of a transaction run at its
     EXEC. If `hit` returns True, the request waits until the function in its third argument is called.
     """
-    steps, prefix = node.server.loop.steps, MARK.encode()
+    steps = node.server.loop.steps
+    prefix = MARK.encode()
     released: dict[Client, bytes] = {}
     """Mark of the request that has had its stall, by client."""
 

@@ -58,7 +58,8 @@ def commands(chance: random.Random) -> Iterator[bytes]:
     words = [b"%d" % n for n in range(6)]
     long = [b"abcd", b"x" * 900, b"y" * 2000]
     for _ in range(25):
-        one, two = chance.choice(words + long), chance.choice(words + long)
+        one = chance.choice(words + long)
+        two = chance.choice(words + long)
         yield from chance.choice(
             [
                 [b"HSET h %b %b" % (one, two), b"HSETNX h %b 1" % one, b"HINCRBY h n 1"],
@@ -198,7 +199,8 @@ def test_encoding_limits_change_in_command_order(cluster: Cluster) -> None:
 
 
 def test_snapshots_keep_encoding_limits() -> None:
-    one, other = Keyspace(), Keyspace()
+    one = Keyspace()
+    other = Keyspace()
     usual = slot_codec.encode_globals(one)
     one.encoding_limits = EncodingLimits(list_size=7, stream_bytes=0)
     assert slot_codec.encode_globals(one) != usual

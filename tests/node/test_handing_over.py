@@ -15,7 +15,9 @@ def test_transfer_completes_earlier_writes_and_delays_new_ones(
 ) -> None:
     cluster = make_cluster().boot()
     old = cluster.elect("node1")
-    under_way, gathered, late = old.client(), old.client(), old.client()
+    under_way = old.client()
+    gathered = old.client()
+    late = old.client()
     cluster.automatic_disk = False
     under_way.send("INCR n")
     cluster.turn()

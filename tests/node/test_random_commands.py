@@ -116,7 +116,9 @@ class Crowd:
 
     def meddle(self) -> None:
         """Let time pass, delay the disks, transfer leadership, or crash and restart a node."""
-        cluster, chance, dice = self._cluster, self._chance, self._chance.random()
+        cluster = self._cluster
+        chance = self._chance
+        dice = self._chance.random()
         if dice < 0.1:
             cluster.advance(chance.choice((5, 60, 400, 1_500)))
         elif dice < 0.15:

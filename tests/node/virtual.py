@@ -96,10 +96,15 @@ class OpenNode(Node):
     def __init__(self, settings: Settings) -> None:
         super().__init__(settings)
         group = self.group
-        self.links, self.scheduler, self.cron = group.links, group.scheduler, group.cron
+        self.links = group.links
+        self.scheduler = group.scheduler
+        self.cron = group.cron
         self.persistence, self.journal = group.persistence, group.persistence.journal
-        self.state_machine, self.proposals, self.stats = group.machine, group.proposals, group.stats
-        self.peer_events, self.address_book = group.peer_events, group.address_book
+        self.state_machine = group.machine
+        self.proposals = group.proposals
+        self.stats = group.stats
+        self.peer_events = group.peer_events
+        self.address_book = group.address_book
         self._add_obstacle = self.scheduler.obstacles.add
         self.scheduler.obstacles.add = self._check_obstacle  # type: ignore[method-assign]
         for part, names in (
@@ -182,7 +187,8 @@ class VirtualNode(OpenNode):
 
     def resume(self) -> None:
         """Resume, and first run the work that `do` has held back."""
-        held, self._held = self._held or [], None
+        held = self._held or []
+        self._held = None
         for work in held:
             work()
 
@@ -260,7 +266,8 @@ class VirtualNode(OpenNode):
 
     def finish(self) -> bool:
         """Complete the journal write in progress. Return False if there is none."""
-        persist, self.writing = self.writing, None
+        persist = self.writing
+        self.writing = None
         if persist is None:
             return False
         ended: SimpleQueue[BaseException | None] = SimpleQueue()
@@ -312,7 +319,8 @@ class Cluster:
         """Feature levels of nodes that run another version than this one, from their next start on."""
         self.limits = limits
         self.on_follower_write = on_follower_write
-        self.compare_every_s, self.sharded = compare_every_s, sharded
+        self.compare_every_s = compare_every_s
+        self.sharded = sharded
         self.snapshot = dict(snapshot or {})
         self.names = [f"node{n + 1}" for n in range(size)]
         self.nodes: dict[str, VirtualNode] = {}
@@ -391,7 +399,8 @@ class Cluster:
 
     def deliver(self, sender: str, to: str, maximum: int = 1 << 30) -> bool:
         """Deliver frames of one direction, the oldest first."""
-        waiting, some = self.wires[sender, to], False
+        waiting = self.wires[sender, to]
+        some = False
         node = self.nodes.get(to)
         while waiting and maximum and not (node and node.paused):
             maximum -= 1
@@ -531,14 +540,16 @@ class Transport:
         if not self.stuck:
             self.sent += data
             return
-        before, self.buffered = self.buffered, self.buffered + len(data)
+        before = self.buffered
+        self.buffered = self.buffered + len(data)
         self.sent += data
         if before <= self.high < self.buffered:
             self.protocol.pause_writing()
 
     def drain(self) -> None:
         """Empty the buffer, as if the client had read everything."""
-        was, self.buffered = self.buffered, 0
+        was = self.buffered
+        self.buffered = 0
         if was > self.high:
             self.protocol.resume_writing()
 

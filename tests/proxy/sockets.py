@@ -18,7 +18,9 @@ class End:
     peer: End
 
     def __init__(self, protocol: Any, post: Post, host: str = "127.0.0.1") -> None:
-        self.protocol, self._post, self._host = protocol, post, host
+        self.protocol = protocol
+        self._post = post
+        self._host = host
         self.is_open = True
         self.is_cut = False
         """Whether nothing arrives here, as in a partition."""
@@ -135,4 +137,5 @@ class End:
 
 
 def joined(one: End, other: End) -> None:
-    one.peer, other.peer = other, one
+    one.peer = other
+    other.peer = one

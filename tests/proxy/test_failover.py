@@ -35,7 +35,8 @@ def test_writes_that_were_not_committed_are_sent_again(
 def test_a_leader_that_stays_alive_is_left(
     cluster: Cluster, proxy: VirtualProxy, app: Application, fault: str
 ) -> None:
-    reader, blocked = proxy.client(), proxy.client().send("BLPOP list 0")
+    reader = proxy.client()
+    blocked = proxy.client().send("BLPOP list 0")
     old = cluster.leader()
     if fault == "stopped":
         old.pause()
@@ -100,7 +101,9 @@ def test_a_client_that_has_left_takes_no_element(proxy: VirtualProxy, app: Appli
 
 def test_errors_come_only_after_the_timeout(cluster: Cluster) -> None:
     proxy = VirtualProxy(cluster, failover_timeout_s=2.0)
-    writer, later, selecting = proxy.client(), proxy.client(), proxy.client()
+    writer = proxy.client()
+    later = proxy.client()
+    selecting = proxy.client()
     writer.ask("SET k v")
     proxy.kill("node1")
     proxy.kill("node3")

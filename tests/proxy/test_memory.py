@@ -27,7 +27,8 @@ def test_a_pipeline_that_is_sent_before_any_reply_is_read(
     monkeypatch.setattr(client_socket, "STEP_BYTES", 1 << 20)
     monkeypatch.setattr(client_socket, "LINGER_S", 1.0)
     proxy = VirtualProxy(cluster, maxmemory_clients=(20 if fits else 4) << 20)
-    app, other = proxy.client(), proxy.client()
+    app = proxy.client()
+    other = proxy.client()
     app.end.pause_reading()
     app.raw(encode(["ECHO", bytes(50_000)]) * 120)
     assert proxy.proxy.memory < 2 << 20
@@ -42,7 +43,8 @@ def test_a_pipeline_that_is_sent_before_any_reply_is_read(
 
 def test_the_largest_client_is_closed(cluster: Cluster) -> None:
     proxy = VirtualProxy(cluster, maxmemory_clients=1 << 20)
-    small, large = proxy.client(), proxy.client()
+    small = proxy.client()
+    large = proxy.client()
     small.raw(b"*2\r\n$4\r\nECHO\r\n$9000000\r\n" + bytes(100_000))
     large.raw(b"*2\r\n$4\r\nECHO\r\n$9000000\r\n" + bytes(2_000_000))
     assert (small.is_closed, large.is_closed) == (False, True)

@@ -46,8 +46,10 @@ def get(url: str) -> str:
 
 
 def test_tls_on_both_sides_a_unix_socket_and_a_stop(tmp_path: Path) -> None:
-    authority, [port] = Authority(tmp_path / "authority"), free_ports(1)
-    mine, path = authority.files("localhost"), tmp_path / "socket"
+    authority = Authority(tmp_path / "authority")
+    [port] = free_ports(1)
+    mine = authority.files("localhost")
+    path = tmp_path / "socket"
     with (
         node(tmp_path, authority.files("127.0.0.1")) as (_, _, node_port),
         proxy(
@@ -78,7 +80,8 @@ def test_tls_on_both_sides_a_unix_socket_and_a_stop(tmp_path: Path) -> None:
 
 @pytest.mark.nightly
 def test_a_certificate_for_another_name_is_refused(tmp_path: Path) -> None:
-    authority, [port] = Authority(tmp_path / "authority"), free_ports(1)
+    authority = Authority(tmp_path / "authority")
+    [port] = free_ports(1)
     with (
         node(tmp_path, authority.files("other.example", clients="no")) as (_, _, node_port),
         proxy(
@@ -95,7 +98,8 @@ def test_a_certificate_for_another_name_is_refused(tmp_path: Path) -> None:
 
 @pytest.mark.nightly
 def test_a_changed_certificate_is_used(tmp_path: Path) -> None:
-    authority, [port] = Authority(tmp_path / "authority"), free_ports(1)
+    authority = Authority(tmp_path / "authority")
+    [port] = free_ports(1)
     mine = authority.files("localhost")
     options = "--tls-auth-clients", "no", "--tls-cert-file", mine.certificate, "--tls-key-file", mine.key
     with Server() as server, proxy("--port", 0, "--tls-port", port, *options, server.address):

@@ -73,7 +73,8 @@ def test_confirmation_is_seen_however_long_it_is(proxy: VirtualProxy, app: Appli
 
 
 def test_every_node_dies_in_turn(proxy: VirtualProxy, app: Application) -> None:
-    cluster, publisher = proxy.cluster, proxy.client()
+    cluster = proxy.cluster
+    publisher = proxy.client()
     notify(cluster, *cluster.names)
     app.ask("SUBSCRIBE a __keyspace@0__:k", "PSUBSCRIBE a*", "SSUBSCRIBE a")
     for victim in ("node2", "node1", "node3", "node2"):
@@ -169,7 +170,8 @@ def test_stall_of_the_proxy_does_not_make_a_lost_message_seem_older_than_the_sub
 
 
 def test_node_never_overstates_the_age_of_a_message(cluster: Cluster) -> None:
-    publisher, feed = cluster.nodes["node2"].client(), cluster.nodes["node3"].client()
+    publisher = cluster.nodes["node2"].client()
+    feed = cluster.nodes["node3"].client()
     feed.ask("HELLO 3")
     for _ in range(10):
         publisher.ask("PUBLISH a x")
@@ -181,7 +183,8 @@ def test_node_never_overstates_the_age_of_a_message(cluster: Cluster) -> None:
 def test_messages_in_flight_precede_the_end_of_their_subscription(
     proxy: VirtualProxy, app: Application
 ) -> None:
-    cluster, publisher = proxy.cluster, proxy.client()
+    cluster = proxy.cluster
+    publisher = proxy.client()
     publisher.ask("SET session open")
     app.ask("SUBSCRIBE a b")
     cluster.cut = {("node2", "node1"), ("node3", "node1")}
@@ -239,7 +242,8 @@ def test_snapshot_that_jumps_over_messages(make_cluster: Maker) -> None:
 def test_new_subscription_gets_no_old_messages_from_a_lagging_node(
     proxy: VirtualProxy, app: Application
 ) -> None:
-    cluster, publisher = proxy.cluster, proxy.client()
+    cluster = proxy.cluster
+    publisher = proxy.client()
     cluster.cut = {("node2", "node1")}
     publisher.ask("PUBLISH a old")
     app.send("SUBSCRIBE a")

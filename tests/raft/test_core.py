@@ -130,7 +130,9 @@ def test_propose_returns_the_entry_with_its_index() -> None:
 def test_two_leaders_in_a_term_are_a_fault() -> None:
     core, _ = alone()
     other = RaftCore(RaftConfig("a", THREE), HardState(), Disk(), random.Random(1), 0.0)
-    other._lead, other.leader = core._lead, "a"  # no correct run reaches this state
+    # No correct run reaches this state.
+    other._lead = core._lead
+    other.leader = "a"
     other._hard.set(1, "a")
     with pytest.raises(Fault, match="two leaders"):
         other.step(Append("b", "a", 1, 0, 0, 0, 1, ()), 1.0)
@@ -190,10 +192,13 @@ def test_a_malformed_append_changes_nothing() -> None:
 def test_a_follower_that_needs_a_snapshot_starts_no_election() -> None:
     """The leader's heartbeats prevent elections until a snapshot arrives."""
     disk = Disk()
-    disk.base_index, disk.base_term = 10, 1
+    disk.base_index = 10
+    disk.base_term = 1
     core = RaftCore(RaftConfig("a", THREE), HardState(1, None, 10), disk, random.Random(1), 0.0, applied=10)
     other = RaftCore(RaftConfig("b", THREE), HardState(1), Disk(), random.Random(2), 0.0)
-    cores, disks, now = {"a": core, "b": other}, {"a": disk, "b": other._log._stored}, 0.0
+    cores = {"a": core, "b": other}
+    disks = {"a": disk, "b": other._log._stored}
+    now = 0.0
     while now < 3000:
         now += 5
         for each in cores.values():

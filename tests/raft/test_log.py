@@ -180,7 +180,9 @@ def test_memory_keeps_entries_that_are_not_durable_or_not_returned() -> None:
 def test_the_log_reads_like_a_list(data: st.DataObject) -> None:
     """Random appends, conflicts, writes, commits and trims leave the same entries as in a plain list."""
     disk = Disk()
-    log, model, term = Log(disk, 0, 0), [], 1
+    log = Log(disk, 0, 0)
+    model = []
+    term = 1
     for _ in range(data.draw(st.integers(1, 25))):
         match data.draw(st.sampled_from(("append", "conflict", "write", "commit", "trim"))):
             case "append":

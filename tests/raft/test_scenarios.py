@@ -18,7 +18,8 @@ FOLDER = Path(__file__).parent.parent / "scenarios" / "raft"
 
 def play(text: str) -> str:
     """Return the scenario with its present traces."""
-    world, told = World(), []
+    world = World()
+    told = []
     for block in text.strip().split("\n\n"):
         script = block.split("\n----")[0].rstrip()
         trace = [line for command in script.split("\n") for line in world.run(command)]

@@ -29,7 +29,8 @@ def test_two_of_three_votes_win() -> None:
 
 
 def test_a_recovering_voter_elects_only_together_with_another() -> None:
-    two, one = Voters(frozenset("ab"), "a"), Voters(frozenset("ab"), "a", frozenset("b"))
+    two = Voters(frozenset("ab"), "a")
+    one = Voters(frozenset("ab"), "a", frozenset("b"))
     assert two.won({"a": False, "b": True})
     assert two.won({"a": True, "b": False})
     assert not two.won({"a": True, "b": True})

@@ -93,7 +93,8 @@ class Node:
         self.disk = Disk()
         self.disk.hard = HardState(recovering=True)
         self.config = replace(self.config, incarnation=self.config.incarnation + 1)
-        self.snapshot, self.wiped = (0, 0), True
+        self.snapshot = (0, 0)
+        self.wiped = True
         cluster_id = self.members.cluster_id  # the log of a scenario does not contain it
         self.members = JOINED if joins else Configuration(self.config.voters, cluster_id=cluster_id)
 
@@ -174,7 +175,8 @@ class World:
 
         With `base`, there is a snapshot at this index, and the entries up to it are compacted away.
         """
-        disk, given = self.node(number).disk, dict(word.split("=") for word in words)
+        disk = self.node(number).disk
+        given = dict(word.split("=") for word in words)
         terms = [int(term) for term in given.get("terms", "").split(",") if term]
         base = int(given.get("base", 0))
         disk.log = [Entry(i + 1, term, EntryKind.BATCH, f"t{term}".encode()) for i, term in enumerate(terms)]
@@ -228,7 +230,8 @@ class World:
 
         `start 2` does this for all nodes.
         """
-        name, gone = f"n{number}", f"n{peer}"
+        name = f"n{number}"
+        gone = f"n{peer}"
         self.network = [m for m in self.network if (m.sender, m.to) != (gone, name)]
         self.core(number).peer_met(gone, self.node(peer).config.incarnation, self.now)
 
@@ -438,7 +441,8 @@ class World:
     def do_needs_snapshot(self, number: str) -> None:
         """needs_snapshot 1: show the followers that need a snapshot, and how far compaction may go."""
         core = self.core(number)
-        whom, lowest = " ".join(core.needs_snapshot()) or "nobody", core.lowest_match(self.now)
+        whom = " ".join(core.needs_snapshot()) or "nobody"
+        lowest = core.lowest_match(self.now)
         self.tell(f"n{number} needs_snapshot: {whom}; lowest={lowest}")
 
     # -- time -------------------------------------------------------------------------------------
@@ -468,7 +472,8 @@ class World:
 
     def _tick(self, node: Node) -> None:
         """Run a node's timer. Like `Driver.timer`, probe silent peers first."""
-        core, name = node.core, node.name
+        core = node.core
+        name = node.name
         assert core is not None, f"{name} is down"
         for peer in core.silent(self.now):
             cut = {(name, peer), (peer, name)} & self.cuts
@@ -489,7 +494,8 @@ class World:
         """
         node = self.node(number)
         assert node.busy_since is not None
-        since, node.busy_since = node.busy_since, None
+        since = node.busy_since
+        node.busy_since = None
         self.do_resume(number)
         self.core(number).resumed(self.now - since, self.now)
         self.do_tick(number)
@@ -501,7 +507,8 @@ class World:
     def do_resume(self, number: str) -> None:
         node = self.node(number)
         assert node.paused is not None
-        waiting, node.paused = node.paused, None
+        waiting = node.paused
+        node.paused = None
         self.network = waiting + self.network
 
     # -- clients ----------------------------------------------------------------------------------

@@ -60,7 +60,8 @@ class Replica:
     def load(self, image: list[Any]) -> str:
         applied, stamp_ms, extras, parts = image
         new = Keyspace()
-        new.stamp_ms, new.applied_index = stamp_ms, applied
+        new.stamp_ms = stamp_ms
+        new.applied_index = applied
         slot_codec.decode_globals(new, extras)
         slots: dict[tuple[int, int], list[bytes]] = {}
         for index, slot, part in parts:

@@ -209,7 +209,10 @@ def test_replicas_are_equal(replicas: list[Process], oracle: Oracle, drawn: list
     for each in replicas:
         assert each.ask("begin") == "begun"
     oracle.ask([b"FLUSHALL"])
-    log, ahead_ms, same_as_redis, redis_database = Log(), 0, True, 0
+    log = Log()
+    ahead_ms = 0
+    same_as_redis = True
+    redis_database = 0
     for number, (entry, leaps) in enumerate(drawn):
         if number == len(drawn) // 2:
             assert replicas[2].ask("load", replicas[0].ask("image")) == "loaded"
@@ -237,7 +240,8 @@ def _compare(oracle: Oracle, program: list[Any], replies: list[bytes], database:
         if isinstance(item, int):
             oracle.ask([b"SELECT", b"%d" % item])
             continue
-        ours, theirs = next(answers), oracle.ask(item)
+        ours = next(answers)
+        theirs = oracle.ask(item)
         assert agree(item, ours, theirs), f"{item}\n  Redis   {theirs!r}\n  IronKV  {ours!r}"
 
 

@@ -34,7 +34,8 @@ def hold_threads(node: VirtualNode) -> Callable[[], None]:
 def test_script_that_arrives_at_the_end_of_a_slow_one_sees_its_writes(
     cluster: Cluster, leader: VirtualNode
 ) -> None:
-    slow, fast = leader.client(), leader.client()
+    slow = leader.client()
+    fast = leader.client()
     assert run(fast, INCR, "n") == 1
     end_thread = hold_threads(leader)
     assert run(slow, LONG + INCR, "n") is None
@@ -55,7 +56,8 @@ def test_script_in_the_batch_of_a_slow_one_sees_its_writes(cluster: Cluster, lea
 def test_write_that_arrives_at_the_end_of_a_slow_script_gets_the_current_time(
     cluster: Cluster, leader: VirtualNode
 ) -> None:
-    slow, other = leader.client(), leader.client()
+    slow = leader.client()
+    other = leader.client()
     end_thread = hold_threads(leader)
     assert run(slow, LONG + INCR, "n") is None
     cluster.advance(3000)
@@ -103,7 +105,8 @@ def test_attempt_that_a_script_has_seen_is_not_cancelled(
     def overloaded(data: bytes) -> None:
         raise Overloaded
 
-    moving, client = leader.client(), leader.client()
+    moving = leader.client()
+    client = leader.client()
     client.ask("RPUSH from a")
     with monkeypatch.context() as patch:
         patch.setattr(leader.driver, "append", overloaded)
@@ -140,7 +143,8 @@ def test_writes_behind_the_end_of_a_migration_are_accepted(cluster: Cluster, lea
 def test_script_sees_a_write_that_is_refused_for_its_whole_entry(
     cluster: Cluster, leader: VirtualNode
 ) -> None:
-    client, asker = leader.client(), Asker(0)
+    client = leader.client()
+    asker = Asker(0)
     assert client.ask("IRONKV FOLLOW 127.0.0.1 1") == [b"OK"]
     leader.proposals.write(asker, [b"IRONKV FOLLOW NO ONE DISCARD".split(), b"RPUSH jobs a".split()], FREE, 0)
     leader.group.wake()

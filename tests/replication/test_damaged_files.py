@@ -31,7 +31,8 @@ from tests.replication.test_recovery import TAIL
 FLIPS = scaled(int(os.environ.get("IRONKV_EXAMPLES", "40")) // 10, in_ci=1)
 """Number of random bits that are flipped in each file, one at a time."""
 NODE = "node1"
-WAL, MARK = "journal/wal", "journal.mark"
+WAL = "journal/wal"
+MARK = "journal.mark"
 FILES = (
     "LOCK", "identity", "crashed-scripts", MARK, WAL, "journal/data.mdb", "journal/lock.mdb",
     "snapshots/data.mdb", "snapshots/lock.mdb",
@@ -78,7 +79,8 @@ def files_of(path: Path) -> Files:
 
 def promises_of(node: VirtualNode) -> Promises:
     """Return what a node has on its disk. It applies all its entries for that, so it must end afterwards."""
-    journal, machine = node.persistence.journal, node.state_machine
+    journal = node.persistence.journal
+    machine = node.state_machine
     for entry in journal.replay(machine.applied + 1):
         machine.apply(entry)
     digest = slot_codec.digest_of_keyspace(machine.keyspace)
@@ -87,7 +89,8 @@ def promises_of(node: VirtualNode) -> Promises:
 
 def live(cluster: Cluster, ending: str) -> History:
     """Let a node write, restart and take snapshots, and copy its directory in between."""
-    path, copies = cluster.path / NODE, []
+    path = cluster.path / NODE
+    copies = []
 
     def write(count: int, size: int = 50) -> None:
         client = cluster.leader().client()
@@ -131,7 +134,8 @@ def live(cluster: Cluster, ending: str) -> History:
 
 def damages(history: History, name: str) -> Iterator[tuple[str, bytes | None]]:
     """Yield descriptions and damaged contents of a file. None is a missing file."""
-    whole, rng = history.files[name], random.Random(name)
+    whole = history.files[name]
+    rng = random.Random(name)
     yield "missing", None
     if not whole or name.endswith("lock.mdb"):  # LMDB initializes its lock file at each start
         yield "noise", rng.randbytes(len(whole) + 1)
@@ -143,7 +147,8 @@ def damages(history: History, name: str) -> Iterator[tuple[str, bytes | None]]:
     unit = PAGE if len(whole) > PAGE else 4
     before = next((copy[name] for copy in history.copies[::-1] if copy.get(name, whole) != whole), b"")
     recent = [at for at in range(0, len(whole), unit) if whole[at : at + unit] != before[at : at + unit]]
-    first, end = recent[0], recent[-1] + unit
+    first = recent[0]
+    end = recent[-1] + unit
     for size in {0, first, max(end - 2 * unit, 0), len(whole) // 16, len(whole) - 1}:
         yield f"cut to {size}", whole[:size]
     runs = {
@@ -154,7 +159,8 @@ def damages(history: History, name: str) -> Iterator[tuple[str, bytes | None]]:
         (first + 30, len(whole)),
     }
     for low, high in runs:
-        low, high = max(low, 0), min(high, len(whole))
+        low = max(low, 0)
+        high = min(high, len(whole))
         if low < high:
             yield f"zeros from {low} to {high}", whole[:low] + bytes(high - low) + whole[high:]
     yield "noise", whole[:first] + rng.randbytes(len(whole[first:end])) + whole[end:]

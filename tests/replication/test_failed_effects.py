@@ -48,7 +48,8 @@ def refetches(cluster: Cluster) -> list[str]:
 @pytest.mark.parametrize("size", [1, 2, 3])
 def test_effect_that_fails_everywhere_is_skipped(make_cluster: Maker, size: int) -> None:
     cluster = founded(make_cluster, size)
-    client, fetching = cluster.leader().client(), refetches(cluster)
+    client = cluster.leader().client()
+    fetching = refetches(cluster)
     with with_a_bug():
         assert run(client, INCR).startswith("-UNKNOWN")
     cluster.advance(500)
@@ -67,7 +68,9 @@ def test_effect_that_fails_everywhere_is_skipped(make_cluster: Maker, size: int)
 def test_suspect_leader_serves_no_data_and_runs_no_script(make_cluster: Maker) -> None:
     cluster = founded(make_cluster)
     leader = cluster.leader()
-    client, later, blocked = leader.client(), leader.client(), leader.client()
+    client = leader.client()
+    later = leader.client()
+    blocked = leader.client()
     blocked.ask("BLPOP q 0")
     with with_a_bug():
         send_script(client, INCR)
@@ -86,7 +89,8 @@ def test_suspect_leader_serves_no_data_and_runs_no_script(make_cluster: Maker) -
 
 def test_follower_with_a_wrong_state_fetches_it_again(make_cluster: Maker) -> None:
     cluster = founded(make_cluster)
-    follower, fetching = cluster.nodes["node2"], refetches(cluster)
+    follower = cluster.nodes["node2"]
+    fetching = refetches(cluster)
     plant(follower)
     assert run(cluster.leader().client(), INCR) == b"OK"
     until(cluster, lambda: suspects(cluster) == ["node2"])

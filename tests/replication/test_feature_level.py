@@ -97,7 +97,8 @@ def test_node_downgraded_below_the_feature_level_stops(make_cluster: Maker) -> N
 
 
 def test_snapshots_keep_the_feature_level() -> None:
-    usual, keyspace = slot_codec.encode_globals(Keyspace()), Keyspace()
+    usual = slot_codec.encode_globals(Keyspace())
+    keyspace = Keyspace()
     keyspace.feature_level = NEW
     image = slot_codec.encode_globals(keyspace)
     assert image != usual, "what older versions wrote stays the same"

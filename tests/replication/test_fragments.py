@@ -64,16 +64,15 @@ def test_rest_of_a_value_is_not_taken_for_a_request(cluster: Cluster) -> None:
 
 
 def test_message_that_its_sender_has_dropped_is_replaced_by_the_next(cluster: Cluster) -> None:
-    dropped, whole = (
-        _fragments(cluster, _set(b"a", b"x" * SIZE)),
-        _fragments(cluster, _set(b"b", b"y" * SIZE)),
-    )
+    dropped = _fragments(cluster, _set(b"a", b"x" * SIZE))
+    whole = _fragments(cluster, _set(b"b", b"y" * SIZE))
     _deliver(cluster, [dropped[0], *whole])
     assert _values(cluster) == [None, b"y" * SIZE]
 
 
 def test_parts_of_two_messages_are_not_joined(cluster: Cluster) -> None:
-    one, other = _fragments(cluster, _set(b"a", b"x" * SIZE)), _fragments(cluster, _set(b"b", b"y" * SIZE))
+    one = _fragments(cluster, _set(b"a", b"x" * SIZE))
+    other = _fragments(cluster, _set(b"b", b"y" * SIZE))
     with pytest.raises(wire.FragmentsLost):
         _deliver(cluster, [one[0], other[1]])
     assert _values(cluster) == [None, None]

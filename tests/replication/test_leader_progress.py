@@ -19,7 +19,8 @@ def test_followers_wait_only_for_a_leader_that_makes_progress(
     writes: bool,
     stays: bool,
 ) -> None:
-    followers, term = cluster.followers(), leader.core.term
+    followers = cluster.followers()
+    term = leader.core.term
     for follower in followers:
         monkeypatch.setattr(follower.links, "is_busy", lambda peer: True)  # its kernel acknowledges
     leader.pause()

@@ -50,7 +50,8 @@ def test_read_after_a_write_committed_by_the_next_leader_is_not_stale(make_clust
 def test_read_after_a_write_of_an_old_term_is_not_stale(make_cluster: Maker) -> None:
     cluster = make_cluster().boot()
     client = overtaken(cluster)
-    old, new = client.node, cluster.leader()
+    old = client.node
+    new = cluster.leader()
     for pair in cluster.wires:
         if pair[1] == old.id:
             cluster.wires[pair].clear()  # the replies of its own term are lost
@@ -104,7 +105,8 @@ def test_resumed_leader_whose_clock_stopped_returns_no_stale_read(
     cluster.advance(1000)
     assert cluster.leader() is not old
     assert cluster.leader().client().ask("SET colour blue") == [b"OK"]
-    now, cluster.now = cluster.now, stopped_at + 10
+    now = cluster.now
+    cluster.now = stopped_at + 10
     old.resume()
     client.send("GET colour")  # before the node reads any frame of the others
     cluster.turn()

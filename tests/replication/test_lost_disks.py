@@ -87,7 +87,8 @@ def test_replaced_leader_does_not_complete_a_recovery(make_cluster: Maker) -> No
     cluster.heal(lose=True)
     cluster.advance(3000)
     cluster.elect("node2")
-    two, three = cluster.nodes["node2"], cluster.nodes["node3"]
+    two = cluster.nodes["node2"]
+    three = cluster.nodes["node3"]
     cluster.advance(2000)
     order = two.client().send("RAFT REMOVE node1")
     cluster.advance(500)

@@ -128,7 +128,8 @@ def test_removed_leader_answers_its_writes_in_flight(make_cluster: Maker) -> Non
     """
     cluster = make_cluster().boot()
     leader = cluster.elect()
-    client, orders = leader.client(), leader.client()
+    client = leader.client()
+    orders = leader.client()
     for name in cluster.names:
         cluster.isolate(name)
     for moment in range(300):

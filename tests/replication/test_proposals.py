@@ -141,7 +141,8 @@ class Log(RuleBasedStateMachine):
     @precondition(lambda self: self.leading and self.proposals.waiting)
     @rule(refusal=st.sampled_from([None, None, None, REFUSED, Overloaded()]), after=st.integers(0, 2))
     def propose(self, refusal: NotAvailable | None, after: int) -> None:
-        self.refusal, self.accept = refusal, after
+        self.refusal = refusal
+        self.accept = after
         self.proposals.propose(int(self.now), LogOf(self.machine, self.log, self._append))
         if self.proposals.closed:
             assert isinstance(refusal, Overloaded)
@@ -297,7 +298,8 @@ def test_unknown_is_sent_only_at_the_deadline_of_undecided_entries() -> None:
 
 def test_overwritten_write_is_answered_as_not_done() -> None:
     some, machine, _, asker = orphaned()
-    stamp_ms, others = 1, [[b"SET", b"b", b"2"]]
+    stamp_ms = 1
+    others = [[b"SET", b"b", b"2"]]
     some.in_flight.apply(Entry(1, 2, EntryKind.BATCH, codec.encode(stamp_ms, others)), overwritten)
     assert asker.told == [OVERWRITTEN]
     database = machine.keyspace.database(0)
@@ -333,7 +335,8 @@ def test_large_batch_is_split_into_several_entries() -> None:
 
 def test_replica_reaches_the_same_state_from_the_entry_alone() -> None:
     some, machine, log = proposals()
-    one, other = Asker(1), Asker(2)
+    one = Asker(1)
+    other = Asker(2)
     some.write(one, [[b"SET", b"a", b"1"]], FREE, 1)
     some.defer(one, Deferred([b"GET", b"a"], lambda: None, reads=True))
     some.write(other, [[b"SET", b"a", b"2"], [b"INCR", b"a"]], FREE, 0)

@@ -155,7 +155,8 @@ def test_follower_far_behind_catches_up_with_a_snapshot(make_cluster: Maker) -> 
 
 
 def _restarts_alike(cluster: Cluster, node: VirtualNode) -> None:
-    digest, index = slot_codec.digest_of_keyspace(node.keyspace), node.state_machine.applied
+    digest = slot_codec.digest_of_keyspace(node.keyspace)
+    index = node.state_machine.applied
     cluster.crash(node.id)
     cluster.boot(node.id)
     again = cluster.nodes[node.id]
@@ -252,9 +253,11 @@ def test_vote_of_a_node_with_an_older_copy_of_its_journal_does_not_count(
 ) -> None:
     """The operator starts it with a snapshot: the newest, or an earlier one that the journal reaches."""
     cluster = make_cluster(3, snapshot={**TAIL, "retain": 2}).boot()
-    journal, copy = cluster.path / "node2" / "journal", cluster.path / "copy"
+    journal = cluster.path / "node2" / "journal"
+    copy = cluster.path / "copy"
     shutil.copytree(journal, copy)
-    leader, forgetful = cluster.elect("node1"), cluster.nodes["node2"]
+    leader = cluster.elect("node1")
+    forgetful = cluster.nodes["node2"]
     for key in ("before", "after"):
         assert leader.client().ask(f"SET {key} 1") == [b"OK"]
         cluster.advance(500)
@@ -310,7 +313,8 @@ def test_node_with_an_older_copy_of_its_journal_refuses_to_start(make_cluster: M
     client = leader.client()
     client.ask("SET key old")
     cluster.crash(leader.id)
-    journal, yesterday = cluster.path / leader.id / "journal", cluster.path / "yesterday"
+    journal = cluster.path / leader.id / "journal"
+    yesterday = cluster.path / "yesterday"
     shutil.copytree(journal, yesterday)
     cluster.boot(leader.id).advance(3_000)
     cluster.leader().client().ask("SET key acknowledged")
@@ -364,7 +368,8 @@ def test_gap_between_snapshot_and_journal_stops_the_node(make_cluster: Maker) ->
 
 def damage(node: VirtualNode, index: int) -> None:
     """Flip a bit in an image of the snapshot at `index`."""
-    env, table = node.persistence.snapshots._env, node.persistence.snapshots._images
+    env = node.persistence.snapshots._env
+    table = node.persistence.snapshots._images
     with env.begin(write=True, db=table) as txn:
         for key, value in txn.cursor():
             if int.from_bytes(key[3:11], "big") == index and key[0] == 0:
@@ -387,7 +392,8 @@ def test_damaged_snapshot_stops_the_node_with_instructions(make_cluster: Maker) 
         assert newest is not None
         indexes.append(newest.index)
     client.ask("SET after both")
-    digest, applied = slot_codec.digest_of_keyspace(node.keyspace), node.state_machine.applied
+    digest = slot_codec.digest_of_keyspace(node.keyspace)
+    applied = node.state_machine.applied
     damage(node, indexes[1])
     cluster.crash("node1")
     with pytest.raises(Fault, match=rf"group \d+, of snapshot {indexes[1]} is damaged.*start it empty"):
@@ -409,7 +415,8 @@ def test_node_can_be_stopped_while_it_loads(make_cluster: Maker, monkeypatch: py
         node.client().ask(f"SET key{n} {n}")
     node.persistence.begin()
     cluster.advance(2_000)
-    settings, applied = node.settings, node.state_machine.applied
+    settings = node.settings
+    applied = node.state_machine.applied
     cluster.crash("node1")
     settings.server.bind, settings.server.port = "127.0.0.1", free_ports(1)[0]
     monkeypatch.undo()  # the real clocks
@@ -470,7 +477,8 @@ def test_save_is_never_ok_without_a_snapshot(make_cluster: Maker) -> None:
         writer.ask(f"SET key{n} {n}")
     leader.persistence.begin()
     cluster.advance(2_000)
-    client, other = follower.client(), follower.client()
+    client = follower.client()
+    other = follower.client()
     cluster.heal(lose=True)
     while follower.core.leader != leader.id:
         cluster.advance(1)
@@ -493,7 +501,8 @@ def test_orderly_stop_records_only_durable_entries_as_committed(make_cluster: Ma
     """
     cluster = make_cluster().boot()
     cluster.elect("node1")
-    one, two = cluster.nodes["node1"], cluster.nodes["node2"]
+    one = cluster.nodes["node1"]
+    two = cluster.nodes["node2"]
     cluster.automatic_disk = False
     cluster.cut |= {("node1", "node3"), ("node2", "node1")}
     one.client().send("SET a never")

@@ -40,7 +40,8 @@ def test_slow_follower_needs_only_one_snapshot_under_load(
     leader.persistence.begin()
     cluster.advance(1_000)
     cluster.boot(name)
-    follower, way = cluster.nodes[name], (leader.id, name)
+    follower = cluster.nodes[name]
+    way = (leader.id, name)
     assert leader.journal.first_index > follower.core.last_index + 1
     cluster.cut.add(way)
     received: set[int] = set()
@@ -86,13 +87,15 @@ def test_log_is_kept_for_a_follower_only_while_disk_space_allows(
 def test_busy_node_soon_notices_that_its_journal_is_nearly_full(make_cluster: Maker) -> None:
     """A journal that is completely full would stop the node."""
     leader = make_cluster(1).boot().elect()
-    client, room = leader.client(), leader.persistence.disk.space
+    client = leader.client()
+    room = leader.persistence.disk.space
     for _ in range(4):  # whenever the last check was
         client.ask("SET key value")
         leader.cluster.advance(250)
         assert leader.persistence.lacking is None
         journal = leader.journal.view()
-        size, room._map_size = room._map_size, int(journal["bytes_used"] - journal["bytes_free"])
+        size = room._map_size
+        room._map_size = int(journal["bytes_used"] - journal["bytes_free"])
         client.ask("SET key value")
         leader.cluster.advance(250)
         assert leader.persistence.lacking is not None

@@ -49,7 +49,9 @@ def test_standby_stays_a_learner_until_an_operator_promotes_it(make_cluster: Mak
 
 def test_slow_and_broken_link_delays_no_commit_and_shows_as_lag(make_cluster: Maker) -> None:
     cluster = with_standby(make_cluster)
-    post, far, writer = cluster.post, cluster.nodes[FAR], cluster.leader().client()
+    post = cluster.post
+    far = cluster.nodes[FAR]
+    writer = cluster.leader().client()
 
     def slowly(sender: str, to: str, frame: bytes) -> None:
         cluster.at(150 if FAR in (sender, to) else 0, lambda: post(sender, to, frame))
@@ -60,7 +62,8 @@ def test_slow_and_broken_link_delays_no_commit_and_shows_as_lag(make_cluster: Ma
             cluster.advance(20)
 
     cluster.post = slowly  # type: ignore[method-assign]
-    reader, term = far.client(), cluster.leader().core.term
+    reader = far.client()
+    term = cluster.leader().core.term
     write(100)
     assert 300 <= lag_ms(far) <= 900
     assert 85 <= int(reader.ask("READONLY", "GET n")[1]) < 100

@@ -161,7 +161,8 @@ def test_no_node_returns_what_has_expired(make_cluster: Maker, reads: str) -> No
 
 
 def test_a_follower_asks_for_one_tick_and_only_if_a_read_needs_it(cluster: Cluster) -> None:
-    leader, client = cluster.leader(), cluster.followers()[0].client()
+    leader = cluster.leader()
+    client = cluster.followers()[0].client()
     leader.client().ask("SET other 1 PX 9000")
     let_expire(cluster)
     before = leader.core.last_index
@@ -185,7 +186,8 @@ def test_a_follower_waits_if_the_leader_ignores_its_request(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, logs_ticks: bool
 ) -> None:
     """A leader of an earlier version does so."""
-    leader, client = cluster.leader(), cluster.followers()[0].client()
+    leader = cluster.leader()
+    client = cluster.followers()[0].client()
     monkeypatch.setattr(leader.server.ticks, "_on_request", lambda time_ms: None)
     leader.driver.expires_actively = logs_ticks
     let_expire(cluster)
@@ -201,7 +203,8 @@ def test_a_read_that_waits_for_a_tick_survives_a_failover(
     make_cluster: Maker, monkeypatch: pytest.MonkeyPatch, successor: str
 ) -> None:
     cluster = make_cluster().boot()
-    leader, client = cluster.elect("node1"), cluster.nodes["node2"].client()
+    leader = cluster.elect("node1")
+    client = cluster.nodes["node2"].client()
     monkeypatch.setattr(leader.server.ticks, "_on_request", lambda time_ms: None)
     let_expire(cluster)
     assert client.ask("GET k") == []

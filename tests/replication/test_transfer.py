@@ -61,7 +61,8 @@ class Pair:
         self.leader.write("ZADD z 1 a", f"SET big {chance.randbytes(900_000).hex()}", "PEXPIRE key1 9999")
         self.leader.snapshot()
         self.follower = Disk(path / "follower")
-        self.up, self.down = World(), World()
+        self.up = World()
+        self.down = World()
         self.sending = SnapshotSender(self.up, self.leader.snapshots)
         self.installed: list[tuple[Manifest, Keyspace]] = []
         self.begun = 0

@@ -226,7 +226,8 @@ def test_keys_of_gets_are_those_of_the_parser(
     data = bytes(stream[: max(12, len(stream) - missing)])
     if data[8:11] not in GETS:
         return
-    found, parser = Parser().keys_of_gets(data), Parser()
+    found = Parser().keys_of_gets(data)
+    parser = Parser()
     if found is not None:
         assert parser.feed(data) == [[data[8:11], key] for key in found]
         assert parser.idle

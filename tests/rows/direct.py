@@ -133,7 +133,9 @@ class Trial:
 
     def _admit(self) -> tuple[int, int]:
         """Do what the leader does before a request runs or is logged."""
-        row, args, db = self._row, self._args, self._data.db
+        row = self._row
+        args = self._args
+        db = self._data.db
         limits.forget_caches()
         began = thread_time_ns()
         try:
@@ -200,7 +202,8 @@ class Trial:
 
     def _traced(self, *, exactly: bool) -> Excess:
         """Trace the memory of a run. Only the slow, exact way subtracts the values that the run replaces."""
-        data, cost = self._data, self._cost
+        data = self._data
+        cost = self._cost
         if not exactly:
             data.restore(self._args)
         tracemalloc.start()

@@ -252,7 +252,8 @@ class Grammar:
 
     def odd(self, template: Template) -> Args:
         """Return a command with repeated or contradictory options, or with a wrong word."""
-        chance, words = self._chance, self._fill(template, odd=True)
+        chance = self._chance
+        words = self._fill(template, odd=True)
         first = 2 if words[0] in (b"XGROUP", b"XINFO") else 1
         place = chance.randint(first, len(words))
         match chance.randrange(6):

@@ -64,7 +64,8 @@ def _items(entries: Iterable[Entry]) -> Iterator[tuple[int, Logged]]:
     for entry in entries:
         if entry.kind is EntryKind.BATCH:
             stamp_ms, items = entry_codec.decode(entry.data)
-            now_ms, database = max(now_ms, stamp_ms), 0
+            now_ms = max(now_ms, stamp_ms)
+            database = 0
             yield 0, Logged(entry.index, now_ms, [])
             for item in items:
                 if isinstance(item, int):

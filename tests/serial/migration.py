@@ -15,9 +15,11 @@ class Migration:
 
     def __init__(self, is_empty: Callable[[], bool], clear: Callable[[], object]) -> None:
         """Begin without a migration. The two functions examine and delete the keys of the replay."""
-        self._is_empty, self._clear = is_empty, clear
+        self._is_empty = is_empty
+        self._clear = clear
         self._phase: Phase | None = None
-        self._number, self._token = 0, b""
+        self._number = 0
+        self._token = b""
         self._index = 0
         self.refuses_commands = False
         """Whether clients' commands are refused. The state in front of an entry decides for all of it."""
@@ -30,16 +32,21 @@ class Migration:
     def reach(self, logged: Logged) -> None:
         """Go on to an item of the log."""
         if logged.index != self._index:
-            self._index, self.refuses_commands = logged.index, self.is_on
+            self._index = logged.index
+            self.refuses_commands = self.is_on
 
     def command(self, logged: Logged) -> bool:
         """Apply an IRONKV FOLLOW, and return whether it succeeds."""
         words = [word.upper() for word in logged.item[2:]]
         if words[0] != b"NO":
             if self._phase is Phase.STOPPED:
-                self._number, self._token, self._phase = logged.index, b"", Phase.TRANSFER
+                self._number = logged.index
+                self._token = b""
+                self._phase = Phase.TRANSFER
             elif self._phase is None and self._is_empty():
-                self._number, self._token, self._phase = logged.index, b"", Phase.CONNECTING
+                self._number = logged.index
+                self._token = b""
+                self._phase = Phase.CONNECTING
             return self.is_on
         if self.is_on and b"DISCARD" in words:
             self._clear()
@@ -58,6 +65,7 @@ class Migration:
                     self._phase = Phase.STOPPED  # a write was logged together with IRONKV FOLLOW
                 else:
                     self._clear()
-                    self._token, self._phase = each[3], Phase.TRANSFER
+                    self._token = each[3]
+                    self._phase = Phase.TRANSFER
             elif each[:3] == [SOURCE, Kind.FOLLOW, self._token] and self._phase is Phase.TRANSFER:
                 self._phase = Phase.FOLLOWING

@@ -115,7 +115,8 @@ class Operation:
         last = replies[-1]
         if isinstance(last, ErrorReply) and last.startswith("UNKNOWN"):
             return
-        self.ended, self.outcome = now, Outcome.ANSWERED
+        self.ended = now
+        self.outcome = Outcome.ANSWERED
         if isinstance(last, ErrorReply) and any(map(_is_refusal, replies)):
             self.outcome = Outcome.NOT_DONE
         elif any(error.startswith("READONLY") for error in _errors(replies)):

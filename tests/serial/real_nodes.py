@@ -74,7 +74,8 @@ class Round:
     """One new cluster with its clients, its faults and its verdict."""
 
     def __init__(self, seed: int, cluster: Cluster) -> None:
-        self._seed, self._cluster = seed, cluster
+        self._seed = seed
+        self._cluster = cluster
         self._workload = Workload(Random(seed), ("127.0.0.1", free_ports(1)[0]))
         self._lock = threading.Lock()
         """Lock of the workload, whose ticks then have the order of real time."""
@@ -82,7 +83,8 @@ class Round:
 
     def run(self, seconds: float, redis: Path) -> Tally:
         """Let the clients work for this time, and judge their replies. Raises Violation."""
-        cluster, workload = self._cluster, self._workload
+        cluster = self._cluster
+        workload = self._workload
         wait_for(self._has_newest_level, "the newest feature level")
         for command in workload.preparations():
             cluster.write(*command)  # type: ignore[arg-type]
@@ -115,7 +117,9 @@ class Round:
 
     def _harm(self, until_s: float) -> int:
         """Kill or stop one node after the other, most often the leader. Return the number of faults."""
-        chance, cluster, faults = Random(f"{self._seed} faults"), self._cluster, 0
+        chance = Random(f"{self._seed} faults")
+        cluster = self._cluster
+        faults = 0
         while not faults or time.monotonic() < until_s:
             time.sleep(chance.uniform(0.3, 1.2))
             for node in cluster.nodes:
@@ -152,7 +156,8 @@ class Round:
                 self._is_over.wait(0.02)
 
     def _open(self, node: Node, session: Session) -> Connection:
-        connection, greeting = Connection(node), self._workload.greeting(session)
+        connection = Connection(node)
+        greeting = self._workload.greeting(session)
         try:
             connection.send(greeting)
             if any(isinstance(reply, ErrorReply) for reply in connection.receive(len(greeting))):

@@ -97,7 +97,8 @@ class Redis:
                 assert data, "redis-server has ended"
                 self._reader.feed(data)
             replies.append(reply)
-        self._requests, self._owed = [], []
+        self._requests = []
+        self._owed = []
 
     def close(self) -> None:
         self._socket.close()
@@ -166,7 +167,8 @@ class Replay:
     # -- the run on Redis
 
     def _step(self, place: int, database: int, step: Logged) -> None:
-        operation, redis = step.operation, self._redis
+        operation = step.operation
+        redis = self._redis
         self._migration.reach(step)
         if not step.item:
             if not self._migration.is_on:
@@ -216,7 +218,8 @@ class Replay:
 
     def _ask(self, operation: Operation, place: int) -> None:
         """Let Redis answer an operation that is not in the log, without changing the state."""
-        redis, session = self._redis, operation.session
+        redis = self._redis
+        session = operation.session
         if operation.kind is Kind.WATCH:
             redis.flush()
             watcher = self._watchers[operation] = self._connect()
@@ -260,7 +263,8 @@ class Replay:
     def _check_order(self) -> int:
         """Give each operation the first place that fits, in the order of the requests."""
         ended: list[tuple[float, int]] = []
-        reached, compared = 0, 0
+        reached = 0
+        compared = 0
         of_session: defaultdict[Session, int] = defaultdict(int)
         for operation in self._operations:
             while ended and ended[0][0] < operation.began:

@@ -33,7 +33,8 @@ def redis() -> Iterator[Path]:
 
 def judge(redis: Path, log: list[str], *history: tuple[str, Any]) -> None:
     """Judge commands with their replies. Each is sent by a new client, after the reply to the one before."""
-    ticks, operations = count(1), []
+    ticks = count(1)
+    operations = []
     for command, reply in history:
         args = command.encode().split()
         operation = Operation(Session("client", 0, 2), Kind.WRITE if writes(args) else Kind.READ, [args])
@@ -57,7 +58,8 @@ def test_a_write_without_an_entry_may_depend_on_a_key_that_an_odd_command_has_ma
 
 @pytest.mark.parametrize("option", ["UBOUND n", "PX ms", "EXAT at", "PXAT atms"])
 def test_a_stray_ex_makes_no_deadline_that_the_replay_cannot_compare(option: str) -> None:
-    grammar, [template] = Grammar(Random(1)), templates(f"INCREX number {option}")
+    grammar = Grammar(Random(1))
+    [template] = templates(f"INCREX number {option}")
     pairs = [pair for _ in range(1000) for pair in pairwise(grammar.odd(template)[2:])]
     seconds = [int(word) for before, word in pairs if before == b"EX" and word.isdigit() and word not in ODD]
     assert seconds

@@ -84,9 +84,11 @@ class Workload:
 
     def __init__(self, chance: Random, source: tuple[str, int], scale: Scale | None = None) -> None:
         """`source` is the address for IRONKV FOLLOW. No server with keys may listen there."""
-        self._chance, self._grammar = chance, Grammar(chance, scale)
+        self._chance = chance
+        self._grammar = Grammar(chance, scale)
         self._source = source[0].encode(), b"%d" % source[1]
-        self._ticks, self._marks = count(1), count(1)
+        self._ticks = count(1)
+        self._marks = count(1)
         self.operations: list[Operation] = []
         """Operations in the order in which they were sent."""
         self._same_words: defaultdict[Words, list[Operation]] = defaultdict(list)
@@ -124,7 +126,8 @@ class Workload:
 
     def pipeline(self, session: Session) -> list[Operation]:
         """Return operations, which the client must send now and together."""
-        chance, operations = self._chance, []
+        chance = self._chance
+        operations = []
         if self._may_follow and chance.random() < 0.2:
             operations += self._end_of_migration(session)
         for make in chance.choices(
@@ -202,7 +205,8 @@ class Workload:
         return self._plain(session, self._grammar.sound(self._chance.choice(WHOLESALE)))
 
     def _run(self, session: Session) -> list[Operation]:
-        template, length = self._chance.choice(BULK), self._chance.choice((2, 4, 9))
+        template = self._chance.choice(BULK)
+        length = self._chance.choice((2, 4, 9))
         commands = [self._grammar.sound(template) for _ in range(length)]
         if commands[0] == commands[1]:
             return self._plain(session, commands[0], length)
@@ -239,7 +243,8 @@ class Workload:
     def _script(self, session: Session, first: Args | None = None) -> list[Operation]:
         if first is None and self._chance.random() < 0.3:
             return [Operation(session, Kind.READ, [self._calls(reading=True)])]
-        script, mark = self._calls(reading=False), self._mark()
+        script = self._calls(reading=False)
+        mark = self._mark()
         script.calls[:0] = [mark] if first is None else [mark, first]
         return [Operation(session, Kind.MARKED, [script], mark=mark[2])]
 
@@ -266,7 +271,8 @@ class Workload:
                 *parts,
                 [b"SELECT", b"%d" % session.database],
             ]
-        watch, session.watch = session.watch, None
+        watch = session.watch
+        session.watch = None
         if reading:
             return [Operation(session, Kind.READ, parts, is_transaction=True, watch=watch)]
         mark = self._mark()
@@ -287,7 +293,9 @@ class Workload:
         self._may_follow = True
         flush = self._transaction(session)[0]  # FLUSHALL alone could be sent only until one has no reply
         mark = self._mark()
-        flush.kind, flush.parts, flush.mark = Kind.MARKED, [mark, [b"FLUSHALL"]], mark[2]
+        flush.kind = Kind.MARKED
+        flush.parts = [mark, [b"FLUSHALL"]]
+        flush.mark = mark[2]
         follow = [b"IRONKV", b"FOLLOW", *self._source, b"AUTH", b"user", mark[2]]
         return [flush, *self._plain(session, follow), *self._dependent_writes(session)]
 

@@ -19,7 +19,8 @@ from tests.node.virtual import Client, Cluster, VirtualNode
 from tests.server.long_reads import signal
 
 MB = 1 << 20
-LIMIT, MARGIN = 10 * MB, 3 * MB
+LIMIT = 10 * MB
+MARGIN = 3 * MB
 PADS = [f"SETRANGE k{number} {MB} x" for number in range(40)]
 PADDING = "for i = 1, ARGV[1] do redis.call('setrange', 's' .. i, 1048576, 'x') end return 1"
 MEMBERS = " ".join(f"m{number}" for number in range(1_000))
@@ -162,7 +163,8 @@ def test_cheap_requests_between_costly_ones_leave_others_their_turn(
     leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, first: str, ahead_max: int
 ) -> None:
     monkeypatch.setattr(admission, "ENTRY_WORK_NS", 100_000)
-    busy, other = leader.client(), leader.client()
+    busy = leader.client()
+    other = leader.client()
     ask(busy, f"SADD s {MEMBERS}")
     busy.raw(encode(first.split()) + (encode(["SUNIONSTORE", "d", "s"]) + encode(["INCR", "n"])) * 30)
     assert ask(other, "INCR n")[0] <= ahead_max
@@ -174,7 +176,8 @@ def test_blocked_readers_of_a_stream_do_not_all_share_one_entry(
     """Each of them gets a copy of the new entry, on every node."""
     monkeypatch.setattr(admission, "ENTRY_WORK_NS", 200_000)
     monkeypatch.setattr(blocking, "FOLLOWING_NS", 200_000)
-    writer, readers = leader.client(), [leader.client() for _ in range(12)]
+    writer = leader.client()
+    readers = [leader.client() for _ in range(12)]
     for number, reader in enumerate(readers):
         ask(writer, f"XGROUP CREATE s g{number} 0 MKSTREAM")
         ask(reader, f"XREADGROUP GROUP g{number} c BLOCK 0 STREAMS s >")
@@ -214,7 +217,8 @@ def test_work_counts_what_earlier_writes_add(
 def test_limit_holds_for_sums_but_not_for_pipelines_and_deletes(
     cluster: Cluster, leader: VirtualNode
 ) -> None:
-    client, union = leader.client(), "SUNIONSTORE d" + " s" * 100
+    client = leader.client()
+    union = "SUNIONSTORE d" + " s" * 100
     ask(client, f"SADD s {MEMBERS}", "CONFIG SET limits.max_write_work_ms 50")
     assert "max_write_work_ms" in ask(client, "MULTI", *[union] * 5, "EXEC")[-1]
     script = "for i = 1, 5 do redis.pcall(unpack(ARGV)) end"

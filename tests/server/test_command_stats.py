@@ -70,7 +70,8 @@ def apply(client: Client, ns: int, *lines: str) -> None:
 def test_reads_and_local_commands_are_timed_one_by_one(
     client: Client, stats: CommandStats, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    strlen, handlers = TABLE[b"STRLEN"], client.node.server.loop.handlers
+    strlen = TABLE[b"STRLEN"]
+    handlers = client.node.server.loop.handlers
     monkeypatch.setattr(strlen, "handler", clock.slowed(strlen.handler, 40 * MS))
     monkeypatch.setitem(handlers, "ECHO", clock.slowed(handlers["ECHO"], 20 * MS))
     client.ask("GET a", "STRLEN a", "PING", "ECHO x", "GET b")

@@ -85,7 +85,8 @@ def test_exception_at_any_call_is_the_reply_to_that_request(
     *leading, last = f"{before}; {requests}".split("; ")
     name, _, rest = last.partition(" ")
     sent = [*leading, f"{marked(name.encode()).decode()} {rest}", "ECHO behind"]
-    observer, client = cluster.leader().client(), cluster.nodes[node].client()
+    observer = cluster.leader().client()
+    client = cluster.nodes[node].client()
     ask(client, "AUTH app x")
     for calls in count():
         ask(observer, "DEL k z list", "RPUSH list a")
@@ -172,7 +173,8 @@ def test_request_that_a_follower_cannot_copy_is_refused(
 
 def test_reply_that_cannot_be_encoded(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """A read gets an error. After a write an error would be false, so the connection is closed."""
-    reader, writer = cluster.leader().client(), cluster.leader().client()
+    reader = cluster.leader().client()
+    writer = cluster.leader().client()
     ask(writer, "RPUSH list a b c")
     monkeypatch.setitem(replies.ENCODERS, list, failing(PlantedMemoryError()))
     assert ask(reader, "LRANGE list 0 -1", "PING") == [NO_MEMORY, b"PONG"]

@@ -240,7 +240,9 @@ def test_an_interrupted_read_changes_no_digest_snapshot_or_later_reply(
     }.items():  # fmt: skip
         monkeypatch.setattr(f"ironkv.state.keyspace.{name}", value)
     follower = cluster.followers()[0]
-    writer, client, witness = leader.client(), leader.client(), follower.client()
+    writer = leader.client()
+    client = leader.client()
+    witness = follower.client()
     writer.ask("CONFIG SET maxmemory-policy allkeys-lfu stream-node-max-entries 3")
     client.ask("CLIENT TRACKING ON")
     chance = Random(1)

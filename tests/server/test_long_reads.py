@@ -136,7 +136,8 @@ def test_medium_reads_of_one_entry_share_the_time_but_spare_other_reads(
     cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     slow_down(monkeypatch, leader, b"slow", 0.3 * READ_LIMIT_S)
-    slow, other = leader.client(), leader.client()
+    slow = leader.client()
+    other = leader.client()
     slow.send("MULTI", "SET a 1", *[SLOW] * 50, "INCR a", "EXEC")
     other.send("SET b 1", "GEOPOS b2 a", "GET b")
     cluster.settle()

@@ -9,7 +9,8 @@ def test_noop_writes_are_not_logged(make_cluster: Maker) -> None:
     leader = make_cluster().boot().elect()
     client = leader.client()
     assert client.ask("SADD set a b", "SET lock me NX PX 60000", "SETNX flag 1") == [2, b"OK", 1]
-    applied, last = leader.state_machine.applied, leader.driver.proposals.stats.proposals
+    applied = leader.state_machine.applied
+    last = leader.driver.proposals.stats.proposals
     assert client.ask("SADD set a") == [0]
     assert client.ask("SADD set b a b") == [0]
     assert client.ask(*["SADD set b"] * 8) == [0] * 8
@@ -79,7 +80,8 @@ def test_replaced_leader_does_not_answer_from_its_old_state(make_cluster: Maker)
     cluster.advance(3_000)
     new = next(node for node in cluster.nodes.values() if node is not old and node.driver.leading)
     assert new.client().ask("DEL set lock") == [2]
-    add, lock = old.client().send("SADD set a"), old.client().send("SET lock you NX")
+    add = old.client().send("SADD set a")
+    lock = old.client().send("SET lock you NX")
     cluster.advance(100)
     for order in add, lock:
         assert all(str(reply).startswith("-") for reply in order.take())

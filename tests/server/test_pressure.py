@@ -126,7 +126,8 @@ def test_too_many_proposed_bytes_pause_reading_from_writers(client: Client) -> N
     """The node stops reading from the clients that sent these bytes until half of them are done."""
     cluster = client.node.cluster
     cluster.automatic_disk = False
-    other, reader = client.node.client(), client.node.client()
+    other = client.node.client()
+    reader = client.node.client()
     client.raw(encode(["SET", "a", bytes(700_000)]))
     other.raw(encode(["SET", "b", bytes(700_000)]))
     assert not client.transport.reading_paused
@@ -142,7 +143,8 @@ def test_too_many_proposed_bytes_pause_reading_from_writers(client: Client) -> N
 
 def test_a_bulk_writer_gets_a_smaller_limit_while_others_write(make_cluster: Maker) -> None:
     cluster = make_cluster().boot()
-    client, other = cluster.elect().client(), cluster.leader().client()
+    client = cluster.elect().client()
+    other = cluster.leader().client()
 
     def is_read_with(size: int) -> bool:
         """Return whether the node still reads from the client after an unanswered write of this size."""
@@ -175,7 +177,8 @@ POURED_REPLIES = [
 
 def test_a_long_pipeline_is_processed_in_parts_while_others_write(make_cluster: Maker) -> None:
     cluster = make_cluster().boot()
-    client, other = cluster.elect().client(), cluster.leader().client()
+    client = cluster.elect().client()
+    other = cluster.leader().client()
 
     def most_under_way() -> int:
         cluster.automatic_disk = False
@@ -337,7 +340,8 @@ def test_monitors_and_slow_readers_are_not_idle(client: Client) -> None:
         each.transport.stuck = True
         each.send("GET a")
     node.cluster.settle()
-    connections, now_s = node.server.clients.by_id.values(), node.cron.now_s
+    connections = node.server.clients.by_id.values()
+    now_s = node.cron.now_s
     for _ in range(5):
         now_s += 100
         reader.transport.buffered -= 1000

@@ -26,8 +26,11 @@ def cluster(make_cluster: Maker) -> Cluster:
 
 def send_all(client: Client, data: bytes, within_ms: int = 1_000) -> int:
     """Send as a blocking socket does, without reading. Return the number of bytes that the node took."""
-    cluster, transport, sent = client.node.cluster, client.transport, 0
-    transport.stuck, end = True, cluster.now + within_ms
+    cluster = client.node.cluster
+    transport = client.transport
+    sent = 0
+    transport.stuck = True
+    end = cluster.now + within_ms
     while sent < len(data) and cluster.now < end and not transport.aborted:
         if transport.reading_paused:
             cluster.advance(10)
@@ -107,7 +110,8 @@ def test_nothing_runs_behind_the_end_of_a_connection(cluster: Cluster, end: byte
 
 
 def test_a_client_is_closed_above_the_query_buffer_limit(cluster: Cluster) -> None:
-    client, other = cluster.leader().client(), cluster.leader().client()
+    client = cluster.leader().client()
+    other = cluster.leader().client()
     other.ask("CONFIG SET client-query-buffer-limit 2mb")
     assert send_all(client, FILLER * 5, 5_000) <= (2 << 20) + 2 * CHUNK
     assert client.transport.aborted

@@ -134,7 +134,8 @@ def client(make_cluster: Maker) -> Client:
 
 def takes_shortcut(client: Client) -> bool:
     """Send two GETs, and return whether the shortcut ran them."""
-    shortcut, taken = client.node.server.loop.shortcut, [False]
+    shortcut = client.node.server.loop.shortcut
+    taken = [False]
     run_gets = shortcut.run_gets
 
     def run(*chunk: Any) -> bool:
@@ -183,7 +184,8 @@ def test_state_of_the_node_takes_effect_at_once(client: Client, state: str) -> N
 
 
 def test_long_script_takes_effect_at_once(client: Client) -> None:
-    author, other = client.node.client(), client.node.client()
+    author = client.node.client()
+    other = client.node.client()
     script = encode([b"EVAL", b"while true do end", b"0"])
     check_state(client, lambda: author.raw(script), "", lambda: other.ask("SCRIPT KILL"))
 

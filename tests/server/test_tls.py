@@ -39,7 +39,8 @@ class Authority:
     def files(self, *names: str, **options: str) -> tls.Files:
         """Issue a certificate for these names and return its files."""
         made = self._ca.issue_cert(*names)
-        key, chain = self.path / f"{names[0]}.key", self.path / f"{names[0]}.pem"
+        key = self.path / f"{names[0]}.key"
+        chain = self.path / f"{names[0]}.pem"
         made.private_key_pem.write_to_path(str(key))
         chain.write_bytes(b"".join(part.bytes() for part in made.cert_chain_pems))
         return tls.Files(str(chain), str(key), self.file, **options)
@@ -170,7 +171,8 @@ def test_rejected_clients_do_not_linger(tmp_path: Path, authority: Authority) ->
     ):
         process, _, port = running
         descriptors = Path(f"/proc/{process.pid}/fd")
-        before, context = len([*descriptors.iterdir()]), client(authority)
+        before = len([*descriptors.iterdir()])
+        context = client(authority)
         for _ in range(10):
             sock = stack.enter_context(socket.create_connection(("127.0.0.1", port), TIMEOUT_S))
             stack.enter_context(context.wrap_socket(sock, server_hostname="127.0.0.1"))

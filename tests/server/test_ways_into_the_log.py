@@ -113,7 +113,8 @@ def test_bytes_of_an_entry_in_flight_hold_back_other_writes(make_cluster: Maker,
 
 def test_large_effects_are_refused_by_default(leader: VirtualNode, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(admission, "EFFECTS_MAX", 1_000)
-    submit, receiver = leader.server.admission.submit, ReplyReceiver()
+    submit = leader.server.admission.submit
+    receiver = ReplyReceiver()
     assert "too large for the log" in str(submit(receiver, effects_of(2_000)))
     assert not receiver.pending
     assert submit(receiver, effects_of(2_000), size_max=3_000) is None
@@ -122,7 +123,9 @@ def test_large_effects_are_refused_by_default(leader: VirtualNode, monkeypatch: 
 def test_effects_need_room_unless_their_submitter_says_otherwise(leader: VirtualNode) -> None:
     leader.client().ask("SET k v", "CONFIG SET maxmemory 1")
     leader.cluster.advance(1_000)
-    submit, receiver, huge = leader.server.admission.submit, ReplyReceiver(), Cost(0, 1 << 60)
+    submit = leader.server.admission.submit
+    receiver = ReplyReceiver()
+    huge = Cost(0, 1 << 60)
     assert str(submit(receiver, effects_of(1))) == str(OUT_OF_MEMORY)
     assert submit(receiver, effects_of(1), need=Need.MACHINE) is None
     assert submit(receiver, effects_of(1), huge, need=Need.MACHINE) is MACHINE_IS_FULL
@@ -133,7 +136,8 @@ def test_large_requests_without_data_need_room_for_their_copies_unless_they_dele
     leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(machine_memory, "available_bytes", lambda unused: 5 << 20)
-    client, name = leader.client(), "x" * (2 << 20)
+    client = leader.client()
+    name = "x" * (2 << 20)
     client.ask("CONFIG SET maxmemory 0")
     session = client.ask("IRONKV SESSION-OPEN")[0].decode()
     before = leader.core.last_index

@@ -57,12 +57,14 @@ class Client(chaos.Client):
 
     def __init__(self, number: int, ports: Sequence[int], record: chaos.Record, tags: list[bytes]) -> None:
         super().__init__(number, [""], record, number)
-        self._ports, self._tags = ports, tags
+        self._ports = ports
+        self._tags = tags
         self._port = 0
         """Port of the next connection; 0 for any."""
 
     def _draw(self) -> Op | None:
-        op, history = super()._draw(), self._record.history
+        op = super()._draw()
+        history = self._record.history
         if op is None:
             return None
         op.key = op.key.rpartition(b" ")[0] + self._chance.choice([*self._tags])
@@ -73,7 +75,8 @@ class Client(chaos.Client):
         )
 
     async def _connect(self) -> bool:
-        port, self._port = self._port or self._chance.choice(self._ports), 0
+        port = self._port or self._chance.choice(self._ports)
+        self._port = 0
         try:
             self._streams = await asyncio.open_connection("127.0.0.1", port)
         except OSError:
@@ -93,7 +96,9 @@ class Writer:
     """Changes keys in a random order, each at most once, and increments counters."""
 
     def __init__(self, ports: Sequence[int], keys: int, rate: int) -> None:
-        self._ports, self._keys, self._rate = ports, keys, rate
+        self._ports = ports
+        self._keys = keys
+        self._rate = rate
         self.acknowledged: list[Command] = []
         self.unknown: list[Command] = []
         self.counts: dict[bytes, tuple[int, int]] = {}
@@ -121,7 +126,9 @@ class Writer:
 class Run:
     def __init__(self, clusters: Sequence[Cluster], options: argparse.Namespace) -> None:
         self._clusters = {f"shard{number}": each for number, each in enumerate(clusters, 1)}
-        self._first, self._options, self._began = clusters[0], options, time.monotonic()
+        self._first = clusters[0]
+        self._options = options
+        self._began = time.monotonic()
         self._ports = [node.port for node in self._first.nodes]
         """Ports that clients may use. A cluster that is no shard yet would take any key."""
         self._tags = [tag_of(0)]
@@ -228,7 +235,8 @@ class Run:
                         due = time.monotonic() + random.uniform(0.2, 3.0)
 
     def _compare(self, oracle: Any) -> None:
-        writer, keys = self._writer, self._options.keys
+        writer = self._writer
+        keys = self._options.keys
         for each in self._clusters.values():
             each.wait_until_level(LIMIT_S)
         for first in range(0, len(writer.acknowledged), CHUNK):
@@ -237,7 +245,9 @@ class Run:
             status = shards.current_status(leader)
         assert status is not None
         assert [each.slot_count for each in status.shards] == [8192, 8192]
-        unknown, happened, total = {each[1]: each for each in writer.unknown}, 0, 0
+        unknown = {each[1]: each for each in writer.unknown}
+        happened = 0
+        total = 0
         extra = [*writer.counts, *self._record.history.keys()]
         for shard in status.shards:
             own = {slot for first, last in shard.slots for slot in range(first, last + 1)}

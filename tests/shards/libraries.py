@@ -31,7 +31,8 @@ def _python(url: str, rounds: Counter[str], over: threading.Event, rest_s: float
         for number in count():
             if over.wait(rest_s):
                 return
-            key, before = f"redis-py:{{{number % KEYS}}}", 4 * (number // KEYS)
+            key = f"redis-py:{{{number % KEYS}}}"
+            before = 4 * (number // KEYS)
             assert client.incr(key) == before + 1
             assert client.eval(INCREMENT, 1, key) == before + 2
             assert (
@@ -44,7 +45,8 @@ def _python(url: str, rounds: Counter[str], over: threading.Event, rest_s: float
 @contextlib.contextmanager
 def working(cluster: ShardedCluster, rest_ms: int) -> Iterator[Counter[str]]:
     """Run all libraries, and yield their numbers of rounds. Any error or wrong reply fails at the end."""
-    rounds, over = Counter[str](), threading.Event()
+    rounds = Counter[str]()
+    over = threading.Event()
     words = ["node", str(programs("node") / "rebalance.mjs"), str(cluster.nodes[0].port), str(rest_ms)]
     with (
         subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as node,
@@ -90,7 +92,8 @@ def check_with_redis_cli(cluster: ShardedCluster) -> None:
 
 def run(options: argparse.Namespace) -> bool:
     with ShardedCluster(2, settings={"raft": {"election_timeout_ms": 3_000}}) as cluster:
-        at, third = ("-p", cluster.nodes[0].port, "--yes"), cluster.spare()
+        at = ("-p", cluster.nodes[0].port, "--yes")
+        third = cluster.spare()
         with Router([port for _, port in cluster.addresses]) as router:
             for first in range(0, options.keys, 5_000):
                 router.run([("SET", b"key:%d" % n, n) for n in range(first, first + 5_000)])

@@ -45,13 +45,15 @@ class Router:
         """Return the replies. A command is sent again only after a reply which says that it did nothing."""
         replies: list[Any] = [None] * len(commands)
         slots = [slot_of(each[1]) for each in commands]
-        waiting, deadline = list(range(len(commands))), time.monotonic() + PATIENCE_S
+        waiting = list(range(len(commands)))
+        deadline = time.monotonic() + PATIENCE_S
         while waiting:
             assert time.monotonic() < deadline, replies[waiting[0]]
             by_port: dict[int, list[int]] = {}
             for position in waiting:
                 by_port.setdefault(self._ports[slots[position]], []).append(position)
-            waiting, must_rest = [], False
+            waiting = []
+            must_rest = False
             for port, positions in by_port.items():
                 other = random.choice(self._seeds)
                 for position, reply in zip(
@@ -79,7 +81,9 @@ class Router:
             except OSError:
                 return [hiredis.ReplyError("CLUSTERDOWN no connection")] * len(commands)
             self._sockets[port].setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        connection, reader, replies = self._sockets[port], hiredis.Reader(notEnoughData=_MORE), list[Any]()
+        connection = self._sockets[port]
+        reader = hiredis.Reader(notEnoughData=_MORE)
+        replies = list[Any]()
         with contextlib.suppress(ConnectionError):
             connection.sendall(b"".join([hiredis.pack_command(tuple(each)) for each in commands]))
             while len(replies) < len(commands) and (data := connection.recv(1 << 18)):

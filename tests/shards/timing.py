@@ -83,24 +83,30 @@ class _Probe:
     """Writes one key, and keeps the longest time until a reply."""
 
     def __init__(self, slot: int) -> None:
-        self.slot, self._worst_s, self.replies = slot, 0.0, 0
+        self.slot = slot
+        self._worst_s = 0.0
+        self.replies = 0
 
     def __call__(self, router: Router) -> None:
         began = time.perf_counter()
         assert router.run([("SET", b"probe" + tag_of(self.slot), 1)]) == [b"OK"]
-        self._worst_s, self.replies = max(self._worst_s, time.perf_counter() - began), self.replies + 1
+        self._worst_s = max(self._worst_s, time.perf_counter() - began)
+        self.replies = self.replies + 1
 
     def worst_ms(self) -> float:
         """Wait for the request in flight, and return the longest time since the last call."""
         before = self.replies
         wait_for(lambda: self.replies > before + 1, "the probe is answered", pause=0.002)
-        worst_s, self._worst_s = self._worst_s, 0.0
+        worst_s = self._worst_s
+        self._worst_s = 0.0
         return 1000 * worst_s
 
 
 def pause(options: argparse.Namespace) -> bool:
     """Compare the longest waits of a write during 16 moves and 16 snapshots, beside 2,000 writes/s."""
-    keys, moving, staying = _keys(options.keys, range(SLOTS)), _Probe(HALF), _Probe(0)
+    keys = _keys(options.keys, range(SLOTS))
+    moving = _Probe(HALF)
+    staying = _Probe(0)
     tag_of(0)
     times: dict[str, list[float]] = {"quiet": [], "snapshot": [], "other slots": [], "moving slots": []}
     with (
@@ -137,7 +143,8 @@ def pause(options: argparse.Namespace) -> bool:
 
 def rate(options: argparse.Namespace) -> bool:
     """Move small keys to another shard, and back while a client writes them at full speed."""
-    slots, written = range(HALF, SLOTS), list[int]()
+    slots = range(HALF, SLOTS)
+    written = list[int]()
     keys = _keys(options.keys, slots)
 
     def write(router: Router) -> None:
@@ -166,7 +173,8 @@ def _processor_us(nodes: Sequence[Node]) -> float:
 
 def cost(options: argparse.Namespace) -> bool:
     """Send the same requests to the leaders of a cluster without shards, of one shard, and of one of six."""
-    keys, value = _keys(10_000, range(SLOTS // 6)), b"v" * 100
+    keys = _keys(10_000, range(SLOTS // 6))
+    value = b"v" * 100
     kinds: dict[str, Callable[[bytes], tuple[object, ...]]] = {
         "GET": lambda key: ("GET", key),
         "SET": lambda key: ("SET", key, random.randbytes(100)),

@@ -16,7 +16,12 @@ def main(arguments: list[str]) -> int:
         print(__doc__)
         return 2
     changes = 0
-    failed, committed, elections, installed, wiped, start = [], 0, 0, 0, 0, time.monotonic()
+    failed = []
+    committed = 0
+    elections = 0
+    installed = 0
+    wiped = 0
+    start = time.monotonic()
     for seed in range(seeds[0], seeds[-1] + 1):
         cluster = Cluster(seed, trace)
         try:
@@ -34,7 +39,8 @@ def main(arguments: list[str]) -> int:
         installed += cluster.installed
         wiped += cluster.wiped
         changes += len(cluster.checks.changes)
-    runs, seconds = seeds[-1] + 1 - seeds[0], time.monotonic() - start
+    runs = seeds[-1] + 1 - seeds[0]
+    seconds = time.monotonic() - start
     print(
         f"{runs} runs, {len(failed)} failed; {committed} entries, {elections} leaders, {wiped} disks lost, "
         f"{changes} configurations, "

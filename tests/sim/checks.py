@@ -170,7 +170,8 @@ class Checks:
         for a, one in enumerate(disks):
             for other in disks[a + 1 :]:
                 base = max(one.base_index, other.base_index)
-                first, second = one.log[base - one.base_index :], other.log[base - other.base_index :]
+                first = one.log[base - one.base_index :]
+                second = other.log[base - other.base_index :]
                 common = min(len(first), len(second))
                 while common and first[common - 1].term != second[common - 1].term:
                     common -= 1

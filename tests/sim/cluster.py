@@ -47,7 +47,8 @@ class Cluster:
         self.installed = self.wiped = 0
         self.housekeeping_every = self.chance.choice((20, 120, 1000))
         self._streams: set[str] = set()
-        founders, spares = self.chance.choice((1, 2, 3, 3, 4, 5)), self.chance.choice((1, 2))
+        founders = self.chance.choice((1, 2, 3, 3, 4, 5))
+        spares = self.chance.choice((1, 2))
         if "change" not in self.weather.troubles:
             spares = int(founders == 1)
         self.names = [f"n{number + 1}" for number in range(founders + spares)]
@@ -87,8 +88,10 @@ class Cluster:
     # -- network and disk ---------------------------------------------------------------------------
 
     def send(self, message: Message) -> None:
-        chance, weather = self.chance, self.weather
-        sender, to = self.nodes[message.sender], self.nodes[message.to]
+        chance = self.chance
+        weather = self.weather
+        sender = self.nodes[message.sender]
+        to = self.nodes[message.to]
         if to.core is not None and sender.known.get(to.name) != to.incarnation:
             if to.name in sender.known:
                 # The connection leads to the stale incarnation, so it breaks. The next one starts anew.
@@ -143,7 +146,9 @@ class Cluster:
         self.after(20, self._stream)
 
     def _send_snapshot(self, node: Node, peer: Node) -> None:
-        chance, snapshot, incarnations = self.chance, node.snapshot, (node.incarnation, peer.incarnation)
+        chance = self.chance
+        snapshot = node.snapshot
+        incarnations = (node.incarnation, peer.incarnation)
         lives = node.life, peer.life
         lost = chance.random() < min(0.5, 5 * self.weather.loss)
 
@@ -200,7 +205,8 @@ class Cluster:
         if old is None or old.paused is not None:
             return
         old.pause()
-        term, life = old.core_now.term, old.life
+        term = old.core_now.term
+        life = old.life
         self._isolate(old)
 
         def strike() -> None:
@@ -343,7 +349,8 @@ class Cluster:
             return
         others = [name for name in sorted(leader.core_now.configuration.voters) if name != leader.name]
         self.chance.shuffle(others)
-        near, far = others[: len(others) // 2], others[len(others) // 2 :]
+        near = others[: len(others) // 2]
+        far = others[len(others) // 2 :]
         self.cuts = {pair for name in far for pair in ((leader.name, name), (name, leader.name))}
 
         def strike() -> None:

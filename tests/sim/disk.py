@@ -43,7 +43,8 @@ class Disk:
         if index > self.base_index:
             term = self.term(index)
             del self.log[: index - self.base_index]
-            self.base_index, self.base_term = index, term
+            self.base_index = index
+            self.base_term = term
 
     def entries(self, low: int, high: int, max_bytes: int) -> list[Entry]:
         assert self.first_index <= low <= high <= self.last_index, (
@@ -75,7 +76,8 @@ class Disk:
     def reset(self, index: int, term: int) -> None:
         """Delete all entries; the log continues after a snapshot."""
         self.log.clear()
-        self.base_index, self.base_term = index, term
+        self.base_index = index
+        self.base_term = term
 
     def begin(self, persist: Persist) -> None:
         assert self.writing is None, "two writes at once"

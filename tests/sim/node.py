@@ -95,7 +95,8 @@ class Node:
     # -- start and stop ---------------------------------------------------------------------------
 
     def start(self) -> None:
-        chance, drift = self.cluster.chance, self.cluster.weather.drift
+        chance = self.cluster.chance
+        drift = self.cluster.weather.drift
         self.life += 1
         self.rate = 1 + chance.uniform(-drift, drift)
         self.offset = chance.uniform(0, 1e6)
@@ -103,7 +104,9 @@ class Node:
         if index > self.disk.last_index or self.disk.term(index) != term:
             self.disk.reset(index, term)  # the snapshot was durable, but the journal had not been reset
         self.known = {}
-        self.proposed, self.reads, self.granted = {}, {}, []
+        self.proposed = {}
+        self.reads = {}
+        self.granted = []
         self._seen_leading = (0, False)
         self._tick_at = inf
         self.paused = None
@@ -160,7 +163,8 @@ class Node:
     def resume(self) -> None:
         """Deliver everything that arrived during the pause. The timer runs before or after, at random."""
         self.cluster.tell(f"{self.name} goes on")
-        waiting, self.paused = self.paused or [], None
+        waiting = self.paused or []
+        self.paused = None
         if self.cluster.chance.random() < 0.5:
             self.tick()
         for action in waiting:
@@ -229,7 +233,9 @@ class Node:
 
     def work(self) -> None:
         """Do everything that the core asks for, and check all of its output."""
-        core, cluster, config = self.core_now, self.cluster, self.config
+        core = self.core_now
+        cluster = self.cluster
+        config = self.config
         while (ready := core.ready(self.clock())) is not None:
             for message in ready.messages:
                 cluster.checks.leaving(self, message)

@@ -111,7 +111,8 @@ def test_a_cache_is_judged_after_the_last_slice_of_an_output(
 )
 def test_a_scene_sends_the_steps_of_the_guest_as_no_other_user(calm: Cluster, scene: str) -> None:
     stage = scenes.Stage(calm, 0)
-    stage._steps, stage._pause_ms = scene.split("|"), 40
+    stage._steps = scene.split("|")
+    stage._pause_ms = 40
     stage._begin = lambda: None  # type: ignore[method-assign]
     stage.go_on()
     calm.world.run_until(2500)

@@ -39,7 +39,8 @@ def main() -> int:
     print(
         COLUMNS.format("", "data", "move", "above data", "pause", "turn", "other turn", "peak", "DUMP, COPY")
     )
-    found, failed = [], 0
+    found = []
+    failed = 0
     for name in options.kinds or KINDS:
         try:
             figures = campaign.run(KINDS[name], options.mb * MB, tell=tell)

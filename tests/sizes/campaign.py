@@ -116,7 +116,9 @@ class Campaign:
     """Stages for one key, in the order of `run`."""
 
     def __init__(self, cluster: ShardedCluster, kind: Kind, tell: Callable[[str], None]) -> None:
-        self._cluster, self._kind, self._tell = cluster, kind, tell
+        self._cluster = cluster
+        self._kind = kind
+        self._tell = tell
         self._source = cluster.first.nodes[0]
         self._target = cluster.shards["shard2"]
         self._empty = {node: _resident(node) for node in cluster.nodes}
@@ -246,7 +248,8 @@ class Campaign:
 
         All nodes take a snapshot when most of the key has arrived, because that needs the most memory.
         """
-        cluster, waits = self._cluster, [0.0]
+        cluster = self._cluster
+        waits = [0.0]
 
         def has_arrived_mostly() -> bool:
             node = self._target.nodes[0]

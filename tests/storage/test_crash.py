@@ -63,7 +63,8 @@ def _write_and_kill(path: Path, chance: random.Random, model: list[int], hard: i
         first, last, term = map(int, numbers)
         after = [*model[: first - 1], *[term] * (last + 1 - first)]
         if what == "done":
-            model, hard = after, term
+            model = after
+            hard = term
     journal = Journal(path, 64 << 20)
     found = list(journal.replay())
     terms = [entry.term for entry in found]

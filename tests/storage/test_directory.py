@@ -59,7 +59,8 @@ def test_a_process_cannot_open_a_directory_twice(tmp_path: Path) -> None:
 def test_a_directory_that_all_users_can_read_logs_a_warning(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    data, held = tmp_path / "it's data", tmp_path / "it's data" / "journal" / "data.mdb"
+    data = tmp_path / "it's data"
+    held = tmp_path / "it's data" / "journal" / "data.mdb"
     DataDirectory(data, "node1", "c").close()
     held.parent.mkdir()
     held.touch()

@@ -46,7 +46,8 @@ def damaged(whole: Path, path: Path, part: str, damage: Callable[[bytes], bytes]
 def test_a_truncated_file_or_an_empty_page_is_noticed_or_harmless(
     whole: Path, tmp_path: Path, part: str
 ) -> None:
-    expected, path = digest(whole), shutil.copytree(whole, tmp_path / "data")
+    expected = digest(whole)
+    path = shutil.copytree(whole, tmp_path / "data")
     file = path / part / "data.mdb"
     data = file.read_bytes()
     found = set()

@@ -288,7 +288,9 @@ def test_a_journal_behaves_like_a_list(
 ) -> None:
     """The journal goes through any sequence of appends, replacements and restarts (J1, J2)."""
     path = tmp_path_factory.mktemp("model")
-    journal, model, term = Journal(path, MAP), list[Entry](), 1
+    journal = Journal(path, MAP)
+    model = list[Entry]()
+    term = 1
     for back, count, again, data in steps:
         first = max(1, len(model) + 1 - back)
         term += first <= len(model)

@@ -58,7 +58,8 @@ class Marked:
         self.durable: list[int] = []
         """Last entry reported durable, by number of steps done."""
         self.digests = {0: slot_codec.digest_of_keyspace(Keyspace()).hex()}
-        marks, durable = -1, 0
+        marks = -1
+        durable = 0
         for step in steps:
             if step.content == f"{root}.marks".encode():
                 marks = step.fd

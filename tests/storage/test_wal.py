@@ -84,7 +84,8 @@ def test_torn_write_is_complete_or_dropped(log: WriteAheadLog, tmp_path: Path, s
     rng = random.Random(seed)
     checkpoint(log)
     log.append(b"whole")
-    old, payload = (tmp_path / "wal").read_bytes(), rng.randbytes(rng.choice((10, 3000, 20_000)))
+    old = (tmp_path / "wal").read_bytes()
+    payload = rng.randbytes(rng.choice((10, 3000, 20_000)))
     log.append(payload)
     new = (tmp_path / "wal").read_bytes()
     for share in (0.0, 0.1, 0.5, 0.9, 0.99):
@@ -115,7 +116,8 @@ def test_start_restores_the_stamps_of_free_pages(log: WriteAheadLog, tmp_path: P
 
 
 def test_no_run_of_lost_bytes_passes_for_the_end(log: WriteAheadLog, tmp_path: Path) -> None:
-    rng, whole = random.Random(1), (tmp_path / "wal").read_bytes()[: 12 * PAGE]
+    rng = random.Random(1)
+    whole = (tmp_path / "wal").read_bytes()[: 12 * PAGE]
     places = [page * PAGE + offset for page in range(11) for offset in (0, 30)]
     for begin, end in itertools.combinations(places, 2):
         overwrite(tmp_path, begin, rng.choice((bytes, rng.randbytes))(end - begin))
@@ -248,14 +250,17 @@ def test_rare_writes_move_the_log_to_lmdb(
 
 @pytest.mark.parametrize("seed", range(40))
 def test_random_writes_trims_and_restarts(tmp_path: Path, seed: int) -> None:
-    rng, model, term = random.Random(seed), list[Entry](), 1
+    rng = random.Random(seed)
+    model = list[Entry]()
+    term = 1
     for _ in range(4):
         journal = Journal(tmp_path / "journal", MAP, write_ahead=True)
         assert held(journal) == model[journal.first_index - 1 :]
         for _ in range(rng.randrange(40)):
             first = len(model) + 1
             if model and rng.random() < 0.1:
-                first, term = max(journal.first_index, first - rng.randrange(4)), term + 1
+                first = max(journal.first_index, first - rng.randrange(4))
+                term = term + 1
             size = 40_000 if rng.random() < 0.2 else 100
             new = [
                 batch(first + place, term, rng.randbytes(rng.randrange(size)))

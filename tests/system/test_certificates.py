@@ -21,7 +21,8 @@ class MountedSecret:
     """TLS files as Kubernetes mounts them: links into a folder whose link is swapped."""
 
     def __init__(self, path: Path) -> None:
-        self.path, self._version = path, 0
+        self.path = path
+        self._version = 0
         path.mkdir(exist_ok=True)
         for name in ("tls.crt", "tls.key", "ca.crt"):
             (path / name).symlink_to(f"..data/{name}")
@@ -48,7 +49,9 @@ class Watched:
     """A server that counts the contexts that it gets."""
 
     def __init__(self, path: Path, names: Sequence[str] = ("node1", "127.0.0.1")) -> None:
-        self.authority, self.secret, self.installed = trustme.CA(), MountedSecret(path), 0
+        self.authority = trustme.CA()
+        self.secret = MountedSecret(path)
+        self.installed = 0
         self.first = self.secret.renew(self.authority)
         self.certificates = Certificates(lambda: self.secret.files, self._install, names=names)
 
@@ -96,7 +99,8 @@ def test_invalid_files_keep_the_old_certificate(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, fault: str, reason: str
 ) -> None:
     server = Watched(tmp_path)
-    secret, authority = server.secret, server.authority
+    secret = server.secret
+    authority = server.authority
     if fault == "expired":
         secret.renew(authority, not_after=datetime.now(UTC) - timedelta(days=1))
     elif fault == "untrusted":
@@ -122,7 +126,9 @@ def test_invalid_files_keep_the_old_certificate(
 
 
 def test_certificate_is_loaded_once_it_becomes_valid(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    server, later = Watched(tmp_path, names=()), time.time() + 120  # OpenSSL has its own clock
+    # OpenSSL has its own clock.
+    server = Watched(tmp_path, names=())
+    later = time.time() + 120
     second = server.secret.renew(server.authority, not_before=datetime.now(UTC) + timedelta(minutes=1))
     assert server.expiry_after(2) == server.first
     monkeypatch.setattr(certificates.time, "time", lambda: later)

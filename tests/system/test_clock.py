@@ -81,7 +81,8 @@ def test_clock_steps_do_not_move_the_time_of_a_leader() -> None:
 
 @given(offsets, bad, offsets)
 def test_new_leader_is_not_behind_the_previous_leader(first: float, second: float, peer: float) -> None:
-    old, new = ClusterClock(0.0, WALL + first), ClusterClock(0.0, WALL + second)
+    old = ClusterClock(0.0, WALL + first)
+    new = ClusterClock(0.0, WALL + second)
     old.heard("c", WALL + peer, 0.0)
     old.anchor(0.0, WALL + first)
     said = old.now_ms(100.0)

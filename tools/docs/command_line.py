@@ -44,7 +44,8 @@ def text() -> str:
 
 
 def _command(words: list[str], parser: argparse.ArgumentParser) -> Iterator[str]:
-    shared, nested = _connection(parser), _subcommands(parser)
+    shared = _connection(parser)
+    nested = _subcommands(parser)
     skipped = (argparse._HelpAction, argparse._VersionAction, argparse._SubParsersAction)
     own = [
         action

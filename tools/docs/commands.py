@@ -146,7 +146,8 @@ def _shown(row: Command) -> str:
 
 def text() -> str:
     """Return the page."""
-    differing, absent = _spread(DIFFERING), _spread(ABSENT)
+    differing = _spread(DIFFERING)
+    absent = _spread(ABSENT)
     rows = {_shown(row): row for row in every()}
     unknown = [name for name in differing if name not in rows]
     assert not unknown, f"no such commands: {unknown}"

@@ -24,7 +24,8 @@ Sizes are bytes, or text such as `"512mb"`. As in redis.conf, `mb` is a multiple
 
 def text() -> str:
     """Return the page."""
-    parts, section = [HEAD.strip()], ""
+    parts = [HEAD.strip()]
+    section = ""
     comment: list[str] = []
     for line in DEFAULTS.read_text().splitlines():
         if line.startswith("#"):

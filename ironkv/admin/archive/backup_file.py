@@ -65,7 +65,8 @@ class Writer:
     def __init__(self, out: SupportsWrite[bytes], header: Header) -> None:
         self._out = out
         self._out.write(MAGIC)
-        self._sum, self.records = sha256(), 0
+        self._sum = sha256()
+        self.records = 0
         self._frame(
             {
                 "manifest": header.manifest.packed(),
@@ -196,7 +197,8 @@ def _begin(client: Client) -> Any:
 
 def load(reader: Reader, keyspace: Keyspace, report: Report) -> None:
     """Fill an empty keyspace from a backup, and check its digest. Raises Fault."""
-    manifest, path = reader.header.manifest, Path(reader.name)
+    manifest = reader.header.manifest
+    path = Path(reader.name)
     images = groupby(chain.from_iterable(reader.records()), lambda record: SnapshotStore.group_of(record[0]))
     held = (_whole(path, group, list(records)) for group, records in images)
     for done in loading(path, manifest, held, keyspace, {}):

@@ -160,7 +160,8 @@ class Catalog:
         for segment in self.segments:
             if segment.first > after + 1 and best is not None:
                 found.append(best)
-                after, best = best.end.entry, None
+                after = best.end.entry
+                best = None
             if segment.first > after + 1:
                 break
             if segment.end.entry > (after if best is None else best.end.entry):

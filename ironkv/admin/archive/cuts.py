@@ -44,7 +44,8 @@ class Excerpt:
 
     def prepend(self, earlier: Excerpt) -> None:
         """Add an excerpt that ends where this one begins."""
-        self.earliest, self.releases = earlier.earliest, earlier.releases + self.releases
+        self.earliest = earlier.earliest
+        self.releases = earlier.releases + self.releases
 
 
 class Copy(NamedTuple):
@@ -72,7 +73,8 @@ def choose(excerpts: Mapping[str, Excerpt]) -> Choice:
     copies = [copy for excerpt in excerpts.values() for copy in _copies(excerpt)]
     imported = [each.move for each in copies if each.move is not None and each.move.target == each.shard]
     chosen: list[Copy] = []
-    left, unsure = bits_of(ALL_SLOTS), 0
+    left = bits_of(ALL_SLOTS)
+    unsure = 0
     # Versions order the copies, because a slot has one owner in each. Only within a move they do not.
     for copy in sorted(copies, key=lambda each: rank(each.state.sharding.map, excerpts), reverse=True):
         slots = copy.slots & left
@@ -111,7 +113,8 @@ def _copies(excerpt: Excerpt) -> Iterator[Copy]:
 
 def _is_newest(copy: Copy, excerpts: Mapping[str, Excerpt]) -> bool:
     """Return False if the other shard of a move may have served the slots before its excerpt begins."""
-    move, known = copy.move, copy.state.sharding.map
+    move = copy.move
+    known = copy.state.sharding.map
     if move is None:
         return True
     partner = known.by_name[move.target if move.source == copy.shard else move.source]

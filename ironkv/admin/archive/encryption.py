@@ -156,7 +156,8 @@ class Joined:
     """Readable stream of some pieces, followed by the stream `rest`."""
 
     def __init__(self, pieces: Iterator[bytes], rest: SupportsRead[bytes] | None = None) -> None:
-        self._pieces, self._rest = pieces, rest
+        self._pieces = pieces
+        self._rest = rest
         self._piece = memoryview(b"")
 
     def read(self, size: int = -1, /) -> bytes:

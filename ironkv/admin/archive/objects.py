@@ -72,7 +72,8 @@ class Archive:
 
     def __init__(self, bucket: Bucket, *, recipients: Keys = (), identities: Keys = ()) -> None:
         self.bucket = bucket
-        self.recipients, self._identities = recipients, identities
+        self.recipients = recipients
+        self._identities = identities
         self.cluster_id = ""
         """Id of the cluster, from archive.json or else from the first object that is read."""
         self.description: Description | None = None
@@ -143,7 +144,8 @@ class Archive:
     # -- checking, which needs no key
 
     def _frames(self, name: str, size: int) -> list[Frame]:
-        data, where = memoryview(self.bucket.get(name, size)), self.bucket.where(name)
+        data = memoryview(self.bucket.get(name, size))
+        where = self.bucket.where(name)
         if data[: len(MAGIC)] != MAGIC:
             raise Fault(f"{where} is damaged, or is not an object of an IronKV archive")
         frames: list[Frame] = []
@@ -167,7 +169,8 @@ class Archive:
 
     def segment_frames(self, segment: Segment) -> list[Frame]:
         """Return the frames of a segment, after checking that they hold the entries that its name says."""
-        frames, reached = self._frames(segment.name, segment.size), segment.first - 1
+        frames = self._frames(segment.name, segment.size)
+        reached = segment.first - 1
         for frame in frames:
             if isinstance(frame.place, str) or frame.place[0] > reached + 1:
                 raise Fault(f"{self.bucket.where(segment.name)} is out of place: it holds {_shown(frame)}")
@@ -208,14 +211,16 @@ class Archive:
                     for frame in self.segment_frames(segment):
                         for entry in self._entries_of(frame, segment, after, previous):
                             yield entry
-                            previous, after = entry, entry.index
+                            previous = entry
+                            after = entry.index
                             if after == last:
                                 return
                 raise Fault(f"{self.bucket.where('log')}/{after + 1:016}-* is missing")
             except Missing:  # an uploader has joined it with its neighbours
                 if relisted_at == after:
                     raise
-                catalog, relisted_at = self.catalog(), after
+                catalog = self.catalog()
+                relisted_at = after
 
     def _entries_of(self, frame: Frame, segment: Segment, after: int, previous: Entry | None) -> list[Entry]:
         """Return the entries of a frame that follow the index `after`, whose entry may be known."""

@@ -128,7 +128,8 @@ class Uploaders:
         self, archive: Archive, seeds: Sequence[Access], make_source: MakeSource, policy: Policy
     ) -> None:
         self._first = Uploader(archive, lambda: make_source(seeds, ""), policy)
-        self._make_source, self._policy = make_source, policy
+        self._make_source = make_source
+        self._policy = policy
         self._finder = ShardFinder(seeds, make_source)
         self.stopping = self._first.stopping
         self._workers: dict[str, _Worker] = {}
@@ -279,7 +280,9 @@ class _Worker:
         make_uploader: Callable[[str, ShardNodes], Uploader],
         interval_s: float,
     ) -> None:
-        self._name, self._make_uploader, self._interval_s = name, make_uploader, interval_s
+        self._name = name
+        self._make_uploader = make_uploader
+        self._interval_s = interval_s
         self._nodes = ShardNodes([*nodes.seeds], nodes.history)
         """What the map says. The sources of the uploader share its list of seeds."""
         self._stopping = threading.Event()
@@ -305,12 +308,14 @@ class _Worker:
             self._uploader.stopping.set()
 
     def run(self) -> None:
-        url, refusal = "", None
+        url = ""
+        refusal = None
         while (uploader := self._next_uploader()) is not None:
             with closing(uploader):
                 if refusal is not None and uploader.archive.bucket.url == url:  # it is not a new log
                     raise refusal
-                self._uploader, url = uploader, uploader.archive.bucket.url
+                self._uploader = uploader
+                url = uploader.archive.bucket.url
                 if self._stopping.is_set():
                     uploader.stopping.set()
                 try:

@@ -135,7 +135,9 @@ class Source:
         `tls` makes the context for each connection anew, because certificates are renewed meanwhile. `shard`
         names a further shard. Without it, seeds of any shard lead to the first one.
         """
-        self._seeds, self._tls, self._shard = seeds, tls, shard
+        self._seeds = seeds
+        self._tls = tls
+        self._shard = shard
         self.is_shard = False
         """Whether a node has reported that its cluster is a shard."""
         self.nodes = deque(seeds)

@@ -60,7 +60,8 @@ class Upkeep:
     """Chores of one archive."""
 
     def __init__(self, archive: Archive, source: Source, policy: Policy, stopping: threading.Event) -> None:
-        self._archive, self._bucket = archive, archive.bucket
+        self._archive = archive
+        self._bucket = archive.bucket
         self.source = source
         self._policy = policy
         self._stopping = stopping
@@ -108,7 +109,8 @@ class Upkeep:
 
     def do_chores(self, now_ms: int) -> list[Exception]:
         """Do all that is due at this Unix time. Return the errors of the bucket and of the nodes."""
-        archive, uploaded = self._archive, self.uploaded
+        archive = self._archive
+        uploaded = self.uploaded
         try:
             catalog = archive.catalog()
         except BucketError as error:
@@ -147,7 +149,8 @@ class Upkeep:
     def _runs(self, catalog: Catalog, now_ms: int) -> Iterator[list[Segment]]:
         for one in catalog.ranges:
             run: list[Segment] = []
-            window, size = None, 0
+            window = None
+            size = 0
             for segment in one.segments:
                 time_ms = segment.end.time_ms
                 if time_ms // MINUTE_MS >= now_ms // MINUTE_MS:
@@ -156,7 +159,8 @@ class Upkeep:
                 its = None if segment in self._damaged else (length, time_ms // length)
                 if run and (its != window or size + segment.size > OBJECT_BYTES):
                     yield run
-                    run, size = [], 0
+                    run = []
+                    size = 0
                 if (window := its) is not None:
                     run.append(segment)
                     size += segment.size
@@ -185,7 +189,8 @@ class Upkeep:
 
     def _take_snapshot(self, catalog: Catalog, now_ms: int) -> None:
         """Upload a snapshot if the newest one is old, or if a restore would have much to replay after it."""
-        newest, end = catalog.ranges[-1].snapshots[-1], catalog.ranges[-1].end
+        newest = catalog.ranges[-1].snapshots[-1]
+        end = catalog.ranges[-1].end
         later = catalog.chain(newest.point.entry)
         is_old = end.time_ms - newest.point.time_ms >= 1000 * self._policy.snapshot_every_s
         is_long = sum(each.size for each in later) >= max(sum(newest.sizes.values()), LOG_BYTES_MIN)

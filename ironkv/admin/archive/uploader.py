@@ -53,7 +53,9 @@ class Uploader:
 
     def run(self, interval_s: float = INTERVAL_S) -> None:
         """Upload until `stopping` is set. Raises WrongCluster, a rejected login, or any unexpected error."""
-        failing_since, complain_at, pause_s = 0.0, 0.0, 0.0
+        failing_since = 0.0
+        complain_at = 0.0
+        pause_s = 0.0
         try:
             while True:
                 is_last, began = self.stopping.wait(pause_s), time.monotonic()
@@ -132,7 +134,8 @@ class Uploader:
 
     def _resume(self, catalog: Catalog) -> None:
         """Continue from the end of the archive, unless it is that of another cluster."""
-        archive, url = self.archive, self.archive.bucket.url
+        archive = self.archive
+        url = self.archive.bucket.url
         self.source.read(UNLIMITED)
         described = archive.description
         if described is None and not archive.cluster_id:  # the objects tell whose archive it is
@@ -153,12 +156,14 @@ class Uploader:
         for problem in catalog.problems():
             log.error("%s: %s", url, problem)
         self._move_to(catalog.end)
-        self._found, self._checked = None, 0
+        self._found = None
+        self._checked = 0
         if self.position is not None:
             log.info("continuing %s after %s", url, self.position)
 
     def _move_to(self, position: Point | None, stamp_ms: int = 0) -> None:
-        self.position, self._stamp_ms = position, stamp_ms
+        self.position = position
+        self._stamp_ms = stamp_ms
         self.upkeep.uploaded = position.entry if position else 0
 
     def _copy_entries(self, position: Point) -> bool | None:
@@ -177,7 +182,8 @@ class Uploader:
                     raise self._forked(position)
             self._checked = source.connections
         entries: list[Entry] = []
-        more, size = reading.entries, 0
+        more = reading.entries
+        size = 0
         while more:
             entries += more
             size += size_of(more)
@@ -208,7 +214,8 @@ class Uploader:
 
     def _begin(self) -> bool:
         """Begin the archive with a snapshot, or begin it again after a gap."""
-        reading, before = self.source.read(UNLIMITED), self.position
+        reading = self.source.read(UNLIMITED)
+        before = self.position
         if not reading.is_current:
             raise NodeError(f"{self.source.address} does not reach a leader")
         if before is not None:

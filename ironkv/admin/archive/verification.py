@@ -71,7 +71,8 @@ def _replay(
     report: Report,
 ) -> bool:
     """Load a snapshot and replay the log up to `last`. Return whether that gave the next one's digest."""
-    machine, first = StateMachine(), snapshot.point.entry
+    machine = StateMachine()
+    first = snapshot.point.entry
     backup_file.load(archive.backup(snapshot), machine.keyspace, report)
     machine.applied = first
     for entry in archive.entries(catalog, first, last):

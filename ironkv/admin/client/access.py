@@ -53,7 +53,8 @@ class Access:
         The certificate may be for the node's `name` as well as for its host. `timeout` is in seconds.
         Raises Unreachable.
         """
-        host, port = host or self.host, port or self.port
+        host = host or self.host
+        port = port or self.port
         where = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
         client: Client | None = None
         try:

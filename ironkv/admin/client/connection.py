@@ -124,7 +124,8 @@ class Client:
             raise ProtocolFault(f"not a RESP reply: {line[:80]!r}") from None
 
     def _reply(self, line: bytes) -> Reply:
-        kind, rest = line[:1], line[1:]
+        kind = line[:1]
+        rest = line[1:]
         match kind:
             case b"+":
                 return rest.decode("utf-8", "surrogateescape")
@@ -189,7 +190,8 @@ class Client:
                     raise ConnectionResetError("the server closed the connection")
                 missing -= len(pieces[-1])
         finally:
-            self._buffer, self._at = b"".join(pieces), 0
+            self._buffer = b"".join(pieces)
+            self._at = 0
 
     def _receive(self, maximum: int) -> bytes:
         began = time.monotonic()

@@ -61,7 +61,8 @@ class Leader:
 
     def call(self, *command: Argument) -> Reply:
         """Run a command on the leader. It may run more than once. Raises Unreachable, ErrorReply."""
-        deadline, reason = time.monotonic() + self.patience_s, "no node leads it"
+        deadline = time.monotonic() + self.patience_s
+        reason = "no node leads it"
         repeated = RepeatedCommands()
         while True:
             try:

@@ -220,7 +220,8 @@ def belong_together(one: Leader, other: Leader) -> bool:
 
 def wait_until_known(newest: Status, access: Access) -> None:
     """Wait a few seconds at most until each node that answers has this map, and knows the leaders."""
-    deadline, up = time.monotonic() + SPREAD_S, {shard.name for shard in newest.shards if shard.up}
+    deadline = time.monotonic() + SPREAD_S
+    up = {shard.name for shard in newest.shards if shard.up}
     for node in (each for shard in newest.shards if shard.up for each in shard.members if each.online):
         if time.monotonic() > deadline:
             return

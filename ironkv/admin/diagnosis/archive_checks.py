@@ -23,7 +23,8 @@ def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
                 views.setdefault(mark["name"], []).append((node, mark))
     for name, seen in sorted(views.items()):
         node, mark = max(seen, key=lambda each: float(each[1]["lag_seconds"]))
-        lag_s, uploaded = float(mark["lag_seconds"]), int(mark["uploaded_index"])
+        lag_s = float(mark["lag_seconds"])
+        uploaded = int(mark["uploaded_index"])
         if lag_s > LAG_S:
             yield trouble(
                 "archive",

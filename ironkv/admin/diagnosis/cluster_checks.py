@@ -293,7 +293,8 @@ def _clocks(there: Sequence[NodeStatus]) -> Iterator[Finding]:
 
 def _clients(there: Sequence[NodeStatus]) -> Iterator[Finding]:
     for node in there:
-        now, maximum = node.number("connected_clients"), node.number("maxclients")
+        now = node.number("connected_clients")
+        maximum = node.number("maxclients")
         if maximum > 0 and now > NEAR * maximum:
             yield warning(
                 "clients",

@@ -55,7 +55,8 @@ def _all_clear(subject: str, reporting: Sequence[NodeStatus]) -> str:
 
 
 def _limits(node: NodeStatus) -> Iterator[Finding]:
-    files, clients = node.number("host_open_files"), node.number("maxclients")
+    files = node.number("host_open_files")
+    clients = node.number("maxclients")
     if files >= 0 and clients >= clients_within(files) < USUAL_CLIENTS:
         yield warning(
             "limits", f"{node.id} may open {files:,} files, enough for no more than {clients_within(files):,} clients. "
@@ -71,7 +72,8 @@ def _limits(node: NodeStatus) -> Iterator[Finding]:
 
 
 def _memory(node: NodeStatus) -> Iterator[Finding]:
-    used, whole = node.number("used_memory_rss"), node.number("total_system_memory")
+    used = node.number("used_memory_rss")
+    whole = node.number("total_system_memory")
     limit = node.number("host_memory_limit")
     maximum = min(each for each in (limit, whole) if each > 0) if max(limit, whole) > 0 else 0
     if maximum and used > FULL * maximum:
@@ -88,7 +90,8 @@ def _memory(node: NodeStatus) -> Iterator[Finding]:
 
 
 def _disk(node: NodeStatus) -> Iterator[Finding]:
-    kind, options = node.info.get("host_disk_filesystem", ""), node.info.get("host_disk_options", "")
+    kind = node.info.get("host_disk_filesystem", "")
+    options = node.info.get("host_disk_options", "")
     yield from filesystem(node.id, kind, options)
 
 
@@ -119,7 +122,8 @@ def filesystem(place: str, kind: str, options: str) -> Iterator[Finding]:
 def _speed(node: NodeStatus) -> Iterator[Finding]:
     if node.number("host_journal_writes") < ENOUGH:
         return
-    middle, worst = node.number("host_journal_p50_usec"), node.number("host_journal_p99_usec")
+    middle = node.number("host_journal_p50_usec")
+    worst = node.number("host_journal_p99_usec")
     timeout_us = 1000 * int(node.config.get("raft.election_timeout_ms", 0))
     if timeout_us and worst > timeout_us:
         yield trouble(
@@ -144,7 +148,8 @@ def quick(place: str, us: float) -> Finding:
 
 
 def _room(node: NodeStatus) -> Iterator[Finding]:
-    free, whole = node.number("host_disk_free"), node.number("host_disk_total")
+    free = node.number("host_disk_free")
+    whole = node.number("host_disk_total")
     held = max(node.number("ironkv_snapshot_bytes"), 0)
     reserve = _reserve(node)
     if free < 0:

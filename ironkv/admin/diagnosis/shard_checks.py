@@ -75,7 +75,8 @@ def _stopped(cluster: AllShards) -> Iterator[Finding]:
 
 
 def _leaders(cluster: AllShards) -> Iterator[Finding]:
-    status, leaders = cluster.status, cluster.leaders
+    status = cluster.status
+    leaders = cluster.leaders
     if status.shard in leaders and leaders[status.shard].info.get("shard_stopped"):
         return  # it no longer listens to the others
     down = [shard for shard in status.shards if not shard.up]
@@ -181,7 +182,9 @@ def _versions(cluster: AllShards) -> Iterator[Finding]:
 
 def _slots(cluster: AllShards) -> Iterator[Finding]:
     shards = sorted(cluster.status.shards, key=lambda each: each.slot_count)
-    least, most, mean = shards[0], shards[-1], sum(each.slot_count for each in shards) / len(shards)
+    least = shards[0]
+    most = shards[-1]
+    mean = sum(each.slot_count for each in shards) / len(shards)
     if cluster.status.moves:
         yield fine("slots", f"moves under way: {len(cluster.status.moves)}")
     elif max(most.slot_count - mean, mean - least.slot_count) > UNEVEN_SLOTS * mean:

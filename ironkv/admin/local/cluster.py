@@ -33,7 +33,8 @@ def wait_for(
     `timeout` and `pause` are in seconds. Pauses grow to five times `pause`, because a query of all nodes
     takes milliseconds of each. Raises NeverHappened.
     """
-    deadline, longest = time.monotonic() + timeout, 5 * pause
+    deadline = time.monotonic() + timeout
+    longest = 5 * pause
     while True:
         answer = condition()
         if answer:

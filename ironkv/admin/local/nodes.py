@@ -22,7 +22,9 @@ from ironkv.system.progress import progress_of
 
 HTTP_ABOVE = 2000
 """Offset of the default HTTP port from the client port."""
-LEADER, FOLLOWER, CANDIDATE = "leader", "follower", "candidate"
+LEADER = "leader"
+FOLLOWER = "follower"
+CANDIDATE = "candidate"
 LOADING = "loading"
 """Role of a node that loads its state and serves nothing yet."""
 SECTIONS = ("server", "persistence", "raft")
@@ -60,7 +62,8 @@ class Settings:
         bind = server.get("bind", "127.0.0.1").split()[0].removeprefix("-")
         node_id = node.get("id", path.stem)
         members = cluster.get("nodes", []) if cluster.get("enabled") else []
-        http, tls = document.get("http", {}), document.get("tls", {})
+        http = document.get("http", {})
+        tls = document.get("tls", {})
         me: dict[str, Any] = next((member for member in members if member.get("id") == node_id), {})
         port = server.get("port", me.get("port", 6379))
         http_port = http.get("port", me.get("http_port", port + HTTP_ABOVE))
@@ -187,7 +190,8 @@ class Node:
     def process(self) -> Process | None:
         """Return the node's process; None if it does not run or was not started from this directory."""
         if self._child is not None and (status := self._child.poll()) is not None:
-            self._child, self.last_status = None, status
+            self._child = None
+            self.last_status = status
         return Process.load(self.pid_path)
 
     def start(self) -> Process:

@@ -121,7 +121,8 @@ def _born(pid: int) -> str | None:
         return None
     # The command in parentheses may contain spaces and parentheses; the fields after it do not.
     fields = stat.rpartition(")")[2].split()
-    state, start_ticks = fields[0], fields[19]
+    state = fields[0]
+    start_ticks = fields[19]
     if state in "ZXx":
         return None
     boot = (PROC / "sys/kernel/random/boot_id").read_text().strip()

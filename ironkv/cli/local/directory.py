@@ -105,16 +105,19 @@ class ClusterDirectory:
                     f"and the cluster needs {port} to {ports[-1]}: choose others with --port",
                     exit_status.UNAVAILABLE,
                 )
-        reserved, files = [*ports], dict[str, str]()
+        reserved = [*ports]
+        files = dict[str, str]()
         for index in range(max(shards, 1)):
-            name, own = shard_name(index + 1) if shards else "", ports[2 * count * index :][: 2 * count]
+            name = shard_name(index + 1) if shards else ""
+            own = ports[2 * count * index :][: 2 * count]
             files |= _node_files(1 + count * index, own, reserved, name, index)
         self._write(files, is_sharded=bool(shards))
 
     def add_shard(self, name: str) -> None:
         """Write the files of a further shard of the size of the first, on the next free ports."""
         cluster = self.open()
-        shards, files = self.shards(cluster), [*self.files(), *self.removed.glob("node*.toml")]
+        shards = self.shards(cluster)
+        files = [*self.files(), *self.removed.glob("node*.toml")]
         size = 2 * len(next(iter(shards.values())).nodes)
         own = [(node.port, node.settings.cluster_port) for node in cluster.nodes]
         reserved = [node.settings.http_port or 0 for node in cluster.nodes]

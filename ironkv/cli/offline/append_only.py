@@ -66,7 +66,9 @@ class AppendOnlyReading:
         self._database = self._machine.keyspace.database(0)
         paths = _parts(path)
         size = sum(each.stat().st_size for each in paths) or 1
-        self._size, self._reported, self._report = size, 0, report
+        self._size = size
+        self._reported = 0
+        self._report = report
         for each in paths:
             try:
                 with each.open("rb") as stream:
@@ -86,7 +88,8 @@ class AppendOnlyReading:
             self._report("reading", offset / self._size)
 
     def _apply_part(self, stream: BinaryIO, size: int, *, is_last: bool) -> None:
-        before, self._database = self.offset, self._machine.keyspace.database(0)
+        before = self.offset
+        self._database = self._machine.keyspace.database(0)
         is_rdb = stream.read(len(file.MAGIC)) in (file.MAGIC, file.VALKEY_MAGIC[: len(file.MAGIC)])
         stream.seek(0)
         source = self._load(stream) if is_rdb else Source(more=stream.read)
@@ -112,7 +115,9 @@ class AppendOnlyReading:
             keyspace.database(item.db).restore(item.key, item.value, item.deadline_ms)
             self._advance(self.offset + reading.offset)
         load_libraries(self._machine, reading.libraries)
-        self.aux, self.modules, self.empty_keys = reading.aux, reading.modules, reading.empty_keys
+        self.aux = reading.aux
+        self.modules = reading.modules
+        self.empty_keys = reading.empty_keys
         self.dropped |= reading.dropped
         return reading.source
 

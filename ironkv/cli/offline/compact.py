@@ -52,7 +52,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(options: argparse.Namespace) -> int:
     path: Path = options.directory
     with OfflineNode(path) as node, output.progress(options.quiet) as report:
-        before, free = sum(_sizes(path).values()), _free(node)
+        before = sum(_sizes(path).values())
+        free = _free(node)
         kept = max(0, node.last - node.committed)
         digest = ""
         if not options.dry_run and node.committed:
@@ -103,7 +104,8 @@ def _compacted(node: OfflineNode, temporary: Path, report: Report, step: Callabl
     machine = node.state(progress=report)
     digest = slot_codec.digest_of_keyspace(machine.keyspace)
     step("snapshots")
-    term, ahead = _term(node, machine.applied), node.journal.last_index < machine.applied
+    term = _term(node, machine.applied)
+    ahead = node.journal.last_index < machine.applied
     write_snapshot(temporary / "snapshots", machine, term, report, received=ahead)
     step("journal")
     _write_journal(temporary / "journal", node, machine.applied)

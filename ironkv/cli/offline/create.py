@@ -79,7 +79,8 @@ def of_history(members: Configuration, sharding: Sharding | None) -> Configurati
 def scratch_in(nodes: dict[str, Path]) -> Iterator[Path]:
     """Provide an empty folder for temporary files in the first data directory. Raises OSError."""
     home = next(iter(nodes.values()))
-    existed, scratch = home.exists(), home / SCRATCH
+    existed = home.exists()
+    scratch = home / SCRATCH
     scratch.mkdir(parents=True, exist_ok=True)
     try:
         held = locked(scratch, make=False)
@@ -167,7 +168,8 @@ def remove_parts(path: Path) -> None:
 
 def _write_parts(path: Path, members: Configuration, source: Path, manifest: Manifest) -> None:
     """Write the snapshot, and an empty journal that continues it."""
-    old, new = SnapshotStore(source, readonly=True), SnapshotStore(path / "snapshots")
+    old = SnapshotStore(source, readonly=True)
+    new = SnapshotStore(path / "snapshots")
     try:
         records: list[Record] = []
         size = 0
@@ -176,7 +178,8 @@ def _write_parts(path: Path, members: Configuration, source: Path, manifest: Man
             size += sum(len(value) for _, value in image)
             if size >= COPY_BYTES:
                 new.put_records(records)
-                records, size = [], 0
+                records = []
+                size = 0
         new.put_records(records)
         # A node takes members with the index 0 from its identity file, which has no cluster id.
         index = manifest.index if members.cluster_id else 0
@@ -237,10 +240,8 @@ def write_snapshot(
 
 def verify_parts(path: Path, index: int, digest: bytes, report: Report) -> None:
     """Open the new snapshot and journal in `path`, and compare them with the expected state. Raises Fault."""
-    snapshots, journal = (
-        SnapshotStore(path / "snapshots", readonly=True),
-        Journal(path / "journal", readonly=True),
-    )
+    snapshots = SnapshotStore(path / "snapshots", readonly=True)
+    journal = Journal(path / "journal", readonly=True)
     try:
         keyspace = Keyspace()
         newest = snapshots.newest

@@ -204,7 +204,8 @@ def _state(node: OfflineNode, options: argparse.Namespace) -> None:
 
 
 def _as_commands(keys: Iterable[Key]) -> None:
-    write, database = sys.stdout.buffer.write, None
+    write = sys.stdout.buffer.write
+    database = None
     for key in keys:
         if key.database != database:
             database = key.database
@@ -402,7 +403,8 @@ def _census(machine: StateMachine) -> dict[str, Any]:
     biggest: list[tuple[int, int, dict[str, Any]]] = []
     mortal = 0
     for number, key in enumerate(key_listing.keys(machine.keyspace)):
-        kind, weight = (key.database, key.type), key.bytes
+        kind = (key.database, key.type)
+        weight = key.bytes
         counts[kind] += 1
         elements[kind] += key.elements
         sizes[kind] += weight

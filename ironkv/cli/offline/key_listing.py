@@ -109,7 +109,9 @@ def commands(key: Key) -> Iterator[list[bytes]]:
 
     Streams need Redis 7.0, and deadlines of hash fields Redis 7.4.
     """
-    name, value, kind = key.name, key.value, type_of(key.value)
+    name = key.name
+    value = key.value
+    kind = type_of(key.value)
     if type(value) is bytes:
         yield [b"SET", name, value]
     elif kind.add_command is not None:

@@ -63,7 +63,8 @@ def run(options: argparse.Namespace) -> int:
     must_be_empty({"": into})
     node = OfflineNode(options.directory, accept_loss=options.accept_loss)
     with node:
-        name, old = str(node.identity["node"]), node.identity.get("cluster")
+        name = str(node.identity["node"])
+        old = node.identity.get("cluster")
         if old == options.cluster and not options.rejoin:
             raise Refused(
                 f"the old cluster is named {old!r} too, and its nodes could join: choose another name"

@@ -118,7 +118,8 @@ def run(options: argparse.Namespace) -> int:
         raise WrongUsage("--at needs --journal: a backup holds the state as of one entry only")
     nodes: dict[str, Path] = options.into
     must_be_empty(nodes)
-    keys, limit = backups.identities(options), options.at or NEWEST
+    keys = backups.identities(options)
+    limit = options.at or NEWEST
     if restore_shards.is_wanted(options):
         return restore_shards.run(options, *limit)
     with ExitStack() as stack:
@@ -128,7 +129,8 @@ def run(options: argparse.Namespace) -> int:
             for problem in catalog.problems():  # none of them concerns this point
                 print(f"{options.program}: warning: {arguments.one_line(problem)}", file=sys.stderr)
         else:
-            backup, later = stack.enter_context(backups.opened(options.file, keys)), None
+            backup = stack.enter_context(backups.opened(options.file, keys))
+            later = None
         if backup.header.cluster == options.cluster and not (options.same_name or options.rejoin):
             raise Refused(
                 f"the backup is of a cluster named {options.cluster!r} too, and its nodes could join: choose "
@@ -175,7 +177,8 @@ def create(
         if options is not None:
             one_shard.check(sharding := sharding_at(source, manifest), options)
             if sharding is not None:
-                machine, source = _load(source, manifest, report), scratch / "adapted"
+                machine = _load(source, manifest, report)
+                source = scratch / "adapted"
                 one_shard.adapt(machine.keyspace, options)
                 one_shard.begin_history(machine.keyspace, options)
                 members = of_history(members, machine.keyspace.sharding)
@@ -193,7 +196,8 @@ def from_archive(archive: Archive, catalog: Catalog, limit: Limit) -> tuple[Read
 
 def _from_journal(node: OfflineNode, header: Header, limit: Limit) -> Later:
     """Return the entries of a stopped node that follow a backup. Raises Refused."""
-    manifest, journal = header.manifest, node.journal
+    manifest = header.manifest
+    journal = node.journal
     if node.identity.get("cluster") != header.cluster:
         raise Refused(
             f"{node.path} is of cluster {node.identity.get('cluster')!r}, the backup of {header.cluster!r}"
@@ -262,7 +266,9 @@ def _load(path: Path, manifest: Manifest, report: Report) -> StateMachine:
 
 def _replay(source: Path, manifest: Manifest, later: Later, path: Path, report: Report) -> Manifest:
     """Apply entries to the snapshot in `source`, and write the result as a snapshot in `path`."""
-    machine, term, entries = _load(source, manifest, report), manifest.term, later.entries
+    machine = _load(source, manifest, report)
+    term = manifest.term
+    entries = later.entries
     if later.time_ms != UNLIMITED:
         entries = takewhile(lambda entry: stamp_of(entry) <= later.time_ms, entries)
     for entry in entries:

@@ -94,7 +94,8 @@ def run(options: argparse.Namespace, at_entry: int, at_ms: int) -> int:
             "--journal, --rejoin, --unsharded and --at INDEX are for one shard: name its own file or "
             "archive, and use --into ID=DIR"
         )
-    into, addresses = _by_shard(options.into), dict(options.address)
+    into = _by_shard(options.into)
+    addresses = dict(options.address)
     if unknown := addresses.keys() - options.into.keys():
         raise WrongUsage(f"--address names {min(unknown)}, but no --into does")
     keys = backups.identities(options)
@@ -210,7 +211,9 @@ def _of_archives(url: str, keys: Keys, at_ms: int) -> list[Log]:
 
 
 def _of_archive(archive: Archive, catalog: Catalog, at_ms: int) -> Log:
-    url, warning, time_ms = archive.bucket.url, "", at_ms
+    url = archive.bucket.url
+    warning = ""
+    time_ms = at_ms
     if catalog.end is not None and catalog.end.time_ms < at_ms < UNLIMITED:
         # An idle shard uploads nothing, and looks the same as one whose uploader has failed.
         warning = (

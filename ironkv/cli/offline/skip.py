@@ -123,12 +123,14 @@ def first_failure(directory: Path, timeout_s: float, quiet: bool = True) -> Fail
     child = context.Process(target=_replay, args=(directory, applying, sender), daemon=True)
     child.start()
     sender.close()
-    index, since = 0, time.monotonic()
+    index = 0
+    since = time.monotonic()
     with output.progress(quiet) as report:  # after the fork, because it has a thread
         while not receiver.poll(0.05):
             report(f"replaying the journal: entry {index:,}", None)
             if applying.value != index:
-                index, since = applying.value, time.monotonic()
+                index = applying.value
+                since = time.monotonic()
             elif index and time.monotonic() - since > timeout_s:
                 child.kill()
                 child.join()
@@ -179,7 +181,8 @@ def _contents(entry: Entry) -> list[str]:
 
 
 def _skip(options: argparse.Namespace) -> int:
-    index, name = options.index, options.directory
+    index = options.index
+    name = options.directory
     with OfflineNode(name) as node:
         entry = _checked(node, options)
     if entry is None:
@@ -201,7 +204,8 @@ def _checked(node: OfflineNode, options: argparse.Namespace) -> Entry | None:
 
     Raises Refused if the entry must not be skipped.
     """
-    index, name = options.index, options.directory
+    index = options.index
+    name = options.directory
     newest = node.manifests[-1].index if node.manifests else 0
     if index <= max(newest, node.journal.first_index - 1):
         raise Refused(

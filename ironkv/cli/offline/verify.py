@@ -107,7 +107,8 @@ def check(directory: Path, report: Report) -> Findings:
         return found
     with node:
         found.cluster, found.node = str(node.identity.get("cluster")), str(node.identity["node"])
-        found.committed, found.last = node.committed, node.last
+        found.committed = node.committed
+        found.last = node.last
         _check_journal(node, found, report)
         _check_snapshots(node, found, report)
         if not found.problems:

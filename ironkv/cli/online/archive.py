@@ -67,7 +67,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     forgetting = add_command(actions, "forget", "Tell the nodes that an archive is no longer written", forget)
     for each in (running, listing, verifying, forgetting):
         each.add_argument("archive", type=backups.url, metavar="URL", help="location of the archive")
-    running.epilog, verifying.epilog = RUN_EPILOG, VERIFY_EPILOG
+    running.epilog = RUN_EPILOG
+    verifying.epilog = VERIFY_EPILOG
     defaults = Policy()
     running.add_argument(
         "--node", type=_address, action="append", default=[], metavar="HOST:PORT",
@@ -107,7 +108,8 @@ def _address(text: str) -> tuple[str, int]:
 
 
 def run(options: argparse.Namespace) -> int:
-    first, keys = connection.access(options), backups.recipients(options)
+    first = connection.access(options)
+    keys = backups.recipients(options)
     seeds = [first, *(replace(first, host=host, port=port) for host, port in options.node)]
     archive = Archive(Bucket(options.archive, create=True), recipients=keys)
     options.askpass = False  # it has been asked
@@ -190,7 +192,8 @@ def show(options: argparse.Namespace) -> int:
 
 
 def _show(options: argparse.Namespace, archive: Archive, catalog: Catalog) -> dict[str, Any]:
-    problems, is_encrypted = catalog.problems(), bool(archive.description and archive.description.encrypted)
+    problems = catalog.problems()
+    is_encrypted = bool(archive.description and archive.description.encrypted)
     if not options.json:
         contents = f"{counted(catalog.objects, 'object')}, {size(catalog.size)}{', encrypted' * is_encrypted}"
         line(f"{archive.bucket.url}: cluster {archive.cluster_id or 'unknown'}, {contents}")
@@ -204,7 +207,8 @@ def _show(options: argparse.Namespace, archive: Archive, catalog: Catalog) -> di
 
 
 def verify(options: argparse.Namespace) -> int:
-    keys, is_sharded = backups.identities(options), False
+    keys = backups.identities(options)
+    is_sharded = False
 
     def work(archive: Archive, catalog: Catalog) -> dict[str, Any]:
         nonlocal is_sharded
@@ -239,7 +243,9 @@ def _verify_together(options: argparse.Namespace, keys: Keys, facts: dict[str, A
 
 def _verify(options: argparse.Namespace, archive: Archive, catalog: Catalog) -> tuple[dict[str, Any], bool]:
     """Verify one archive. Return its facts, and whether it is that of a shard."""
-    manifest, is_shard, url = None, False, archive.bucket.url
+    manifest = None
+    is_shard = False
+    url = archive.bucket.url
     with output.progress(options.quiet) as report:
         verdict = verification.verify(archive, catalog, report, latest=options.latest)
         with verdict.noting(), TemporaryDirectory(prefix="ironkv-verify-") as folder:

@@ -58,7 +58,8 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _make(options: argparse.Namespace) -> int:
-    keys, began = backups.recipients(options), time.monotonic()
+    keys = backups.recipients(options)
+    began = time.monotonic()
     if not (options.file and options.file.is_dir()):
         Destination(options.file, force=options.force)  # wrong arguments show before any connection
     way = access(options)

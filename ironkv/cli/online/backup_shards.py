@@ -156,10 +156,12 @@ def _fetch_all(way: Access, status: Status, folder: Path, keys: Keys, *, only_le
 def _connect(way: Access, shard: Shard, *, only_leader: bool) -> Client:
     """Connect to a shard's leader, or else to any of its nodes. Raises Refused."""
     nodes = [replace(way, host=each.host, port=each.port, name=each.id) for each in shard.members]
-    why, reached = "none of its nodes knows a leader", None
+    why = "none of its nodes knows a leader"
+    reached = None
     for node in nodes:
         try:
-            leader, reached = node.to_leader(), node
+            leader = node.to_leader()
+            reached = node
             if leader is not None:
                 return leader.connect(timeout=backup_file.TIMEOUT_S)
         except (Unreachable, ErrorReply) as error:

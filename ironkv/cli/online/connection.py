@@ -60,7 +60,8 @@ def url(text: str) -> Url:
     wrong = argparse.ArgumentTypeError(f"must have the form {URL_FORM}, or rediss://... for TLS")
     try:
         parts = urlsplit(text)
-        name, port = host(parts.hostname or ""), 6379 if parts.port is None else parts.port
+        name = host(parts.hostname or "")
+        port = 6379 if parts.port is None else parts.port
     except (ValueError, argparse.ArgumentTypeError):
         raise wrong from None
     scheme = re.fullmatch("(?:redis|valkey)(s?)", parts.scheme)
@@ -83,9 +84,12 @@ class _SetFromUrl(argparse.Action):
         flag: str | None = None,
     ) -> None:
         assert isinstance(given, Url)
-        options.url, options.host, options.port = given, given.host, given.port
+        options.url = given
+        options.host = given.host
+        options.port = given.port
         if given.password is not None:
-            options.user, options.password = given.user, given.password
+            options.user = given.user
+            options.password = given.password
         elif given.user:  # redis://PASSWORD@HOST
             options.password = given.user
         if given.tls:

@@ -124,7 +124,8 @@ def _items(
 
 def _into_cluster(options: argparse.Namespace) -> int:
     began = time.monotonic()
-    cluster, skipped = Cluster(access(options)), Skipped()
+    cluster = Cluster(access(options))
+    skipped = Skipped()
     todo = Import(cluster, replace=options.replace)
     try:
         with (
@@ -149,7 +150,9 @@ def _into_directories(options: argparse.Namespace) -> int:
     """Create the data directories of a new cluster that contains the file's keys."""
     began = time.monotonic()
     nodes: dict[str, Path] = options.into
-    machine, expired, skipped = StateMachine(), 0, Skipped()
+    machine = StateMachine()
+    expired = 0
+    skipped = Skipped()
     machine.keyspace.advance(time.time_ns() // 1_000_000)
     with output.progress(options.quiet) as report, _opened(options, skipped, report) as contents:
         for item in _items(options, contents, report, lambda: sum(map(len, machine.keyspace.used()))):

@@ -124,7 +124,8 @@ class Cluster:
         try:
             is_new = self._client is None
             if self._client is None:
-                self._client, self._db = self._way.connect(timeout=CLIENT_TIMEOUT_S), 0
+                self._client = self._way.connect(timeout=CLIENT_TIMEOUT_S)
+                self._db = 0
                 self._learn_nodes(self._client)
                 self._has_worked = True
             if is_new or repeated.tried_in:
@@ -270,7 +271,9 @@ class Import:
 
     def flush(self) -> None:
         """Send the batch. Raises Refused."""
-        batch, self._batch, self._size = self._batch, [], 0
+        batch = self._batch
+        self._batch = []
+        self._size = 0
         if batch and self._compares_first:
             batch = self._without_equal(batch)
         options = [b"ABSTTL", *([b"REPLACE"] if self._replace else [])]
@@ -365,13 +368,15 @@ def parts(key: bytes, value: Value) -> Iterator[Command]:
     assert name is not None
     pieces = Hash.pieces(value, PART_ITEMS) if isinstance(value, Hash) else value.pieces(PART_ITEMS)
     words = (word for piece in pieces for word in piece)
-    command, size = [name, key], 0
+    command = [name, key]
+    size = 0
     for group in _groups(words, value.type_name):
         command += group
         size += sum(map(len, group))
         if size >= PART_BYTES or len(command) > PART_ITEMS:
             yield command
-            command, size = [name, key], 0
+            command = [name, key]
+            size = 0
     if len(command) > 2:
         yield command
     if isinstance(value, Hash):

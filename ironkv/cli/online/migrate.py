@@ -127,7 +127,8 @@ def _source(options: argparse.Namespace, status: Status | None = None) -> Access
     """Return access to the source: as given, or as the cluster knows it. Raises Refused, OSError."""
     url: connection.Url | None = options.source
     if url is None and status is not None:
-        user, tls = status.get("migration_user", ""), status.get("migration_tls") == "1"
+        user = status.get("migration_user", "")
+        tls = status.get("migration_tls") == "1"
         url = connection.url(f"redis{'s' * tls}://{quote(user)}@{status['migration_source']}")
     if url is None:
         raise WrongUsage(f"name the source: {connection.URL_FORM}")
@@ -145,7 +146,8 @@ class Target:
 
     def leader(self) -> Access:
         """Wait for a leader and return access to it. Raises OSError."""
-        give_up, why = time.monotonic() + LEADER_S, "there is no leader"
+        give_up = time.monotonic() + LEADER_S
+        why = "there is no leader"
         while time.monotonic() < give_up:
             for way in self._ways:
                 leader = None
@@ -259,7 +261,8 @@ def _product(fields: Status) -> str:
 
 def summary(status: Status) -> str:
     """Describe a migration for the cluster's status, from the leader's INFO; empty without one."""
-    state, source = status.get("migration_state", "none"), status.get("migration_source")
+    state = status.get("migration_state", "none")
+    source = status.get("migration_source")
     if state == "none":
         return ""
     if state == "stopped":
@@ -274,7 +277,8 @@ def _progress(status: Status) -> str:
         return f"no connection to the source: {trouble}"
     if status.get("migration_bytes", "0") == "0":
         return "waiting until the source sends its keys"
-    keys, total = int(status["migration_keys"]), int(status.get("migration_total_keys", 0))
+    keys = int(status["migration_keys"])
+    total = int(status.get("migration_total_keys", 0))
     of = f" of {total:,}" if total else ""
     size = output.size(int(status.get("migration_bytes", 0)))
     rate = int(status.get("migration_keys_per_second", 0))

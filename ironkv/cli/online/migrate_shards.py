@@ -164,7 +164,8 @@ def _check_functions(pairs: Sequence[tuple[Target, Node]]) -> None:
 
 
 def _follow(target: Target, primary: Node) -> None:
-    source, status = primary.access, target.status()
+    source = primary.access
+    status = target.status()
     if status.get("migration_source", primary.address) != primary.address:
         # Its copy may hold writes that the new primary never had.
         target.leader.call("IRONKV", "FOLLOW", "NO", "ONE", "DISCARD")
@@ -194,7 +195,8 @@ def _running(target: Target) -> Fields:
 
 def _watch(pairs: Sequence[tuple[Target, Node]], describe: Callable[[Fields], str]) -> int:
     """Show the progress until all shards follow, and return the number of transferred keys."""
-    looks, looked_at = 0, time.monotonic()
+    looks = 0
+    looked_at = time.monotonic()
     while True:
         statuses = {target.name: _running(target) for target, _ in pairs}
         behind = {
@@ -204,7 +206,8 @@ def _watch(pairs: Sequence[tuple[Target, Node]], describe: Callable[[Fields], st
         }
         if not behind or time.monotonic() - looked_at >= LOOK_EVERY_S:
             _look_again(pairs)
-            looks, looked_at = looks + 1, time.monotonic()
+            looks = looks + 1
+            looked_at = time.monotonic()
             for name, status in behind.items() if looks % 2 else ():
                 output.line(f"{name}: {describe(status)}")
         if not behind:
@@ -244,7 +247,9 @@ class _Link:
     """Shard that follows a primary, with a connection to that primary. The constructor raises Refused."""
 
     def __init__(self, target: Target, primary: Node, source: Client, *, force: bool) -> None:
-        self.target, self._primary, self._source = target, primary, source
+        self.target = target
+        self._primary = primary
+        self._source = source
         self.missing_bytes()
         self.fence = Fence(source)
         self.fence.check(force=force)

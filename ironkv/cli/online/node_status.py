@@ -61,7 +61,8 @@ def ask_node(
         return NodeStatus(
             node_id, host, port, why=f"{host}:{port}: {getattr(error, 'strerror', None) or error}"
         )
-    middle, half = (sent_us + back_us) // 2, (back_us - sent_us) // 2
+    middle = (sent_us + back_us) // 2
+    half = (back_us - sent_us) // 2
     return NodeStatus(
         fields.get("ironkv_node_id", node_id), host, port, fields, members, "", config, middle, half
     )

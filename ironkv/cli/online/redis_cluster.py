@@ -38,7 +38,8 @@ class Node(NamedTuple):
 
     @property
     def address(self) -> str:
-        host, port = self.access.host, self.access.port
+        host = self.access.host
+        port = self.access.port
         return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 

@@ -102,7 +102,9 @@ class Copy:
 
     def copy_all(self) -> None:
         """Copy all keys, and delete those that only the cluster has. An earlier attempt has copied them."""
-        counts, done, shown_at = _databases(self._source.call("INFO", "keyspace")), 0, -SHOW_EVERY_S
+        counts = _databases(self._source.call("INFO", "keyspace"))
+        done = 0
+        shown_at = -SHOW_EVERY_S
         if max(counts, default=0) >= DATABASES:
             raise OSError(f"the source uses database {max(counts)}, IronKV has {DATABASES} databases")
         for database in counts:
@@ -164,7 +166,8 @@ class Copy:
             replies: list[Any] = self._source.pipeline(
                 [[each, key] for key in part for each in ("DUMP", name)]
             )
-            commands, size = [], 0
+            commands = []
+            size = 0
             for key, value, time_ms in zip(part, replies[::2], replies[1::2], strict=True):
                 if isinstance(value, ErrorReply) or isinstance(time_ms, ErrorReply):
                     raise OSError(f"the source refuses to copy key {key!r}: {value}")
@@ -276,7 +279,8 @@ def _write(cluster: Cluster, database: int, commands: list[list[Any]]) -> list[A
 @contextlib.contextmanager
 def _publishing(source: Client) -> Iterator[bool]:
     """Let the source publish keyspace events during the block. Yield whether it certainly does."""
-    name, before = "notify-keyspace-events", None
+    name = "notify-keyspace-events"
+    before = None
     with contextlib.suppress(ErrorReply):
         before = mapped(source.call("CONFIG", "GET", name)).get(name)
     if before is None or ("K" in before and "A" in before):

@@ -105,8 +105,10 @@ def check_first(first: Leader) -> None:
 
 def check_new(first: Leader, new: Leader) -> None:
     """Raise Refused unless a cluster can become a further shard."""
-    status, own = shards.current_status(first), shards.current_status(new)
-    ours, theirs = shard_checks.nodes_of(first), shard_checks.nodes_of(new)
+    status = shards.current_status(first)
+    own = shards.current_status(new)
+    ours = shard_checks.nodes_of(first)
+    theirs = shard_checks.nodes_of(new)
     if own is None and status is not None and _is_at(status.named(new.name), new):
         raise Refused(LOST.format(name=new.name))
     if status is None and own is not None and _is_at(own.named(first.name), first):
@@ -142,7 +144,8 @@ class Change:
     """Transfers of slots, which follow the moves that are under way."""
 
     def __init__(self, options: argparse.Namespace, first: Leader) -> None:
-        self._options, self._first = options, first
+        self._options = options
+        self._first = first
         self.status = current(first)
         self.earlier = shard_plan.under_way(self.status)
         self.owners = shard_plan.after(shard_plan.owners(self.status), self.earlier)

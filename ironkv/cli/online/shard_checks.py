@@ -70,7 +70,8 @@ def steps_to_shard(leader: Leader, nodes: Sequence[NodeStatus]) -> Iterator[str]
 
 def steps_to_join(first: Sequence[NodeStatus], new: Sequence[NodeStatus]) -> Iterator[str]:
     """Yield what else must be done before a cluster can become a further shard."""
-    ours, theirs = leader_of(first), leader_of(new)
+    ours = leader_of(first)
+    theirs = leader_of(new)
     if ours is None or theirs is None:
         yield "Wait until both clusters have a leader."
         return

@@ -72,7 +72,8 @@ def _to_sizes(before: Owners, sizes: Mapping[str, int]) -> list[Transfer]:
         spare = slots_in(ranges_of(own))[sizes[source] :]
         for target in before:
             if spare and lacking[target] > 0:
-                given, spare = spare[: lacking[target]], spare[lacking[target] :]
+                given = spare[: lacking[target]]
+                spare = spare[lacking[target] :]
                 lacking[target] -= len(given)
                 transfers.append(Transfer(source, target, own & bits_of([(given[0], given[-1])])))
     return transfers

@@ -111,7 +111,8 @@ def _access(options: argparse.Namespace) -> Access:
 @contextlib.contextmanager
 def _first(options: argparse.Namespace) -> Iterator[Leader]:
     """Provide the leader of the first shard. Raises Refused if that shard is known to be lost."""
-    way, directory = _access(options), _directory(options)
+    way = _access(options)
+    directory = _directory(options)
     nodes = [way] if directory is None else [node.access for node in directory.open().nodes]
     with shards.first_leader(way) as first:
         shard_changes.check_not_lost(first, nodes)
@@ -173,7 +174,8 @@ def _described(shard: Shard, way: Access) -> dict[str, Any]:
         stopped = node.info.get("shard_stopped") or None
         lost = shard_changes.is_lost(link)
         leader = {"id": link.access.name, "host": link.access.host, "port": link.access.port}
-        keys, memory = shard_checks.keys_by_database(node).get(0, 0), node.number("used_memory")
+        keys = shard_checks.keys_by_database(node).get(0, 0)
+        memory = node.number("used_memory")
     return {
         "name": shard.name, "slots": format_ranges(shard.slots), "slot_count": shard.slot_count, "keys": keys,
         "used_memory": memory, "leader": leader, "lost": lost, "stopped": stopped,
@@ -246,7 +248,8 @@ def add(options: argparse.Namespace) -> int:
 
 
 def _add_running(options: argparse.Namespace, first: Leader, new: Leader) -> int:
-    status, own = shards.current_status(first), shards.current_status(new)
+    status = shards.current_status(first)
+    own = shards.current_status(new)
     if status is None:
         shard_changes.check_first(first)
     if not (status and own and status.named(new.name) and shards.belong_together(first, new)):

@@ -26,7 +26,8 @@ def run(options: argparse.Namespace) -> int:
     way = access(options)
     nodes = {f"{way.host}:{way.port}": way}
     with way.connect() as client:
-        members, status = maps(client.call("RAFT", "MEMBERS")), status_of(client) if options.all else None
+        members = maps(client.call("RAFT", "MEMBERS"))
+        status = status_of(client) if options.all else None
     if options.all and status is not None and status.in_map:
         nodes = {
             f"{shard.name}/{each.id}": replace(way, host=each.host, port=each.port, name=each.id)

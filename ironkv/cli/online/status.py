@@ -89,7 +89,8 @@ def _watch(way: Access, every_s: float, *, as_json: bool) -> int:
 
     If the queried node fails, another one is queried.
     """
-    known, status = [way], 1
+    known = [way]
+    status = 1
     live = Live(console=output.out, auto_refresh=False) if output.out.is_terminal and not as_json else None
     try:
         with live or contextlib.nullcontext():
@@ -218,7 +219,8 @@ def _is_database(name: str) -> bool:
 
 
 def _shown(nodes: Sequence[NodeStatus]) -> Group:
-    leader, found = leader_of(nodes), problems(nodes)
+    leader = leader_of(nodes)
+    found = problems(nodes)
     if leader and not found:
         others = f", and all {len(nodes)} nodes are healthy" if len(nodes) > 1 else " and is healthy"
         healthy = f"✓ {leader.id} leads in term {leader.number('raft_term')}{others}"
@@ -243,9 +245,12 @@ def _notes(nodes: Sequence[NodeStatus]) -> list[str]:
 
 
 def _shown_shards(shards: AllShards) -> Group:
-    status, rows, notes = shards.status, [], _findings(shards, Level.WARNING)
+    status = shards.status
+    rows = []
+    notes = _findings(shards, Level.WARNING)
     for name, nodes in shards.nodes.items():
-        shard, leader = status.named(name), leader_of(nodes)
+        shard = status.named(name)
+        leader = leader_of(nodes)
         own = [_cells(node, leader) for node in nodes] or [{}]
         own[0] |= {"shard": escape(name), "slots": f"{shard.slot_count:,}" if shard else "none"}
         rows += own

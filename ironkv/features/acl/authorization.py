@@ -157,7 +157,8 @@ class Authorizer(Feature):
         if _is_unrestricted(client, user):
             client.leave(Guard)
             return
-        guard, permissions = client.state(Guard), None if user is None else permissions_of(user)
+        guard = client.state(Guard)
+        permissions = None if user is None else permissions_of(user)
         if guard is None or guard.permissions is not permissions:
             client.enter(Guard(permissions))
 
@@ -178,7 +179,8 @@ class Authorizer(Feature):
         Only now is it known whether the default user needs a password, and whether that is the configured
         one.
         """
-        was_loading, self._is_loading = self._is_loading, self.group.loading
+        was_loading = self._is_loading
+        self._is_loading = self.group.loading
         if was_loading and not self.group.loading:
             for client in [*self.server.clients.by_id.values()]:
                 if client.leave(_GavePassword) is None or not self.accounts.setting_counts:
@@ -230,7 +232,8 @@ class Authorizer(Feature):
 
     def _log_denial(self, client: Client, denial: Denial) -> None:
         in_multi = client.in_exec or any("x" in state.flags for state in client.states)
-        line, now_ms = line_of(client, self.group.cron.now_s), time.time_ns() // 1_000_000
+        line = line_of(client, self.group.cron.now_s)
+        now_ms = time.time_ns() // 1_000_000
         context = b"multi" if in_multi else b"toplevel"
         self.accounts.log.add(denial.reason, context, denial.object, denial.user, line, now_ms)
 

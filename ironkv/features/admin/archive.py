@@ -33,7 +33,9 @@ class Archives(Feature):
         of its log, applied index, entries as MessagePack]. A shard adds its name, or b"" if it is the first,
         and the id of its map.
         """
-        first, group, future = _index(args[2]), self.group, ReplyFuture()
+        first = _index(args[2])
+        group = self.group
+        future = ReplyFuture()
 
         def confirmed(is_current: bool) -> None:
             if not (cluster_id := self._cluster_id()):

@@ -53,7 +53,8 @@ class ConfigCommands(Feature):
     def config_set(self, client: Client, args: Args) -> Reply:
         """Change all the given settings or none: CONFIG SET parameter value [parameter value ...]."""
         wanted = parse_set(args)
-        changes, logged = changes_of(self.settings, wanted), logged_item(wanted)
+        changes = changes_of(self.settings, wanted)
+        logged = logged_item(wanted)
         if logged and client.in_exec:
             what = "requirepass" if logged[0] == b"ACL" else "encoding limits"
             raise CommandError(f"ERR CONFIG SET failed - {what} cannot be set in a transaction")

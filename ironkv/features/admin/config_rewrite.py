@@ -72,7 +72,8 @@ def rewritten_redis_conf(name: str, data: bytes, settings: Settings, keys: Itera
     appended, because the last one counts.
     """
     changes = Translation(redis_conf.read(name, data)).changes
-    lines, added = data.split(b"\n"), dict[bytes, None]()
+    lines = data.split(b"\n")
+    added = dict[bytes, None]()
     end = b"\r" if lines[0].endswith(b"\r") else b""
     for key in keys:
         old = next((each for each in reversed(changes) if key in changes[each]), None)

@@ -54,7 +54,8 @@ class ConnectionCommands(Feature):
         name: bytes | None = None
         position = 2
         while position < len(args):
-            option, more = args[position].upper(), len(args) - 1 - position
+            option = args[position].upper()
+            more = len(args) - 1 - position
             if option == b"AUTH" and more >= 2:
                 user = args[position + 1], args[position + 2]
                 position += 3

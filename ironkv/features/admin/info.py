@@ -103,7 +103,8 @@ class Info(Feature):
 
     @reports("server")
     def _server(self) -> Fields:
-        uptime_s, system = self.uptime_s, platform.uname()
+        uptime_s = self.uptime_s
+        system = platform.uname()
         yield "redis_version", REDIS_VERSION
         yield "ironkv_version", self.version
         yield "ironkv_node_id", self.settings.node.id
@@ -191,7 +192,8 @@ class Info(Feature):
     @reports("host")
     def _host(self) -> Fields:
         """Yield what the machine provides to this process; `ironkv doctor` reads it."""
-        group, settings = self.group, self.settings
+        group = self.group
+        settings = self.settings
         facts = {
             **host_info(Path(settings.node.data_dir), group.persistence.writer.took, group.stats.loop_lag),
             "disk_reserve": group.persistence.disk.space.reserve,
@@ -212,7 +214,8 @@ class Info(Feature):
         for database in self.keyspace.used():
             count = database.key_count()
             if count:
-                expires, left_ms = database.deadline_count(), database.average_left_ms(now_ms)
+                expires = database.deadline_count()
+                left_ms = database.average_left_ms(now_ms)
                 hashes = len(database.field_deadlines.by_name)
                 stats = f"keys={count},expires={expires},avg_ttl={left_ms},subexpiry={hashes}"
                 yield f"db{database.index}", stats

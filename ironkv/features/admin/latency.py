@@ -69,7 +69,8 @@ class LatencyMonitor(Feature):
     @serves("LATENCY|DOCTOR")
     def latency_doctor(self, client: Client, args: Args) -> Reply:
         """Explain the recorded spikes and name what to check."""
-        min_ms, events = self._latencies.min_ms, self._latencies.events
+        min_ms = self._latencies.min_ms
+        events = self._latencies.events
         if not min_ms:
             text = (
                 "Latency monitoring is off. To record everything that takes longer, send CONFIG SET "
@@ -99,7 +100,8 @@ class LatencyMonitor(Feature):
 
 def _graph(name: str, event: Event, now_s: int) -> str:
     samples = list(event.samples)[-80:]
-    low, high = min(ms for _, ms in samples), max(ms for _, ms in samples)
+    low = min(ms for _, ms in samples)
+    high = max(ms for _, ms in samples)
     steps = [1 + 7 * (ms - low) // max(high - low, 1) for _, ms in samples]
     title = f"{name} - high {high} ms, low {low} ms (all time high {event.worst_ms} ms)"
     rows = ["".join("#" if step >= row else " " for step in steps).rstrip() for row in range(8, 0, -1)]

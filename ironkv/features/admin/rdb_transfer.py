@@ -193,7 +193,8 @@ class RdbTransfer:
         """Write the keys of the current records, and yield after each."""
         assert self._manifest is not None
         assert self._writer is not None
-        path, now_ms = self._group.persistence.snapshots.path, self._manifest.stamp_ms
+        path = self._group.persistence.snapshots.path
+        now_ms = self._manifest.stamp_ms
         for key, record in zip(self._records[::2], self._records[1::2], strict=True):
             content = open_record(path, key, record)
             group = SnapshotStore.group_of(key)
@@ -236,7 +237,9 @@ class RdbTransfer:
         """Work for one slice, unless the client still has to read what it got."""
         if self._ended:
             return
-        client, scheduler, encoded = self._client, self._scheduler, self._encoded
+        client = self._client
+        scheduler = self._scheduler
+        encoded = self._encoded
         if encoded:
             self._send(*encoded)
             encoded.clear()
@@ -259,7 +262,8 @@ class RdbTransfer:
             self._abort(error)
             return
         processed = self._server.statistics.commands_processed
-        commands, self._commands = processed - self._commands, processed
+        commands = processed - self._commands
+        self._commands = processed
         scheduler.call_later(BUSY_PAUSE_S if commands > BUSY_COMMANDS else PAUSE_S, self._step)
 
     def _worked(self, error: BaseException | None) -> None:

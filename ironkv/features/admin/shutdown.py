@@ -81,11 +81,18 @@ class Shutdown(Feature):
 
 def _parse_failover(args: Args) -> tuple[str | None, int, bool]:
     """Parse FAILOVER -> (host, port, whether ABORT is given). Raises CommandError."""
-    host, port, force, abort, timeout_ms, position = None, 0, False, False, 0, 1
+    host = None
+    port = 0
+    force = False
+    abort = False
+    timeout_ms = 0
+    position = 1
     while position < len(args):
-        word, more = args[position].upper(), len(args) - position - 1
+        word = args[position].upper()
+        more = len(args) - position - 1
         if word == b"TO" and more >= 2 and host is None:
-            host, port = decode_text(args[position + 1]), integer(args[position + 2])
+            host = decode_text(args[position + 1])
+            port = integer(args[position + 2])
             position += 3
             if position < len(args) and args[position].upper() == b"FORCE":
                 force = True

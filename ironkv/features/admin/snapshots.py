@@ -79,7 +79,8 @@ class Snapshots(Feature):
     def _persistence(self) -> Fields:
         """Yield the persistence fields. The journal takes the place of Redis's append-only file."""
         persistence = self.group.persistence
-        journal, snapshot = persistence.journal.view(), persistence.status()
+        journal = persistence.journal.view()
+        snapshot = persistence.status()
         yield "loading", int(not self.group.is_serving)
         yield "async_loading", 0
         if self.group.loading:

@@ -109,7 +109,8 @@ class Audit(Feature):
             return step(client, command, args)
         if client.pending:
             return False
-        user, count = client.user, len(requests)
+        user = client.user
+        count = len(requests)
 
         def answered(reply: object) -> None:
             results = [result_of(reply)] if queue is None else _results_of_exec(reply, count)

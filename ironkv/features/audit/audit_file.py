@@ -31,7 +31,8 @@ class AuditFile:
 
     def __init__(self, path: str, max_bytes: int) -> None:
         """Create the file if it is missing. Raises Fault."""
-        self._path, self._max_bytes = path, max_bytes
+        self._path = path
+        self._max_bytes = max_bytes
         self._lock = threading.Lock()
         self._credits: dict[Hashable, tuple[float, float]] = {}
         """Records that each kind may still write, and the time in seconds at which that was computed."""

@@ -85,7 +85,8 @@ class Blocking(Feature):
         max_ms = wait_ms(command, args) if self.keyspace.migration is None else None
         if max_ms is None:
             return False
-        client.written_name, args[0] = args[0], command.wire_name
+        client.written_name = args[0]
+        args[0] = command.wire_name
         self._block(Waiter(self, client, command, args), max_ms, try_it=True)
         return True
 
@@ -129,7 +130,8 @@ class Blocking(Feature):
         One that `follows` a write is left out if it would have to run on a draft, or if it is costly and the
         batch is full: `_serve` makes it later.
         """
-        group, admission = self.group, self.server.admission
+        group = self.group
+        admission = self.server.admission
         if waiter.reading is not None:
             waiter.future.idle = False
             group.defer(
@@ -392,7 +394,8 @@ class Blocking(Feature):
         """Retry the waiters of all changed keys."""
         if not self.ready:
             return
-        ready, self.ready = self.ready, {}
+        ready = self.ready
+        self.ready = {}
         self._postponed.clear()
         if not self.group.leading:
             return

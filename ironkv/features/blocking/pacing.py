@@ -59,7 +59,8 @@ class Pacing:
         self._added_ms = self._group.scheduler.steady_ms()
 
     def _check(self) -> None:
-        was_full, now_ms = self._is_full, self._group.scheduler.steady_ms()
+        was_full = self._is_full
+        now_ms = self._group.scheduler.steady_ms()
         for waiter in [each for each in self._unread if not (each.pending or each.client.buffer_sizes()[1])]:
             del self._unread[waiter]
             if not waiter.client.lost:

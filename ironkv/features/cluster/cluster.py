@@ -231,7 +231,8 @@ class ClusterCommands(Feature):
         """CLUSTER GETKEYSINSLOT slot count: list the keys that COUNTKEYSINSLOT counts."""
         self._check_enabled()
         complaint = "ERR Invalid slot or number of keys"
-        slot, maximum = _slot(args[2], complaint), integer(args[3])
+        slot = _slot(args[2], complaint)
+        maximum = integer(args[3])
         if maximum < 0:
             raise CommandError(complaint)
         return [*islice(self._keys(slot), maximum)]
@@ -244,7 +245,8 @@ class ClusterCommands(Feature):
         """
         self._check_enabled()
         database = self.keyspace.database(0)
-        sizes, owned = list(map(len, database.values)), [*compress(range(SLOTS), database.owned)]
+        sizes = list(map(len, database.values))
+        owned = [*compress(range(SLOTS), database.owned)]
         kind = args[2].upper()
         if kind == b"SLOTSRANGE" and len(args) == 5:
             start, end = map(_number_of_slot, args[3:])

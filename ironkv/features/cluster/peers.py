@@ -65,7 +65,8 @@ def own_view(group: Group) -> ShardView:
 
 def peers(group: Group) -> list[Peer]:
     """Return all nodes, with the master first if there ever was one."""
-    settings, raft = group.settings, raft_status(group)
+    settings = group.settings
+    raft = raft_status(group)
     me = settings.node.id
     master = me if is_master(group) else raft.leader or raft.last_leader
     found = [

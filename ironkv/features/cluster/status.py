@@ -111,8 +111,10 @@ def _vote(rules: Configuration, name: str) -> str:
 
 
 def _member(group: Group, name: str) -> Member:
-    core, is_me = group.driver.core, name == group.settings.node.id
-    follower, rules = core.followers.get(name), core.configuration
+    core = group.driver.core
+    is_me = name == group.settings.node.id
+    follower = core.followers.get(name)
+    rules = core.configuration
     return _configured_member(group, name)._replace(
         vote=_vote(rules, name),
         role=core.role.name.lower() if is_me else "leader" if name == core.leader else "follower",

@@ -86,7 +86,8 @@ class Forwarding(Feature):
 
     def _take_transaction(self, client: Client, queue: TransactionQueue) -> bool:
         """Handle EXEC. Return False if this node can run the transaction itself."""
-        forwarded, leading = client.state(ForwardedClient), self.group.leading
+        forwarded = client.state(ForwardedClient)
+        leading = self.group.leading
         watching = forwarded is not None and forwarded.watching
         lost = forwarded is not None and forwarded.watch_lost
         if lost or (watching if leading else client.state(Watching) is not None):
@@ -110,7 +111,8 @@ class Forwarding(Feature):
         finished: Callable[[], None],
     ) -> Run:
         queue = self._transactions.queue_of(commands)
-        own, ping = self._own(client, queue), (TABLE[b"PING"], [b"PING"])
+        own = self._own(client, queue)
+        ping = (TABLE[b"PING"], [b"PING"])
         sent = [ping if position in own else each for position, each in enumerate(commands)]
         return Run(sent, database, finished, queue, own)
 
@@ -143,7 +145,8 @@ class Forwarding(Feature):
 
     def _begin(self, client: Client, run: Run, cached: list[tuple[Command, Args]]) -> None:
         """Suspend a client, and send a run. The client may cache the replies to the commands `cached`."""
-        forwarded, future = self.forwarder.state_of(client), ReplyFuture()
+        forwarded = self.forwarder.state_of(client)
+        future = ReplyFuture()
         if client.state(TrackedClient) is not None:
             run.cached_keys = keys_read(cached)
         future.waits = run.blocks

@@ -134,4 +134,5 @@ class ForwardedClient(State):
     def drop_connection(self) -> None:
         self.number = self.unacknowledged = 0
         if self.watching:
-            self.watching, self.watch_lost = False, True
+            self.watching = False
+            self.watch_lost = True

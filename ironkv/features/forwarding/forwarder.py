@@ -96,7 +96,8 @@ class Forwarder:
 
     def _ask(self, forwarded: ForwardedClient, run: Run) -> None:
         """Send a run to the leader, or resume it there. Without a connected leader, the run waits."""
-        group, client = self._group, forwarded.client
+        group = self._group
+        client = forwarded.client
         self.waiting.pop(forwarded, None)
         if run.ticket is None and run.unblocked is not None:
             self._answer(forwarded, run, *run.unblocked)
@@ -120,14 +121,17 @@ class Forwarder:
             self._last_number = forwarded.number = self._last_number % NUMBERS + 1
             self.connections[forwarded.number], forwarded.peer = forwarded, leader
         forwarded.serial += 1
-        run.term, run.moved_at, run.is_done = group.driver.core.term, None, False
+        run.term = group.driver.core.term
+        run.moved_at = None
+        run.is_done = False
         run.is_running = run.ticket is None
         if run.ticket is not None:
             self._send(leader, [messages.RESUME, forwarded.number, forwarded.serial, run.ticket, run.user])
             return
         flags = messages.NEW * is_new | messages.TRANSACTION * (run.queue is not None)
         about = [run.user, client.name, client.address] if is_new or forwarded.user != run.user else []
-        forwarded.user, requests = run.user, [args for _, args in run.commands]
+        forwarded.user = run.user
+        requests = [args for _, args in run.commands]
         if run.blocks:
             requests = [with_less_time(*run.commands[0], group.scheduler.steady_ms() - run.began_ms)]
             if leader != self._me and group.links.feature_levels.get(leader, 0) < BLOCKED_NOTICES:
@@ -209,7 +213,8 @@ class Forwarder:
             run.is_running = False
         if run.blocks:
             run.deadline = self._group.scheduler.steady_ms() + self._group.patience_ms
-        run.term, run.is_done = 0, False
+        run.term = 0
+        run.is_done = False
         self.waiting[forwarded] = run
 
     def _settle(self, run: Run) -> None:
@@ -328,7 +333,8 @@ class Forwarder:
                 forwarded.client.schedule_flush()
             if run.queue is None:
                 del run.commands[:-refused]
-            run.passed, forwarded.client.is_amid_reply = 0, False
+            run.passed = 0
+            forwarded.client.is_amid_reply = False
             self._wait(forwarded, run)
             self._group.wake()
 
@@ -389,7 +395,8 @@ class Forwarder:
             client.answer(reply)
         if run.queue is not None:
             forwarded.watching = forwarded.watch_lost = False
-        forwarded.run, client.is_amid_reply = None, False
+        forwarded.run = None
+        client.is_amid_reply = False
         if run.cached_keys and (tracked := client.state(TrackedClient)) is not None:
             tracked.distrust(run.cached_keys)
         run.finished()

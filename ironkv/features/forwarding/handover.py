@@ -77,7 +77,8 @@ class Handover:
     """Handover of the requests of this node's own clients."""
 
     def __init__(self, server: Server, forwarder: Forwarder, run_of_transaction: RunOf) -> None:
-        self._group, self._clients = server.group, server.clients.by_id
+        self._group = server.group
+        self._clients = server.clients.by_id
         self._forwarder = forwarder
         self._run_of_transaction = run_of_transaction
         self._led_term = 0
@@ -138,7 +139,8 @@ class Handover:
         """Answer the items of `rest`, which are from `term`, from position `at` to the end of a run."""
         database = 0
         while at < len(rest.items) and not client.lost:
-            item, at = rest.items[at], at + 1
+            item = rest.items[at]
+            at = at + 1
             if isinstance(item, int):
                 database = item
                 continue
@@ -162,7 +164,8 @@ class Handover:
             self._forwarder.begin(self._forwarder.state_of(client), run)
             break
         else:
-            client.pending_bytes, rest.items = 0, []
+            client.pending_bytes = 0
+            rest.items = []
         client.schedule_flush()
         self._group.wake()
 

@@ -60,7 +60,9 @@ class RemoteConnection(Connection):
 
     def __init__(self, remotes: RemoteConnections, peer: str, number: int) -> None:
         super().__init__(remotes.server)
-        self.remotes, self.peer, self.number = remotes, peer, number
+        self.remotes = remotes
+        self.peer = peer
+        self.number = number
         self.attach(cast("asyncio.Transport", _ChannelTransport(self)))
         self.run = 0
         """Number of the current run; 0 for none."""
@@ -81,7 +83,10 @@ class RemoteConnection(Connection):
 
     def begin(self, run: int, requests: list[Args], size: int) -> None:
         """Run requests of `size` bytes. The previous run must be finished."""
-        self.run, self._refused, self._mixed, self.unread = run, 0, False, 0
+        self.run = run
+        self._refused = 0
+        self._mixed = False
+        self.unread = 0
         if self.enqueue(requests, size):
             self.server.loop.run(self)
         self.schedule_flush()
@@ -176,7 +181,8 @@ class _ChannelTransport:
     def __init__(self, remote: RemoteConnection) -> None:
         self._remote = remote
         self.write = remote.write
-        self.close, self.abort = remote.end, remote.break_off
+        self.close = remote.end
+        self.abort = remote.break_off
 
     def get_extra_info(self, name: str) -> None:
         return None
@@ -293,13 +299,16 @@ class RemoteConnections(Feature):
             self._remotes[peer, number] = remote
         if client_info:
             remote.user, remote.name, remote.address = client_info
-        remote.db_index, remote.proto = database, proto
+        remote.db_index = database
+        remote.proto = proto
         # The client's node has checked its permissions, but its users may be out of date.
         self._authorizer.renew_guard(remote)
         remote.leave(DividedRun)
         remote.names_index = record is not None
         if record is not None:
-            ticket, term, count = _ticket(*record[0]), record[1], record[2]
+            ticket = _ticket(*record[0])
+            term = record[1]
+            count = record[2]
             if (error := self._sessions.begin(remote, ticket, term, count, remote.interrupt)) is not None:
                 self.group.channel.send(peer, [REFUSED, number, run, error is NO_SESSION])
                 return

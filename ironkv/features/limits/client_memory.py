@@ -77,7 +77,8 @@ class ClientMemory(Feature):
         """Count all traffic since the last call. Small requests and replies do not call `Clients.grew`."""
         self._renew_maximum()
         statistics = self.server.statistics
-        before, self._traffic = self._traffic, PARSED_FACTOR * statistics.bytes_in + statistics.bytes_out
+        before = self._traffic
+        self._traffic = PARSED_FACTOR * statistics.bytes_in + statistics.bytes_out
         self._clients.grew(abs(self._traffic - before))  # CONFIG RESETSTAT lowers the counters
 
     def _reset_statistics(self) -> None:
@@ -95,7 +96,8 @@ def evict(clients: Iterable[Client], maximum: int) -> tuple[int, int]:
     bytes that the others need.
     """
     sizes = {client: client.memory for client in clients}
-    used, evicted = sum(sizes.values()), 0
+    used = sum(sizes.values())
+    evicted = 0
     for client in sorted(sizes, key=sizes.__getitem__, reverse=True) if used > maximum else ():
         if used > maximum and sizes[client] and not client.no_evict:
             log.warning("%s evicted: the clients' buffers exceed maxmemory-clients", client.address)

@@ -74,7 +74,9 @@ class _Bucket:
     __slots__ = ("at_s", "bytes", "commands")
 
     def __init__(self, commands: float, size: float, at_s: float) -> None:
-        self.commands, self.bytes, self.at_s = commands, size, at_s
+        self.commands = commands
+        self.bytes = size
+        self.at_s = at_s
 
 
 class Advance(State):
@@ -132,7 +134,8 @@ class RateLimits(Feature):
             advance.commands -= len(requests)
             advance.bytes -= size
             return requests
-        rates, now_s = self.rates, time.monotonic()
+        rates = self.rates
+        now_s = time.monotonic()
         address = client.address.rpartition(":")[0]
         wanted = len(requests)
         within = allowed = self._take(
@@ -224,7 +227,8 @@ class RateLimits(Feature):
             if bucket is not None:
                 bucket.commands -= commands if max_commands else 0
                 bucket.bytes -= size if max_bytes else 0
-        advance.commands, advance.bytes = commands, size
+        advance.commands = commands
+        advance.bytes = size
 
     def _take(self, source: Hashable, commands: int, size: int, count: int, taken: int, now_s: float) -> int:
         """Take the tokens for a chunk. Return how many of its commands are allowed."""
@@ -247,7 +251,8 @@ class RateLimits(Feature):
             if len(self._buckets) >= KNOWN_MAX:
                 self._forget(now_s)
             bucket = self._buckets[source] = _Bucket(commands * burst, size * burst, now_s)
-        passed, bucket.at_s = max(0.0, now_s - bucket.at_s), now_s
+        passed = max(0.0, now_s - bucket.at_s)
+        bucket.at_s = now_s
         bucket.commands = min(commands * burst, bucket.commands + commands * passed)
         bucket.bytes = min(size * burst, bucket.bytes + size * passed)
         return bucket

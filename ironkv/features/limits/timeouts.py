@@ -34,7 +34,8 @@ class Timeouts(Feature):
 
     def check(self) -> None:
         """Close the clients that exceed a limit."""
-        clients, settings = self.server.clients.by_id.values(), self.settings
+        clients = self.server.clients.by_id.values()
+        settings = self.settings
         if settings.server.timeout:
             close_idle(clients, self.group.cron.now_s, settings.server.timeout)
         if settings.limits.client_output_buffer_limit:

@@ -66,7 +66,8 @@ class CountedMemory:
     def without_buffers(self, share: float = USUAL) -> int:
         """Return the bytes of the process without its buffers."""
         # The journal's thread may free its buffers during a measurement, so they are also read before it.
-        log_bytes, before = self._log_bytes(), process_memory.measurements
+        log_bytes = self._log_bytes()
+        before = process_memory.measurements
         used = process_memory.bytes(share)
         if process_memory.measurements != before:
             self.measurements += 1
@@ -80,13 +81,15 @@ class CountedMemory:
             return None
         if not self._tolerance:
             process_memory.forget()  # the last measurement may be older than the start
-        keyspace, before = self._keyspace, self.measurements
+        keyspace = self._keyspace
+        before = self.measurements
         rest = self.without_buffers(share) - keys
         if self.measurements != before:  # else deleted keys may still count
             # A snapshot in progress may hold deleted keys, and so do databases that were cleared just now.
             is_exact = (keyspace.before_write is None or not self._tolerance) and not keyspace.cleared_share()
             if is_exact and abs(rest - self._rest) >= self._tolerance:
-                self._rest, self._tolerance = rest, FLUCTUATION
+                self._rest = rest
+                self._tolerance = FLUCTUATION
         return self._rest + keys
 
     def _keys_bytes(self) -> int | None:

@@ -74,10 +74,12 @@ class Emptied:
 
     def check(self) -> None:
         """Return memory if that is due. Call it once a second."""
-        group, keyspace = self._server.group, self._keyspace
+        group = self._server.group
+        keyspace = self._keyspace
         now_s = group.cron.now_s
         changes = keyspace.changes + keyspace.expired + keyspace.expired_fields + keyspace.clears
-        is_quiet, self._changes = abs(changes - self._changes) <= QUIET, changes
+        is_quiet = abs(changes - self._changes) <= QUIET
+        self._changes = changes
         # A snapshot in progress may still hold deleted keys.
         is_freed = not (group.loading or keyspace.pending_free) and keyspace.before_write is None
         if not (is_quiet and is_freed) or changes == self._changes_when_returned or now_s < self._next_s:
@@ -88,7 +90,8 @@ class Emptied:
             self._changes_when_asked = changes
             if drop_log_caches(group):
                 return
-        self._changes_when_returned, self._next_s = changes, now_s + PAUSE_S
+        self._changes_when_returned = changes
+        self._next_s = now_s + PAUSE_S
         try:
             self._gather()
         except Exception as error:
@@ -97,7 +100,8 @@ class Emptied:
 
     def _gather(self) -> None:
         """Replace the small objects that lie between the deleted keys by equal ones that lie together."""
-        server, stats = self._server, self._server.group.stats
+        server = self._server
+        stats = self._server.group.stats
         scattered: list[deque[Any] | dict[Any, Any]] = [server.group.persistence.compaction.marks]
         scattered += stats.history, stats.commits.counts, stats.applies.counts, stats.batches.counts
         scattered += [command.usage.counts for command in every() if command.usage.counts]

@@ -111,7 +111,8 @@ class Eviction(ReplyReceiver):
 
     def configure(self) -> None:
         """Apply the settings, and evict keys if the limit is exceeded now."""
-        limits, chooser = self._limits, self._chooser
+        limits = self._limits
+        chooser = self._chooser
         names: dict[int, str] = dict.fromkeys(range(DATABASES), limits.maxmemory_policy)
         words = iter(limits.maxmemory_policy_by_db.split())
         names |= {int(database): policy for database, policy in zip(words, words, strict=True)}
@@ -128,7 +129,8 @@ class Eviction(ReplyReceiver):
 
     def _make_accesses(self, index: int) -> AccessTimes | AccessFrequencies | None:
         """Return new records of uses for a database if its policy needs them, else None."""
-        policy, now_ms = self._chooser.policies[index], int(clock.boot_ms())
+        policy = self._chooser.policies[index]
+        now_ms = int(clock.boot_ms())
         if policy is None or policy.order not in ("lru", "lrm", "lfu"):
             return None
         if policy.order == "lrm":
@@ -175,7 +177,8 @@ class Eviction(ReplyReceiver):
         self._evict()
 
     def _measure(self) -> None:
-        keyspace, memory = self._keyspace, self._memory
+        keyspace = self._keyspace
+        memory = self._memory
         self._clears = keyspace.clears
         memory.notice_clears()
         counted = memory.of_few_keys()
@@ -185,7 +188,8 @@ class Eviction(ReplyReceiver):
             return
         if keyspace.before_write is not None:
             return  # the snapshot in progress still holds deleted values
-        limit, before = self._limits.maxmemory, memory.measurements
+        limit = self._limits.maxmemory
+        before = memory.measurements
         used = memory.of_process(SOON if self._may_be_far_off else SHARE)
         has_grown = used > max(limit, (self._measured or 0) + max(limit // 64, NOTICEABLE))
         if has_grown and memory.measurements == before:
@@ -239,7 +243,8 @@ class Eviction(ReplyReceiver):
         if self._group.abort_hold is not None:
             return  # a script changes the records of uses in another thread
         victims = self._choose(excess)
-        was_exhausted, self._exhausted = self._exhausted, not victims
+        was_exhausted = self._exhausted
+        self._exhausted = not victims
         if self._exhausted != was_exhausted:
             self._on_exhausted()
         # A key that a client is writing now must not disappear right after the reply.
@@ -285,7 +290,8 @@ class Eviction(ReplyReceiver):
     def _choose(self, wanted: float, maximum: int = 0, spared: Collection[bytes] = ()) -> Victims:
         """Return keys to evict: about `wanted` bytes, at most `maximum` or `KEYS_MAX`, none of `spared`."""
         victims: dict[Database, dict[bytes, None]] = {}
-        count, maximum = 0, maximum or KEYS_MAX
+        count = 0
+        maximum = maximum or KEYS_MAX
         while (left := ceil(wanted / self._key_bytes) - count) > 0 and count < maximum:
             found = self._chooser.coldest(min(left, maximum - count) + len(spared))
             if spared:
@@ -304,7 +310,8 @@ class Eviction(ReplyReceiver):
             for database, keys in found.items():
                 left = max(ceil(wanted / self._key_bytes) - count, 0)
                 victims.setdefault(database, {}).update(dict.fromkeys(keys[:left]))
-            before, count = count, sum(map(len, victims.values()))
+            before = count
+            count = sum(map(len, victims.values()))
             if count == before:
                 break
         return {database: [*keys] for database, keys in victims.items()}

@@ -47,7 +47,8 @@ class Memory(Feature):
 
     def __init__(self, server: Server) -> None:
         super().__init__(server)
-        group, cron = self.group, self.group.cron
+        group = self.group
+        cron = self.group.cron
         self._admission = server.admission
         self._admission.memory = self
         self.counted = CountedMemory(
@@ -119,7 +120,8 @@ class Memory(Feature):
     # -- reports
 
     def usage(self) -> Usage:
-        used, of_buffers = self.counted.of_few_keys(), 0
+        used = self.counted.of_few_keys()
+        of_buffers = 0
         if used is None:
             used = self.counted.without_buffers() + self.counted.buffers
             of_buffers = self.counted.buffers
@@ -127,7 +129,9 @@ class Memory(Feature):
 
     @reports("memory")
     def _info(self) -> Fields:
-        usage, keyspace, limits = self.usage(), self.keyspace, self.settings.limits
+        usage = self.usage()
+        keyspace = self.keyspace
+        limits = self.settings.limits
         yield from _sized("used_memory", usage.used)
         yield from _sized("used_memory_rss", usage.resident)
         yield "mem_fragmentation_ratio", f"{usage.resident / max(usage.used, 1):.2f}"
@@ -152,7 +156,8 @@ class Memory(Feature):
     @serves("MEMORY|STATS")
     def memory_stats(self, client: Client, args: Args) -> Reply:
         """Return the fields of Redis that have a meaning in IronKV."""
-        usage, keys = self.usage(), sum(map(len, self.keyspace.used()))
+        usage = self.usage()
+        keys = sum(map(len, self.keyspace.used()))
         return {
             b"peak.allocated": usage.peak,
             b"total.allocated": usage.used,
@@ -165,7 +170,8 @@ class Memory(Feature):
     @serves("MEMORY|DOCTOR")
     def memory_doctor(self, client: Client, args: Args) -> Reply:
         """Report the memory in use, and warn if it is too much."""
-        used, total = self.usage().used, _system_bytes()
+        used = self.usage().used
+        total = _system_bytes()
         advice = "Nothing stands out."
         if used > DOCTOR_SHARE * total:
             advice = "Snapshots and bursts of writes need more free memory than that: give the machine more."

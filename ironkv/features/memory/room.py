@@ -47,17 +47,20 @@ class RoomForWrites:
 
         `urgent` requests a more recent measurement, because a write is about to be rejected.
         """
-        limit, share = self._settings.limits.maxmemory, URGENT if urgent else USUAL
+        limit = self._settings.limits.maxmemory
+        share = URGENT if urgent else USUAL
         if urgent:
             self._memory.notice_clears()
         self._memory_full = limit > 0 and self._memory.bytes(share) > limit
 
     def room(self, admitted: int, *, evicts: bool) -> Room:
         """Return the room for writes, after writes of `admitted` bytes. It also does `check_memory`."""
-        limit, memory = self._settings.limits.maxmemory, self._memory
+        limit = self._settings.limits.maxmemory
+        memory = self._memory
         machine = machine_memory.available_bytes(process_memory.unused)
         if not limit:
-            self._limit, self._memory_full = 0, False
+            self._limit = 0
+            self._memory_full = False
             return Room(machine_memory.UNLIMITED, machine, machine_memory.UNLIMITED, 0)
         margin = max(MARGIN_MIN, int(limit * MARGIN_SHARE))
         self._unmeasured = admitted + (self._unmeasured if self._measurement == memory.measurements else 0)
@@ -66,7 +69,8 @@ class RoomForWrites:
         # Only a measurement notices the writes that reuse free pages.
         used = memory.bytes(URGENT if self._unmeasured > 4 * margin or admitted > margin // 4 * 3 else USUAL)
         self._base = max(limit, used if limit != self._limit else min(used, self._base))
-        self._limit, self._memory_full = limit, used > limit
+        self._limit = limit
+        self._memory_full = used > limit
         data = self._base + margin - used
         if evicts:
             return Room(data, machine, data, max(0, used - memory.empty))
@@ -78,7 +82,8 @@ class RoomForWrites:
         Clients wait for frozen slots, so the last keys of these may also take half of the margin. The process
         may hold `transient` bytes only until a snapshot ends.
         """
-        limit, memory = self._settings.limits.maxmemory, self._memory
+        limit = self._settings.limits.maxmemory
+        memory = self._memory
         machine = machine_memory.available_bytes(process_memory.unused)
         if not limit:
             return machine

@@ -104,7 +104,9 @@ class RedisImporter(Feature, ReplyReceiver):
 
     def check(self) -> None:
         """Start or end the session as the state and the role of this node require."""
-        group, state, session = self.group, self.keyspace.migration, self._session
+        group = self.group
+        state = self.keyspace.migration
+        session = self._session
         wanted = group.leading and state is not None and state.phase is not Phase.STOPPED
         if session is not None:
             if not wanted or state is None or state.number != session.state.number:
@@ -147,7 +149,9 @@ class RedisImporter(Feature, ReplyReceiver):
 
     def reseal(self) -> None:
         """Seal the password with the new cluster secret, once every node that may lead next can open that."""
-        group, links, state = self.group, self.group.links, self.keyspace.migration
+        group = self.group
+        links = self.group.links
+        state = self.keyspace.migration
         if not group.leading or state is None or not state.is_sealed or self._resealing.pending:
             return
         if state.phase is Phase.STOPPED or self.keyspace.feature_level < feature_level.RESEALING:
@@ -156,7 +160,8 @@ class RedisImporter(Feature, ReplyReceiver):
             return
         with contextlib.suppress(ValueError):  # it is not sealed with the previous secret
             password = sealed_password.unseal(state.password, [links.previous_secret])
-            old, new = state.password.encode(), sealed_password.seal(password.encode(), links.secret)
+            old = state.password.encode()
+            new = sealed_password.seal(password.encode(), links.secret)
             if new != old:
                 effect = [SOURCE, int(Kind.RESEAL), state.number, old, new]
                 self.server.admission.submit(self._resealing, Effects([effect]), need=Need.NOTHING)
@@ -256,8 +261,10 @@ class RedisImporter(Feature, ReplyReceiver):
 
         Else return None: the part waits for the earlier ones, or the migration has stopped.
         """
-        admission, state = self.server.admission, self.keyspace.migration
-        cost, writes = Cost(0, received.memory, 3 * received.size) if received.memory else FREE, None
+        admission = self.server.admission
+        state = self.keyspace.migration
+        cost = Cost(0, received.memory, 3 * received.size) if received.memory else FREE
+        writes = None
         if received.kind is Kind.COMMANDS and state is not None:
             # The database matters only for estimates, and for those all earlier parts are applied.
             writes = Writes(received.values[3], state.database)
@@ -343,10 +350,13 @@ class RedisImporter(Feature, ReplyReceiver):
 
     def progress(self) -> Progress | None:
         """Return the progress; None without a migration, or if this node does not lead."""
-        session, state = self._session, self.keyspace.migration
+        session = self._session
+        state = self.keyspace.migration
         if state is None or not self.group.leading:
             return None
-        now, rate, left_s = time.monotonic(), 0.0, None
+        now = time.monotonic()
+        rate = 0.0
+        left_s = None
         if session is None or session.state.number != state.number:  # `check` ends that of a former migration
             return Progress("down", self._trouble, state.offset, now - self._heard_s)
         if session.received and state.phase is Phase.TRANSFER and state.token == session.token:

@@ -22,7 +22,8 @@ class Writes:
         memory = scratch = 0
         for row, args, _ in self._each():
             cost = cost_of_request(row, args)
-            memory, scratch = memory + cost.memory, scratch + cost.scratch
+            memory = memory + cost.memory
+            scratch = scratch + cost.scratch
             self.depend_on_state |= _has_estimate(row, args)
         self._of_requests = Cost(0, memory, scratch)
 
@@ -37,7 +38,8 @@ class Writes:
 
     def upper_bound(self, keyspace: Keyspace) -> Cost:
         """Return an upper bound of their cost. If they `depend_on_state`, earlier parts must be applied."""
-        total, growths = self._of_requests, Growths()
+        total = self._of_requests
+        growths = Growths()
         for row, args, index in self._each() if self.depend_on_state else ():
             if _has_estimate(row, args):
                 cost = cost_of_state(row, Sizes(keyspace.database(index), UNKNOWN - 1, [growths]), args)

@@ -222,7 +222,8 @@ class Session:
 
     def run(self) -> None:
         """Receive until the connection breaks, the source sends something unusable, or `close`."""
-        why, is_final = "", False
+        why = ""
+        is_final = False
         try:
             with socket.create_connection((self.state.host, self.state.port), CONNECT_S) as plain:
                 plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -235,14 +236,16 @@ class Session:
                     self._socket.settimeout(SILENCE_S)
                     self._receive(Wire(self._socket))
         except Unusable as error:
-            why, is_final = str(error), True
+            why = str(error)
+            is_final = True
         except Closed:
             pass
         except (OSError, ValueError) as error:
             why = str(getattr(error, "strerror", None) or error)
         except Exception as error:
             log.exception("internal error in the migration")
-            why, is_final = f"internal error: {error!r}", True
+            why = f"internal error: {error!r}"
+            is_final = True
         self.online = False
         self._ended(self, *(("", False) if self.closed else (why, is_final)))
 
@@ -360,7 +363,8 @@ class Session:
         for index, key, value, deadline_ms in reading:
             self._key_begins = self.received
             if index != database:
-                database, records = _known_database(index), []
+                database = _known_database(index)
+                records = []
                 parts += index, records
             data = value if type(value) is bytes else payload.dump(value, VERSION_MAX)
             if len(data) > VALUE_BYTES:
@@ -372,7 +376,11 @@ class Session:
             if count >= KEYS_MAX or size >= BYTES_MAX:
                 self._give(Received(Kind.KEYS, [total, parts], size, memory=memory))
                 total += count
-                parts, count, size, memory, database = [], 0, 0, 0, -1
+                parts = []
+                count = 0
+                size = 0
+                memory = 0
+                database = -1
         if count:
             self._give(Received(Kind.KEYS, [total, parts], size, memory=memory))
         return total + count

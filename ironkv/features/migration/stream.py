@@ -88,7 +88,8 @@ class Stream:
         end = self.offset + wire_size(requests)
         if self._parser.idle and end != self._received and self._parser.error is None:
             raise Unusable(f"after offset {self.offset} of the stream: a command in an unknown form")
-        writes, normalized = self._writes, source_commands.normalized
+        writes = self._writes
+        normalized = source_commands.normalized
         for place, args in enumerate(requests):
             try:
                 command = writes.get(args[0])
@@ -115,7 +116,9 @@ class Stream:
     def _cut(self) -> Part:
         part = Part(self._begin, self.offset, self._database, self._items, self._messages, self._has_code)
         self._begin = self.offset
-        self._items, self._messages, self._has_code = [], [], False
+        self._items = []
+        self._messages = []
+        self._has_code = False
         self._written = self._database
         return part
 

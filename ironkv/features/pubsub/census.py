@@ -55,7 +55,8 @@ class Census:
         self._group = group
         self.subscribers: dict[Kind, dict[bytes, dict[object, int]]] = {kind: {} for kind in Kind}
         """By kind and name: each subscriber, and the number of connections on which it is subscribed."""
-        self._channels, self._shards = self.subscribers[Kind.CHANNEL], self.subscribers[Kind.SHARD]
+        self._channels = self.subscribers[Kind.CHANNEL]
+        self._shards = self.subscribers[Kind.SHARD]
         self._patterns: dict[bytes, tuple[Callable[[bytes], object], dict[object, int]]] = {}
         """Matcher and subscribers of each pattern."""
         self._uncompiled: deque[bytes] = deque()
@@ -148,7 +149,8 @@ class Census:
 
     def _peers(self) -> list[str]:
         """Return the reachable peers, except those that have named an older level."""
-        levels, needed = self._group.links.feature_levels, SUBSCRIBER_COUNTS
+        levels = self._group.links.feature_levels
+        needed = SUBSCRIBER_COUNTS
         return [peer for peer in self._group.reachable() if levels.get(peer, needed) >= needed]
 
     def _is_counted(self, number: int) -> bool:
@@ -160,7 +162,9 @@ class Census:
 
     def _send(self) -> None:
         """Send the next message, also without a change."""
-        group, changes, self._unsent = self._group, self._unsent, []
+        group = self._group
+        changes = self._unsent
+        self._unsent = []
         self._own.number = number = self._own.number + 1
         for peer in self._peers():
             if peer not in self._silent or peer not in group.channel.frames:  # else they would pile up
@@ -204,7 +208,8 @@ class Census:
         elif share is None or number != share.number + 1:
             self._group.channel.send(peer, [RECOUNT, number])
             return
-        share.number, share.beats = number, 0
+        share.number = number
+        share.beats = 0
         is_compiling = bool(self._uncompiled)
         self._apply(share, changes, is_recount=is_all)
         if not is_compiling:

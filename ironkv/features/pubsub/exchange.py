@@ -62,7 +62,8 @@ class Exchange:
 
     def _flush(self) -> None:
         self._group.events.flush.unsubscribe(self._flush)
-        unsent, self._unsent = self._unsent, []
+        unsent = self._unsent
+        self._unsent = []
         self._group.links.publish(wire.Published(unsent, self._origin, self._number - len(unsent)))
 
     def _announce(self) -> None:

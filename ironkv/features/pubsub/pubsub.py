@@ -97,11 +97,14 @@ class PubSub(Feature):
     def subscribe(self, client: Client, args: Args) -> Reply:
         """(P|S)SUBSCRIBE name [name ...]: a repetition has no effect."""
         word = args[0].lower()
-        kind, heard = Kind(word.removesuffix(b"subscribe")), self.heard
+        kind = Kind(word.removesuffix(b"subscribe"))
+        heard = self.heard
         client.reserve(sum(memory_of(kind, name) for name in args[1:]))
         subscriptions = client.state(Subscriptions) or client.enter(Subscriptions(self._remove))
-        names, confirmations = subscriptions.names[kind], Pushes()
-        is_feed, is_served = client.state(Feed) is not None, client.state(ServedByFeeds) is not None
+        names = subscriptions.names[kind]
+        confirmations = Pushes()
+        is_feed = client.state(Feed) is not None
+        is_served = client.state(ServedByFeeds) is not None
         counts = not (is_feed or is_served)
         for name in args[1:]:
             if name not in names:
@@ -125,7 +128,8 @@ class PubSub(Feature):
         word = args[0].lower()
         kind = Kind(word.removesuffix(b"unsubscribe"))
         subscriptions = client.state(Subscriptions) or Subscriptions(self._remove)
-        names, confirmations = subscriptions.names[kind], Pushes()
+        names = subscriptions.names[kind]
+        confirmations = Pushes()
         for name in args[1:] or [*names]:
             if name in names:
                 self._remove(client, kind, name, subscriptions.pop(kind, name))
@@ -137,7 +141,8 @@ class PubSub(Feature):
 
     def _remove(self, client: Client, kind: Kind, name: bytes, counted_as: Subscriber | None) -> None:
         """Remove a client from the audience of one of its subscriptions."""
-        heard, audience = self.heard, self._by_kind[kind]
+        heard = self.heard
+        audience = self._by_kind[kind]
         if client not in audience.get(name, ()):  # it is `ServedByFeeds`
             return
         del audience[name][client]

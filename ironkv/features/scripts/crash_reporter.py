@@ -129,7 +129,8 @@ class _Reporter:
 
         The node waits until its output is read.
         """
-        text, reported = b"", False
+        text = b""
+        reported = False
         while piece := os.read(self._pipe, PIPE_BYTES):
             text += piece
             if not reported and (found := _CRASHED_THREAD.match(text)):
@@ -147,7 +148,8 @@ class _Reporter:
         if run is None or run.in_command:
             self._idle_since = None
             return False
-        now_s, used_s = time.monotonic(), _processor_time_s(self._node, run.thread)
+        now_s = time.monotonic()
+        used_s = _processor_time_s(self._node, run.thread)
         if self._idle_since is None or self._idle_since[0] != run:
             self._idle_since = run, now_s, used_s
         _, since_s, before_s = self._idle_since

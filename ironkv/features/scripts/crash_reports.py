@@ -70,7 +70,8 @@ class CrashReports(Feature):
 
     def check(self) -> None:
         """Log the reports if this node leads, else send them to the leader. Forget logged ones."""
-        keyspace, group = self.keyspace, self.group
+        keyspace = self.keyspace
+        group = self.group
         self._describe_cluster()
         for sha, report in [*keyspace.reported_scripts.items()]:
             if self._is_logged(sha, report):
@@ -95,7 +96,8 @@ class CrashReports(Feature):
 
     def _describe_cluster(self) -> None:
         """Update the crash reporter's description of the other members if it has changed."""
-        links, section = self.group.links, self.settings.tls
+        links = self.group.links
+        section = self.settings.tls
         files = section.files if section.cluster else None
         description = ClusterAccess(
             links.cluster, links.incarnation, [each.hex() for each in links.secrets], {**links.peers}, files

@@ -204,7 +204,8 @@ class Runner:
     def run_in_thread(self, run: Run, draft: Draft, database: int, done: Callable[[Result], None]) -> None:
         """Run a request in a thread, then call `done` on the event loop."""
         assert self.running is None, "one run at a time"
-        clients, scheduler = self._server.clients, self._group.scheduler
+        clients = self._server.clients
+        scheduler = self._group.scheduler
         busy = self.running = BusyScript(run.command, run.request)
         context = busy.context = self._context(run, busy.poll, busy.calls)
         db = draft.database(database)
@@ -242,7 +243,8 @@ class Runner:
 
     def run_on_loop(self, run: Run, db: Database, now_ms: int, charged: Budget) -> Result:
         """Run a request on the event loop. Raises TakesLong and ExpiryNotLogged."""
-        calls, failures = len(self._calls.commands), len(self._calls.failed)
+        calls = len(self._calls.commands)
+        failures = len(self._calls.failed)
         context = self._context(run, self._poll_slice, self._calls)
         context.before_long_write = _leave_loop
         began_ns = self.clock_ns()
@@ -263,11 +265,14 @@ class Runner:
     def _context(self, run: Run, poll: Callable[[], None], calls: CallStats) -> Context:
         admission = self._admission
         context = Context(self._activity, calls, poll, perf_counter() + redis_call.POLL_S)
-        context.no_room, context.env, context.client = admission.confirmed_no_room(), self, run.client
+        context.no_room = admission.confirmed_no_room()
+        context.env = self
+        context.client = run.client
         context.meter = WriteMeter(
             admission.limits, admission.fits, run.shortage.promised if run.shortage else 0
         )
-        context.is_script, context.logs_messages = run.is_script, run.client.recorder is not None
+        context.is_script = run.is_script
+        context.logs_messages = run.client.recorder is not None
         context.permissions = self._authorizer.rights_of(run.client)
         if self._monitors.clients:
             context.shown = []
@@ -277,7 +282,9 @@ class Runner:
 
     def _result(self, run: Run, db: Database, now_ms: int, context: Context) -> Result:
         """Run a request to its end. Raises TakesLong and ExpiryNotLogged."""
-        began, original, encoded = perf_counter_ns(), run.original, None
+        began = perf_counter_ns()
+        original = run.original
+        encoded = None
         if (sharding := db.keyspace.sharding) is not None:  # a new leader's gate may not have known a freeze
             refusal = fence.refusal(
                 sharding, original.write if isinstance(original, Transaction) else original
@@ -285,7 +292,8 @@ class Runner:
             if refusal is not None:
                 return Result(self, run, refusal, context, None)
         value: Reply
-        self.context, encoding_limits.active = context, db.keyspace.encoding_limits
+        self.context = context
+        encoding_limits.active = db.keyspace.encoding_limits
         try:
             if isinstance(original, Transaction):
                 value = execute(
@@ -304,7 +312,8 @@ class Runner:
         except Exception as error:
             value = internal_error(run.command.lower_name, error)
         finally:
-            self.context, encoding_limits.active = None, encoding_limits.DEFAULT
+            self.context = None
+            encoding_limits.active = encoding_limits.DEFAULT
         return Result(self, run, value, context, encoded, perf_counter_ns() - began)
 
     def deliver(self, result: Result) -> Reply:
@@ -312,12 +321,15 @@ class Runner:
 
         Also record its statistics, show its commands to MONITOR and publish its messages.
         """
-        context, run, reply = result.context, result.run, result.value
+        context = result.context
+        run = result.run
+        reply = result.value
         if self._calls.commands:
             self._calls.publish()
         if result.reply_bytes > NOTED_BYTES and (window := run.client.state(Window)) is not None:
             window.note(result.reply_bytes)
-        usage, stats = run.command.usage, self._server.command_stats
+        usage = run.command.usage
+        stats = self._server.command_stats
         usage.took(result.ns)
         usage.failed += isinstance(reply, ReplyError)
         if result.ns >= stats.slow_ns:

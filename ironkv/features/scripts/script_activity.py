@@ -110,7 +110,8 @@ class ScriptActivity:
 
     def run(self) -> Run | None:
         """Return the script that runs now, or ran when the node crashed."""
-        words, state = self._words, self.memory[STATE]
+        words = self._words
+        state = self.memory[STATE]
         if state == IDLE:
             return None
         sha = self.memory[SHA_AT : SHA_AT + SHA_SIZE]

@@ -116,7 +116,9 @@ class Scripts(Feature):
 
         The state must be current for it, and on a follower its time must be logged.
         """
-        run, keyspace, index = self.on_draft(client, command, original), self.keyspace, client.db_index
+        run = self.on_draft(client, command, original)
+        keyspace = self.keyspace
+        index = client.db_index
         if type(original) is Transaction:  # its replies need room, which a follower has not measured yet
             self.server.admission.before_run()
         try:
@@ -133,7 +135,8 @@ class Scripts(Feature):
             client.answer(_reply_to_read(result))
 
     def _read_in_thread(self, client: Client, run: Run) -> None:
-        draft, future = Draft(self.keyspace, self.keyspace.now_ms, self.keyspace.applied_index), ReplyFuture()
+        draft = Draft(self.keyspace, self.keyspace.now_ms, self.keyspace.applied_index)
+        future = ReplyFuture()
 
         def done(result: Result) -> None:
             draft.close()
@@ -147,7 +150,8 @@ class Scripts(Feature):
     @serves("SCRIPT|KILL", "FUNCTION|KILL")
     def kill(self, client: Client, args: Args) -> Reply:
         """End the run in the thread, if it has not written yet."""
-        running, kind = self.running, args[0].upper().decode()
+        running = self.running
+        kind = args[0].upper().decode()
         if running is None or running.end is not None:
             raise CommandError("NOTBUSY No scripts in execution right now.")
         if running.is_function != (kind == "FUNCTION"):
@@ -162,7 +166,8 @@ class Scripts(Feature):
     @serves("FUNCTION|STATS")
     def function_stats(self, client: Client, args: Args) -> Reply:
         """Describe the functions and the running script of this node. That script does not delay this."""
-        run, libraries = self.running, self.keyspace.libraries
+        run = self.running
+        libraries = self.keyspace.libraries
         shown: Reply = None
         if run is not None:
             shown = {b"name": run.name, b"command": list(run.args), b"duration_ms": run.took_ms}

@@ -50,7 +50,8 @@ class SessionCommands(Feature):
         members = [
             [node.encode(), host.encode(), port] for node, (host, port) in group.address_book.clients.items()
         ]
-        me, cluster = self.settings.node.id, b"%x" % group.machine.membership[1].cluster_id
+        me = self.settings.node.id
+        cluster = b"%x" % group.machine.membership[1].cluster_id
         level = self.keyspace.feature_level
         transferred = [*self.server.transferred_terms]
         return [term, (leader or "").encode(), me.encode(), level, members, cluster, transferred]
@@ -103,7 +104,8 @@ def _awaited(client: Client, start: Callable[[Callable[[Reply], None]], None]) -
     """Return the reply that `start` passes to its argument, or a future for it."""
     if not client.authenticated:
         raise CommandError(NOAUTH)
-    future, at_once = ReplyFuture(), list[Reply]()
+    future = ReplyFuture()
+    at_once = list[Reply]()
     future.waits = False
     future.then(at_once.append)
     start(future.resolve)

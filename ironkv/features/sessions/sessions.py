@@ -180,7 +180,8 @@ class Sessions(Feature):
         """Expire idle sessions. A run in progress counts as activity."""
         self._runs.drop_finished()
         self._replaceable.clear()
-        group, sessions = self.group, self.keyspace.sessions.reply_limits
+        group = self.group
+        sessions = self.keyspace.sessions.reply_limits
         if not sessions or self._unavailable():
             return
         now = group.scheduler.steady_ms()

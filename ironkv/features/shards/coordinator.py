@@ -24,7 +24,9 @@ class Coordinator:
     """Work of this node for the map, in the first shard or in another one."""
 
     def __init__(self, own: OwnLog, directory: Directory, check: HistoryCheck) -> None:
-        self._own, self._group, self._directory = own, own.group, directory
+        self._own = own
+        self._group = own.group
+        self._directory = directory
         self._check = check
         self._spread = 0
         """Version of the map that all leaders were last sent."""
@@ -40,7 +42,9 @@ class Coordinator:
     def _on_heartbeat(self, envelope: Envelope, heartbeat: Heartbeat) -> None:
         if not self._coordinates:
             return
-        own, directory, name = self._own, self._directory, envelope.shard
+        own = self._own
+        directory = self._directory
+        name = envelope.shard
         known = own.sharding.map
         if own.sharding.has_had(heartbeat.version, heartbeat.map_digest) is False:
             return  # this node was deposed, or is about to stop
@@ -78,7 +82,9 @@ class Coordinator:
 
     def poll(self) -> None:
         """Record the newest map; or send a changed one to the leaders of the other shards."""
-        own, directory, known = self._own, self._directory, self._own.sharding.map
+        own = self._own
+        directory = self._directory
+        known = self._own.sharding.map
         if self._newest is not None and own.leads:
             self._learn(self._newest)
         if self._coordinates and self._spread != known.version:

@@ -51,7 +51,8 @@ class Directory:
     """Messages and heartbeats of this node."""
 
     def __init__(self, own: OwnLog) -> None:
-        self._own, self._group = own, own.group
+        self._own = own
+        self._group = own.group
         self.links = ShardLinks(own.group.links)
         self.heard: dict[str, Heard] = {}
         """Newest heartbeat by the name of the shard. This shard's own is there while this node leads."""
@@ -167,7 +168,8 @@ class Directory:
 
     def lowest_level(self) -> int:
         """Return the lowest feature level among the shards of the map; 0 until all have been heard."""
-        sharding, level = self._own.sharding, self._group.keyspace.feature_level
+        sharding = self._own.sharding
+        level = self._group.keyspace.feature_level
         for shard in sharding.map.shards:
             if shard is not sharding.own:
                 heard = self.heard.get(shard.name)
@@ -178,7 +180,8 @@ class Directory:
 
     def send(self, nodes: Iterable[Member], body: Body) -> None:
         """Send a message to these nodes, which may include this one."""
-        sharding, me = self._own.sharding, self._own.member()
+        sharding = self._own.sharding
+        me = self._own.member()
         envelope = Envelope(sharding.map.id, sharding.name, sharding.token, me, body, place=sharding.place)
         data = b""
         for node in nodes:
@@ -199,8 +202,11 @@ class Directory:
 
     def heartbeat(self) -> Heartbeat:
         """Return what this node reports of its shard."""
-        group, sharding, members = self._group, self._own.sharding, self._own.members()
-        me, move = group.settings.node.id, sharding.move
+        group = self._group
+        sharding = self._own.sharding
+        members = self._own.members()
+        me = group.settings.node.id
+        move = sharding.move
         is_imported = sharding.imported is not None and sharding.imported.is_complete
         return Heartbeat(
             group.driver.core.term,
@@ -221,9 +227,11 @@ class Directory:
 
     def poll(self) -> None:
         """Send the heartbeats that are due, and ask for those that are missing."""
-        now, version = self._group.scheduler.steady_ms(), self._own.sharding.map.version
+        now = self._group.scheduler.steady_ms()
+        version = self._own.sharding.map.version
         if now >= self._ask_ms or version != self._version:
-            self._ask_ms, self._version = now + HEARTBEAT_MS, version
+            self._ask_ms = now + HEARTBEAT_MS
+            self._version = version
             self._ask()
         if self._own.leads:
             self._lead(now)
@@ -245,7 +253,8 @@ class Directory:
                 self.to_leader(shard, Ask())
 
     def _lead(self, now: float) -> None:
-        sharding, heartbeat = self._own.sharding, self.heartbeat()
+        sharding = self._own.sharding
+        heartbeat = self.heartbeat()
         first = sharding.map.shards[0]
         announced = heartbeat.term, heartbeat.members, heartbeat.offline
         leader = self.leader(first)
@@ -256,7 +265,8 @@ class Directory:
             nodes = self.other_nodes()
         elif now >= self._due_ms and (others := self.other_nodes()):
             start = self._turn % len(others)
-            nodes, self._turn = (others[start:] + others[:start])[:FANOUT], start + FANOUT
+            nodes = (others[start:] + others[:start])[:FANOUT]
+            self._turn = start + FANOUT
         if (
             (sharding.is_undecided or sharding.own is None)
             and now >= self._urgent_ms
@@ -265,6 +275,8 @@ class Directory:
             nodes += self.members(first)  # its leader may have changed
         if nodes or now >= self._due_ms or reported != self._reported:
             self.send(dict.fromkeys(nodes if leader is None else [leader, *nodes]), heartbeat)
-            self._announced, self._reported, self._urgent_ms = announced, reported, now + URGENT_MS
+            self._announced = announced
+            self._reported = reported
+            self._urgent_ms = now + URGENT_MS
             if now >= self._due_ms:
                 self._due_ms = now + HEARTBEAT_MS

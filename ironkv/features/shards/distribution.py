@@ -224,7 +224,8 @@ class Distribution:
 
     def _is_news(self, share: Share) -> bool:
         """Return whether a `Share` changes the state or its index. Raises _Obstacle."""
-        present, index = self._own.shared, self._own.sharding.shared_index
+        present = self._own.shared
+        index = self._own.sharding.shared_index
         if share.index < index:
             return False
         self._check_room(len(share.image))

@@ -72,7 +72,10 @@ class _Transfer:
     def __init__(
         self, move: Move, attempt: Attempt, backlog: parts.Backlog, keys: int, frozen_at_ms: int
     ) -> None:
-        self.move, self.attempt, self.backlog, self.keys = move, attempt, backlog, keys
+        self.move = move
+        self.attempt = attempt
+        self.backlog = backlog
+        self.keys = keys
         self.opening = Part(move.id, attempt, 0, [], frozen_at_ms)
         self.part = self.opening
         """Newest part. The next one is taken once the target has applied it."""
@@ -92,7 +95,8 @@ class _Transfer:
         self.taken_at_ms = 0.0
         """Time of the steady clock at which `part` was taken from the backlog."""
         self.sent_to: Member | None = None
-        self.resend_at_ms, self.resend_ms = 0.0, RESEND_MS
+        self.resend_at_ms = 0.0
+        self.resend_ms = RESEND_MS
 
 
 @dataclass(slots=True)
@@ -114,7 +118,9 @@ class Export:
     """Export of this node. `on_freezing` is called when `freezing` has changed."""
 
     def __init__(self, own: OwnLog, directory: Directory, on_freezing: Callable[[], None]) -> None:
-        self._own, self._group, self._directory = own, own.group, directory
+        self._own = own
+        self._group = own.group
+        self._directory = directory
         self._on_freezing = on_freezing
         self._transfer: _Transfer | None = None
         self._setback: _Setback | None = None
@@ -144,8 +150,10 @@ class Export:
 
     def poll(self) -> None:
         """Begin, continue or end the export."""
-        own, transfer = self._own, self._transfer
-        sharding, move = own.sharding, own.sharding.move
+        own = self._own
+        transfer = self._transfer
+        sharding = own.sharding
+        move = own.sharding.move
         if move is None or move.source != sharding.name or not own.leads:
             move = None
         if transfer is not None and (transfer.move, transfer.attempt[0]) != (
@@ -167,7 +175,8 @@ class Export:
                 self._on_exception(transfer, error)
 
     def _begin(self, move: Move) -> _Transfer:
-        group, db = self._group, self._group.keyspace.database(0)
+        group = self._group
+        db = self._group.keyspace.database(0)
         keys = sum(len(db.values[slot]) for slot in slots_in(move.slots))
         attempt = group.driver.core.term, next(self._attempts)
         self._transfer = _Transfer(move, attempt, parts.Backlog(db, move.slots), keys, self._frozen_at_ms())
@@ -197,7 +206,8 @@ class Export:
         self._abandon()
         wait_ms = RETRY_MS if self._setback is None else min(2 * self._setback.wait_ms, RETRY_MAX_MS)
         retry_at_ms = self._group.scheduler.steady_ms() + wait_ms
-        level, room = transfer.target_level, transfer.first_room
+        level = transfer.target_level
+        room = transfer.first_room
         is_frozen = self._own.sharding.is_frozen
         self._setback = _Setback(transfer.move, reason, level, room, wait_ms, retry_at_ms, is_frozen)
         log.warning("move %d waits, and will begin again: %s", transfer.move.id, reason)
@@ -205,7 +215,8 @@ class Export:
 
     def _is_held_back(self, transfer: _Transfer) -> bool:
         """Return whether another try would probably fail as the last one did."""
-        setback, now = self._setback, self._group.scheduler.steady_ms()
+        setback = self._setback
+        now = self._group.scheduler.steady_ms()
         if setback is None or not setback.reason:
             return False
         # The estimate may be too high, so much more room is worth a try whatever the estimate says.
@@ -310,7 +321,8 @@ class Export:
 
     def _copy_next(self, transfer: _Transfer, to: Member | None) -> None:
         """Take the next part from the backlog, and send it."""
-        backlog, number = transfer.backlog, transfer.part.number + 1
+        backlog = transfer.backlog
+        number = transfer.part.number + 1
         if number == 1:
             transfer.first_room = transfer.room
         records, piece, level = backlog.take()
@@ -334,7 +346,8 @@ class Export:
             self._directory.send([to], Offer(part, self._own.shared_digest(), transfer.level))
 
     def _on_receipt(self, envelope: Envelope, receipt: Receipt) -> None:
-        transfer, imported = self._transfer, receipt.imported
+        transfer = self._transfer
+        imported = receipt.imported
         if transfer is None or receipt.move != transfer.move.id:
             return
         if imported is not None and imported.attempt == attempt_after(transfer.attempt):
@@ -352,7 +365,8 @@ class Export:
             and imported.attempt == transfer.attempt
             and imported.parts > transfer.part.number
         ):
-            transfer.is_confirmed, transfer.resend_ms = True, RESEND_MS
+            transfer.is_confirmed = True
+            transfer.resend_ms = RESEND_MS
         self._own.wake()
 
 

@@ -35,7 +35,9 @@ class SlotGate(Gate):
     """Gate in front of all clients of a shard."""
 
     def __init__(self, clients: Clients, directory: Directory, transactions: Transactions) -> None:
-        self._clients, self._directory, self._transactions = clients, directory, transactions
+        self._clients = clients
+        self._directory = directory
+        self._transactions = transactions
         self._sharding: Sharding
         self.open = b""
         """By slot: 1 if its requests pass."""
@@ -59,11 +61,13 @@ class SlotGate(Gate):
         if self._stopped is not None:
             return
         held = sharding.move if sharding.is_undecided or (freezing and freezing == sharding.move) else None
-        self._sharding, self.open = sharding, sharding.served
+        self._sharding = sharding
+        self.open = sharding.served
         if held is not None:
             self.open = table_of(sharding.owned_bits & ~bits_of(held.slots))
         if held != self._held:
-            self._held, self._refuses = held, False
+            self._held = held
+            self._refuses = False
             self._held_ms = self._clients.group.scheduler.steady_ms()
             self._clients.release(self)
 

@@ -53,7 +53,9 @@ class Importer:
     """Imports and sweeps of this node."""
 
     def __init__(self, own: OwnLog, directory: Directory, admission: Admission) -> None:
-        self._own, self._group, self._directory = own, own.group, directory
+        self._own = own
+        self._group = own.group
+        self._directory = directory
         self._admission = admission
         self._source: Member | None = None
         """Node that has sent the last offer."""
@@ -74,8 +76,10 @@ class Importer:
         directory.on(Offer, self._on_offer)
 
     def _on_offer(self, envelope: Envelope, offer: Offer) -> None:
-        own, part = self._own, offer.part
-        move, imported = own.sharding.move, own.sharding.imported
+        own = self._own
+        part = offer.part
+        move = own.sharding.move
+        imported = own.sharding.imported
         if not own.leads or move is None or (move.id, move.target) != (part.move, own.sharding.name):
             self._early = (envelope, offer) if part.number == 0 else self._early
             return
@@ -136,9 +140,11 @@ class Importer:
         return "" if refusal is None else f"the target has no room: {refusal}"
 
     def _send_receipt(self, obstacle: str = "") -> None:
-        group, sharding = self._group, self._own.sharding
+        group = self._group
+        sharding = self._own.sharding
         if self._source is not None and sharding.move is not None:
-            time_ms, level = group.leader_time_ms(), group.keyspace.feature_level
+            time_ms = group.leader_time_ms()
+            level = group.keyspace.feature_level
             ahead_ms = int(group.time.ahead_ms)
             receipt = Receipt(
                 sharding.move.id, sharding.imported, time_ms, obstacle, level, self._room, ahead_ms
@@ -147,7 +153,8 @@ class Importer:
 
     def poll(self) -> None:
         """Confirm applied parts, and delete keys that are left over."""
-        own, sharding = self._own, self._own.sharding
+        own = self._own
+        sharding = self._own.sharding
         if not own.leads:
             self._source = self._early = self._confirmed = None
             return
@@ -156,7 +163,8 @@ class Importer:
             and sharding.move is not None
             and sharding.move.id == self._early[1].part.move
         ):
-            early, self._early = self._early, None
+            early = self._early
+            self._early = None
             self._on_offer(*early)
         if sharding.move is not None and sharding.imported is not None:
             if (sharding.move, sharding.imported) != self._confirmed:

@@ -21,7 +21,8 @@ class ReplicaReads:
     def __init__(self, group: Group) -> None:
         self._group = group
         self._pause_ms = group.settings.raft.heartbeat_ms / 2
-        self._streak, self._last_ms = 0, 0.0
+        self._streak = 0
+        self._last_ms = 0.0
         group.events.batch_applied.subscribe(self._on_applied)
 
     def _on_applied(self, batch: Batch, took_ns: int, has_failed: bool) -> None:

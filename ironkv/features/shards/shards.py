@@ -115,7 +115,8 @@ class ShardNode:
     """Parts of a node whose cluster is a shard."""
 
     def __init__(self, server: Server, neighbours: Neighbours) -> None:
-        self._group, self._neighbours = server.group, neighbours
+        self._group = server.group
+        self._neighbours = neighbours
         self.own = own = OwnLog(server.group, server.admission, self._poll)
         self.directory = directory = Directory(own)
         self.gate = SlotGate(server.clients, directory, neighbours.transactions)
@@ -185,7 +186,9 @@ class ShardNode:
 
     def _end_uses(self) -> None:
         """End the watches, waits, caches and subscriptions for slots that this shard has stopped serving."""
-        is_open, sharding, neighbours = self.gate.open, self.own.sharding, self._neighbours
+        is_open = self.gate.open
+        sharding = self.own.sharding
+        neighbours = self._neighbours
         # Requests in front of a freeze begin to wait, or are cached, after the gate has closed.
         has_frozen = _has_fewer(self._served, sharding.served)
         if has_frozen or _has_fewer(self._open, is_open):
@@ -193,7 +196,8 @@ class ShardNode:
             neighbours.blocking.send_back(lambda key: not is_open[slot_of(key)])
         if has_frozen:
             neighbours.tracking.invalidate_all()
-        self._open, self._served = is_open, sharding.served
+        self._open = is_open
+        self._served = sharding.served
         if sharding.owned != self._owned:
             self._owned = owned = sharding.owned
             neighbours.pubsub.end_shard_channels(lambda channel: not owned[slot_of(channel)])
@@ -211,7 +215,8 @@ class ShardNode:
         self._published.append((channel, message))
 
     def _send_published(self) -> None:
-        messages, self._published = self._published, []
+        messages = self._published
+        self._published = []
         self.directory.send(self.directory.other_nodes(), Published(messages))
 
     def _on_published(self, envelope: Envelope, published: Published) -> None:

@@ -53,7 +53,8 @@ class ShardStatus(Feature):
 
     def _view(self, shard: Shard) -> ShardView:
         directory = self._node.directory
-        leader, heard = directory.leader(shard), directory.heard.get(shard.name)
+        leader = directory.leader(shard)
+        heard = directory.heard.get(shard.name)
         offline = () if heard is None else heard.heartbeat.offline
         peers = [
             Peer(
@@ -157,7 +158,8 @@ class ShardStatus(Feature):
         """Return SHARDS STATUS as text, with this shard's figures, for the HTTP port. None without shards."""
         if self._shards.node is None or self.group.loading:
             return None
-        status, progress = self._status(), self._node.export.progress()
+        status = self._status()
+        progress = self._node.export.progress()
         del status[b"token"]
         return {
             **_plain(status),
@@ -180,8 +182,10 @@ class ShardStatus(Feature):
             if self._shards.unjoined.refuses:
                 yield "shard_unjoined", 1
             return
-        sharding, progress = self._node.own.sharding, self._node.export.progress()
-        moving, watch = self._slots_moving(), self._node.watch
+        sharding = self._node.own.sharding
+        progress = self._node.export.progress()
+        moving = self._slots_moving()
+        watch = self._node.watch
         yield "shard_name", sharding.name
         yield "shard_history_place", sharding.place
         yield "shard_stopped", self._node.history_check.reason

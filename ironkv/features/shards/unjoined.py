@@ -28,7 +28,8 @@ class Unjoined(Gate):
     """
 
     def __init__(self, clients: Clients) -> None:
-        self._clients, self._group = clients, clients.group
+        self._clients = clients
+        self._group = clients.group
         self._has_reported = False
         if self._group.settings.cluster.sharded:
             clients.close_gate(self)

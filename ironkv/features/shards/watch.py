@@ -20,7 +20,8 @@ class Watch:
     """Observations of this node. Nothing is decided by them."""
 
     def __init__(self, own: OwnLog, directory: Directory) -> None:
-        self._own, self._directory = own, directory
+        self._own = own
+        self._directory = directory
         self._now_ms = own.group.scheduler.steady_ms
         self._version, self._version_ms = 0, self._now_ms()
         self._strays: dict[str, tuple[Member, float]] = {}
@@ -57,7 +58,8 @@ class Watch:
 
     def strays(self) -> dict[str, Member]:
         """Return the leaders of running shards that are not in the map. They report to the first shard."""
-        since_ms, known = self._now_ms() - STRAY_MS, self._own.sharding.map.by_name
+        since_ms = self._now_ms() - STRAY_MS
+        known = self._own.sharding.map.by_name
         self._strays = {
             name: each for name, each in self._strays.items() if each[1] > since_ms and name not in known
         }

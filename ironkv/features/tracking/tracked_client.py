@@ -59,7 +59,8 @@ class CachedRead(Command):
 
     def script_ended(self, context: Context, args: Args) -> None:
         """Track the keys that a script, or a transaction with one, has read, before its reply is sent."""
-        reads, tracked = dict(context.reads or ()), self._tracked
+        reads = dict(context.reads or ())
+        tracked = self._tracked
         if self.name == "EXEC":
             reads.update(dict.fromkeys(self.keys_in(args), tracked.client.db_index))
         if context.has_written:
@@ -93,7 +94,8 @@ class TrackedClient(Gate):
         if command.wire_name == b"CLIENT" or command.direct_only:
             return command
         if self.caching:
-            self.caching, self._chosen = False, args
+            self.caching = False
+            self._chosen = args
         if command.name == "MULTI":
             self._is_transaction_chosen = args is self._chosen
         return self._cached(command, chosen=args is self._chosen)
@@ -147,7 +149,8 @@ class TrackedClient(Gate):
 
     def invalidate(self, keys: list[bytes] | None, *, after_reply: bool = False) -> None:
         """Send an invalidation of these keys; None for all keys."""
-        receiver, redirect = self.client, self.mode.redirect
+        receiver = self.client
+        redirect = self.mode.redirect
         if redirect:
             other = receiver.clients.by_id.get(redirect)
             if other is None or other.closing:

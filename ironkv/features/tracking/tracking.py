@@ -96,7 +96,8 @@ class Tracking(Feature):
         CLIENT TRACKING ON | OFF [REDIRECT client-id] [PREFIX prefix [PREFIX prefix ...]] [BCAST] [OPTIN]
         [OPTOUT] [NOLOOP]
         """
-        wanted, tracked = parse_mode(args[3:], self.server.clients.by_id), client.state(TrackedClient)
+        wanted = parse_mode(args[3:], self.server.clients.by_id)
+        tracked = client.state(TrackedClient)
         match args[2].upper():
             case b"ON":
                 client.reserve(memory_of_prefixes(wanted.prefixes))
@@ -164,7 +165,8 @@ class Tracking(Feature):
     def _begin(self, client: Client, mode: TrackingMode) -> None:
         """Track the reads of a client, or change how. Keys in the table stay there."""
         tracked = client.state(TrackedClient) or client.enter(TrackedClient(self, client))
-        tracked.mode, tracked.is_broken = mode, False
+        tracked.mode = mode
+        tracked.is_broken = False
         self.clients[tracked] = None
         self.server.clients.flushing.subscribe(self._flush)
         for prefix in mode.prefixes:
@@ -287,7 +289,8 @@ class Tracking(Feature):
 
     def _flush(self) -> None:
         """Send the invalidations that are due before the replies of this loop turn."""
-        deadlines, stamp_ms = self._deadlines, self.keyspace.stamp_ms
+        deadlines = self._deadlines
+        stamp_ms = self.keyspace.stamp_ms
         while deadlines and deadlines[0][0] <= stamp_ms:
             _, key = heappop(deadlines)
             if key in self._table:
@@ -297,7 +300,8 @@ class Tracking(Feature):
 
     def _broadcast(self) -> None:
         """Send each BCAST client the changed keys with its prefixes, in one message for each prefix."""
-        changed, self._changed = self._changed, {}
+        changed = self._changed
+        self._changed = {}
         ordered = sorted(changed)
         for prefix, clients in [*self._prefixes.items()]:
             start = stop = bisect_left(ordered, prefix)  # each key for each prefix could take minutes

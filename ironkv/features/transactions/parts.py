@@ -44,7 +44,10 @@ class LocalCommand(Unlogged):
         self, server: Server, client: Client, command: Command, args: Args, meter: ReadMeter
     ) -> None:
         self._meter = meter
-        self._server, self._client, self._command, self._args = server, client, command, args
+        self._server = server
+        self._client = client
+        self._command = command
+        self._args = args
         self._reply: tuple[Reply] | None = None
         """Its reply. It must not run twice when a read makes the transaction begin again."""
         if command.name == "SSUBSCRIBE":  # Redis allows SUBSCRIBE here, but not SSUBSCRIBE
@@ -56,9 +59,11 @@ class LocalCommand(Unlogged):
 
     def early_answer(self, db: Database) -> Reply:
         if self._command.any_node or self._command.name == "UNWATCH":
-            before, reply = self._client.db_index, self.answer(db, 0)
+            before = self._client.db_index
+            reply = self.answer(db, 0)
             if self._command.name == "SELECT":  # it runs again, because the log may refuse the transaction
-                self._client.db_index, self._reply = before, None
+                self._client.db_index = before
+                self._reply = None
             return reply
         # Any other command may change the node, so it runs only after the commit.
         return CommandError(f"UNKNOWN the leader changed before {self._command.lower_name} was answered")
@@ -87,11 +92,16 @@ class Read(Unlogged):
     def __init__(
         self, server: Server, client: Client, command: Command, args: Args, meter: ReadMeter
     ) -> None:
-        self._server, self._client, self._meter = server, client, meter
-        self.command, self.args = command, args
+        self._server = server
+        self._client = client
+        self._meter = meter
+        self.command = command
+        self.args = args
 
     def answer(self, db: Database, now_ms: int, context: Context | None = None) -> Reply:
-        command, reads, sharding = self.command, self._server.reads, db.keyspace.sharding
+        command = self.command
+        reads = self._server.reads
+        sharding = db.keyspace.sharding
         # The reply to any other read is short, or a part of the data.
         is_metered = len(self.args) >= command.estimated_from or command.runs_lua
         work_ns = 0

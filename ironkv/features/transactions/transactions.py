@@ -158,7 +158,8 @@ class Transactions(Feature):
 
     def _exec(self, client: Client, command: Command, args: Args) -> bool:
         """Run EXEC. This is a `Step`."""
-        queue, leading = client.state(TransactionQueue), self.group.leading
+        queue = client.state(TransactionQueue)
+        leading = self.group.leading
         if queue is None:
             command.usage.failed += 1
             self.server.command_stats.took(client, command, args, 0)
@@ -195,7 +196,8 @@ class Transactions(Feature):
     def _parts(self, client: Client, queue: TransactionQueue) -> list[Part]:
         """End the queueing, and return the parts that EXEC runs."""
         client.leave(TransactionQueue)
-        server, guard = self.server, client.state(Guard)
+        server = self.server
+        guard = client.state(Guard)
         is_guarded = guard is not None and guard is not queue.checked_by
         parts: list[Part] = []
         meter = ReadMeter(self._admission.limits)
@@ -206,7 +208,8 @@ class Transactions(Feature):
             if error is not None:
                 parts.append(Refusal(error))
             elif command.route is WRITE:
-                client.written_name, args[0] = args[0], command.wire_name
+                client.written_name = args[0]
+                args[0] = command.wire_name
                 parts.append(args)
             elif command.route is READ:
                 parts.append(Read(server, client, command, args, meter))
@@ -219,7 +222,8 @@ class Transactions(Feature):
 
     def _submit(self, client: Client, queue: TransactionQueue) -> None:
         """Log a transaction, unless a watched key has changed."""
-        group, index = self.group, client.db_index
+        group = self.group
+        index = client.db_index
         item = Transaction(self._parts(client, queue), queue.commands)
         # The entry of a session must hold the replies that only this node can compute, as those of a script.
         # An empty transaction goes the same way, on which nothing is logged without an effect.
@@ -247,7 +251,8 @@ class Transactions(Feature):
             run = self._scripts.on_draft(
                 client, self._command_for(client, queue) if is_script else self._exec_command, item
             )
-            run.spared, run.is_script = watched, is_script
+            run.spared = watched
+            run.is_script = is_script
             owner = self._receiver(client, queue)
             group.submit_item(
                 owner, run, FREE if is_script else self._admission.cost_of_trial, index, decision
@@ -289,7 +294,9 @@ class Transactions(Feature):
 
     def _read(self, client: Client, queue: TransactionQueue) -> bool:
         """Run a transaction as a single read. Return False if it must wait."""
-        reads, index, watching = self.server.reads, client.db_index, client.state(Watching)
+        reads = self.server.reads
+        index = client.db_index
+        watching = client.state(Watching)
         costly = [(command, args) for command, args in queue.commands if len(args) >= command.estimated_from]
         work = 0
         for command, args in costly:
@@ -330,7 +337,8 @@ class Transactions(Feature):
         return is_current and not reads.waits_for_tick(client)
 
     def _execute(self, client: Client, parts: list[Part], index: int) -> Reply:
-        keyspace, began = self.keyspace, perf_counter_ns()
+        keyspace = self.keyspace
+        began = perf_counter_ns()
         reply = execute(keyspace.database(index), keyspace.now_ms, 0, parts, apply_part)
         self._exec_command.usage.took(perf_counter_ns() - began)
         return reply

@@ -137,7 +137,8 @@ class Watching(State):
 
     def hand_over(self, client: Client) -> Watch:
         """End the state, but not the watch. The caller must pass it to `WatchedKeys.forget`."""
-        watch, self.watch = self.watch, Watch()
+        watch = self.watch
+        self.watch = Watch()
         client.leave(Watching)
         return watch
 

@@ -111,7 +111,8 @@ class Console:
 
     async def _own_data(self) -> dict[str, Any]:
         """Return this node's data, with the bytes of its disk. The node's loop must not wait for a disk."""
-        data, disk = await self._ask(self._source.console_data), None
+        data = await self._ask(self._source.console_data)
+        disk = None
         with contextlib.suppress(OSError):
             disk = (await asyncio.to_thread(shutil.disk_usage, self._source.data_dir))._asdict()
         return {**data, "disk": disk}
@@ -147,7 +148,9 @@ class Console:
 
     async def _record(self) -> None:
         """Take samples of all nodes."""
-        history, rewritten_s, pause_s = self._history, 0.0, 2
+        history = self._history
+        rewritten_s = 0.0
+        pause_s = 2
         await asyncio.to_thread(history.load, time.time())
         while True:
             with contextlib.suppress(Busy):

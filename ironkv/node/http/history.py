@@ -49,7 +49,8 @@ class History:
     def sample(self, stats: Mapping[str, Any]) -> Row:
         """Return a sample of this node, from the stats of `node.http.node_stats`."""
         counted = {name: stats[name] for name in COUNTERS} | {"errors": sum(stats["errors"].values())}
-        before, self._counted = self._counted or counted, counted
+        before = self._counted or counted
+        self._counted = counted
         since = [max(counted[name] - before[name], 0) for name in COUNTERS]
         hits, misses, evicted, errors, passed_s = since
         return [

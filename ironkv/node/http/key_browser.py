@@ -165,7 +165,8 @@ async def describe(run: Run, asked: ValueRequest) -> dict[str, object]:
         asked.reverse = kind == "stream"
     count = min(max(PAGE_BYTES * length // max(memory, 1), 1), PAGE_ROWS)
     if kind == "string":
-        page, count = await _string_page(run, asked, length), PAGE_BYTES
+        page = await _string_page(run, asked, length)
+        count = PAGE_BYTES
     elif kind == "stream":
         page = await _stream_page(run, asked, count)
     elif kind == "list" or (kind == "zset" and not asked.match):

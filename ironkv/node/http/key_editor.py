@@ -157,7 +157,8 @@ def _adding(kind: Kind, new: Element, *, at_head: bool = False) -> Words:
 
 
 def _replacing(key: bytes, change: Replace) -> Words:
-    old, new = change.old, change.new
+    old = change.old
+    new = change.new
     match change.type:
         case "string":
             return [b"SET", key, new.value, b"IFEQ", old.value, b"KEEPTTL"]

@@ -59,8 +59,11 @@ class KeySurvey:
             self._slot = (self._slot + STRIDE) % SLOTS
             self._visited += 1
             if self._visited == SLOTS:
-                self._last_big, self._complete = self._top(), self._prefixes
-                self._big, self._prefixes, self._visited = {}, {}, 0
+                self._last_big = self._top()
+                self._complete = self._prefixes
+                self._big = {}
+                self._prefixes = {}
+                self._visited = 0
                 break
         for known in (self._big, self._last_big):  # slots may have moved to another shard
             for index, key in [each for each in known if not owned[slot_of(each[1])]]:
@@ -69,7 +72,8 @@ class KeySurvey:
         self._size_min = min(self._big.values()) if len(self._big) == KEPT else 0
 
     def _visit(self, index: int, values: dict[bytes, Any]) -> None:
-        prefixes, size_min = self._prefixes, self._size_min
+        prefixes = self._prefixes
+        size_min = self._size_min
         for key, value in values.items():
             size = getsizeof(value) if type(value) is bytes else footprint(value, SAMPLES)
             size += KEY_BYTES + getsizeof(key)
@@ -93,9 +97,11 @@ class KeySurvey:
 
     def prefixes(self) -> list[tuple[bytes, int, int]]:
         """Return (prefix, keys, bytes), most memory first. The prefix is empty for keys without a colon."""
-        found, part = self._complete, 1.0
+        found = self._complete
+        part = 1.0
         if found is None:
-            found, part = self._prefixes, max(self._visited, 1) / SLOTS
+            found = self._prefixes
+            part = max(self._visited, 1) / SLOTS
         top = heapq.nlargest(KEPT, found.items(), key=lambda each: each[1][1])
         return [(name, round(keys / part), round(size / part)) for name, (keys, size) in top]
 

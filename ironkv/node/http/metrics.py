@@ -69,7 +69,9 @@ def _histogram(
 
 def _buckets(seen: Sequence[Sequence[int]], unit: float, doublings: range) -> list[tuple[str, float]]:
     """Return cumulative counts at fixed bounds, because Prometheus compares each bucket with its own past."""
-    buckets, at, so_far = [], 0, 0
+    buckets = []
+    at = 0
+    so_far = 0
     for doubling in doublings:
         maximum = (1 << doubling) - 1
         while at < len(seen) and seen[at][0] <= maximum:
@@ -277,7 +279,8 @@ def _keyspace(stats: Stats) -> Iterator[Metric]:
 
 
 def _journal(stats: Stats) -> Iterator[Metric]:
-    journal, snapshot = stats["journal"], stats["snapshot"]
+    journal = stats["journal"]
+    snapshot = stats["snapshot"]
     yield _gauge("journal_bytes", "Size of the journal on disk.", journal["bytes_used"])
     yield _gauge("journal_free_bytes", "Free bytes within the journal.", journal["bytes_free"])
     yield _gauge(

@@ -103,7 +103,8 @@ class NodeAdapter:
 
     def console_data(self) -> dict[str, Any]:
         node = self._node
-        owned, survey = node.keyspace.database(0).owned, self._survey
+        owned = node.keyspace.database(0).owned
+        survey = self._survey
         hottest = [each for each in node.features.hot_keys.hottest() if owned[slot_of(each[1])]]
         # The page shows the survey of the leader.
         if node.group.leading:

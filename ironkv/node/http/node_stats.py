@@ -20,7 +20,9 @@ if TYPE_CHECKING:
 
 def collect_stats(node: Node) -> dict[str, Any]:
     """Return the node's stats. Units are seconds and bytes, unless a name says otherwise."""
-    group, statistics, loaded = node.group, node.server.statistics, node.group.persistence.progress
+    group = node.group
+    statistics = node.server.statistics
+    loaded = node.group.persistence.progress
     commands_s, in_s, out_s = statistics.rates()
     shards = node.features.shard_status.stats()
     return {
@@ -138,7 +140,8 @@ def _calls() -> dict[str, dict[str, Any]]:
 
 
 def _clients(node: Node) -> dict[str, int]:
-    statistics, clients = node.server.statistics, node.server.clients.by_id.values()
+    statistics = node.server.statistics
+    clients = node.server.clients.by_id.values()
     return {
         "connected": len(clients),
         "most": node.settings.limits.maxclients,
@@ -162,7 +165,8 @@ def _limited(node: Node) -> dict[str, Any]:
 
 def forwarded(node: Node) -> dict[str, int]:
     """Return counts of forwarded requests, and of sessions here for other nodes' clients."""
-    forwarding, here = node.features.forwarding, len(node.features.forwarded)
+    forwarding = node.features.forwarding
+    here = len(node.features.forwarded)
     if forwarding is None:
         return {"sessions": 0, "waiting": 0, "requests": 0, "unknown": 0, "sessions_here": here}
     return {
@@ -187,7 +191,8 @@ def _memory(node: Node) -> dict[str, Any]:
 
 def _snapshot(node: Node) -> dict[str, Any]:
     """Return the state of the snapshots, and of the comparisons between replicas."""
-    group, comparison = node.group, node.features.comparison
+    group = node.group
+    comparison = node.features.comparison
     status = group.persistence.status()._asdict()
     return {
         "index": status.pop("newest_index"),
@@ -207,7 +212,8 @@ def _migration(node: Node) -> dict[str, Any] | None:
     state = node.keyspace.migration
     if state is None:
         return None
-    phase, progress = state.phase.name.lower(), node.features.migration.progress()
+    phase = state.phase.name.lower()
+    progress = node.features.migration.progress()
     return {
         "source": state.address, "phase": phase, "keys": state.keys, "error": state.error,
         **(progress._asdict() if progress else {}),

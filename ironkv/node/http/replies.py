@@ -38,7 +38,9 @@ def _decode(wire: bytes, at: int) -> tuple[Value, int]:
     end = wire.find(b"\r\n", at)
     if end < 0:
         return None, len(wire) + 1
-    kind, head, at = wire[at : at + 1], wire[at + 1 : end], end + 2
+    kind = wire[at : at + 1]
+    head = wire[at + 1 : end]
+    at = end + 2
     if kind == b"+":
         return head.decode("utf-8", "replace"), at
     if kind == b"-":

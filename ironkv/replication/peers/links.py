@@ -136,7 +136,9 @@ class Links:
         self.hosts = {peer: host for peer, (host, _) in peers.items()}
         """Last known host of each node, this one included. A certificate may name it instead of the id."""
         self.frame_max = frame_max
-        self.incarnation, self.secret, self.feature_level = incarnation, secret, feature_level
+        self.incarnation = incarnation
+        self.secret = secret
+        self.feature_level = feature_level
         self.previous_secret = previous_secret
         self.proved: dict[str, bytes] = {}
         """Newest secret that each peer shares with this node, according to its last handshake."""
@@ -240,7 +242,8 @@ class Links:
             if link.peer in self.peers and link.peer not in peers:
                 # It may be the leader, which an old snapshot does not name. So its next message is a visit.
                 link.has_carried = False
-        self.peers, self.founders = dict(peers), founders
+        self.peers = dict(peers)
+        self.founders = founders
         self.hosts.update({peer: host for peer, (host, _) in {**founders, **peers}.items()})
         wanted = [(kind, peer, *where) for peer, where in peers.items() for kind in (_Dialled, _Probing)]
         wanted += [(_ToFounder, founder, *where) for founder, where in founders.items()]
@@ -278,7 +281,8 @@ class Links:
         by_peer: dict[str, list[Message]] = {}
         for message in messages:
             by_peer.setdefault(message.to, []).append(message)
-        frame, packed = b"", None
+        frame = b""
+        packed = None
         for peer, outgoing in by_peer.items():
             link = self._dialled.get(peer) or self._inbound.get(peer)
             if link is not None and link.can_send():
@@ -488,7 +492,8 @@ def _of_size(
     for message in messages:
         if some and size + len(message[2]) > maximum:
             yield some
-            some, size = [], 0
+            some = []
+            size = 0
         some.append(message)
         size += len(message[1]) + len(message[2]) + 16
     if some:
@@ -550,7 +555,8 @@ class Link(asyncio.Protocol):
 
     def hang_up(self) -> None:
         """Close the connection, ignore its remaining data, and do not report its end."""
-        self._has_hung_up, self.has_carried = True, False
+        self._has_hung_up = True
+        self.has_carried = False
         self.transport.abort()
 
     def data_received(self, data: bytes) -> None:

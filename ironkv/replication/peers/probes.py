@@ -71,7 +71,8 @@ class CpuTimer:
 
     def _expired(self, number: int, frame: FrameType | None) -> None:
         """Handle the signal. The process has used the time, but perhaps in other threads."""
-        before, self._used_s = self._used_s, time.thread_time()
+        before = self._used_s
+        self._used_s = time.thread_time()
         if self._used_s - before > BUSY_CPU_S / 4:
             self._busy(frame)
 

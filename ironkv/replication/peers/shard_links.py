@@ -46,7 +46,8 @@ class ShardLinks:
 
     def expect(self, nodes: int, clients: int) -> None:
         """Raise the limit on open files for the connections with so many nodes, beside so many clients."""
-        before, self._wanted = self._wanted, clients + 2 * nodes
+        before = self._wanted
+        self._wanted = clients + 2 * nodes
         if self._wanted != before and raise_open_files_limit(self._wanted) < self._wanted:
             log.warning(
                 "%d clients and the %d nodes of other shards may need %d file descriptors, which the system "
@@ -139,7 +140,8 @@ class _ToShard(Link):
         self._prove()
 
     def _ready(self) -> None:
-        waiting, self._waiting = cast(bytearray, self._waiting), None
+        waiting = cast(bytearray, self._waiting)
+        self._waiting = None
         self.transport.write(waiting)
 
     def connection_lost(self, exc: Exception | None) -> None:

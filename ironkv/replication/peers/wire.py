@@ -402,7 +402,8 @@ def _raft_messages(body: bytes | memoryview, sender: str, to: str) -> RaftMessag
 
 def _check_run(message: raft.Append) -> None:
     """Raise WireError if indexes have gaps, or if terms decrease or exceed the leader's."""
-    index, term = message.prev_index, message.prev_term
+    index = message.prev_index
+    term = message.prev_term
     for entry in message.entries:
         index += 1
         if entry.index != index or not term <= entry.term <= message.term:
@@ -430,7 +431,8 @@ class Frames:
                 return [_checked(data[HEAD.size :], crc)]
         self._buffer += data
         bodies: list[bytes] = []
-        at, buffer = 0, self._buffer
+        at = 0
+        buffer = self._buffer
         while len(buffer) - at >= HEAD.size:
             size, crc = HEAD.unpack_from(buffer, at)
             if size > self.frame_max:

@@ -60,7 +60,8 @@ def with_less_time(command: Command, args: Args, waited_ms: float) -> Args:
         return args
     if not max_ms or waited_ms < 1:
         return args
-    left_ms, args = max(1, max_ms - int(waited_ms)), [*args]
+    left_ms = max(1, max_ms - int(waited_ms))
+    args = [*args]
     if "stream" in command.acl_categories:  # the last BLOCK counts
         streams = len(args) - 2 * len(parse_read(args).keys) - 1
         args[streams:streams] = b"BLOCK", b"%d" % left_ms
@@ -78,7 +79,8 @@ def same_request(command: Command, args: Args, other_command: Command, other_arg
     if command.timeout_first:  # compare the side and the count
         mine, other = (each[3 + len(command.key_args(each)) :] for each in (args, other_args))
     else:  # compare the destination and the sides
-        mine, other = args[2:-1], other_args[2:-1]
+        mine = args[2:-1]
+        other = other_args[2:-1]
     return [word.upper() for word in mine] == [word.upper() for word in other] and (
         mine[:1] == other[:1] or mine[0].upper() in (b"LEFT", b"RIGHT", b"MIN", b"MAX")
     )

@@ -73,9 +73,12 @@ def runs(items: list[Any]) -> Iterator[tuple[list[Any], BulkHandler | None]]:
     if _is_one(items):
         yield items, BULK_HANDLERS[items[0][0]].handler
         return
-    begin, at, last = 0, 0, len(items) - RUN_MIN
+    begin = 0
+    at = 0
+    last = len(items) - RUN_MIN
     while at <= last:
-        first, later = items[at], items[at + RUN_MIN - 1]
+        first = items[at]
+        later = items[at + RUN_MIN - 1]
         if type(first) is not list or type(later) is not list or first[0] != later[0]:
             at += 1  # most places of a mixed batch
             continue
@@ -113,7 +116,8 @@ def _end(items: list[Any], at: int) -> int:
     first = items[at]
     if first[0] not in BULK_HANDLERS:
         return at + 1
-    name, size = first[0], len(first)
+    name = first[0]
+    size = len(first)
     _, sizes, any_key = BULK_HANDLERS[name]
     if sizes == PAIRS:
         return _end_of_pairs(items, at)
@@ -154,7 +158,9 @@ def _set_strings(db: Database, calls: list[Args]) -> list[Reply]:
 def _set_each(db: Database, calls: list[Args]) -> list[Reply]:
     if len(calls[0]) == 5:
         return _set_each_until(db, [(key, value, expiring(*until)) for _, key, value, *until in calls])
-    all_values, all_deadlines, write_seen = db.values, db.deadlines, db.write_seen
+    all_values = db.values
+    all_deadlines = db.deadlines
+    write_seen = db.write_seen
     accesses = db.accesses
     if accesses is not None and accesses.skips_run(len(calls), others=db.keyspace.for_others):
         accesses = None
@@ -228,7 +234,8 @@ def _pop_right(db: Database, calls: list[Args]) -> list[Reply]:
 
 
 def _pop(db: Database, calls: list[Args], *, left: bool) -> list[Reply]:
-    key, wanted = calls[0][1], len(calls)
+    key = calls[0][1]
+    wanted = len(calls)
     items = list_at(db, key)
     if items is None:
         return [None] * wanted

@@ -165,7 +165,8 @@ def _filter(words: Args) -> Callable[[Command], object]:
         return lambda command: True
     if len(words) != 3 or words[0].upper() != b"FILTERBY":
         raise SyntaxFault
-    kind, text = words[1].upper(), words[2].lower()
+    kind = words[1].upper()
+    text = words[2].lower()
     if kind == b"MODULE":  # no command comes from a module
         return lambda command: False
     if kind == b"ACLCAT":

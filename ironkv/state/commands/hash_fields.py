@@ -99,7 +99,8 @@ def _parser(command_name: str, unit_ms: int, relative: bool) -> Callable[[Args],
         expiry = _parse_time(args[2], unit_ms, relative, command_name)
         conditions: list[bytes] = []
         fields: Args = []
-        at, level = 3, 0
+        at = 3
+        level = 0
         while at < len(args):
             option = args[at].upper()
             if option == b"FIELDS":
@@ -251,7 +252,8 @@ def parse_hpersist(args: Args) -> Args:
 )
 def hpersist(db: Database, args: Args, now_ms: int) -> Reply:
     """HPERSIST key FIELDS numfields field [field ...]: reply for each field."""
-    fields, hash_ = parse_hpersist(args), find_hash(db, args[1])
+    fields = parse_hpersist(args)
+    hash_ = find_hash(db, args[1])
     if hash_ is None:
         return [NO_FIELD] * len(fields)
     replies: list[Reply] = [
@@ -273,7 +275,8 @@ def _persist(hash_: Hash, field: bytes) -> bool:
 
 def _about_deadlines(db: Database, args: Args, convert: Callable[[int], int]) -> Reply:
     """Return `convert(deadline)` for each field, or NO_FIELD or NO_DEADLINE."""
-    hash_, fields = find_hash(db, args[1]), _parse_fields(args)
+    hash_ = find_hash(db, args[1])
+    fields = _parse_fields(args)
     replies: list[Reply] = []
     for field in fields:
         deadline_ms = None if hash_ is None else hash_.deadline(field)
@@ -342,11 +345,14 @@ def _parse_options(
 
     `no_time` is the option that excludes an expiry time, and `width` the number of words for each field.
     """
-    expiry, at, level = None, 2, 0
+    expiry = None
+    at = 2
+    level = 0
     flags: set[bytes] = set()
     words: Args = []
     while at < len(args):
-        option, is_last = args[at].upper(), at + 1 == len(args)
+        option = args[at].upper()
+        is_last = at + 1 == len(args)
         level = AS_REDIS_8 if words else 0
         if option == b"FIELDS":
             if words:
@@ -399,7 +405,8 @@ class SetRequest(NamedTuple):
 def parse_hsetex(args: Args) -> SetRequest:
     """Parse the arguments of HSETEX: `hsetex` shows them. Raises CommandError."""
     expiry, flags, pairs, level = _parse_options(args, "hsetex", b"KEEPTTL", 2, _CONDITIONS_OF_HSETEX)
-    condition, key_condition = b"".join(flags & {b"FNX", b"FXX"}), b"".join(flags & {b"NX", b"XX"})
+    condition = b"".join(flags & {b"FNX", b"FXX"})
+    key_condition = b"".join(flags & {b"NX", b"XX"})
     return SetRequest(condition, key_condition, expiry, b"KEEPTTL" in flags, pairs, level)
 
 
@@ -419,9 +426,11 @@ def hsetex(db: Database, args: Args, now_ms: int) -> Reply:
     HSETEX key [NX | XX] [FNX | FXX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]
     FIELDS numfields field value [field value ...]
     """
-    request, key = parse_hsetex(args), args[1]
+    request = parse_hsetex(args)
+    key = args[1]
     deadline_ms = None if request.expiry is None else _deadline(request.expiry, now_ms)
-    fields, values = request.pairs[::2], request.pairs[1::2]
+    fields = request.pairs[::2]
+    values = request.pairs[1::2]
     hash_ = find_hash(db, key)
     if request.key_condition and (hash_ is None) is not (request.key_condition == b"NX"):
         return 0
@@ -472,7 +481,8 @@ def hgetex(db: Database, args: Args, now_ms: int) -> Reply:
 
     HGETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST] FIELDS numfields field [field ...]
     """
-    request, key = parse_hgetex(args), args[1]
+    request = parse_hgetex(args)
+    key = args[1]
     deadline_ms = None if request.expiry is None else _deadline(request.expiry, now_ms)
     hash_ = find_hash(db, key)
     if hash_ is None:
@@ -517,5 +527,6 @@ def parse_hgetdel(args: Args) -> Args:
 )
 def hgetdel(db: Database, args: Args, now_ms: int) -> Reply:
     """HGETDEL key FIELDS numfields field [field ...]: return the values of fields and delete the fields."""
-    fields, hash_ = parse_hgetdel(args), find_hash(db, args[1])
+    fields = parse_hgetdel(args)
+    hash_ = find_hash(db, args[1])
     return [None] * len(fields) if hash_ is None else _take(db, args[1], hash_, fields)

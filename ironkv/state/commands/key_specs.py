@@ -44,7 +44,9 @@ class KeySpec(NamedTuple):
             if count < 0 or begin + count * step > len(args):
                 raise ValueError
             return iter(range(begin, begin + count * step, step))
-        limit, last, step = step, first, second
+        limit = step
+        last = first
+        step = second
         end = len(args) + last if last < 0 else begin + last
         if limit > 1:  # only the first 1/limit of the remaining arguments are keys
             end = begin + (end - begin + 1) // limit - 1
@@ -129,7 +131,8 @@ def keys_and_uses(command: Command, args: Args) -> list[tuple[bytes, tuple[str, 
         ]
         # Only the command's own parser finds some keys, such as SORT's STORE. The last specification gives
         # their flags. Such a key may already be among `found` for another use (SORT a STORE a).
-        keys, specified = command.key_args(args), [key for key, _ in found]
+        keys = command.key_args(args)
+        specified = [key for key, _ in found]
         if keys == specified:
             return found
         further = Counter(keys) - Counter(specified)

@@ -82,7 +82,8 @@ _special: Final = re.compile(rb"[*?\[\\]").search
 
 def _regex(pattern: bytes) -> bytes:
     pieces = _pieces(pattern)
-    head, tail = pieces[0], pieces[-1]
+    head = pieces[0]
+    tail = pieces[-1]
     if len(pieces) == 1:
         return head + rb"\Z"
     if pieces == [b"", b""]:
@@ -96,7 +97,8 @@ def _regex(pattern: bytes) -> bytes:
 def _pieces(pattern: bytes) -> list[bytes]:
     """Return regular expressions for the pieces between the stars. A run of stars counts as one."""
     pieces: list[list[bytes]] = [[]]
-    index, end = 0, len(pattern)
+    index = 0
+    end = len(pattern)
     while index < end:
         char = pattern[index : index + 1]
         index += 1

@@ -85,7 +85,8 @@ class Refused(bytes):
     def because(cls, error: CommandError, request: Args) -> Args:
         """Return a request to put in place of a rejected one."""
         name = cls()
-        name.error, name.request = error, request
+        name.error = error
+        name.request = request
         return [name]
 
 
@@ -423,7 +424,8 @@ def noop_when(name: str, reply: Reply, *, minimum: int) -> Callable[[F], F]:
 
     def enter(sees: F) -> F:
         command = TABLE[name.encode()]
-        command.noop_check, command.noop_args_min = (sees, reply), minimum
+        command.noop_check = (sees, reply)
+        command.noop_args_min = minimum
         return sees
 
     return enter
@@ -460,7 +462,8 @@ def growth_of(*names: str, keys: slice = slice(None)) -> Callable[[Grows], Grows
 
     def enter(grows: Grows) -> Grows:
         for command in map(_named, names):
-            command.grows, command.grown_keys = grows, keys
+            command.grows = grows
+            command.grown_keys = keys
         return grows
 
     return enter

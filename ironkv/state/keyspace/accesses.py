@@ -245,7 +245,8 @@ class AccessFrequencies(_Records):
         return max(0, counter - (self._minute - (record >> 8)) // self._decay_minutes)
 
     def scores(self, found: Iterable[tuple[int, Collection[bytes]]]) -> list[int]:
-        missing, decayed = repeat(self._missing), self._decayed
+        missing = repeat(self._missing)
+        decayed = self._decayed
         scores: list[int] = []
         for slot, keys in found:
             scores += map(decayed, map(self._of(slot).setdefault, keys, missing))

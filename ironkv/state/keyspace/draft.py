@@ -111,7 +111,8 @@ class DraftDatabase(Database):
             values, value = self._owned[key]
             if values.get(key) is value:
                 return value
-        slot, below = slot_of(key) if BRACE in key else crc_hqx(key, 0) & 0x3FFF, self._below
+        slot = slot_of(key) if BRACE in key else crc_hqx(key, 0) & 0x3FFF
+        below = self._below
         if self._shares_slots and not self.write_seen[slot]:
             found = below.values[slot].get(key)
             if found is None:
@@ -127,7 +128,8 @@ class DraftDatabase(Database):
     def touch(self, slot: int) -> None:
         """Copy a slot's dicts before their first change."""
         source = self._below if self._shares_slots else self
-        values, deadlines = source.values[slot], source.deadlines[slot]
+        values = source.values[slot]
+        deadlines = source.deadlines[slot]
         self.values[slot] = layered(values)
         self.deadlines[slot] = None if deadlines is None else layered(deadlines)
         self.write_seen[slot] = 1
@@ -189,7 +191,8 @@ class Draft(Keyspace):
         `stamp_ms` and `entry` are the timestamp and the index of the log entry that will carry the effects.
         """
         self.below = below
-        self.migration, self.sharding = below.migration, below.sharding
+        self.migration = below.migration
+        self.sharding = below.sharding
         self.now_ms = stamp_ms
         self.stamp_ms = stamp_ms if below.migration is None else below.stamp_ms
         self.applied_index = entry
@@ -204,21 +207,22 @@ class Draft(Keyspace):
         self.changes = self.clears = self.expired = self.expired_fields = self.evicted = self.swept = 0
         self.hits = self.misses = 0
         self.pending_free = []
-        self.unpacked, self.packing_due = OrderedDict(), False
+        self.unpacked = OrderedDict()
+        self.packing_due = False
         self.databases = [None] * DATABASES
         self.scripts = below.scripts
         self.evaluated = below.evaluated
-        self.refused_scripts, self.allowed_scripts = (
-            below.refused_scripts.copy(),
-            below.allowed_scripts.copy(),
-        )
+        self.refused_scripts = below.refused_scripts.copy()
+        self.allowed_scripts = below.allowed_scripts.copy()
         self.reported_scripts = below.reported_scripts
         self.libraries = below.libraries
         self.encoding_limits = below.encoding_limits
-        self.feature_level, self.outdated_members = below.feature_level, below.outdated_members
+        self.feature_level = below.feature_level
+        self.outdated_members = below.outdated_members
         self.users = below.users.copy()
         self.applying = self.for_others = self.scripted = False
-        self.heard, self.on_sharding = EVERY_KEY, None
+        self.heard = EVERY_KEY
+        self.on_sharding = None
         self.before_write = self.listener = self.on_message = self.on_users = self.before_replace = None
 
     def close(self) -> None:
@@ -228,7 +232,8 @@ class Draft(Keyspace):
         """
         for database in self.databases:
             if database is not None:  # the traceback of an aborted run may still hold it
-                database.values, database.deadlines = [], []
+                database.values = []
+                database.deadlines = []
         self.databases.clear()
         self.forked.clear()
 

@@ -151,7 +151,8 @@ class Database:
         value may be packed and must not be changed; that suffices for its type, encoding and length.
         """
         slot = slot_of(key) if BRACE in key else crc_hqx(key, 0) & 0x3FFF
-        value, keyspace = self.values[slot].get(key), self.keyspace
+        value = self.values[slot].get(key)
+        keyspace = self.keyspace
         deadlines = self.deadlines[slot]
         if deadlines and key in deadlines and self._is_dead(deadlines[key]):
             value = None
@@ -192,7 +193,8 @@ class Database:
         """Return what `find` returns with `as_stored`, but do not record a use of the key."""
         if self.accesses is None:
             return self.find(key, True)
-        accesses, self.accesses = self.accesses, None
+        accesses = self.accesses
+        self.accesses = None
         try:
             return self.find(key, True)
         finally:
@@ -222,7 +224,8 @@ class Database:
 
     def next_deadline(self, key: bytes) -> int:
         """Return a time in ms before which neither the key nor a field of it expires; NEVER without one."""
-        slot, stamp_ms = slot_of(key), self.keyspace.stamp_ms
+        slot = slot_of(key)
+        stamp_ms = self.keyspace.stamp_ms
         deadline_ms = (self.deadlines[slot] or {}).get(key, NEVER)
         if self.field_deadlines.by_name and type(value := self.values[slot].get(key)) is ExpiringHash:
             deadline_ms = min(deadline_ms, value.deadlines.next_ms(stamp_ms))
@@ -280,7 +283,8 @@ class Database:
 
     def publish_event(self, event: bytes, key: bytes) -> None:
         """Report an event to the listener without counting it, such as a side effect or an expiry."""
-        listener, sharding = self.keyspace.listener, self.keyspace.sharding
+        listener = self.keyspace.listener
+        sharding = self.keyspace.sharding
         if listener is not None and (sharding is None or sharding.owned[slot_of(key)]):
             listener(self, event, key)
 
@@ -300,7 +304,8 @@ class Database:
         slot = slot_of(key) if BRACE in key else crc_hqx(key, 0) & 0x3FFF
         if not self.write_seen[slot]:
             self.touch(slot)
-        values, deadlines = self.values[slot], self.deadlines[slot]
+        values = self.values[slot]
+        deadlines = self.deadlines[slot]
         was_dead = False
         if deadlines and key in deadlines:
             was_dead = self._end_deadline(key, deadlines)
@@ -353,7 +358,8 @@ class Database:
         slot = slot_of(key) if BRACE in key else crc_hqx(key, 0) & 0x3FFF
         if not self.write_seen[slot]:
             self.touch(slot)
-        values, deadlines = self.values[slot], self.deadlines[slot]
+        values = self.values[slot]
+        deadlines = self.deadlines[slot]
         was_dead = False
         if (
             deadlines
@@ -400,7 +406,9 @@ class Database:
     def remove_all(self, keys: list[bytes]) -> list[bytes]:
         """Delete keys, and return those that were live."""
         removed: list[bytes] = []
-        all_values, all_deadlines, write_seen = self.values, self.deadlines, self.write_seen
+        all_values = self.values
+        all_deadlines = self.deadlines
+        write_seen = self.write_seen
         uses = None if self.accesses is None else self.accesses.by_slot
         for key in keys:
             slot = slot_of(key) if BRACE in key else crc_hqx(key, 0) & 0x3FFF
@@ -454,7 +462,8 @@ class Database:
         deadlines = self.deadlines[slot]
         if deadlines is None:
             deadlines = self.deadlines[slot] = {}
-        before_ms, deadlines[key] = deadlines.get(key), deadline_ms
+        before_ms = deadlines.get(key)
+        deadlines[key] = deadline_ms
         if before_ms is None:
             self.expiry_index.add(key, deadline_ms)
         elif before_ms >> BUCKET_BITS != deadline_ms >> BUCKET_BITS:  # else the index has the key already
@@ -502,7 +511,8 @@ class Database:
         `field_deadlines` may differ between replicas, but the result may not. So a hash takes its turn only
         if its earliest deadline is the listed one. Otherwise it is listed again.
         """
-        current_ms, freed = self.keyspace.stamp_ms >> BUCKET_BITS << BUCKET_BITS, 0
+        current_ms = self.keyspace.stamp_ms >> BUCKET_BITS << BUCKET_BITS
+        freed = 0
         while freed < maximum and (listed := self.field_deadlines.first())[0] < current_ms:
             listed_ms, key = listed
             self.field_deadlines.discard(key)
@@ -592,7 +602,8 @@ class Database:
     @interruptible
     def live(self, slot: int) -> Iterable[bytes]:
         """Return the live keys of a slot, in the slot's order. Raises ExpiryNotLogged (reads only)."""
-        values, deadlines = self.values[slot], self.deadlines[slot]
+        values = self.values[slot]
+        deadlines = self.deadlines[slot]
         if self.field_deadlines.from_ms <= self.keyspace.now_ms:
             return list(filter(self.lives, values))
         if not deadlines:
@@ -601,7 +612,8 @@ class Database:
 
     def due_from_ms(self) -> int | None:
         """Return the timestamp from which a purge frees keys or fields, or None."""
-        due_ms, field_ms = self.expiry_index.due_from_ms(), self.field_deadlines.from_ms
+        due_ms = self.expiry_index.due_from_ms()
+        field_ms = self.field_deadlines.from_ms
         if field_ms == NEVER:
             return due_ms
         fields_due_ms = (field_ms >> BUCKET_BITS) + 1 << BUCKET_BITS
@@ -843,7 +855,8 @@ class Keyspace:
         """
         if one == other:
             return
-        first, second = self.database(one), self.database(other)
+        first = self.database(one)
+        second = self.database(other)
         if self.before_replace is not None:
             self.before_replace(first, second)
             self.before_replace(second, first)
@@ -884,23 +897,30 @@ class Keyspace:
         """
         self.stamp_ms = self.now_ms = other.stamp_ms
         self.applied_index = other.applied_index
-        self.scripts, self.evaluated = other.scripts, other.evaluated
-        self.refused_scripts, self.allowed_scripts = other.refused_scripts, other.allowed_scripts
+        self.scripts = other.scripts
+        self.evaluated = other.evaluated
+        self.refused_scripts = other.refused_scripts
+        self.allowed_scripts = other.allowed_scripts
         self.libraries = other.libraries
         self.encoding_limits = other.encoding_limits
         self.users = other.users
         self.feature_level = other.feature_level
-        self.migration, self.sessions = other.migration, other.sessions
+        self.migration = other.migration
+        self.sessions = other.sessions
         self.notify_users()
         self.set_sharding(other.sharding)
         for index in range(DATABASES):
             if self.databases[index] is None and other.databases[index] is None:
                 continue
-            mine, its = self.database(index), other.database(index)
+            mine = self.database(index)
+            its = other.database(index)
             self.free_later(mine)
-            mine.values, mine.deadlines, mine.expiry_index = its.values, its.deadlines, its.expiry_index
+            mine.values = its.values
+            mine.deadlines = its.deadlines
+            mine.expiry_index = its.expiry_index
             mine.field_deadlines = its.field_deadlines
-            mine.changed, mine.write_seen = its.changed, its.write_seen
+            mine.changed = its.changed
+            mine.write_seen = its.write_seen
             if mine.accesses is not None:
                 mine.accesses.clear()
 
@@ -946,7 +966,8 @@ class Keyspace:
 
     def pack_oldest(self) -> None:
         """Pack some of the keys that writes have unpacked or created. No handler may be running (P2)."""
-        unpacked, self.packing_due = self.unpacked, False
+        unpacked = self.unpacked
+        self.packing_due = False
         for _ in range(min(len(unpacked), max(PACKED_AT_ONCE, len(unpacked) - UNPACKED_MAX))):
             (index, key), _ = unpacked.popitem(last=False)
             self.database(index).pack(key)

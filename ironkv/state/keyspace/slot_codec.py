@@ -138,7 +138,9 @@ def _long_image(values: Values, deadlines: dict[bytes, int]) -> Iterator[bytes]:
         plain, weight = _plain(value)
         if keys and (weight is None or size + weight > PART_BYTES):
             yield _pack((_WHOLE, keys, held, _placed(keys, deadlines)))
-            keys, held, size = [], [], 0
+            keys = []
+            held = []
+            size = 0
         if weight is None:
             whole = value.unpacked() if type(value) is PackedValue else value
             yield from _in_pieces(key, whole, deadlines.get(key))
@@ -279,7 +281,10 @@ class _Unfinished:
     """
 
     def __init__(self, key: bytes, kind: bytes, encoding: bytes, deadline_ms: int | None) -> None:
-        self._key, self._kind, self._encoding, self._deadline_ms = key, kind, encoding, deadline_ms
+        self._key = key
+        self._kind = kind
+        self._encoding = encoding
+        self._deadline_ms = deadline_ms
         self._string = BytesIO()
         self._structure: Structure | None = None
         self._items: list[Any] = []
@@ -406,7 +411,8 @@ def decode_globals(keyspace: Keyspace, image: bytes) -> None:
         users = map(User.from_plain, found.pop(b"users", []))
         keyspace.users = {user.name: user for user in users}
         refused, allowed = found.pop(b"refused scripts", ((), ()))
-        keyspace.refused_scripts, keyspace.allowed_scripts = dict(refused), dict(allowed)
+        keyspace.refused_scripts = dict(refused)
+        keyspace.allowed_scripts = dict(allowed)
         migration = found.pop(b"migration", None)
         keyspace.migration = None if migration is None else Migration.from_plain(migration)
         keyspace.sessions = Sessions.from_plain(found.pop(b"sessions", ((), ())))
@@ -438,7 +444,8 @@ def _unpack_map(image: bytes) -> dict[bytes, Any]:
 def reread(keyspace: Keyspace) -> Keyspace:
     """Return a copy of a keyspace, made by encoding and decoding all of it."""
     new = Keyspace()
-    new.stamp_ms, new.applied_index = keyspace.stamp_ms, keyspace.applied_index
+    new.stamp_ms = keyspace.stamp_ms
+    new.applied_index = keyspace.applied_index
     decode_globals(new, encode_globals(keyspace))
     for database in keyspace.used():
         copy = new.database(database.index)

@@ -128,7 +128,8 @@ class VictimChooser:
         samples: dict[str, _Sample] = {}
         databases = self._evictable()
         chooses = any(policy.order != "random" for _, policy in databases)
-        wanted, examined = max(self.samples * count * 2 // 5, count, EXAMINED_MIN) if chooses else count, 0
+        wanted = max(self.samples * count * 2 // 5, count, EXAMINED_MIN) if chooses else count
+        examined = 0
         left = SLOTS if databases else 0
         while examined < wanted and left:
             end = self._slot + min(left, ceil((wanted - examined) / self._slot_keys))
@@ -139,7 +140,9 @@ class VictimChooser:
                 examined += samples.setdefault(policy.order, _Sample()).add(database, policy, slots)
             self._slot_keys = max(examined, 1) / (SLOTS - left)
         found: Victims = {}
-        share, taken = random.random(), 0  # rounding at random keeps the proportions also if `count` is small
+        # Rounding at random keeps the proportions also if `count` is small.
+        share = random.random()
+        taken = 0
         for sample in samples.values():
             share += count * sample.size / max(examined, 1)
             chosen = sample.coldest(int(share) - taken)

@@ -31,7 +31,9 @@ EXACT: Final = 2**53
 VALUE_BYTES: Final = 64
 """Bytes that a value takes in Lua besides a string's own: header, slot in a table, the table's growth."""
 _TEXTS_AND_NULL: Final = {bytes, type(None)}
-_FEW, _SHORT = 64, 8 << 10  # elements of an array, and bytes of each
+# Elements of an array, and bytes of each.
+_FEW = 64
+_SHORT = 8 << 10
 
 
 class ToLua:

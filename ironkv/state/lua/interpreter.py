@@ -125,7 +125,8 @@ class Interpreter:
         _abort_on_panic(self._lua)
         self._used = self._lua.get_memory_used
         self._sandbox = self._build(version)
-        self._run, self._run_short = self._sandbox[b"run"], self._sandbox[b"run_short"]
+        self._run = self._sandbox[b"run"]
+        self._run_short = self._sandbox[b"run_short"]
         self._to_lua = ToLua(self._table, self._sandbox[b"keyed"]).value
 
     def fit_into(self, free: int) -> None:
@@ -151,7 +152,9 @@ class Interpreter:
 
         Raises CommandError if the script does not compile or runs out of memory, and what `caller` raises.
         """
-        self._caller, self._source, self._chunk = caller, source, b"user_script"
+        self._caller = caller
+        self._source = source
+        self._chunk = b"user_script"
         function = self._scripts.get(sha) or self._script(sha, source)
         return self._execute(function, sha, keys, argv)
 
@@ -159,7 +162,9 @@ class Interpreter:
         self, name: bytes, sha: bytes, source: bytes, keys: list[bytes], argv: list[bytes], caller: Caller
     ) -> Reply:
         """Return the reply of a function of the library with this digest and source. Raises as `run` does."""
-        self._caller, self._source, self._chunk = caller, source, b"user_function"
+        self._caller = caller
+        self._source = source
+        self._chunk = b"user_function"
         if sha not in self._libraries:
             self._load_library(sha, source)
             self._log.clear()  # the library wrote its log lines when it was first loaded
@@ -233,7 +238,8 @@ class Interpreter:
         """Return the exception to raise for a result that is not a reply."""
         if kind != _STOPPED:
             return error_of(value)
-        problem, self._problem = self._problem, None
+        problem = self._problem
+        self._problem = None
         self._log.clear()
         return problem or CommandError(_NO_MEMORY)
 
@@ -257,7 +263,8 @@ class Interpreter:
 
     def _unpolled(self, name: bytes, *args: bytes) -> object:
         """Call a short function of the sandbox. The hook fires there too, and must not end it."""
-        caller, self._caller = self._caller, None
+        caller = self._caller
+        self._caller = None
         try:
             return self._sandbox[name](*args)
         finally:
@@ -409,7 +416,8 @@ def _abort_on_panic(runtime: Any) -> None:
     (`features.scripts`) detects a signal, and marks the script. An exit would look like an ordinary one.
     """
     thread = str(runtime.eval("tostring(coroutine.create(function() end))"))  # `thread: 0x…`, its address
-    library, abort = ctypes.PyDLL(lua51.__file__), ctypes.CDLL(None).abort
+    library = ctypes.PyDLL(lua51.__file__)
+    abort = ctypes.CDLL(None).abort
     library.lua_atpanic.argtypes = (ctypes.c_void_p, ctypes.c_void_p)
     library.lua_atpanic(int(thread.strip("b'").split()[1], 16), ctypes.cast(abort, ctypes.c_void_p))
 

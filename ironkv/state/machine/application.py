@@ -52,13 +52,18 @@ class Application:
 
         The leader applies the same write for an `Item` that its followers find in the entry.
         """
-        keyspace, find_handler, now_ms = self._keyspace, self._find_handler, self._now_ms
-        database, append = keyspace.database(0), self.replies.append
+        keyspace = self._keyspace
+        find_handler = self._find_handler
+        now_ms = self._now_ms
+        database = keyspace.database(0)
+        append = self.replies.append
         untyped = cast("list[Any]", items)  # a decoded entry may hold anything
         is_checked = self._follows
         if keyspace.sharding is not None and not fence.serves_all(keyspace.sharding, _writes(untyped)):
-            find_handler, is_checked = fence.fenced(find_handler), True
-        keyspace.applying, encoding_limits.active = True, keyspace.encoding_limits
+            find_handler = fence.fenced(find_handler)
+            is_checked = True
+        keyspace.applying = True
+        encoding_limits.active = keyspace.encoding_limits
         try:
             for calls, together in runs(untyped) if len(items) >= RUN_MIN else [(untyped, None)]:
                 if together is not None and not is_checked and self._apply_run(together, database, calls):
@@ -77,18 +82,21 @@ class Application:
                         else:
                             args: Any = write
                             handler = find_handler(args[0]) or logged_handler(args)
-                            result, write = handler(database, write, now_ms), None
+                            result = handler(database, write, now_ms)
+                            write = None
                             append(item.reply(result))
                     except Exception as error:
                         append(self._failed(write, error))
                     if keyspace.packing_due:
                         keyspace.pack_oldest()
         finally:
-            keyspace.applying, encoding_limits.active = False, encoding_limits.DEFAULT
+            keyspace.applying = False
+            encoding_limits.active = encoding_limits.DEFAULT
 
     def _apply_run(self, together: BulkHandler, database: Database, calls: list[Args]) -> bool:
         """Apply calls of one command at once, without events. Return False if nothing was changed."""
-        keyspace, listener = self._keyspace, self._keyspace.listener
+        keyspace = self._keyspace
+        listener = self._keyspace.listener
         if listener is not None:
             command = TABLE[calls[0][0]]
             if command.keys == ONE_KEY:

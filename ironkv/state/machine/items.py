@@ -193,7 +193,10 @@ class KnownReply(Deferred):
     __slots__ = ("_reply",)
 
     def __init__(self, reply: Reply) -> None:
-        self._request, self._reply, self.database, self.reads = [], reply, 0, False
+        self._request = []
+        self._reply = reply
+        self.database = 0
+        self.reads = False
 
     def known_reply(self) -> tuple[Reply]:
         return (self._reply,)
@@ -293,7 +296,8 @@ class DraftRead(NeedsState):
     __slots__ = ("_answer",)
 
     def __init__(self, request: Args, answer: Callable[[Draft], Reply]) -> None:
-        self.original, self._answer = request, answer
+        self.original = request
+        self._answer = answer
 
     def commands(self) -> Sequence[Args | int]:
         return ()
@@ -313,7 +317,9 @@ class _ReadResult(Prepared):
 
     def __init__(self, request: Args, reply: Reply) -> None:
         super().__init__(b"")
-        self._request, self._reply, self.reply_bytes = request, reply, size_of(reply)
+        self._request = request
+        self._reply = reply
+        self.reply_bytes = size_of(reply)
 
     @property
     def request(self) -> Args:

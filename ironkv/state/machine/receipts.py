@@ -205,7 +205,8 @@ def keep(
     if is_fair:
         receipts = _modest_users_first(receipts, results)
     for session, slot, run, user, proto, first, forms in receipts:
-        limit, replies = sessions.reply_limits.get(session, 0), list[Kept]()
+        limit = sessions.reply_limits.get(session, 0)
+        replies = list[Kept]()
         for form in forms:
             if results is None:
                 replies.append(None)

@@ -90,7 +90,8 @@ class StateMachine:
         self, index: int, stamp_ms: int, items: Sequence[object], receipts: Sequence[Receipt] = ()
     ) -> list[Reply]:
         """Apply the items of entry `index` and return their replies in order (see `Application.apply`)."""
-        keyspace, every = self.keyspace, self.check_every_ms
+        keyspace = self.keyspace
+        every = self.check_every_ms
         is_requested = bool(items) and (items[0].write if type(items[0]) is Effects else items[0]) == CHECK
         is_due = every and keyspace.migration is None and stamp_ms // every > keyspace.stamp_ms // every
         if (is_requested or is_due) and self.on_check is not None:
@@ -98,7 +99,8 @@ class StateMachine:
         self.skip(index)
         keyspace.advance(stamp_ms)
         keyspace.applied_index = index
-        keyspace.applying, encoding_limits.active = True, keyspace.encoding_limits
+        keyspace.applying = True
+        encoding_limits.active = keyspace.encoding_limits
         keyspace.purge(PURGE_MAX)
         application = Application(keyspace, self.handlers, stamp_ms)
         self.replies = application.replies

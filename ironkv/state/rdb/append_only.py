@@ -33,7 +33,9 @@ def parts(manifest: str) -> list[str]:
         except ValueError:
             words = []
         fields = dict(zip(words[::2], words[1::2], strict=False))
-        name, number, kind = fields.get("file", ""), fields.get("seq", ""), fields.get("type")
+        name = fields.get("file", "")
+        number = fields.get("seq", "")
+        kind = fields.get("type")
         if not name or "/" in name or not number.isdigit() or kind not in ("b", "i", "h"):
             raise Corrupt(f"{line[:200]!r} is not a line of a manifest")
         if kind != "h":

@@ -35,14 +35,17 @@ class Extent(NamedTuple):
 
 def extent(payload: bytes) -> Extent:
     """Return the extent of a payload. If it is corrupt, the bounds hold up to the damage."""
-    size, compressed = len(payload), 0
+    size = len(payload)
+    compressed = 0
     if payload[:1] == b"\0" and payload[1:2] != b"\xc3":
         return Extent(size, 1, 0)
     for match in _compressed_strings(payload):
         header = Source(match[1])
-        packed, unpacked = header.length(), header.length()
+        packed = header.length()
+        unpacked = header.length()
         if packed <= len(payload) - match.end() and unpacked <= 132 * packed:
-            size, compressed = size + unpacked, compressed + packed
+            size = size + unpacked
+            compressed = compressed + packed
     try:
         elements = _elements(Source(payload), size, len(payload))
     except Corrupt:
@@ -68,7 +71,8 @@ def _elements(source: Source, size: int, payload_size: int) -> int:
             source.take(source.length())
             count += 10 + _listpack_elements(source)
         else:
-            is_plain, found = source.length() == 1, _listpack_elements(source)
+            is_plain = source.length() == 1
+            found = _listpack_elements(source)
             count += 1 if is_plain else found
     return count + (payload_size - source.offset) // 2 if is_stream else count  # the rest are its groups
 

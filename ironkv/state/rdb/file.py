@@ -42,9 +42,17 @@ HEAD_BYTES: Final = 9
 _CHECKED_FROM: Final = 5
 """First version in which files end with a checksum."""
 
-_TEMPLATE, _SLOT, _MODULE = 0xF2, 0xF4, 0xF7
-_IDLE, _FREQUENCY, _AUX, _RESIZE = 0xF8, 0xF9, 0xFA, 0xFB
-_EXPIRE_MS, _EXPIRE_S, _SELECT, _END = 0xFC, 0xFD, 0xFE, 0xFF
+_TEMPLATE = 0xF2
+_SLOT = 0xF4
+_MODULE = 0xF7
+_IDLE = 0xF8
+_FREQUENCY = 0xF9
+_AUX = 0xFA
+_RESIZE = 0xFB
+_EXPIRE_MS = 0xFC
+_EXPIRE_S = 0xFD
+_SELECT = 0xFE
+_END = 0xFF
 
 
 class Item(NamedTuple):
@@ -120,7 +128,8 @@ class Reading:
 
     def _read_key(self, kind: int) -> Item | None:
         """Read a key and its value. Return None if it was skipped."""
-        deadline_ms, self._deadline_ms = self._deadline_ms, None
+        deadline_ms = self._deadline_ms
+        self._deadline_ms = None
         self._source.unpacked = 0
         key = self._source.string()
         try:
@@ -243,10 +252,12 @@ def verify(stream: BinaryIO) -> None:
     head = stream.read(HEAD_BYTES)
     if _version_of(head) < _CHECKED_FROM:
         return  # an old file without a checksum, or an error that the reader reports
-    crc, last = crc64(head), b""
+    crc = crc64(head)
+    last = b""
     while piece := stream.read(CHUNK):
         held = last + piece
-        crc, last = crc64(held[:-8], crc), held[-8:]
+        crc = crc64(held[:-8], crc)
+        last = held[-8:]
     theirs = int.from_bytes(last, "little")
     if theirs and theirs != crc:
         raise Corrupt(
@@ -327,6 +338,7 @@ class Writer:
 
     def _flush(self) -> None:
         data = b"".join(self._parts)
-        self._parts, self._size = [], 0
+        self._parts = []
+        self._size = 0
         self._crc = crc64(data, self._crc)
         self._write(data)

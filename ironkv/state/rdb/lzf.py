@@ -13,7 +13,8 @@ from ironkv.state.rdb.corrupt import Corrupt
 def decompress(data: bytes, size: int) -> bytes:
     """Return the decompressed string of `size` bytes. Raises Corrupt."""
     out = bytearray()
-    at, end = 0, len(data)
+    at = 0
+    end = len(data)
     while at < end and len(out) < size:
         control = data[at]
         if control < 32:
@@ -30,7 +31,8 @@ def decompress(data: bytes, size: int) -> bytes:
 
 def beginning(data: bytes, size: int) -> bytes:
     """Return the first `size` bytes of a compressed string. Raises Corrupt."""
-    out, at = bytearray(), 0
+    out = bytearray()
+    at = 0
     while at < len(data) and len(out) < size:
         if data[at] < 32:
             out += data[at + 1 : at + 2 + data[at]]

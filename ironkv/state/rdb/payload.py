@@ -68,7 +68,8 @@ def load(payload: bytes, *, clamps: bool = False) -> Value:
 
     For `clamps`, see `values.hash_of_valkey`.
     """
-    source, values = Source(payload[:-_FOOTER]), ValueReader(_version_of(payload), clamps=clamps)
+    source = Source(payload[:-_FOOTER])
+    values = ValueReader(_version_of(payload), clamps=clamps)
     kind = source.byte()
     if kind == KEY_METADATA and not values.is_valkey:
         skip_key_metadata(source)

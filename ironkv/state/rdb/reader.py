@@ -79,7 +79,8 @@ class Source:
         while held < size and (piece := self._more(CHUNK)):
             pieces.append(piece)
             held += len(piece)
-        self._data, self._at = b"".join(pieces), 0
+        self._data = b"".join(pieces)
+        self._at = 0
         return held >= size
 
     def take(self, size: int) -> bytes:
@@ -165,7 +166,8 @@ class Source:
             return b"%d" % int.from_bytes(self.take(size), "little", signed=True)
         if kind != _COMPRESSED:
             raise Corrupt(f"{first:#04x} is not the first byte of a string")
-        compressed, size = self.length(), self.length()
+        compressed = self.length()
+        size = self.length()
         if size > min(compressed * _LZF_RATIO, STRING_MAX):
             raise Corrupt(f"a compressed string of {compressed} bytes cannot be {size} bytes long")
         self.unpacked += size
@@ -179,7 +181,8 @@ class Source:
             self._at -= 1
             whole = self.string()
             return whole[:wanted], len(whole)
-        compressed, size = self.length(), self.length()
+        compressed = self.length()
+        size = self.length()
         return beginning(self.take(compressed), wanted), size
 
     def count(self) -> int:

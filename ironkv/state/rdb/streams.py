@@ -40,7 +40,8 @@ RELEASED: Final = b"released"
 So no entry is lost. Its delivery time is 0, and XAUTOCLAIM finds it at once, as in Redis.
 """
 
-_DELETED, _SAME_FIELDS = 1, 2
+_DELETED = 1
+_SAME_FIELDS = 2
 
 
 # -- writing
@@ -66,8 +67,10 @@ def _id(id_: Id) -> bytes:
 
 def _listpack_of(block: Block) -> bytes:
     """Encode a block without its deleted entries, because their contents are gone."""
-    number, element = listpack.number, listpack.element
-    key_ms, key_sequence = block.key >> 64, block.key & HALF_MAX
+    number = listpack.number
+    element = listpack.element
+    key_ms = block.key >> 64
+    key_sequence = block.key & HALF_MAX
     parts = [number(len(block)), number(0), number(len(block.fields)), *map(element, block.fields), number(0)]
     for place in range(len(block)):
         id_, words = block.entry(place)
@@ -113,7 +116,8 @@ def read(source: Source, kind: int) -> Stream:
     if stream.entries.last() > stream.last_id:
         raise Corrupt("a stream has an entry after its last id")
     for _ in range(source.length()):
-        name, group = source.string(), Group(_read_id(source), 0)
+        name = source.string()
+        group = Group(_read_id(source), 0)
         group.entries_read = stream.count_up_to(group.last_id) if kind == PLAIN else signed(source.length())
         if name in stream.groups:
             raise Corrupt("a stream has two groups of the same name")
@@ -181,7 +185,8 @@ def _read_block(key: Id, blob: bytes) -> Block:
 def _read_entry(items: Iterator[bytes], block: Block) -> bool:
     """Read the next entry into the block. Return whether it is a deleted one."""
     flags = _number(items)
-    ms, sequence = _number(items), _number(items)
+    ms = _number(items)
+    sequence = _number(items)
     id_ = id_of(ms + (block.key >> 64) & HALF_MAX, sequence + (block.key & HALF_MAX) & HALF_MAX)
     if flags & _SAME_FIELDS:
         values = _words(items, len(block.fields))
@@ -223,7 +228,8 @@ def _read_group(source: Source, kind: int, group: Group) -> None:
         raise Corrupt("a stream group has the same pending id twice")
     held: list[Held] = []
     for _ in range(source.length()):
-        name, seen_ms = source.string(), source.milliseconds()
+        name = source.string()
+        seen_ms = source.milliseconds()
         if name in group.consumers:
             raise Corrupt("a stream group has two consumers of the same name")
         consumer = group.add_consumer(name, seen_ms)

@@ -40,7 +40,9 @@ STRING, LIST, SET, ZSET, HASH, ZSET_2, MODULE_1, MODULE_2 = range(8)
 HASH_ZIPMAP, LIST_ZIPLIST, SET_INTSET, ZSET_ZIPLIST, HASH_ZIPLIST, LIST_QUICKLIST = range(9, 15)
 HASH_LISTPACK, ZSET_LISTPACK, LIST_QUICKLIST_2 = range(16, 19)
 SET_LISTPACK: Final = 20
-HASH_VALKEY, HASH_FIELDS, HASH_FIELDS_LISTPACK = 22, 24, 25
+HASH_VALKEY = 22
+HASH_FIELDS = 24
+HASH_FIELDS_LISTPACK = 25
 
 _PLAIN, _PACKED = 1, 2
 """Types of quicklist nodes: one large element, or a listpack."""
@@ -93,7 +95,8 @@ def _nodes(items: Iterable[bytes]) -> Iterator[bytes]:
         is_large = len(item) > NODE_BYTES
         if elements and (is_large or size + len(element) > NODE_BYTES):
             yield _packed_node(elements)
-            elements, size = [], LISTPACK_FRAME
+            elements = []
+            size = LISTPACK_FRAME
         if is_large:
             yield length(_PLAIN) + string(item)
         else:
@@ -130,7 +133,8 @@ def _encode_expiring_hash(value: ExpiringHash, version: int) -> bytes:
     deadlines come first, because Redis relies on it. In the other type, each field begins with the time from
     the earliest deadline to its own, plus 1, or with 0 for none. For Valkey, see `hash_of_valkey`.
     """
-    pairs, deadlines = value.pairs(), value.deadlines_by_field()
+    pairs = value.pairs()
+    deadlines = value.deadlines_by_field()
     if not deadlines:
         return _encode_hash(value, version)
     if version == VERSION_VALKEY:
@@ -302,7 +306,9 @@ def _hash_of_fields(source: Source) -> Hash:
     words: list[bytes] = []
     deadlines: dict[bytes, int] = {}
     for _ in range(source.count()):
-        after, field, value = source.length(), source.string(), source.string()
+        after = source.length()
+        field = source.string()
+        value = source.string()
         words += field, value
         if after:
             deadlines[field] = first + after - 1
@@ -314,7 +320,9 @@ def _hash_of_fields_listpack(source: Source) -> Hash:
     items = _some(listpack.read(source.string()))
     if len(items) % 3:
         raise Corrupt("the fields of a hash do not have a value and a deadline each")
-    fields, values, times = items[::3], items[1::3], items[2::3]
+    fields = items[::3]
+    values = items[1::3]
+    times = items[2::3]
     if not all(map(bytes.isdigit, times)):
         raise Corrupt("the deadline of a field is not a number")
     deadlines = {field: int(time) for field, time in zip(fields, times, strict=True) if time != b"0"}
@@ -332,7 +340,9 @@ def hash_of_valkey(source: Source, *, clamps: bool = False) -> Hash:
     words: list[bytes] = []
     deadlines: dict[bytes, int] = {}
     for _ in range(source.count()):
-        field, value, deadline_ms = source.string(), source.string(), source.milliseconds()
+        field = source.string()
+        value = source.string()
+        deadline_ms = source.milliseconds()
         words += field, value
         if deadline_ms != -1:
             deadlines[field] = min(deadline_ms, DEADLINE_MAX) if clamps else deadline_ms

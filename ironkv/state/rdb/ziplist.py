@@ -28,7 +28,9 @@ def read(blob: bytes) -> list[bytes]:
         raise Corrupt("a ziplist has no end marker")
     total, tail, count = _HEAD.unpack_from(blob)
     items: list[bytes] = []
-    start, at, before = _HEAD.size, _HEAD.size, 0
+    start = _HEAD.size
+    at = _HEAD.size
+    before = 0
     while at < last:
         long = blob[at] == _LONG
         said = int.from_bytes(blob[at + 1 : at + 5], "little") if long else blob[at]
@@ -56,11 +58,14 @@ def _element(blob: bytes, at: int, last: int) -> tuple[bytes, int]:
         item = b"%d" % int.from_bytes(blob[at + 1 : end], "little", signed=True)
     else:
         if first < 0x40:
-            begin, size = at + 1, first
+            begin = at + 1
+            size = first
         elif first < 0x80:
-            begin, size = at + 2, (first & 0x3F) << 8 | blob[at + 1]
+            begin = at + 2
+            size = (first & 0x3F) << 8 | blob[at + 1]
         elif first == 0x80:
-            begin, size = at + 5, int.from_bytes(blob[at + 1 : at + 5], "big")
+            begin = at + 5
+            size = int.from_bytes(blob[at + 1 : at + 5], "big")
         else:
             raise Corrupt(f"{first:#04x} is not the first byte of a ziplist element")
         end = begin + size

@@ -52,10 +52,12 @@ class EncodingLimits:
     def __post_init__(self) -> None:
         if self.list_size >= 0:
             count = max(self.list_size, 1)
-            bounds, again = (SAFE_NODE_BYTES, count), (NO_BOUND, count // 2)
+            bounds = (SAFE_NODE_BYTES, count)
+            again = (NO_BOUND, count // 2)
         else:
             size = LIST_NODE_BYTES[min(-self.list_size, len(LIST_NODE_BYTES)) - 1]
-            bounds, again = (size, NO_BOUND), (size // 2, NO_BOUND)
+            bounds = (size, NO_BOUND)
+            again = (size // 2, NO_BOUND)
         node = min(self.stream_bytes or STREAM_NODE_BYTES, STREAM_NODE_BYTES), self.stream_entries or NO_BOUND
         object.__setattr__(self, "stream_bounds", node)
         object.__setattr__(self, "list_bounds", bounds)

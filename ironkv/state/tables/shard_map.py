@@ -51,7 +51,9 @@ def table_of(bits: int) -> bytes:
 
 def ranges_of(bits: int) -> Ranges:
     """Return the fewest ranges that cover a set of slots."""
-    table, ranges, end = table_of(bits) + b"\0", [], 0
+    table = table_of(bits) + b"\0"
+    ranges = []
+    end = 0
     while (first := table.find(1, end)) >= 0:
         end = table.find(0, first)
         ranges.append((first, end - 1))
@@ -212,7 +214,8 @@ class ShardMap(Struct, frozen=True, array_like=True, dict=True):
 
     def planned(self, wanted: Sequence[tuple[str, Ranges]]) -> ShardMap:
         """Return the map with moves that bring these slots to these shards. Raises CommandError."""
-        moves, moving = list(self.moves), bits_of(each for move in self.moves for each in move.slots)
+        moves = list(self.moves)
+        moving = bits_of(each for move in self.moves for each in move.slots)
         number = self.last_move
         for name, ranges in wanted:
             bits = bits_of(ranges) & ~bits_of(self.shard(name).slots)
@@ -246,7 +249,9 @@ class ShardMap(Struct, frozen=True, array_like=True, dict=True):
         move = next((each for each in self.moves if each.id == move_id), None)
         if move is None:  # it was cancelled, or has finished already
             return self
-        source, target, bits = self.by_name[move.source], self.by_name[move.target], bits_of(move.slots)
+        source = self.by_name[move.source]
+        target = self.by_name[move.target]
+        bits = bits_of(move.slots)
         changed = {
             source.name: replace(source, slots=ranges_of(bits_of(source.slots) & ~bits)),
             target.name: replace(target, slots=ranges_of(bits_of(target.slots) | bits)),

@@ -67,7 +67,8 @@ def bit_at(value: bytes, offset: int) -> int:
 
 def count(value: bytes, first: int, last: int) -> int:
     """Count the 1 bits from bit `first` to bit `last`, both inside `value`."""
-    low, high = first >> 3, last >> 3
+    low = first >> 3
+    high = last >> 3
     before = value[low] & ~(0xFF >> (first & 7))
     behind = value[high] & (0x7F >> (last & 7))
     within = sum(int.from_bytes(chunk).bit_count() for _, chunk in _chunks(value, low, high + 1))
@@ -76,7 +77,8 @@ def count(value: bytes, first: int, last: int) -> int:
 
 def find(value: bytes, bit: int, first: int, last: int) -> int | None:
     """Return the offset of the first such bit from `first` to `last`, both inside `value`, or None."""
-    low, high = first >> 3, last >> 3
+    low = first >> 3
+    high = last >> 3
     other = b"\0" if bit else b"\xff"
     blank = other * min(CHUNK, len(value))
     edge = value[low] if bit else value[low] ^ 0xFF

@@ -32,19 +32,22 @@ class FenwickTree:
     def fork(self) -> FenwickTree:
         """Return an equal tree that may change while this one does not."""
         new = FenwickTree.__new__(FenwickTree)
-        new._tree, new._top = layered_list(self._tree), self._top
+        new._tree = layered_list(self._tree)
+        new._top = self._top
         return new
 
     def add(self, block: int, amount: int) -> None:
         """Add `amount`, which may be negative, to the size of a block."""
-        tree, position = self._tree, block + 1
+        tree = self._tree
+        position = block + 1
         while position < len(tree):
             tree[position] += amount
             position += position & -position
 
     def before(self, block: int) -> int:
         """Count the elements in the blocks before this one."""
-        tree, total = self._tree, 0
+        tree = self._tree
+        total = 0
         while block:
             total += tree[block]
             block &= block - 1
@@ -52,7 +55,9 @@ class FenwickTree:
 
     def find(self, index: int) -> tuple[int, int]:
         """Return the block that holds element `index`, which must exist, and the position in that block."""
-        tree, block, step = self._tree, 0, self._top
+        tree = self._tree
+        block = 0
+        step = self._top
         while step:
             further = block + step
             if further < len(tree) and tree[further] <= index:

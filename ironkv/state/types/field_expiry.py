@@ -60,7 +60,9 @@ class Deadlines:
     def fork(self) -> Deadlines:
         """Return the deadlines for a fork of the hash. Both share the order."""
         new = _ForkedDeadlines()
-        new.by_name, new._order, new._latest = layered(self.by_name), self._order, self._latest
+        new.by_name = layered(self.by_name)
+        new._order = self._order
+        new._latest = self._latest
         new._by_bucket = None if self._by_bucket is None else layered(self._by_bucket)
         return new
 
@@ -135,7 +137,8 @@ class Deadlines:
 
     def first(self) -> Position:
         """Return the earliest deadline and its name; NEVER if there is none. Only a write may call this."""
-        order, by_name = self._order, self.by_name
+        order = self._order
+        by_name = self.by_name
         while order and by_name.get(order[0][1]) != order[0][0]:
             heappop(order)
         return order[0] if order else (NEVER, b"")
@@ -163,7 +166,8 @@ class Deadlines:
 
         Among many, only those of whole buckets count. So a million expired fields do not delay a command.
         """
-        order, by_name = self._order, self.by_name
+        order = self._order
+        by_name = self.by_name
         found: dict[bytes, int] = {}
         positions = [0]
         for _ in range(
@@ -216,7 +220,9 @@ class ExpiringHash(Hash):
     def sharing(cls, other: Hash) -> Self:
         """Return a hash that takes over the fields of `other`, which must not be used any more."""
         new = cls()
-        new._table, new._names, new._values = other._table, other._names, other._values
+        new._table = other._table
+        new._names = other._names
+        new._values = other._values
         return new
 
     def encoding(self) -> bytes:
@@ -337,7 +343,9 @@ class LiveFields(ExpiringHash):
 
     def _look_again(self) -> None:
         stored = self.stored
-        self._table, self._names, self._values = stored._table, stored._names, stored._values
+        self._table = stored._table
+        self._names = stored._names
+        self._values = stored._values
         self.deadlines = stored.deadlines
 
     def _lives(self, field: bytes) -> bool:

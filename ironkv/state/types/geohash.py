@@ -77,7 +77,8 @@ class Cell(NamedTuple):
 
     def area(self) -> Area:
         size = 1 << self.step
-        latitude, longitude = _gathered(self.bits), _gathered(self.bits >> 1)
+        latitude = _gathered(self.bits)
+        longitude = _gathered(self.bits >> 1)
         return Area(
             _between(longitude * 1.0 / size, LONGITUDE_MAX),
             _between(latitude * 1.0 / size, LATITUDE_MAX),
@@ -137,7 +138,8 @@ def places_of(scores: Sequence[float]) -> list[Place]:
     Their bits are gathered all at once, in one long integer.
     """
     bits = int.from_bytes(array("Q", map(int, scores)), sys.byteorder)
-    latitudes, longitudes = bits, bits >> 1
+    latitudes = bits
+    longitudes = bits >> 1
     for shift, mask in _repeated_masks(_GATHERING, len(scores)):
         latitudes = (latitudes | latitudes >> shift) & mask
         longitudes = (longitudes | longitudes >> shift) & mask
@@ -176,10 +178,13 @@ def unsigned(score: float) -> int:
 
 def _interleaved(places: Sequence[Place], latitude_max: float) -> int:
     """Return the bits of `cell_of` for all places in one long integer, 64 for each."""
-    cells, width, height = float(1 << STEPS), 2 * LONGITUDE_MAX, 2 * latitude_max
+    cells = float(1 << STEPS)
+    width = 2 * LONGITUDE_MAX
+    height = 2 * latitude_max
     east = array("Q", [int((longitude + LONGITUDE_MAX) / width * cells) for longitude, _ in places])
     north = array("Q", [int((latitude + latitude_max) / height * cells) for _, latitude in places])
-    longitudes, latitudes = int.from_bytes(east, sys.byteorder), int.from_bytes(north, sys.byteorder)
+    longitudes = int.from_bytes(east, sys.byteorder)
+    latitudes = int.from_bytes(north, sys.byteorder)
     for shift, mask in _repeated_masks(_SPREADING, len(places)):
         longitudes = (longitudes | longitudes << shift) & mask
         latitudes = (latitudes | latitudes << shift) & mask
@@ -194,7 +199,8 @@ def scores_of(places: Sequence[Place]) -> Sequence[int]:
 def texts_of(places: Sequence[Place]) -> list[bytes]:
     """Return the standard geohash of each place: 11 letters, with latitudes up to the poles."""
     count = len(places)
-    bits, letters = _interleaved(places, 90.0), bytearray(b"00000000000 " * count)
+    bits = _interleaved(places, 90.0)
+    letters = bytearray(b"00000000000 " * count)
     for letter in range(10):  # 52 bits make ten letters and two bits
         lowest = (bits >> 47 - 5 * letter).to_bytes(8 * count, sys.byteorder)[_LOWEST_BYTE::8]
         letters[letter::12] = lowest.translate(_LETTERS)
@@ -214,8 +220,11 @@ def distance(one: Place, other: Place, by: ModuleType = math) -> float:
 
 def distances(center: Place, places: Sequence[Place], by: ModuleType = math) -> list[float]:
     """Return the distance of each place from the center (haversine)."""
-    sin, cos, asin = by.sin, by.cos, by.asin
-    west, south = center[0] * _RADIAN, center[1] * _RADIAN
+    sin = by.sin
+    cos = by.cos
+    asin = by.asin
+    west = center[0] * _RADIAN
+    south = center[1] * _RADIAN
     parallel = cos(south)
     found = []
     for longitude, latitude in places:
@@ -282,13 +291,15 @@ class Box(NamedTuple):
     def within(self, center: Point, places: Sequence[Place], by: ModuleType = math) -> dict[int, float]:
         """Return the distances in metres of the places that are inside, by their index."""
         half_width, half_height = self
-        west, south = center[0] * _RADIAN, center[1] * _RADIAN
+        west = center[0] * _RADIAN
+        south = center[1] * _RADIAN
         inside = []
         for at, (longitude, latitude) in enumerate(places):
             north = latitude * _RADIAN
             if EARTH_RADIUS_M * abs(south - north) <= half_height:
                 # This is the haversine to the center's meridian, at the latitude of the place.
-                parallel, v = by.cos(north), by.sin((west - longitude * _RADIAN) * 0.5)
+                parallel = by.cos(north)
+                v = by.sin((west - longitude * _RADIAN) * 0.5)
                 if _DIAMETER_M * by.asin(min(1.0, sqrt(parallel * parallel * v * v))) <= half_width:
                     inside.append(at)
         return dict(zip(inside, distances(center, [places[at] for at in inside], by), strict=True))

@@ -123,7 +123,8 @@ class Hash:
     @interruptible
     def scan(self, cursor: int, maximum: int) -> tuple[int, list[Pair]]:
         """Return the next cursor and the next pairs. A small hash returns all pairs at once."""
-        names, values = self._names, self._values
+        names = self._names
+        values = self._values
         if names is None:
             return 0, list(self._table.items())
         positions = walk(len(names), cursor, maximum)

@@ -105,7 +105,8 @@ def murmur64(data: bytes) -> int:
 
     https://github.com/aappleby/smhasher
     """
-    multiplier, mask = _MULTIPLIER, _MASK64
+    multiplier = _MULTIPLIER
+    mask = _MASK64
     result = _SEED ^ (len(data) * multiplier & mask)
     whole = len(data) & ~7
     for (word,) in iter_unpack("<Q", data[:whole]):
@@ -192,21 +193,26 @@ def _locate(body: bytes, index: int) -> tuple[int, int, int, int]:
 
     Registers are spread evenly, so a few leaps lead close to it. Raises Corrupt.
     """
-    start, leap = 0, len(body) * index // REGISTERS
+    start = 0
+    leap = len(body) * index // REGISTERS
     while (leap := min(leap * 15 // 16 - 4, _LEAP_MAX, len(body) - start)) >= _LEAP_MIN:
         runs = body[start : _run_start(body, start + leap)]
         skipped = _covered(runs)
         if skipped <= index:
-            start, index = start + len(runs), index - skipped
+            start = start + len(runs)
+            index = index - skipped
         leap = len(runs) * index // skipped
     try:
         while True:
-            length, stop = _LENGTHS[body[start]], start + 1
+            length = _LENGTHS[body[start]]
+            stop = start + 1
             if not length:
-                length, stop = ((body[start] & 0x3F) << 8 | body[stop]) + 1, stop + 1
+                length = ((body[start] & 0x3F) << 8 | body[stop]) + 1
+                stop = stop + 1
             if index < length:
                 return start, stop, index, length - index - 1
-            start, index = stop, index - length
+            start = stop
+            index = index - length
     except IndexError:
         raise Corrupt from None
 
@@ -231,7 +237,8 @@ def _joined(runs: bytes) -> bytes:
     for _ in range(_JOINED):
         if position + 1 >= len(runs):
             break
-        one, other = runs[position], runs[position + 1]
+        one = runs[position]
+        other = runs[position + 1]
         if (
             one >= 0x80
             and one >> 2 == other >> 2
@@ -332,7 +339,8 @@ def runs_described(value: bytes) -> Iterator[bytes]:
     These are `z:12`, `Z:16000` and `v:value,length`.
     """
     for run in _runs_of(value[HEADER:]):
-        length, held = _length(run), _VALUES[run[0]]
+        length = _length(run)
+        held = _VALUES[run[0]]
         if held:
             yield b"v:%d,%d" % (held, length)
         else:
@@ -341,7 +349,8 @@ def runs_described(value: bytes) -> Iterator[bytes]:
 
 def greater(one: bytes, other: bytes) -> bytes:
     """Return the higher value of each register."""
-    first, second = int.from_bytes(one), int.from_bytes(other)
+    first = int.from_bytes(one)
+    second = int.from_bytes(other)
     is_first = ((first | _HIGH_BITS) - second) & _HIGH_BITS  # in each byte: whether it needed no borrow
     return (second ^ (first ^ second) & (is_first - (is_first >> 7))).to_bytes(REGISTERS)
 
@@ -355,7 +364,9 @@ def _spread(body: bytes) -> bytes:
 
 def _unpacked(packed: bytes) -> bytes:
     """Unpack four registers from every three bytes."""
-    low, middle, high = packed[::3], packed[1::3], packed[2::3]
+    low = packed[::3]
+    middle = packed[1::3]
+    high = packed[2::3]
     found = bytearray(REGISTERS)
     found[::4] = low.translate(_LOW)
     found[1::4] = _either(low.translate(_SHIFTED[-6]), middle.translate(_SHIFTED[2]))
@@ -419,7 +430,9 @@ def estimate(values: bytes) -> int:
 def _sigma(x: float) -> float:
     if x == 1.0:
         return inf
-    weight, total, before = 1.0, x, -1.0
+    weight = 1.0
+    total = x
+    before = -1.0
     while total != before:
         x *= x
         before = total
@@ -431,7 +444,9 @@ def _sigma(x: float) -> float:
 def _tau(x: float) -> float:
     if x in (0.0, 1.0):
         return 0.0
-    weight, total, before = 1.0, 1.0 - x, -1.0
+    weight = 1.0
+    total = 1.0 - x
+    before = -1.0
     while total != before:
         x = sqrt(x)
         before = total

@@ -126,8 +126,11 @@ class List:
         """Return an equal list that holds these blocks."""
         new = self.__class__.__new__(self.__class__)
         new._blocks = blocks
-        new._length, new._size, new._is_quicklist = self._length, self._size, self._is_quicklist
-        new._size_max, new._positions = self._size_max, None
+        new._length = self._length
+        new._size = self._size
+        new._is_quicklist = self._is_quicklist
+        new._size_max = self._size_max
+        new._positions = None
         return new
 
     def pieces(self, maximum: int) -> Iterator[list[bytes]]:
@@ -282,7 +285,8 @@ class List:
         """Replace the element at `index`."""
         self._prepare_for((item,))
         block, position = self._locate(index)
-        old, self._blocks[block][position] = self._blocks[block][position], item
+        old = self._blocks[block][position]
+        self._blocks[block][position] = item
         if self._size is not None:
             self._size += entry_size(item)
         self._has_shrunk((old,))
@@ -330,7 +334,8 @@ class List:
             taken = [blocks[0].pop(0)] if self._length else []
             emptied = 0 if blocks[0] else 1
         else:
-            taken, emptied = [], 0
+            taken = []
+            emptied = 0
             while emptied < len(blocks) and len(taken) + len(blocks[emptied]) <= count:
                 taken += blocks[emptied]
                 emptied += 1

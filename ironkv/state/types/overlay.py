@@ -177,7 +177,8 @@ class OverlayList(MutableSequence[T]):
 
     def _rest_on(self, base: MutableSequence[T]) -> None:
         self._base = base
-        self._start, self._stop = 0, len(base)
+        self._start = 0
+        self._stop = len(base)
         self._changed: dict[int, T] = {}
         """Elements by position in the base. Those outside `_start` to `_stop` do not count."""
         self._tail = base[:0]
@@ -221,7 +222,8 @@ class OverlayList(MutableSequence[T]):
         first, end, step = wanted.indices(len(self))
         if step != 1:
             return self[:][wanted]
-        start, stop = self._start + first, self._start + max(first, end)
+        start = self._start + first
+        stop = self._start + max(first, end)
         part = self._base[start : min(stop, self._stop)]
         held = range(start, start + len(part))
         for position in self._changed if len(self._changed) < len(held) else held:
@@ -250,7 +252,8 @@ class OverlayList(MutableSequence[T]):
             self._changed[position] = value
 
     def __delitem__(self, index: int | slice) -> None:
-        length, held = len(self), self._stop - self._start
+        length = len(self)
+        held = self._stop - self._start
         first, end, step = (index if isinstance(index, slice) else slice(index, index + 1 or None)).indices(
             length
         )

@@ -151,7 +151,9 @@ def from_encoded(
         if each[0] != type_name or each[1] != encoding:
             type_name, encoding, _ = each
             form = _BY_NAMES.get((type_name, encoding))
-            head, maximum, certain = b"", 0, 0
+            head = b""
+            maximum = 0
+            certain = 0
             if form is not None and form.encoding is not INTSET:
                 head = _HEADS[form.number]
                 maximum = SCORED_MAX if form.structure is SortedSet else ELEMENTS_MAX

@@ -24,11 +24,15 @@ _PI_BITS: Final = 1_024 + 2 * BITS
 
 def _arctan_of_part(part: int, one: int) -> int:
     """Return arctan(1 / part), multiplied by `one`."""
-    power, total, number, sign = one // part, 0, 1, 1
+    power = one // part
+    total = 0
+    number = 1
+    sign = 1
     while power:
         total += sign * (power // number)
         power //= part * part
-        number, sign = number + 2, -sign
+        number = number + 2
+        sign = -sign
     return total
 
 
@@ -59,7 +63,8 @@ def _wave(x: float, ahead: int) -> int:
     quarters, rest = divmod((above << BITS + turned) // below + (quarter >> 1), quarter)
     angle = rest - (quarter >> 1) >> turned
     quarters += ahead
-    value, square = 0, angle * angle >> BITS
+    value = 0
+    square = angle * angle >> BITS
     for factor in _COSINE if quarters & 1 else _SINE:
         value = factor - (value * square >> BITS)
     if not quarters & 1:
@@ -78,7 +83,8 @@ def cos(x: float) -> float:
 def _angle_of(sine: int, cosine: int) -> int:
     """Return the angle of the point (cosine, sine), at any distance."""
     near = math.atan2(sine / ONE, cosine / ONE)
-    near_sine, near_cosine = _wave(near, 0), _wave(near, 1)
+    near_sine = _wave(near, 0)
+    near_cosine = _wave(near, 1)
     across = sine * near_cosine - cosine * near_sine
     along = cosine * near_cosine + sine * near_sine
     return _scaled(near) + (across << BITS) // along

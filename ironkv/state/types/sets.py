@@ -131,12 +131,14 @@ class Set:
 
     def add(self, member: bytes) -> bool:
         """Add a member and return whether it is new."""
-        positions, names = self._positions, self._names
+        positions = self._positions
+        names = self._names
         if member in positions:
             return False
         if names is None:
             self._prepare_for(member)
-            positions, names = self._positions, self._names
+            positions = self._positions
+            names = self._names
         positions[member] = 0
         if names is not None:
             positions[member] = len(names)
@@ -179,7 +181,8 @@ class Set:
             map(is_int64, self._positions)
         ):
             self._positions = dict.fromkeys(self, 0)
-            self._encoding, self._names = INTSET, None
+            self._encoding = INTSET
+            self._names = None
 
     def pop(self, count: int, rng: random.Random) -> list[bytes]:
         """Remove and return `count` random members, which must be fewer than there are.
@@ -196,8 +199,10 @@ class Set:
         for member in popped:
             self.remove(member)
         if self._names is not None and 5 * len(self._names) <= len(popped):
-            left, self._names = self._names, None
-            self._encoding, self._positions = LISTPACK, {}
+            left = self._names
+            self._names = None
+            self._encoding = LISTPACK
+            self._positions = {}
             for member in left:
                 self.add(member)
 

@@ -175,8 +175,12 @@ class Block:
         new.key, new.fields, new.top, new.taken, new.size = (
             self.key, self.fields, self.top, self.taken, self.size
         )  # fmt: skip
-        new.data, new.later_ms, new.sequences = self.data, self.later_ms[:], self.sequences[:]
-        new.base_ms, new.starts, new.lengths = self.base_ms, self.starts[:], self.lengths[:]
+        new.data = self.data
+        new.later_ms = self.later_ms[:]
+        new.sequences = self.sequences[:]
+        new.base_ms = self.base_ms
+        new.starts = self.starts[:]
+        new.lengths = self.lengths[:]
         return new
 
     def packed(self) -> list[bytes]:
@@ -194,7 +198,9 @@ class Block:
     def from_parts(cls, *parts: Any) -> Self:
         key_ms, key_sequence, top_ms, top_sequence, taken, size, fields, ms, sequences, packed = parts
         new = cls(id_of(key_ms, key_sequence), fields)
-        new.top, new.taken, new.size = id_of(top_ms, top_sequence), taken, size
+        new.top = id_of(top_ms, top_sequence)
+        new.taken = taken
+        new.size = size
         new.base_ms = min(ms, default=0)
         new.later_ms, new.sequences = _narrow([each - new.base_ms for each in ms]), _narrow(sequences)
         new.data, new.lengths = bytearray().join(packed), _narrow(map(len, packed))
@@ -211,7 +217,8 @@ class Block:
 
     def position_of(self, id_: Id) -> int:
         """Return the position of the first entry with an id of at least `id_`."""
-        all_ms, ms = self.later_ms, (id_ >> 64) - self.base_ms
+        all_ms = self.later_ms
+        ms = (id_ >> 64) - self.base_ms
         low = bisect_left(all_ms, ms)
         if low == len(all_ms) or all_ms[low] != ms:
             return low
@@ -231,8 +238,10 @@ class Block:
         """Append an entry. `words` are field, value, field, value, and so on."""
         self.top = id_
         self.taken += 1
-        ms, sequence = id_ >> 64, id_ & HALF_MAX
-        later_ms, further = ms - (self.key >> 64), sequence - (self.key & HALF_MAX)
+        ms = id_ >> 64
+        sequence = id_ & HALF_MAX
+        later_ms = ms - (self.key >> 64)
+        further = sequence - (self.key & HALF_MAX)
         size = _SMALL if later_ms <= 127 else _number_size(later_ms)
         size += _SMALL if 0 <= further <= 127 else _number_size(further)
         stored: Sequence[bytes | None]
@@ -241,12 +250,14 @@ class Block:
             stored = words = words[1::2]
             size += 2 * _SMALL if len(words) < 125 else _SMALL + _number_size(3 + len(words))
         else:
-            stored, count = [None, *words], len(words)
+            stored = [None, *words]
+            count = len(words)
             size += 3 * _SMALL if count < 124 else _SMALL + _number_size(count // 2) + _number_size(4 + count)
         size = sum(map(_size_of, words), size)
         self.size += size
         packed = _pack(stored) if size <= _PACKED_MAX else pack(stored)
-        count, start = len(self.starts), len(self.data)
+        count = len(self.starts)
+        start = len(self.data)
         self.data += packed
         if not count:
             self.base_ms = ms
@@ -313,9 +324,13 @@ class Entries:
         """Return equal entries that may change while these do not."""
         new = self.__class__.__new__(self.__class__)
         new._blocks = layered_blocks(self._blocks, Block.copy)
-        new._keys, new._length = layered_list(self._keys), self._length
-        new._fresh, new._fresh_max, new._bounds = self._fresh[:], self._fresh_max, self._bounds
-        new.words_max, new.bytes_max = self.words_max, self.bytes_max
+        new._keys = layered_list(self._keys)
+        new._length = self._length
+        new._fresh = self._fresh[:]
+        new._fresh_max = self._fresh_max
+        new._bounds = self._bounds
+        new.words_max = self.words_max
+        new.bytes_max = self.bytes_max
         return new
 
     def _packed(self) -> Self:
@@ -369,7 +384,8 @@ class Entries:
     @interruptible
     def footprint(self, samples: int) -> int:
         """Estimate the memory in bytes from about `samples` blocks, evenly spread; 0 takes all."""
-        blocks, fresh = self._blocks, self._fresh
+        blocks = self._blocks
+        fresh = self._fresh
         step = max(1, len(blocks) // samples) if samples else 1
         seen = [blocks[at] for at in range(len(blocks) - 1, -1, -step)]
         size = sum(map(Block.footprint, seen)) * len(blocks) // max(len(seen), 1)
@@ -496,7 +512,8 @@ class Entries:
         number = 0
         while number < len(self._blocks):
             block = self._blocks[number]
-            length, held = self._length, len(block)
+            length = self._length
+            held = len(block)
             if cut.is_done(length, block.key) or (cut.limit and before - length + held > cut.limit):
                 break
             is_last = block.top >= cut.minimum if cut.maximum is None else held > length - cut.maximum
@@ -524,7 +541,8 @@ class Entries:
                 return 0
         if self._fresh and self._reaches_last_block(cut):
             self._pack()
-        before, emptied = self._length, 0
+        before = self._length
+        emptied = 0
         for block in self._blocks:
             surplus = None if cut.maximum is None else self._length - cut.maximum
             if surplus is not None and surplus <= 0:

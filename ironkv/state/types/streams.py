@@ -66,8 +66,11 @@ class Stream:
     def _with(self, entries: Entries, groups: dict[bytes, Group]) -> Self:
         """Return an equal stream that holds these entries and groups."""
         new = self.__class__.__new__(self.__class__)
-        new.entries, new.groups = entries, groups
-        new.last_id, new.max_deleted, new.added = self.last_id, self.max_deleted, self.added
+        new.entries = entries
+        new.groups = groups
+        new.last_id = self.last_id
+        new.max_deleted = self.max_deleted
+        new.added = self.added
         return new
 
     def groups_in_order(self) -> list[tuple[bytes, Group]]:

@@ -110,7 +110,8 @@ class SortedSet:
         new = type(self)()
         new._is_skiplist = self._is_skiplist
         new._names, new._positions = self._names[:], self._positions.copy()
-        new._scores, new._tops = self._scores[:], self._tops[:]
+        new._scores = self._scores[:]
+        new._tops = self._tops[:]
         new._blocks = [block[:] for block in self._blocks]
         new._block_scores = [scores[:] for scores in self._block_scores]
         return new
@@ -139,7 +140,8 @@ class SortedSet:
     def from_pieces(cls, encoding: bytes, items: list[Any]) -> Self:
         new = cls()
         new._is_skiplist = encoding == b"skiplist"
-        members, scores = items[::2], items[1::2]
+        members = items[::2]
+        scores = items[1::2]
         new._names, new._positions, new._scores = members, index(members), array("d", scores)
         order = [*range(len(members))]
         if len(set(scores)) < len(scores):
@@ -147,16 +149,19 @@ class SortedSet:
         order.sort(key=scores.__getitem__)
         if len(order) > 1:  # with one position, `itemgetter` returns no tuple
             pick = itemgetter(*order)
-            members, scores = pick(members), pick(scores)
+            members = pick(members)
+            scores = pick(scores)
         for at in range(0, len(order), BLOCK):
-            block, block_scores = list(members[at : at + BLOCK]), array("d", scores[at : at + BLOCK])
+            block = list(members[at : at + BLOCK])
+            block_scores = array("d", scores[at : at + BLOCK])
             new._blocks.append(block)
             new._block_scores.append(block_scores)
             new._tops.append((block_scores[-1], block[-1]))
         return new
 
     def extend(self, items: list[Any]) -> None:
-        members, scores = items[::2], items[1::2]
+        members = items[::2]
+        scores = items[1::2]
         append_all(self._names, self._positions, members)
         self._scores.extend(scores)
         for member, score in zip(members, scores, strict=True):
@@ -346,7 +351,10 @@ class SortedSet:
         """Remove a range. Unlike `take`, this needs hardly any memory."""
         if stop - start == len(self._names):
             self._names, self._positions, self._scores = [], {}, array("d")
-            self._blocks, self._block_scores, self._tops, self._ranks = [], [], [], None
+            self._blocks = []
+            self._block_scores = []
+            self._tops = []
+            self._ranks = None
             return
         removed = []
         for block, first, end in reversed(list(self._parts(start, stop))):
@@ -393,7 +401,8 @@ class SortedSet:
             end = min(first + left, len(self._blocks[block]))
             yield block, first, end
             left -= end - first
-            block, first = block + 1, 0
+            block = block + 1
+            first = 0
 
     def _locate(self, rank: int) -> tuple[int, int]:
         blocks = self._blocks
@@ -430,7 +439,8 @@ class SortedSet:
             self._split(block)
 
     def _split(self, block: int) -> None:
-        members, scores = self._blocks[block], self._block_scores[block]
+        members = self._blocks[block]
+        scores = self._block_scores[block]
         self._blocks.insert(block + 1, members[BLOCK:])
         self._block_scores.insert(block + 1, scores[BLOCK:])
         del members[BLOCK:], scores[BLOCK:]
@@ -439,7 +449,8 @@ class SortedSet:
 
     def _unlink(self, score: float, member: bytes) -> None:
         block = bisect_left(self._tops, (score, member))
-        members, scores = self._blocks[block], self._block_scores[block]
+        members = self._blocks[block]
+        scores = self._block_scores[block]
         position = self._position_in(block, score, member)
         del members[position], scores[position]
         if position < len(members) and len(members) >= BLOCK // 4:
@@ -450,7 +461,8 @@ class SortedSet:
 
     def _has_lost(self, block: int, count: int) -> None:
         """Update the order after a block has lost members. Small neighbouring blocks are merged."""
-        members, scores = self._blocks[block], self._block_scores[block]
+        members = self._blocks[block]
+        scores = self._block_scores[block]
         if not members:
             del self._blocks[block], self._block_scores[block], self._tops[block]
             self._ranks = None

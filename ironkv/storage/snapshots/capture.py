@@ -42,7 +42,8 @@ class Capture:
         """
         for database, changed in keyspace.mark_images():
             # Copy the lists, because clearing a database empties its lists slot by slot.
-            index, values = database.index, database.values[:]
+            index = database.index
+            values = database.values[:]
             self._values[index], self._deadlines[index] = values, database.deadlines[:]
             todo = self._todo[index] = bytearray(SLOTS)
             for group in range(GROUPS):
@@ -98,7 +99,10 @@ class Capture:
         """Stop tracking changes and release the state, which may have been cleared meanwhile."""
         if self._keyspace.before_write == self.before_write:
             self._keyspace.before_write = None
-        self._values, self._deadlines, self._where, self._early = {}, {}, {}, {}
+        self._values = {}
+        self._deadlines = {}
+        self._where = {}
+        self._early = {}
 
     def abandon(self) -> None:
         """Abort the capture. Its groups remain due for the next one."""

@@ -28,7 +28,8 @@ class Chunker:
                 return None
         chunk = Chunk(group, self._number, self._content, last=piece is None)
         self._number = 0 if chunk.last else self._number + 1
-        self._content, self._bytes = [], 0
+        self._content = []
+        self._bytes = 0
         return chunk
 
 

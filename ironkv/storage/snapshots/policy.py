@@ -68,7 +68,8 @@ class SnapshotPolicy:
     def recovered(self, index: int, size: int) -> None:
         """Record that the state was loaded from a snapshot of `size` bytes."""
         self.applied = self._last = self._begun = LogPosition(index, 0)
-        self.snapshot_index, self._size = index, size
+        self.snapshot_index = index
+        self._size = size
         self.marks.clear()
 
     def advanced(self, index: int, size: int, took_ms: float = 0.0) -> None:
@@ -116,7 +117,8 @@ class SnapshotPolicy:
         `short_of_room`: the disk is short of space, and any snapshot lets the journal be trimmed. `wanted`: a
         follower needs a snapshot, and there is none.
         """
-        settings, entries = self._settings, self.entries_since
+        settings = self._settings
+        entries = self.entries_since
         is_urgent = short_of_room or wanted
         if entries <= 0 or now < self._failed_at + (SHORT_RETRY_MS if is_urgent else RETRY_MS):
             return False
@@ -129,13 +131,15 @@ class SnapshotPolicy:
 
     def is_near(self, now: float, within_ms: float) -> bool:
         """Return whether a snapshot will soon be due: at half of the growth, or within `within_ms`."""
-        settings, share = self._settings, self._share_since(self._last)
+        settings = self._settings
+        share = self._share_since(self._last)
         old = settings.interval_s and now + within_ms - self._last_at >= settings.interval_s * 1000.0
         return 2 * share >= 1 or 2 * self.entries_since >= settings.after_entries or bool(old)
 
     def begun(self, now: float) -> None:
         """Record that a snapshot of the applied state has begun."""
-        self._begun, self._last_at = self.applied, now
+        self._begun = self.applied
+        self._last_at = now
 
     def finished(self, manifest: Manifest | None, size: int, now: float) -> None:
         """Record the end of a snapshot: `size` is that of all its images. `manifest` is None if it failed."""
@@ -143,7 +147,8 @@ class SnapshotPolicy:
             self._failed_at = now
             return
         self._last = self._begun
-        self.snapshot_index, self._size = manifest.index, size
+        self.snapshot_index = manifest.index
+        self._size = size
 
     def trim_to(self, pinned: int, matched: int, keep_tail: bool = True) -> int:
         """Return the last entry that the journal may drop.

@@ -60,7 +60,9 @@ WHOLE: Final = 1 << 62
 _KEY: Final = Struct(">BHQI")
 _INDEX: Final = Struct(">Q")
 _HEAD: Final = Struct("<IBB")
-_ZSTD, _LAST, _EMPTY = 1, 2, 4
+_ZSTD = 1
+_LAST = 2
+_EMPTY = 4
 _RECEIVED = 1
 """Flag of a manifest: the snapshot came from another node, and may be ahead of the journal."""
 
@@ -209,7 +211,8 @@ class SnapshotStore:
 
     def view(self) -> dict[str, int]:
         """Return sizes in bytes."""
-        info, page = self._env.info(), self._env.stat()["psize"]
+        info = self._env.info()
+        page = self._env.stat()["psize"]
         with self._env.begin() as txn:
             used = page * sum(_pages(dict(txn.stat(db))) for db in (self._images, self._manifests))
         size = page * (info["last_pgno"] + 1)
@@ -258,7 +261,8 @@ class SnapshotStore:
             body = pack(chunk.content)
             small = self._compress(body)
             if len(small) < len(body):
-                body, flags = small, flags | _ZSTD
+                body = small
+                flags = flags | _ZSTD
         else:
             flags |= _EMPTY
         return key, _sealed(key, flags, body)
@@ -310,7 +314,8 @@ class SnapshotStore:
                 replaced = of is not None and of[:2] == (database, group) and index <= oldest.index
                 if replaced or (of is not None and of[2] < oldest.base):
                     yield from held
-                of, held = (database, group, index), []
+                of = (database, group, index)
+                held = []
             held.append(key)
         if of is not None and of[2] < oldest.base:
             yield from held
@@ -358,7 +363,8 @@ class SnapshotStore:
         """
         begin = _KEY.pack(*group, index, max(after, 0))
         found: list[Record] = []
-        size, cut = 0, False
+        size = 0
+        cut = False
         with self._env.begin(db=self._images) as txn:
             cursor = txn.cursor()
             cursor.set_range(begin)

@@ -205,7 +205,9 @@ class SnapshotSender:
         for key, record in found:
             if size + len(record) > PART_BYTES and part:
                 self._env.send_snapshot_part(peer, [RECORDS, manifest.index, after, part, 2])
-                after, part, size = part[-1][0], [], 0
+                after = part[-1][0]
+                part = []
+                size = 0
             part.append([key, record])
             size += len(record)
         whole = sum(len(record) for _, record in found) <= FETCH_BYTES
@@ -229,7 +231,8 @@ class SnapshotReceiver:
     ) -> None:
         self._env = env
         self._snapshots = snapshots
-        self._begun, self._install = begun, install
+        self._begun = begun
+        self._install = install
         self._manifest: Manifest | None = None
         self._from = ""
         self._after = b""
@@ -264,8 +267,11 @@ class SnapshotReceiver:
         log.info("%s sends snapshot %d: %d keys", peer, index, manifest.keys)
         self._begun()
         coming = replace(manifest, base=index)
-        self._manifest, self._from = coming, peer
-        self._after, self._arrived, self.bytes = b"", [], 0
+        self._manifest = coming
+        self._from = peer
+        self._after = b""
+        self._arrived = []
+        self.bytes = 0
         self._env.in_thread(self._snapshots.clear_leftovers, lambda error: self._stored(coming, error))
         self._ask()
 
@@ -301,7 +307,9 @@ class SnapshotReceiver:
         self._asked_at = self._env.steady_ms()
         if more == 2:
             return
-        records, self._arrived, self._after = self._arrived, [], last
+        records = self._arrived
+        self._arrived = []
+        self._after = last
         self.bytes += sum(len(record) for _, record in records)
         self._loading = not more
         self._env.in_thread(
@@ -322,7 +330,8 @@ class SnapshotReceiver:
 
     def abandon(self) -> None:
         """Abort the transfer. The next offer starts from the beginning."""
-        self._manifest, self._loading = None, False
+        self._manifest = None
+        self._loading = False
         self._arrived = []
 
     # -- everything received

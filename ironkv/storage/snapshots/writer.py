@@ -83,8 +83,10 @@ class _Job:
         self.imaging = imaging
         self.stored, self.checked = stored, checked
         """Whether this is a snapshot, and whether other replicas hash the same state."""
-        self.index, self.membership = machine.applied, machine.membership
-        self.term, self.started = term, started
+        self.index = machine.applied
+        self.membership = machine.membership
+        self.term = term
+        self.started = started
         self.walk: Iterator[tuple[Group, list[Any] | None]] | None = imaging.walk()
         self.cutter = Chunker()
         self.chunks: list[Chunk] = []
@@ -197,7 +199,8 @@ class SnapshotWriter:
     # -- on the event loop
 
     def _walk(self, job: _Job, walk: Iterator[tuple[Group, list[Any] | None]], until: float) -> None:
-        take, chunks = job.cutter.take, job.chunks
+        take = job.cutter.take
+        chunks = job.chunks
         for group, piece in walk:
             if piece is not None:
                 job.chunks_bytes += len(piece[1])
@@ -213,8 +216,10 @@ class SnapshotWriter:
 
     def _order(self, job: _Job) -> list[Chunk]:
         """Hand the complete chunks to the disk thread. Return the list for the next ones."""
-        chunks, size = job.chunks, job.chunks_bytes
-        job.chunks, job.chunks_bytes = [], 0
+        chunks = job.chunks
+        size = job.chunks_bytes
+        job.chunks = []
+        job.chunks_bytes = 0
         job.queued += size
         job.orders += 1
         self._env.in_thread(lambda: self._write(job, chunks), lambda error: self._written(job, size, error))

@@ -37,7 +37,9 @@ class Load(threading.Thread):
 
     def __init__(self, cluster: Cluster, rate: float, pair: Callable[[int], tuple[str, bytes]]) -> None:
         super().__init__(daemon=True)
-        self._cluster, self._rate, self._pair = cluster, rate, pair
+        self._cluster = cluster
+        self._rate = rate
+        self._pair = pair
         self._stopping = threading.Event()
         self.acknowledged: list[tuple[float, range]] = []
         """Time of each acknowledged pipeline, and the numbers of its writes."""
@@ -53,10 +55,12 @@ class Load(threading.Thread):
 
     def run(self) -> None:
         client: Client | None = None
-        began, sent = time.monotonic(), 0
+        began = time.monotonic()
+        sent = 0
         while not self._stopping.wait(0.01):
             due = min(int((time.monotonic() - began) * self._rate) - self.count, 1000)
-            numbers, sent = range(sent, sent + due), sent + due
+            numbers = range(sent, sent + due)
+            sent = sent + due
             try:
                 if client is None and (leader := self._cluster.leader()) is not None:
                     client = leader.connect(timeout=10)
@@ -122,7 +126,8 @@ def small(number: int) -> tuple[str, bytes]:
 
 def destroyed(path: Path, s3: S3Server, scale: float) -> Result:
     """All nodes, their disks and the uploader are destroyed under 5,000 writes/s, several times."""
-    windows, rates = [], []
+    windows = []
+    rates = []
     for turn in range(max(round(10 * scale), 3)):
         url = f"s3://backups/destroyed{turn}"
         with (
@@ -152,7 +157,9 @@ def destroyed(path: Path, s3: S3Server, scale: float) -> Result:
 
 def endurance(path: Path, s3: S3Server, scale: float) -> Result:
     """30 minutes and 2 GB with kills and an absent bucket leave no gap. Then a small backlog makes one."""
-    seconds, away_s, url = 1800 * scale, 120 * scale, "s3://backups/endurance"
+    seconds = 1800 * scale
+    away_s = 120 * scale
+    url = "s3://backups/endurance"
     thresholds = {"after_journal_bytes": 128, "trailing_log_bytes": 64}
     settings = {
         **CALM,
@@ -160,7 +167,8 @@ def endurance(path: Path, s3: S3Server, scale: float) -> Result:
     }
     keys = int(100_000 * scale)
     with Cluster(parent=path, settings=settings) as cluster, archived(cluster, url, path) as uploader:
-        states, kills = [], {"leader": 0, "uploader": 0}
+        states = []
+        kills = {"leader": 0, "uploader": 0}
 
         def kill_leader() -> None:
             cluster.kill_leader().start()
@@ -231,7 +239,8 @@ def damaged(path: Path, s3: S3Server, scale: float) -> Result:
 
 def restore_time(path: Path, s3: S3Server, scale: float) -> Result:
     """Restore a million small keys for three nodes, from the log and from a snapshot."""
-    keys, times = int(1_000_000 * scale), {}
+    keys = int(1_000_000 * scale)
+    times = {}
     with Server(parent=path) as node, node.connect(timeout=120) as client:
         uploads = [
             ("archive", f"file://{path}/{name}", "-p", node.port, "--once") for name in ("log", "snapshot")
@@ -253,7 +262,8 @@ def restore_time(path: Path, s3: S3Server, scale: float) -> Result:
             "c",
             *into,
         ]
-        began, before = time.monotonic(), sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
+        began = time.monotonic()
+        before = sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
         assert digest in subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout
         times[name] = time.monotonic() - began, sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2]) - before
     shown = [
@@ -265,7 +275,8 @@ def restore_time(path: Path, s3: S3Server, scale: float) -> Result:
 def cost(path: Path, s3: S3Server, scale: float) -> Result:
     """Two clusters take 5,000 writes/s side by side, and the archive moves from one to the other."""
     used = {True: [0.0, 0], False: [0.0, 0]}
-    uploader_s, seconds = 0.0, max(60 * scale, 5)
+    uploader_s = 0.0
+    seconds = max(60 * scale, 5)
     with Cluster(parent=path, settings=CALM) as one, Cluster(parent=path, settings=CALM) as other:
         for turn, chosen in enumerate((one, other, other, one)):
             url = f"s3://backups/cost{turn}"
@@ -309,7 +320,8 @@ def main() -> int:
             S3Server(Path(folder) / "s3") as s3,
         ):
             os.environ.update(s3.environment)
-            is_reached, log = False, Path(folder) / "uploader.log"
+            is_reached = False
+            log = Path(folder) / "uploader.log"
             try:
                 is_reached, figures = ROWS[name](Path(folder), s3, options.scale)
             finally:

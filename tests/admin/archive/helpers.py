@@ -38,7 +38,8 @@ class Ran(NamedTuple):
 
 def ironkv(*words: object) -> Ran:
     """Run a command line in this process."""
-    out, err = io.StringIO(), io.StringIO()
+    out = io.StringIO()
+    err = io.StringIO()
     with contextlib.redirect_stdout(out), contextlib.redirect_stderr(err):
         status = main([*map(str, words)])
     return Ran(status, out.getvalue(), err.getvalue())

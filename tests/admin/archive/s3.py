@@ -18,7 +18,8 @@ class S3Server:
     def __init__(self, directory: Path, host: str = "127.0.0.1") -> None:
         self._program = GARAGE.require()
         directory.mkdir(parents=True, exist_ok=True)
-        self._config, self._log = directory / "garage.toml", directory / "garage.log"
+        self._config = directory / "garage.toml"
+        self._log = directory / "garage.log"
         port, rpc_port = free_ports(2)
         self._config.write_text(
             f'metadata_dir = "{directory}/meta"\ndata_dir = "{directory}/data"\ndb_engine = "sqlite"\n'
@@ -38,7 +39,8 @@ class S3Server:
         try:
             self.start()
             node = self._admin("node", "id", "-q").stdout.decode().partition("@")[0]
-            key, secret = self.environment["AWS_ACCESS_KEY_ID"], self.environment["AWS_SECRET_ACCESS_KEY"]
+            key = self.environment["AWS_ACCESS_KEY_ID"]
+            secret = self.environment["AWS_SECRET_ACCESS_KEY"]
             for words in (
                 ("layout", "assign", "-z", "here", "-c", "100G", node),
                 ("layout", "apply", "--version", "1"),

@@ -44,7 +44,8 @@ def wait_until_uploaded(node: Node) -> None:
 
 
 def test_uploader_that_starts_without_the_first_shard_uploads_the_others(tmp_path: Path) -> None:
-    url, log = f"file://{tmp_path}/archive", tmp_path / "log"
+    url = f"file://{tmp_path}/archive"
+    log = tmp_path / "log"
     foreign = Archive(Bucket(f"file://{tmp_path}/foreign", create=True))
     foreign.cluster_id = "0" * 16
     foreign.describe(0, "another map")

@@ -35,7 +35,8 @@ class Run:
     def __init__(self, seed: int, steps: int) -> None:
         shards = tuple(Shard(name, name.encode(), ALL_SLOTS if name == "a" else ()) for name in NAMES)
         known = ShardMap(b"a", shards)
-        self.now, self._chance = 0, Random(seed)
+        self.now = 0
+        self._chance = Random(seed)
         self.stages = {name: [Stage(Sharding(name, name.encode(), known), {})] for name in NAMES}
         self.stages["a"][0].periods = dict.fromkeys(MOVING, 0)
         self.begins = {slot: [0] for slot in MOVING}
@@ -47,8 +48,11 @@ class Run:
         return self.stages[name][-1].sharding
 
     def _step(self, name: str) -> None:
-        own, chance, newest = self._of(name), self._chance, self._of("a").map
-        move, action = own.move, chance.choice(["learn", "move", "move", "decide", "decide"])
+        own = self._of(name)
+        chance = self._chance
+        newest = self._of("a").map
+        move = own.move
+        action = chance.choice(["learn", "move", "move", "decide", "decide"])
         if action == "learn":
             self._become(own.with_map(newest))
         elif action == "decide" and name == "a":
@@ -65,11 +69,13 @@ class Run:
             self._become(replace(own, imported=Import((1, 0), 2, True)), {slot: source.periods[slot]})
 
     def _decided(self, known: ShardMap) -> ShardMap:
-        chance, slot = self._chance, self._chance.choice(MOVING)
+        chance = self._chance
+        slot = self._chance.choice(MOVING)
         move = next((each for each in known.moves if each.slots == ((slot, slot),)), None)
         if move is None:
             return known.planned([(chance.choice(NAMES), ((slot, slot),))])
-        source, target = self._of(move.source), self._of(move.target)
+        source = self._of(move.source)
+        target = self._of(move.target)
         if target.move == move and target.is_undecided and chance.random() < 0.7:
             return known.finished(move.id)
         is_late = source.move == move and source.is_frozen
@@ -119,7 +125,8 @@ def check(run: Run, excerpts: dict[str, Excerpt], seen: Counter[str], *, is_whol
 def test_every_combination_of_cuts_gives_a_true_state_or_is_refused() -> None:
     seen: Counter[str] = Counter()
     for seed in range(scaled(100, in_ci=8)):
-        run, chance = Run(seed, 30), Random(seed)
+        run = Run(seed, 30)
+        chance = Random(seed)
         for kind in ("whole", "file", "part"):
             options = [
                 [
@@ -144,7 +151,8 @@ def test_states_of_one_moment_can_always_be_restored() -> None:
 
 def test_undecided_slots_are_unsure_without_the_other_shard() -> None:
     known = ShardMap(b"a", (Shard("a", b"a", ALL_SLOTS), Shard("b", b"b"))).planned([("b", ((5, 5),))])
-    frozen, namesake = Sharding("a", b"a", known, is_frozen=True), Sharding("b", b"other", known)
+    frozen = Sharding("a", b"a", known, is_frozen=True)
+    namesake = Sharding("b", b"other", known)
     excerpts = {"a": Excerpt(frozen, State(1, frozen))}
     assert choose(excerpts).unsure == 1 << 5
     assert choose({**excerpts, "b": Excerpt(namesake, State(1, namesake))}).unsure == 1 << 5

@@ -91,7 +91,8 @@ def swap(one: Path, other: Path) -> str:
 
 def rewrite(sample: Sample, number: int, cluster_id: str = "", later_ms: int = 0, key: bytes = b"") -> str:
     """Replace a segment by a valid one of another cluster, of a diverged copy, or with another write."""
-    archive, name = Archive(Bucket(sample.url)), sample.segment(number).name
+    archive = Archive(Bucket(sample.url))
+    name = sample.segment(number).name
     catalog = archive.catalog()
     segment = catalog.segments[number]
     before, *entries = archive.entries(catalog, segment.first - 2, segment.end.entry)
@@ -131,7 +132,8 @@ NOT_NEEDED: dict[str, Callable[[Sample], str]] = {
 @pytest.mark.parametrize("damage", NEEDED)
 def test_needed_object_is_named_and_nothing_is_restored(sample: Sample, tmp_path: Path, damage: str) -> None:
     name = NEEDED[damage](sample)
-    verified, restored = ironkv("archive", "verify", sample.url, "-q"), restore(sample.url, tmp_path / "new")
+    verified = ironkv("archive", "verify", sample.url, "-q")
+    restored = restore(sample.url, tmp_path / "new")
     assert (verified.status, restored.status) == (70, 70)
     assert name in verified.out
     assert name in restored.err
@@ -164,8 +166,10 @@ def test_points_before_a_missing_segment_are_restored_with_a_warning(sample: Sam
 
 
 def test_every_flipped_or_missing_byte_of_a_segment_is_found(sample: Sample) -> None:
-    archive, file = Archive(Bucket(sample.url)), sample.segment(0)
-    segment, data = archive.catalog().segments[0], file.read_bytes()
+    archive = Archive(Bucket(sample.url))
+    file = sample.segment(0)
+    segment = archive.catalog().segments[0]
+    data = file.read_bytes()
     for place in range(len(data)):
         for spoiled in (data[:place], data[:place] + bytes([data[place] ^ 1]) + data[place + 1 :]):
             file.write_bytes(spoiled)

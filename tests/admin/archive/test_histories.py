@@ -36,7 +36,8 @@ def now_ms() -> int:
 
 
 def test_restore_takes_the_history_that_was_in_use(tmp_path: Path) -> None:
-    url, times = f"file://{tmp_path}/archive", {}
+    url = f"file://{tmp_path}/archive"
+    times = {}
     with ShardedCluster(2, 1, parent=tmp_path) as cluster:
         nodes = {name: each.nodes[0] for name, each in cluster.shards.items()}
         first, second = nodes.values()

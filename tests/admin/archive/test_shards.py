@@ -72,7 +72,8 @@ def import_keys(node: Node, path: Path) -> None:
 
 def test_all_shards_are_restored_across_moves(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(import_target, "WHOLE_MAX", 50)
-    flaws, flaw_of = ["so the snapshots are repeated"], backup_shards.flaw_of
+    flaws = ["so the snapshots are repeated"]
+    flaw_of = backup_shards.flaw_of
     monkeypatch.setattr(backup_shards, "flaw_of", lambda files: flaws.pop() if flaws else flaw_of(files))
     url = f"file://{tmp_path}/archive"
 
@@ -134,10 +135,8 @@ def test_all_shards_are_restored_across_moves(tmp_path: Path, monkeypatch: pytes
 
 def recover_second_shard(cluster: ShardedCluster, tmp_path: Path) -> None:
     """Replace a shard by its own directory. Its backup lacks a move, and is refused."""
-    node, rejoin = (
-        cluster.shards["shard2"].nodes[0],
-        ("--cluster=shard2", "--rejoin", "-p", cluster.nodes[2].port),
-    )
+    node = cluster.shards["shard2"].nodes[0]
+    rejoin = ("--cluster=shard2", "--rejoin", "-p", cluster.nodes[2].port)
     from_file = "restore", tmp_path / "b/shard2.backup", f"--into=node1={tmp_path / 'unused'}", *rejoin
     assert "still has a leader" in ironkv(*from_file).err
     cluster.move("16383", "shard1")

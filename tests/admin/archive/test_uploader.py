@@ -84,14 +84,16 @@ def wait_until_after(client: Client, time_ms: int) -> None:
 
 
 def assert_restores_the_node(url: str, node: Node, *words: object) -> None:
-    facts, state = ironkv("archive", "verify", url, "--json", "-q", *words).json, state_of(node)
+    facts = ironkv("archive", "verify", url, "--json", "-q", *words).json
+    state = state_of(node)
     assert (facts["index"], facts["digest"]) == (state.index, state.digest.hex())
 
 
 def test_cluster_is_restored_from_s3_after_failures_of_leader_uploader_and_bucket(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    url, log = "s3://backups/shop", tmp_path / "log"
+    url = "s3://backups/shop"
+    log = tmp_path / "log"
     with S3Server(tmp_path / "s3") as s3, Cluster(settings={"raft": {"election_timeout_ms": 600}}) as cluster:
         for name, value in s3.environment.items():
             monkeypatch.setenv(name, value)
@@ -174,7 +176,8 @@ def test_idle_cluster_writes_nothing_and_small_segments_are_joined(
         before = catalog_of(url)
         assert len(before.segments) == 20
         assert mark_of(node)["lag_seconds"] == "0.0"
-        begin, end = before.ranges[0].begin, before.ranges[0].end
+        begin = before.ranges[0].begin
+        end = before.ranges[0].end
         reading = Archive(Bucket(url)).entries(before, begin.entry, end.entry)
         indexes = [next(reading).index]
         assert uploader.upkeep.do_chores(end.time_ms + 2 * HOUR_MS) == []
@@ -369,7 +372,8 @@ def test_bucket_that_fails_a_snapshot_gets_it_later(
 ) -> None:
     monkeypatch.setattr(upkeep, "RETRY_S", 0.0)
     with closing(uploader_of(url, node)) as uploader:
-        bucket, failures = uploader.archive.bucket, [Unavailable("away")] * 2
+        bucket = uploader.archive.bucket
+        failures = [Unavailable("away")] * 2
         put = bucket.put
 
         def failing(name: str, data: bytes) -> None:
@@ -386,8 +390,11 @@ def test_bucket_that_fails_a_snapshot_gets_it_later(
 def test_archive_and_backup_file_are_encrypted(
     url: str, node: Server, client: Client, tmp_path: Path
 ) -> None:
-    identity, secret = pyrage.x25519.Identity.generate(), secrets.token_bytes(100_000)
-    key, wrong, file = tmp_path / "key", tmp_path / "wrong", tmp_path / "backup.age"
+    identity = pyrage.x25519.Identity.generate()
+    secret = secrets.token_bytes(100_000)
+    key = tmp_path / "key"
+    wrong = tmp_path / "wrong"
+    file = tmp_path / "backup.age"
     key.write_text(f"# a comment\n{identity}\n")
     wrong.write_text(str(pyrage.x25519.Identity.generate()))
     for name in ("in the snapshot", "in the log"):

@@ -11,7 +11,8 @@ Layer = getattr(importlib.import_module(f"channels_redis.{module}"), name)
 
 
 async def main() -> None:
-    sender, receiver = Layer(hosts=[ledger.URL]), Layer(hosts=[ledger.URL])
+    sender = Layer(hosts=[ledger.URL])
+    receiver = Layer(hosts=[ledger.URL])
     channel = await receiver.new_channel()
     await receiver.group_add("room", channel)
     await asyncio.sleep(1)  # the pub/sub layer does not wait until its subscription is confirmed

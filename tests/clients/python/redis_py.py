@@ -12,7 +12,8 @@ def transactions(r: redis.Redis) -> None:
     r.mset({"account:a": 100, "account:b": 0})
 
     def transfer(pipe: redis.client.Pipeline) -> None:
-        left, right = int(pipe.get("account:a")), int(pipe.get("account:b"))
+        left = int(pipe.get("account:a"))
+        right = int(pipe.get("account:b"))
         pipe.multi()
         pipe.set("account:a", left - 1)
         pipe.set("account:b", right + 1)

@@ -326,7 +326,8 @@ def test_outdated_passwords_are_rejected_after_recovery(leader: VirtualNode) -> 
     leader.settings.server.requirepass = "setting"
     del leader.keyspace.users[b"default"]
     leader.load_again()
-    early, bob = leader.client(), leader.client()
+    early = leader.client()
+    bob = leader.client()
     assert early.ask("ECHO a", "AUTH setting", "ECHO a") == [NOAUTH, b"OK", b"a"]
     assert bob.ask("AUTH bob old") == ["-LOADING Redis is loading the dataset in memory"]
     leader.keyspace.users.update(users)
@@ -408,7 +409,8 @@ def test_blocked_clients_without_permission_get_noperm_on_wakeup(leader: Virtual
 
 def test_the_next_blocked_client_is_served_after_a_transaction(leader: VirtualNode) -> None:
     """A transaction fills the key, so the node does not try blocked clients right after the command."""
-    bob, other = make(leader, "bob", "~* +@all"), make(leader, "other", "~* +@all")
+    bob = make(leader, "bob", "~* +@all")
+    other = make(leader, "other", "~* +@all")
     assert bob.ask("BLPOP q 0") == other.ask("BLPOP q 0") == []
     admin = leader.client()
     admin.ask("ACL SETUSER bob resetkeys")

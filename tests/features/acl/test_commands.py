@@ -44,13 +44,15 @@ REQUESTS = [
 def test_rules_have_the_same_effect_as_in_redis(node: VirtualNode, oracle: Oracle) -> None:
     for seed in range(60):
         rng = random.Random(seed)
-        ours, name = Session(node), b"u%d" % seed
+        ours = Session(node)
+        name = b"u%d" % seed
         for _ in range(6):
             words = [word.encode() for word in rng.choices(RULES, k=rng.randint(1, 4))]
             if sum(word[:1] == b"(" and word[-1:] != b")" for word in words) > 1:
                 continue  # Redis rejects a selector that begins within another; here it replaces that one
             args = [b"ACL", b"SETUSER", name, *words]
-            expected, got = oracle.ask(list(args)), ours.ask(list(args))
+            expected = oracle.ask(list(args))
+            got = ours.ask(list(args))
             if expected.startswith(b"-") and b"modifier '<" in expected:
                 assert got.partition(b": ")[2] == expected.partition(b": ")[2]
             elif b"%~a" not in words:
@@ -59,7 +61,8 @@ def test_rules_have_the_same_effect_as_in_redis(node: VirtualNode, oracle: Oracl
         ours.ask([b"ACL", b"SETUSER", name, b"on"])
         for request in REQUESTS:
             args = [b"ACL", b"DRYRUN", name, *request.encode().split()]
-            expected, got = oracle.ask(list(args)), ours.ask(list(args))
+            expected = oracle.ask(list(args))
+            got = ours.ask(list(args))
             assert got == expected, (seed, request, ours.do("ACL LIST"))
 
 
@@ -75,12 +78,14 @@ def test_dryrun_reports_the_same_key_or_channel_as_redis(
     node: VirtualNode, oracle: Oracle, rules: str, lines: str
 ) -> None:
     """If no selector allows a request, the error names what stopped the selector that came closest."""
-    ours, name = Session(node), b"who"
+    ours = Session(node)
+    name = b"who"
     setuser = [b"ACL", b"SETUSER", name, b"reset", *rules.encode().split()]
     assert ours.ask(list(setuser)) == oracle.ask(setuser) == b"+OK\r\n"
     for line in lines.split("; "):
         args = [b"ACL", b"DRYRUN", name, *line.encode().split()]
-        expected, got = oracle.ask(list(args)), ours.ask(list(args))
+        expected = oracle.ask(list(args))
+        got = ours.ask(list(args))
         assert got == expected, line
 
 

@@ -45,7 +45,8 @@ def test_client_info_shows_all_properties_of_a_connection(node: VirtualNode) -> 
 
 
 def test_client_kill_selects_by_age(node: VirtualNode) -> None:
-    old, me = Session(node), Session(node)
+    old = Session(node)
+    me = Session(node)
     node.cluster.advance(10_500)
     new = Session(node)
     assert me.do("CLIENT KILL MAXAGE 11") == 0
@@ -55,7 +56,8 @@ def test_client_kill_selects_by_age(node: VirtualNode) -> None:
 
 
 def test_client_list_selects_by_type_and_id(node: VirtualNode) -> None:
-    one, two = Session(node), Session(node)
+    one = Session(node)
+    two = Session(node)
 
     def ids(line: str) -> list[int]:
         return [int(fields(row)["id"]) for row in one.do(line).splitlines()]
@@ -109,7 +111,8 @@ def test_client_reply_changes_the_reply_mode(session: Session) -> None:
 
 
 def test_client_kill_by_address_can_close_its_own_connection(node: VirtualNode) -> None:
-    me, other = Session(node), Session(node)
+    me = Session(node)
+    other = Session(node)
     assert me.do(f"CLIENT KILL {other.client.address}") == b"OK"
     assert other.transport.aborted
     other.client.connection_lost(None)

@@ -131,7 +131,8 @@ def test_blocked_command_counts_once_and_when_it_is_served(
     make_cluster: Maker, blocked: str, served: str
 ) -> None:
     leader = make_cluster().boot().elect()
-    client, waiting = leader.client(), leader.client()
+    client = leader.client()
+    waiting = leader.client()
     client.ask("XGROUP CREATE s g $ MKSTREAM", "CONFIG SET slowlog-log-slower-than 0", "CONFIG RESETSTAT")
     name = blocked.split()[0]
 
@@ -198,7 +199,8 @@ def test_journal_writes_are_latency_events_only_while_the_monitor_is_on(
     make_cluster: Maker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     leader = make_cluster(1).boot().elect()
-    client, group = leader.client(), leader.group
+    client = leader.client()
+    group = leader.group
     monkeypatch.setattr(group.persistence.journal, "last_write_ms", 70.0)
     before = group.events.journal_written.callbacks
     client.ask("CONFIG SET latency-monitor-threshold 50")

@@ -31,7 +31,8 @@ def test_rewrite_changes_only_the_lines_of_changed_settings(name: str) -> None:
             not value if isinstance(value, bool) else value + 1 if isinstance(value, int) else f"{value}1"
         )
     after = rewritten(before, wanted)
-    was, now = tomllib.loads(before), tomllib.loads(after)
+    was = tomllib.loads(before)
+    now = tomllib.loads(after)
     for key, value in wanted.items():
         section, _, setting = key.partition(".")
         assert now[section].pop(setting) == value
@@ -59,7 +60,8 @@ def test_comments_beside_a_value_stay() -> None:
 
 @pytest.mark.parametrize(("before", "after"), [(0o644, 0o600), (0o640, 0o600), (0o400, 0o400)])
 def test_rewrite_makes_the_file_private_and_follows_symlinks(tmp_path: Path, before: int, after: int) -> None:
-    file, link = tmp_path / "real.toml", tmp_path / "link.toml"
+    file = tmp_path / "real.toml"
+    link = tmp_path / "link.toml"
     file.write_text("[server]\ntimeout = 0\n")
     file.chmod(before)
     link.symlink_to(file)

@@ -102,7 +102,8 @@ def test_failover_transfers_leadership(cluster: Cluster) -> None:
 def test_raft_commands_show_members_and_transfer_leadership(cluster: Cluster) -> None:
     leader = cluster.elect()
     target = follower_of(cluster, leader)
-    client, other = leader.client(), target.client()
+    client = leader.client()
+    other = target.client()
     client.ask("SET a 1")
     cluster.advance(200)
     for each, role in ((client, b"leader"), (other, b"follower")):

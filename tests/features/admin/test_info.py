@@ -88,7 +88,8 @@ def test_used_memory_excludes_pages_of_mapped_files(session: Session, tmp_path: 
     with (tmp_path / "file").open("w+b") as file:
         file.truncate(size)
         with mmap.mmap(file.fileno(), size, prot=mmap.PROT_READ) as mapped:
-            used, resident = process_memory.bytes(), process_memory.resident_bytes()
+            used = process_memory.bytes()
+            resident = process_memory.resident_bytes()
             assert not any(mapped[at] for at in range(0, size, mmap.PAGESIZE))
             assert process_memory.resident_bytes() > resident + size // 2
             assert process_memory.bytes() < used + size // 2
@@ -143,7 +144,8 @@ def test_info_is_a_verbatim_string_in_resp3(session: Session) -> None:
 
 def test_a_leader_is_a_master_with_its_followers_as_replicas(degraded: Cluster) -> None:
     session = Session(degraded.leader())
-    found, last = info(session, "replication"), session.node.core.last_index
+    found = info(session, "replication")
+    last = session.node.core.last_index
     assert (found["role"], found["connected_slaves"]) == ("master", "1"), "node3 is away"
     assert found["slave0"] == f"ip=10.0.0.1,port=7001,state=online,offset={last},lag=0"
     assert found["master_repl_offset"] == str(last)
@@ -169,7 +171,8 @@ def test_the_link_is_down_without_a_reachable_leader(degraded: Cluster, later_ms
 
 
 def test_info_raft_shows_the_raft_state(degraded: Cluster) -> None:
-    found, core = info(Session(degraded.leader()), "raft"), degraded.leader().core
+    found = info(Session(degraded.leader()), "raft")
+    core = degraded.leader().core
     assert (found["raft_role"], found["raft_term"], found["raft_leader"]) == (
         "leader",
         str(core.term),

@@ -19,7 +19,8 @@ ANNOUNCED = ("REPLCONF capa eof", "REPLCONF rdb-only 1")
 
 def _filled(cluster: Cluster) -> dict[tuple[int, bytes], Any]:
     """Write keys to the leader, and return their values as the leader holds them."""
-    leader, chance = cluster.elect(), Random(5)
+    leader = cluster.elect()
+    chance = Random(5)
     client = leader.client()
     for db in (0, 3):
         client.ask(f"SELECT {db}")

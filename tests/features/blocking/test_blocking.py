@@ -271,7 +271,8 @@ def test_random_steps_match_redis(oracle: Oracle, make: Maker, steps: list[tuple
 
 @pytest.mark.parametrize("line", ["BLPOP k 0", "BRPOPLPUSH k l 0", "XREAD BLOCK 0 STREAMS k $", "WAIT 9 0"])
 def test_client_unblock_wakes_blocked_clients(leader: VirtualNode, line: str) -> None:
-    client, other = leader.client(), leader.client()
+    client = leader.client()
+    other = leader.client()
     id_ = client.connection.id
     for reason, told in (("", {None, 0, 2}), ("TIMEOUT", {None, 0, 2}), ("ERROR", None)):
         assert client.ask(line) == []
@@ -285,7 +286,8 @@ def test_client_unblock_wakes_blocked_clients(leader: VirtualNode, line: str) ->
 
 
 def test_client_pause_delays_writes(leader: VirtualNode) -> None:
-    client, other = leader.client(), leader.client()
+    client = leader.client()
+    other = leader.client()
     client.ask("SET a 1", "CLIENT PAUSE 500 WRITE")
     assert other.ask("GET a", "INCR a", "GET a") == [b"1"]
     assert client.ask("MULTI", "INCR a", "EXEC") == [b"OK", b"QUEUED"]
@@ -297,7 +299,9 @@ def test_client_pause_delays_writes(leader: VirtualNode) -> None:
 
 
 def test_client_pause_delays_pfcount_and_publish(leader: VirtualNode) -> None:
-    client, other, third = leader.client(), leader.client(), leader.client()
+    client = leader.client()
+    other = leader.client()
+    third = leader.client()
     client.ask("PFADD h a", "SUBSCRIBE c")
     other.ask("CLIENT PAUSE 200 WRITE")
     assert other.ask("PING", "PFCOUNT h", "PING") == [b"PONG"]
@@ -313,7 +317,8 @@ def test_client_pause_delays_pfcount_and_publish(leader: VirtualNode) -> None:
 
 def test_client_pause_delays_no_script_that_only_reads(leader: VirtualNode) -> None:
     """Their first EVAL and SCRIPT LOAD are logged, but change no key."""
-    client, other = leader.client(), leader.client()
+    client = leader.client()
+    other = leader.client()
     client.ask("SET a 1", "CLIENT PAUSE 500 WRITE")
     script = b"#!lua flags=no-writes\nreturn redis.call('get','a')"
     client.raw(encode([b"EVAL", script, b"0"]))
@@ -326,7 +331,8 @@ def test_client_pause_delays_no_script_that_only_reads(leader: VirtualNode) -> N
 
 
 def test_client_pause_ends_by_timeout_or_unpause(leader: VirtualNode) -> None:
-    client, other = leader.client(), leader.client()
+    client = leader.client()
+    other = leader.client()
     client.ask("CLIENT PAUSE 1000")
     assert other.ask("PING", "GET a") == []
     leader.cluster.advance(1_100)
@@ -357,7 +363,8 @@ def test_blocked_clients_counts_queued_and_paused_clients(leader: VirtualNode) -
 
     From then on, it is served in the entry of the push.
     """
-    client, other = leader.client(), leader.client()
+    client = leader.client()
+    other = leader.client()
     leader.cluster.automatic_disk = False
     client.send("BLPOP k 0")
     leader.cluster.turn()
@@ -390,7 +397,8 @@ def test_blocked_clients_get_an_error_when_the_leader_steps_down(leader: Virtual
 
 
 def test_no_element_is_popped_for_a_disconnected_client(leader: VirtualNode) -> None:
-    client, other = leader.client(), leader.client()
+    client = leader.client()
+    other = leader.client()
     client.ask("BLPOP k 0")
     leader.cluster.automatic_disk = False
     other.send("SET x 1")
@@ -446,7 +454,8 @@ def test_no_element_is_lost_or_given_twice(make_cluster: Maker, seed: int) -> No
             popper.send("BLPOP k j 0")
             poppers.append(popper)
         for _ in range(chance.randrange(3)):
-            pusher, number = leader.client(), number + 1
+            pusher = leader.client()
+            number = number + 1
             pusher.send(chance.choice([f"RPUSH k {number}", f"RPUSH j {number}"]))
             pushers.append((pusher, b"%d" % number))
         match chance.randrange(8):
@@ -497,7 +506,8 @@ def test_xread_blocks_on_a_stream_that_has_just_expired(leader: VirtualNode) -> 
 def test_attempt_for_a_draft_is_cancelled_when_its_client_leaves(
     leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    writer, reader = leader.client(), leader.client()
+    writer = leader.client()
+    reader = leader.client()
     writer.ask("XGROUP CREATE s g $ MKSTREAM", "XADD s 1-1 a b")
     with monkeypatch.context() as patch:
         patch.setattr(leader.server.admission, "estimate", lambda commands: None)  # only a draft can tell

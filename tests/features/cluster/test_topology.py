@@ -73,7 +73,8 @@ def test_slot_stats_count_keys(session: Session) -> None:
     session.do("FLUSHALL")
     for key in (b"{a}1", b"{a}2", b"{b}1"):
         database.set(key, b"v")
-    a, b = session.do("CLUSTER KEYSLOT a"), session.do("CLUSTER KEYSLOT b")
+    a = session.do("CLUSTER KEYSLOT a")
+    b = session.do("CLUSTER KEYSLOT b")
     session.client.proto = 3
     assert session.do(f"CLUSTER SLOT-STATS SLOTSRANGE {a} {a}") == [[a, {b"key-count": 2}]]
     first, second, third = session.do("CLUSTER SLOT-STATS ORDERBY key-count LIMIT 3")
@@ -181,7 +182,8 @@ def test_redirects_use_announced_names() -> None:
     settings = load(["--cluster"], {})
     settings.server.on_follower_write = "redirect"
     for member in settings.cluster.nodes:
-        member.announce_host, member.announce_port = f"{member.id}.example.org", 7000
+        member.announce_host = f"{member.id}.example.org"
+        member.announce_port = 7000
     redirects = Redirects(settings, AddressBook(settings), lambda: leader)
     assert str(redirects.not_leader(12182)) == "MOVED 12182 node2.example.org:7000"
     leader = None
@@ -199,7 +201,8 @@ def test_sentinel_events_use_announced_names(make_cluster: Maker, monkeypatch: p
     def announcing(name: str) -> Settings:
         settings = plain(name)
         for member in settings.cluster.nodes:
-            member.announce_host, member.announce_port = f"{member.id}.example.org", 7000
+            member.announce_host = f"{member.id}.example.org"
+            member.announce_port = 7000
         return settings
 
     monkeypatch.setattr(cluster, "_settings", announcing)

@@ -162,7 +162,8 @@ def test_read_behind_a_refused_write_keeps_its_database(
     cluster: Cluster, requests: list[str], reply: Any
 ) -> None:
     """The last write of its batch is that of a client in another database."""
-    client, other = cluster.nodes["node1"].client(), cluster.nodes["node1"].client()
+    client = cluster.nodes["node1"].client()
+    other = cluster.nodes["node1"].client()
     client.ask("SET k zero", "SELECT 2", "SET k two", "SELECT 1", "SET k one")
     other.ask("SELECT 3", "SET k three")
     cluster.isolate("node1")
@@ -341,7 +342,8 @@ def test_ended_session_never_repeats_a_write(cluster: Cluster, monkeypatch: pyte
 
 
 def test_run_of_a_deleted_user_is_not_sent_as_the_default_user(cluster: Cluster) -> None:
-    admin, client = cluster.nodes["node3"].client(), cluster.nodes["node2"].client()
+    admin = cluster.nodes["node3"].client()
+    client = cluster.nodes["node2"].client()
     admin.ask("ACL SETUSER app on nopass ~n +@all")
     client.ask("AUTH app any")
     forwarder = cluster.nodes["node2"].features.forwarding.forwarder
@@ -354,7 +356,8 @@ def test_run_of_a_deleted_user_is_not_sent_as_the_default_user(cluster: Cluster)
 
 
 def test_write_through_a_follower_takes_two_round_trips(cluster: Cluster) -> None:
-    client, hops = cluster.nodes["node2"].client().raw(encode(["SET", "k", "v"])), 0
+    client = cluster.nodes["node2"].client().raw(encode(["SET", "k", "v"]))
+    hops = 0
     while not client.transport.sent and hops < 10:
         while cluster.turn() | any([node.finish() for node in cluster.nodes.values()]):  # noqa: C419
             pass
@@ -380,7 +383,8 @@ def test_skipped_reply_is_dropped_with_all_its_parts(make_cluster: Maker, fails_
 
 def test_lost_watch_fails_only_its_own_transaction(cluster: Cluster) -> None:
     """The leader is lost after its reply to EXEC has arrived, and before this node has applied the entry."""
-    client, node = cluster.nodes["node2"].client(), cluster.nodes["node2"]
+    client = cluster.nodes["node2"].client()
+    node = cluster.nodes["node2"]
     client.ask("WATCH n")
     client.send("MULTI", "INCR n", "EXEC")
     node.group.hold_state(lambda reason: None)

@@ -70,7 +70,8 @@ def test_writes_sent_to_a_lost_leader_are_unknown_and_not_repeated(without_sessi
 def test_connection_is_closed_in_place_of_an_unknown_outcome(without_sessions: Cluster) -> None:
     """Client libraries report a lost connection correctly, or send a request again."""
     cluster = without_sessions
-    client, reader = _client(cluster), _client(cluster)
+    client = _client(cluster)
+    reader = _client(cluster)
     cluster.nodes["node2"].server.clients.closes_if_unknown = True
     client.send("PING", "INCR a", "GET a", "INCR b", "PING")
     reader.send("GET a")
@@ -96,7 +97,8 @@ def test_requests_wait_a_limited_time_for_a_leader(cluster: Cluster) -> None:
 
 def test_requests_are_forwarded_at_most_once(cluster: Cluster) -> None:
     """A node that wrongly counts as leader does not forward the request again."""
-    client, node = _client(cluster), cluster.nodes["node2"]
+    client = _client(cluster)
+    node = cluster.nodes["node2"]
     other = cluster.nodes["node3"]
     real, node.group.leader_to_ask = node.group.leader_to_ask, lambda: "node3"  # type: ignore[method-assign]
     client.send("INCR a")
@@ -148,7 +150,8 @@ def test_exec_fails_after_the_leader_with_its_watch_is_lost(cluster: Cluster) ->
 
 
 def test_empty_transaction_reports_whether_a_watched_key_changed(cluster: Cluster) -> None:
-    client, other = _client(cluster), _client(cluster)
+    client = _client(cluster)
+    other = _client(cluster)
     assert client.ask("WATCH a", "MULTI", "EXEC") == [b"OK", b"OK", []]
     client.ask("WATCH a")
     other.ask("SET a 1")
@@ -175,7 +178,8 @@ def test_blocked_clients_keep_waiting_after_a_leadership_transfer(cluster: Clust
 
 
 def test_disconnected_clients_receive_no_element(cluster: Cluster) -> None:
-    client, node = _client(cluster), cluster.nodes["node2"]
+    client = _client(cluster)
+    node = cluster.nodes["node2"]
     client.ask("BLPOP l 0")
     client.half_close()
     cluster.settle()
@@ -225,7 +229,8 @@ def test_client_reply_off_and_skip_apply_to_forwarded_requests(cluster: Cluster)
 
 def test_broken_link_closes_its_sessions_on_both_sides(without_sessions: Cluster) -> None:
     cluster = without_sessions
-    client, node = _client(cluster), cluster.nodes["node2"]
+    client = _client(cluster)
+    node = cluster.nodes["node2"]
     leader = cluster.nodes["node1"]
     client.ask("BLPOP l 0")
     leader.peer_events.on_disconnect("node2")
@@ -238,7 +243,8 @@ def test_broken_link_closes_its_sessions_on_both_sides(without_sessions: Cluster
 
 def test_no_requests_are_forwarded_to_a_node_that_leaves(cluster: Cluster) -> None:
     """The node exits when all others know that it leaves. No request is in flight to it by then."""
-    client, leader = _client(cluster), cluster.nodes["node1"]
+    client = _client(cluster)
+    leader = cluster.nodes["node1"]
     client.ask("INCR a")
     leader.features.forwarded.leave()
     assert not leader.features.forwarded.idle
@@ -253,7 +259,8 @@ def test_no_requests_are_forwarded_to_a_node_that_leaves(cluster: Cluster) -> No
 
 
 def test_leader_changes_the_settings_that_all_nodes_share(cluster: Cluster) -> None:
-    client, leader = _client(cluster), cluster.nodes["node1"].client()
+    client = _client(cluster)
+    leader = cluster.nodes["node1"].client()
     assert client.ask("CONFIG SET set-max-intset-entries 7 hash-max-listpack-entries 9") == [b"OK"]
     assert leader.ask("CONFIG GET set-max-intset-entries") == [[b"set-max-intset-entries", b"7"]]
     assert "CONFIG SET failed" in client.ask("CONFIG SET set-max-intset-entries many")[0]
@@ -281,7 +288,8 @@ def test_password_change_with_unknown_outcome_is_not_repeated(without_sessions: 
 
 def test_forwarded_requests_are_counted(without_sessions: Cluster) -> None:
     cluster = without_sessions
-    client, node = _client(cluster), cluster.nodes["node2"]
+    client = _client(cluster)
+    node = cluster.nodes["node2"]
     client.ask("SET a 1", "SET a 2", "GET a")
     served = {"sessions": 0, "waiting": 0, "requests": 0, "unknown": 0, "sessions_here": 1}
     mine = {"sessions": 1, "waiting": 0, "requests": 3, "unknown": 0, "sessions_here": 0}
@@ -319,7 +327,8 @@ def test_permissions_of_blocked_clients_are_checked_when_they_wake(cluster: Clus
 def test_passwords_are_never_sent_or_stored_in_clear_text(cluster: Cluster) -> None:
     for node in cluster.nodes.values():
         node.links.secret = b"the secret of the cluster"
-    client, frames = _client(cluster), []
+    client = _client(cluster)
+    frames = []
     real = cluster.post
     cluster.post = lambda *frame: (frames.append(frame[2]), real(*frame))  # type: ignore[method-assign,assign,func-returns-value]
     assert (
@@ -356,7 +365,8 @@ def _admin(cluster: Cluster) -> Client:
 
 def test_local_replies_include_the_writes_that_the_node_forwarded(cluster: Cluster) -> None:
     """Time stands still, so no heartbeat announces the commit index. Another client of the same node asks."""
-    client, other = _client(cluster), _client(cluster)
+    client = _client(cluster)
+    other = _client(cluster)
     assert client.ask("SET a 1", "SADD s x") == [b"OK", 1]
     assert b"db0:keys=2" in other.ask("INFO keyspace")[0]
     assert client.ask("CONFIG SET hash-max-listpack-entries 7") == [b"OK"]
@@ -408,7 +418,8 @@ def _step(cluster: Cluster) -> bool:
 def test_leader_checks_permissions_that_a_lagging_node_has_missed(
     cluster: Cluster, has_session: bool
 ) -> None:
-    admin, bob = _admin(cluster), _client(cluster)
+    admin = _admin(cluster)
+    bob = _client(cluster)
     assert bob.ask("AUTH bob pw") == (bob if has_session else admin).ask("SET a 1") == [b"OK"]
     real, cluster.nodes["node2"].driver.received = (
         cluster.nodes["node2"].driver.received,
@@ -457,7 +468,8 @@ def test_connection_is_closed_if_the_former_leader_does_not_know_the_outcome(
 ) -> None:
     """Otherwise the client would take the reply to its next request for the missing one."""
     cluster = without_sessions
-    client, leader = _client(cluster), cluster.leader()
+    client = _client(cluster)
+    leader = cluster.leader()
     leader.server.clients.closes_if_unknown = True
     client.send("INCR a", "PING")
     cluster.turn()
@@ -472,7 +484,8 @@ def test_connection_is_closed_if_the_former_leader_does_not_know_the_outcome(
 
 def test_error_of_a_second_hop_is_not_taken_for_a_refusal(cluster: Cluster) -> None:
     """The former leader refuses the first request, and passes the second one on. It must run only once."""
-    client, leader = _client(cluster), cluster.leader()
+    client = _client(cluster)
+    leader = cluster.leader()
     script = "redis.call('incr','runs');return(redis.call('nope'))"
     client.send("DEL a", f"EVAL {script} 0")
     cluster.turn()
@@ -490,7 +503,8 @@ def test_error_of_a_second_hop_is_not_taken_for_a_refusal(cluster: Cluster) -> N
 
 def test_part_of_a_lost_transaction_never_reaches_the_client(without_sessions: Cluster) -> None:
     cluster = without_sessions
-    client, follower = _client(cluster), cluster.nodes["node2"]
+    client = _client(cluster)
+    follower = cluster.nodes["node2"]
     cluster.leader().client().ask("SETRANGE big 3000000 x")
     client.send("MULTI", "SET a 1", "GET big", "CLIENT ID", "EXEC")
     (forwarded,) = follower.features.forwarding.forwarder.connections.values()

@@ -56,7 +56,8 @@ def test_dump_that_exceeds_the_limit_alone_is_refused(cluster: Cluster) -> None:
 
 def largest_delivery(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """Return a list whose only element is the most replies that one entry has had for one client."""
-    most, deliver = [0], ServerClient.deliver
+    most = [0]
+    deliver = ServerClient.deliver
 
     def counted(client: ServerClient, settled: list[object]) -> None:
         most[0] = max(most[0], len(settled))
@@ -121,7 +122,8 @@ def test_a_transaction_stops_reading_at_the_limit(cluster: Cluster, read: str) -
 
 def blocked_readers(cluster: Cluster, node: str, command: str, timeout_ms: int = 0) -> list[Client]:
     """Return 30 readers, for whom an entry of 1.5 MB has just been sent."""
-    writer, readers = cluster.leader().client(), [stuck(cluster, node) for _ in range(30)]
+    writer = cluster.leader().client()
+    readers = [stuck(cluster, node) for _ in range(30)]
     for number, reader in enumerate(readers):
         writer.ask(f"XGROUP CREATE s g{number} $ MKSTREAM")
         group, start = (f"GROUP g{number} c", ">") if command == "XREADGROUP" else ("", "$")

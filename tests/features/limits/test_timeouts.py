@@ -88,7 +88,8 @@ def test_clients_without_buffers_are_not_evicted() -> None:
 
 def test_maxmemory_clients_applies_at_once(make_cluster: Maker) -> None:
     leader = make_cluster().boot().elect()
-    client, large = leader.client(), leader.client()
+    client = leader.client()
+    large = leader.client()
     large.raw(b"*2\r\n$3\r\nGET\r\n$4000000\r\n" + b"x" * 3_000_000)
     client.ask("CONFIG SET maxmemory-clients 1mb")
     leader.cluster.advance(1_500)
@@ -100,7 +101,8 @@ def test_rates_cover_the_last_seconds() -> None:
     statistics = Statistics()
     assert statistics.rates() == (0.0, 0.0, 0.0)
     for second in range(100):
-        statistics.commands_processed, statistics.bytes_in = 1000 * min(second, 95), 10 * second
+        statistics.commands_processed = 1000 * min(second, 95)
+        statistics.bytes_in = 10 * second
         statistics.sample(float(second))
     span = SAMPLES - 1
     assert statistics.rates() == (pytest.approx(1000 * (span - 4) / span), pytest.approx(10.0), 0.0)

@@ -114,7 +114,8 @@ def test_leader_makes_room_and_all_replicas_stay_equal(
     cluster: Cluster, leader: VirtualNode, gauge: Gauge
 ) -> None:
     limit(cluster, "allkeys-lru")
-    client, most = leader.client(), 0
+    client = leader.client()
+    most = 0
     for part in range(20):
         assert fill(client, 200, f"{part}:") == [b"OK"] * 200
         most = max(most, keys_of(leader))
@@ -137,7 +138,8 @@ def test_limit_close_to_the_memory_in_use(
     """This is `maxmemory - is the memory limit honoured?` of Redis's suite, while the buffers come and go."""
     choose = random.Random(1)
     monkeypatch.setattr(counted_memory, "process_memory", Buffers())
-    leader.features.memory.counted._rest, leader.features.memory.counted._tolerance = BASE, FLUCTUATION
+    leader.features.memory.counted._rest = BASE
+    leader.features.memory.counted._tolerance = FLUCTUATION
     client = leader.client()
 
     def used() -> int:
@@ -224,7 +226,8 @@ def test_nothing_is_evicted_while_a_script_or_a_source_changes_the_keys(
 def test_keys_in_use_stay(cluster: Cluster, leader: VirtualNode, gauge: Gauge) -> None:
     # By default the colder half of a sample goes. Nearly half of these keys are recent: too close.
     limit(cluster, "allkeys-lru", "maxmemory-samples", "20")
-    client, quiet = leader.client(), leader.client()
+    client = leader.client()
+    quiet = leader.client()
     quiet.ask("CLIENT NO-TOUCH on")
     fill(client, 100, "hot")
     fill(client, 100, "seen")
@@ -275,7 +278,8 @@ def test_volatile_key_stays_if_a_script_makes_it_permanent_meanwhile(
 ) -> None:
     """The script does not declare the key, so the leader does not know that it is in use."""
     limit(cluster, "volatile-lru")
-    client, database = leader.client(), leader.keyspace.database(0)
+    client = leader.client()
+    database = leader.keyspace.database(0)
     client.ask("SET a 1 EX 1000", "SET b 1 EX 1000")
     client.raw(encode([b"EVAL", b"return redis.call('persist', 'a')", b"0"]))
     leader.features.memory.eviction._choose = lambda wanted: {database: [b"a", b"b"]}  # type: ignore[method-assign]
@@ -291,7 +295,8 @@ def test_eviction_leaves_the_run_of_commands_beside_it_whole(
 ) -> None:
     """Commands that are applied one by one take several times as long."""
     limit(cluster, "allkeys-lru")
-    client, database = leader.client(), leader.keyspace.database(0)
+    client = leader.client()
+    database = leader.keyspace.database(0)
     client.ask("SET a 1")
     client.ask("CONFIG RESETSTAT")
     leader.features.memory.eviction._choose = lambda wanted: {database: [b"a"]}  # type: ignore[method-assign]
@@ -309,7 +314,8 @@ def test_eviction_leaves_the_run_of_commands_beside_it_whole(
 
 def test_cache_and_queue_share_a_cluster(cluster: Cluster, leader: VirtualNode, gauge: Gauge) -> None:
     limit(cluster, "noeviction", "limits.maxmemory_policy_by_db", "3 allkeys-lru")
-    queue, cache = leader.client(), leader.client()
+    queue = leader.client()
+    cache = leader.client()
     cache.ask("SELECT 3")
     fill(queue, 200, "job")
     assert fill(cache, 1_000) == [b"OK"] * 1_000
@@ -321,7 +327,9 @@ def test_cache_and_queue_share_a_cluster(cluster: Cluster, leader: VirtualNode, 
 
 
 def test_events_and_watch_notice_evictions(cluster: Cluster, leader: VirtualNode, gauge: Gauge) -> None:
-    listener, client, watcher = leader.client(), leader.client(), leader.client()
+    listener = leader.client()
+    client = leader.client()
+    watcher = leader.client()
     client.ask("CONFIG SET notify-keyspace-events Ee")
     listener.ask("SUBSCRIBE __keyevent@0__:evicted")
     fill(client, 300, "k")

@@ -72,7 +72,9 @@ def test_script_flags_decide_what_runs_without_memory(make: Maker) -> None:
         return client.take()[-1]
 
     run("CONFIG", "SET", "maxmemory", "1")
-    default, allows, reads = "#!lua\nreturn 1", "#!lua flags=allow-oom\n", "#!lua flags=no-writes\nreturn 1"
+    default = "#!lua\nreturn 1"
+    allows = "#!lua flags=allow-oom\n"
+    reads = "#!lua flags=no-writes\nreturn 1"
     assert str(run("EVAL", default, "0")).startswith("-OOM allow-oom flag is not set on the script")
     assert run("EVAL", allows + "return redis.call('set','x','1')", "0") == b"OK"
     assert run("EVAL", reads, "0") == 1

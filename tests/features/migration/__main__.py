@@ -72,7 +72,8 @@ class Run:
 
     def go(self) -> int:
         """Migrate, and return the exit status."""
-        options, source = self._options, self._source
+        options = self._options
+        source = self._source
         expired_at = fill(source, options.keys, SOON_S)
         self._say(f"the source has {options.keys:,} keys")
         with Load(source, self._cluster, options.keys, options.rate) as load:

@@ -18,7 +18,8 @@ State = dict[tuple[int, bytes], Any]
 
 def differences(ours: Client, *models: Client, databases: Iterable[int] = range(16)) -> list[str]:
     """Describe each key or library that `ours` holds as none of the `models` does."""
-    horizon_ms, numbers = time.time_ns() // 1_000_000 + SOON_MS, [*databases]
+    horizon_ms = time.time_ns() // 1_000_000 + SOON_MS
+    numbers = [*databases]
     found, *expected = (_state_of(client, numbers, horizon_ms) for client in (ours, *models))
     return [
         f"{name}: {expected[0].get(name)!s:.2000} became {found.get(name)!s:.2000}"

@@ -64,12 +64,11 @@ class Migration:
     """A node that follows a source, beside a real replica."""
 
     def __init__(self, source: SourceServer, replica: SourceServer, cluster: Cluster) -> None:
-        self.server, self.cluster = source, cluster
-        self.source, self.replica, self.node = (
-            source.connect(),
-            replica.connect(),
-            cluster.connect_to_leader(),
-        )
+        self.server = source
+        self.cluster = cluster
+        self.source = source.connect()
+        self.replica = replica.connect()
+        self.node = cluster.connect_to_leader()
         self._shelves = itertools.cycle(range(2, 15))
 
     def follow(self, server: SourceServer) -> None:
@@ -139,7 +138,8 @@ def _commands(lines: str) -> list[list[str]]:
 
 def _check_files(migration: Migration) -> None:
     """Import the append-only file, then the RDB file, then an append-only file that consists of commands."""
-    source, directory = migration.source, migration.server.directory
+    source = migration.source
+    directory = migration.server.directory
     migration.check_import(directory / "appendonlydir", migration.replica)
     source.call("SAVE")
     migration.check_import(directory / "dump.rdb")

@@ -21,7 +21,8 @@ def parts(stream: Stream, data: bytes) -> list[Part]:
 
 def test_part_ends_at_the_last_complete_command() -> None:
     stream = Stream(100)
-    whole, cut = wire("SELECT 3", "SET a 1", "incr b"), wire("SET c 1")
+    whole = wire("SELECT 3", "SET a 1", "incr b")
+    cut = wire("SET c 1")
     (part,) = parts(stream, whole + cut[:-3])
     assert part[:4] == (100, 100 + len(whole), 3, [3, [b"SET", b"a", b"1"], [b"INCR", b"b"]])
     assert stream.settled == part.end
@@ -32,7 +33,8 @@ def test_part_ends_at_the_last_complete_command() -> None:
 def test_bytes_may_be_split_anywhere() -> None:
     data = wire("SELECT 1", "MULTI", "SET a 1", "SELECT 2", "DEL b", "EXEC", "PING", "RPUSH c d e")
     for size in range(1, 12):
-        stream, items = Stream(0), []
+        stream = Stream(0)
+        items = []
         for at in range(0, len(data), size):
             for part in parts(stream, data[at : at + size]):
                 items += part.items
@@ -81,7 +83,8 @@ def test_messages_and_scripts() -> None:
     ],
 )  # fmt: skip
 def test_command_that_cannot_be_applied_stops_with_its_name_and_offset(line: str, name: str) -> None:
-    stream, before = Stream(50), wire("SET a 1")
+    stream = Stream(50)
+    before = wire("SET a 1")
     with pytest.raises(Unusable, match=f"{name} at offset {50 + len(before)}"):
         parts(stream, before + wire(line))
 

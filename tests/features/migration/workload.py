@@ -182,7 +182,8 @@ def differences(theirs: Client, ours: Client) -> Iterator[str]:
         while cursor != b"0":
             reply: Any = theirs.call("SCAN", cursor, "COUNT", CHUNK)
             cursor, keys = reply
-            expected, found = _contents(theirs, keys), _contents(ours, keys)
+            expected = _contents(theirs, keys)
+            found = _contents(ours, keys)
             for key, one, other in zip(keys, expected, found, strict=True):
                 if one != other:
                     yield f"{key!r} in database {database}: {str(one)[:300]} became {str(other)[:300]}"

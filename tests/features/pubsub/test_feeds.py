@@ -66,8 +66,10 @@ def test_feeds_count_once_for_each_name_and_only_when_asked(cluster: Cluster) ->
 
 @pytest.mark.parametrize("is_last", [False, True])
 def test_feed_is_closed_when_its_node_has_missed_a_message(cluster: Cluster, is_last: bool) -> None:
-    hit, other = feed(cluster, "node3", "SUBSCRIBE a"), feed(cluster, "node1", "SUBSCRIBE a")
-    plain, publisher = cluster.nodes["node3"].client(), cluster.nodes["node2"].client()
+    hit = feed(cluster, "node3", "SUBSCRIBE a")
+    other = feed(cluster, "node1", "SUBSCRIBE a")
+    plain = cluster.nodes["node3"].client()
+    publisher = cluster.nodes["node2"].client()
     plain.ask("SUBSCRIBE a")
     cluster.cut = {("node2", "node3")}
     publisher.ask("PUBLISH a lost")

@@ -42,7 +42,8 @@ def subscribers(cluster: Cluster, request: str = "SUBSCRIBE c") -> list[Client]:
 
 
 def test_message_of_a_script_waits_for_the_commit_and_arrives_once(cluster: Cluster) -> None:
-    clients, publisher = subscribers(cluster), cluster.leader().client()
+    clients = subscribers(cluster)
+    publisher = cluster.leader().client()
     cluster.isolate("node1")
     publisher.raw(encode(SCRIPT) * 2)  # the first is also applied to the draft of the second
     cluster.settle()
@@ -53,15 +54,18 @@ def test_message_of_a_script_waits_for_the_commit_and_arrives_once(cluster: Clus
 
 
 def test_transaction_keeps_the_order_of_its_messages(cluster: Cluster) -> None:
-    clients, publisher = subscribers(cluster), cluster.leader().client()
+    clients = subscribers(cluster)
+    publisher = cluster.leader().client()
     publisher.raw(b"".join(map(encode, [["MULTI"], ["publish", "c", "first"], SCRIPT, ["EXEC"]])))
     cluster.settle()
     assert [client.take() for client in clients] == [[[b"message", b"c", b"first"], HEARD]] * 3
 
 
 def test_bare_request_on_a_draft(cluster: Cluster) -> None:
-    clients, leader = subscribers(cluster, "SSUBSCRIBE c"), cluster.leader()
-    publisher, args = leader.client(), [b"SPUBLISH", b"c", b"m"]
+    clients = subscribers(cluster, "SSUBSCRIBE c")
+    leader = cluster.leader()
+    publisher = leader.client()
+    args = [b"SPUBLISH", b"c", b"m"]
     run = leader.features.scripts.on_draft(publisher.connection, find(args), args)
     leader.group.submit_item(publisher.connection, run, FREE)
     cluster.settle()

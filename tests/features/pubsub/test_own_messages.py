@@ -33,7 +33,8 @@ def test_messages_of_a_script_follow_its_reply(leader: VirtualNode, command: lis
 
 
 def test_keyspace_events_follow_the_reply(leader: VirtualNode) -> None:
-    client, other = leader.client(), leader.client()
+    client = leader.client()
+    other = leader.client()
     told(client, ["CONFIG", "SET", "notify-keyspace-events", "KEA"], ["HELLO", "3"])
     told(client, ["SUBSCRIBE", "__keyevent@0__:set"])
     event = b">3\r\n$7\r\nmessage\r\n$18\r\n__keyevent@0__:set\r\n$1\r\nk\r\n"
@@ -45,7 +46,8 @@ def test_keyspace_events_follow_the_reply(leader: VirtualNode) -> None:
 
 def test_messages_keep_their_order(leader: VirtualNode) -> None:
     """Later messages of the same loop iteration do not overtake a message that waits for a reply."""
-    client, other = leader.client(), leader.client()
+    client = leader.client()
+    other = leader.client()
     told(client, ["HELLO", "3"], ["SUBSCRIBE", "c"])
     before = len(client.transport.sent)
     client.raw(encode(["SET", "k", "1"]))

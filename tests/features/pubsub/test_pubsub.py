@@ -40,7 +40,8 @@ def raw(client: Client, *commands: str) -> bytes:
 
 
 def test_messages_in_both_protocols(client: Client) -> None:
-    two, three = client.node.client(), client.node.client()
+    two = client.node.client()
+    three = client.node.client()
     assert raw(two, "SUBSCRIBE a b") == (
         b"*3\r\n$9\r\nsubscribe\r\n$1\r\na\r\n:1\r\n*3\r\n$9\r\nsubscribe\r\n$1\r\nb\r\n:2\r\n"
     )
@@ -250,7 +251,8 @@ def test_a_script_publishes_once_on_every_node(cluster: Cluster) -> None:
 def test_a_subscriber_beyond_the_hard_limit_is_closed(client: Client) -> None:
     client.ask("CONFIG SET client-output-buffer-limit x", "PING")
     client.raw(encode(["CONFIG", "SET", "client-output-buffer-limit", "pubsub 1mb 0 0"]))
-    slow, quick = subscriber(client, "SUBSCRIBE a"), subscriber(client, "SUBSCRIBE a")
+    slow = subscriber(client, "SUBSCRIBE a")
+    quick = subscriber(client, "SUBSCRIBE a")
     slow.transport.stuck = True
     message = encode(["PUBLISH", "a", bytes(300_000)])
     for _ in range(3):
@@ -268,7 +270,8 @@ def test_a_subscriber_beyond_the_hard_limit_is_closed(client: Client) -> None:
 def test_a_subscriber_beyond_the_soft_limit_is_closed_after_a_delay(client: Client) -> None:
     client.raw(encode(["CONFIG", "SET", "client-output-buffer-limit", "pubsub 0 100kb 10"]))
     cluster = client.node.cluster
-    slow, better = subscriber(client, "SUBSCRIBE a"), subscriber(client, "SUBSCRIBE a")
+    slow = subscriber(client, "SUBSCRIBE a")
+    better = subscriber(client, "SUBSCRIBE a")
     for each in (slow, better):
         each.transport.stuck = True
     client.raw(encode(["PUBLISH", "a", bytes(200_000)]))

@@ -91,7 +91,8 @@ def cluster(make_cluster: Maker) -> Cluster:
 
 
 def _replies(data: bytes) -> list[bytes]:
-    stream, found = io.BytesIO(data), []
+    stream = io.BytesIO(data)
+    found = []
     while stream.tell() < len(data):
         found.append(read_reply(stream)[0])
     return found
@@ -172,7 +173,8 @@ def _command(chance: random.Random) -> list[bytes]:
 @pytest.mark.parametrize("seed", range(12))
 def test_random_commands_of_several_clients(cluster: Cluster, redis: Path, seed: int) -> None:
     chance = random.Random(seed)
-    ours, theirs = Ours(cluster), Theirs(redis)
+    ours = Ours(cluster)
+    theirs = Theirs(redis)
     done: list[Any] = []
     queueing: set[int] = set()
     try:

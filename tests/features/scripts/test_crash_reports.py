@@ -42,7 +42,8 @@ def report(cluster: Cluster, to: VirtualNode, sender: str) -> None:
 
 
 def test_reported_script_is_refused_at_once_and_then_on_all_nodes(cluster: Cluster) -> None:
-    told, sender = follower(cluster), cluster.leader().id
+    told = follower(cluster)
+    sender = cluster.leader().id
     report(cluster, told, sender)
     assert refuses(told.keyspace)
     assert told.keyspace.refused_scripts == {}, "the log does not hold it yet"
@@ -86,7 +87,8 @@ def test_restarted_node_shares_its_saved_report(make_cluster: Maker) -> None:
 
 
 def test_snapshots_keep_refused_and_allowed_scripts() -> None:
-    local, other = Local(), Keyspace()
+    local = Local()
+    other = Keyspace()
     usual = slot_codec.encode_globals(local.keyspace)
     local.do(f"IRONKV REFUSE-SCRIPT {SHA.decode()} why")
     local.do(f"IRONKV REFUSE-SCRIPT {'a' * 40} how")

@@ -64,7 +64,8 @@ def test_replicas_stay_equal(cluster: Cluster, leader: VirtualNode, script: str)
 
 def test_blocked_client_hears_that_a_script_has_deleted_its_key(leader: VirtualNode) -> None:
     script = "return redis.call('DEL', KEYS[1])"
-    client, blocked = leader.client(), leader.client()
+    client = leader.client()
+    blocked = leader.client()
     run(client, script, "s")
     client.ask("XGROUP CREATE s g $ MKSTREAM")
     assert blocked.ask("XREADGROUP GROUP g c BLOCK 0 STREAMS s >") == []
@@ -102,8 +103,10 @@ def test_command_that_only_converts_leaves_replicas_equal(cluster: Cluster, lead
 
 
 def test_client_that_begins_to_track_hears_of_later_effects(cluster: Cluster, leader: VirtualNode) -> None:
-    reader, writer = leader.client(), leader.client()
-    setting, getting = "return redis.call('SET', KEYS[1], 'new')", "return redis.call('GET', KEYS[1])"
+    reader = leader.client()
+    writer = leader.client()
+    setting = "return redis.call('SET', KEYS[1], 'new')"
+    getting = "return redis.call('GET', KEYS[1])"
     run(writer, setting, "j")
     run(writer, getting, "j")
     writer.ask("SET k old")

@@ -65,7 +65,8 @@ def test_script_flush_in_a_transaction_with_a_script_is_replicated(
 def test_allow_script_in_a_transaction_with_a_script_is_replicated(
     cluster: Cluster, leader: VirtualNode
 ) -> None:
-    client, sha = leader.client(), "0" * 40
+    client = leader.client()
+    sha = "0" * 40
     assert ask(client, ["IRONKV", "REFUSE-SCRIPT", sha, "why"]) == [b"OK"]
     ask(client, ["MULTI"], ["IRONKV", "ALLOW-SCRIPT", sha], ["EVAL", "return 1", "0"], ["EXEC"])
     cluster.advance(200)
@@ -99,7 +100,8 @@ def test_reads_after_a_readonly_script_use_the_current_time(cluster: Cluster, le
     ],
 )
 def test_a_blocked_client_is_served_first_whatever_filled_its_key(leader: VirtualNode, script: str) -> None:
-    client, blocked = leader.client(), leader.client()
+    client = leader.client()
+    blocked = leader.client()
     client.ask("RPUSH l 1")
     assert blocked.ask("BLPOP d 0") == []
     assert ask(client, ["EVAL", script, "0"], ["LPOP", "d"])[1] is None

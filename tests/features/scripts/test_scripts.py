@@ -148,7 +148,8 @@ def test_too_large_effects_end_a_script_and_nothing_is_kept(
     cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, script: str
 ) -> None:
     monkeypatch.setattr(redis_call, "EFFECTS_BYTES", 10_000)
-    client, before = leader.client(), leader.core.last_index
+    client = leader.client()
+    before = leader.core.last_index
     send_script(client, script)
     send_script(client, "return redis.call('INCR', 'next')")
     cluster.advance(500)
@@ -195,7 +196,8 @@ def test_a_log_with_scripts_or_unknown_commands_is_refused() -> None:
 
 
 def test_scripts_see_all_earlier_writes_and_no_later_ones(leader: VirtualNode) -> None:
-    first, second = leader.client(), leader.client()
+    first = leader.client()
+    second = leader.client()
     first.send("SET a 1", "INCR a")
     send_script(second, "return redis.call('incr', KEYS[1])", "a")
     first.send("INCR a")
@@ -214,7 +216,8 @@ def test_failed_script_keeps_its_earlier_writes(cluster: Cluster, leader: Virtua
 
 
 def test_a_blocked_client_is_served_before_later_commands(leader: VirtualNode) -> None:
-    blocked, other = leader.client(), leader.client()
+    blocked = leader.client()
+    other = leader.client()
     assert blocked.ask("BLPOP q 0") == []
     send_script(other, "return redis.call('rpush', KEYS[1], 'a')", "q")
     other.send("LPOP q")
@@ -225,7 +228,8 @@ def test_a_blocked_client_is_served_before_later_commands(leader: VirtualNode) -
 
 
 def test_transactions_with_scripts_are_atomic(cluster: Cluster, leader: VirtualNode) -> None:
-    client, other = leader.client(), leader.client()
+    client = leader.client()
+    other = leader.client()
     client.ask("SET a 1", "WATCH a", "MULTI", "INCR a")
     send_script(client, "return redis.call('incr', KEYS[1])", "a")
     assert client.ask("GET a", "PING", "EXEC")[-1] == [2, 3, b"3", b"PONG"]
@@ -238,7 +242,8 @@ def test_transactions_with_scripts_are_atomic(cluster: Cluster, leader: VirtualN
 
 
 def test_watch_detects_changes_by_scripts(leader: VirtualNode) -> None:
-    client, other = leader.client(), leader.client()
+    client = leader.client()
+    other = leader.client()
     client.ask("SET a 1", "WATCH a", "MULTI", "GET a")
     run(other, "return redis.call('incr', KEYS[1])", "a")
     assert client.ask("EXEC") == [None]
@@ -276,7 +281,8 @@ def test_messages_are_published_once_after_the_commit(cluster: Cluster, leader: 
 
 
 def test_scripts_can_ask_about_the_node(leader: VirtualNode) -> None:
-    client, listener = leader.client(), leader.client()
+    client = leader.client()
+    listener = leader.client()
     listener.ask("SUBSCRIBE c")
     assert b"role:master" in run(client, "return redis.call('info', 'replication')")
     leader.script_ms = 100
@@ -289,7 +295,8 @@ def test_scripts_can_ask_about_the_node(leader: VirtualNode) -> None:
 
 
 def test_replies_do_not_show_uncommitted_effects(cluster: Cluster, leader: VirtualNode) -> None:
-    client, other = leader.client(), leader.client()
+    client = leader.client()
+    other = leader.client()
     client.ask("SET a 1")
     cluster.automatic_disk = False
     send_script(client, "redis.call('set', 'new', 1) return redis.call('incr', KEYS[1])", "a")
@@ -314,7 +321,8 @@ def test_replies_do_not_show_uncommitted_effects(cluster: Cluster, leader: Virtu
 
 def test_clients_get_busy_after_waiting_for_a_long_script(cluster: Cluster, leader: VirtualNode) -> None:
     leader.script_ms = 10_000
-    client, other = leader.client(), leader.client()
+    client = leader.client()
+    other = leader.client()
     term = leader.core.term
     assert run(client, LONG + "return redis.call('incr', KEYS[1])", "a") is None
     assert other.ask("GET a") == []
@@ -350,7 +358,8 @@ def test_function_stats_shows_a_long_transaction_as_exec(leader: VirtualNode) ->
 
 def test_a_long_script_can_be_killed(cluster: Cluster, leader: VirtualNode) -> None:
     leader.script_ms = 1000
-    client, other = leader.client(), leader.client()
+    client = leader.client()
+    other = leader.client()
     assert other.ask("SCRIPT KILL") == ["-NOTBUSY No scripts in execution right now."]
     assert run(client, "while true do end") is None
     assert other.ask("FUNCTION KILL")[0].startswith("-BUSY")
@@ -362,7 +371,8 @@ def test_a_long_script_can_be_killed(cluster: Cluster, leader: VirtualNode) -> N
 
 def test_a_forced_transfer_ends_a_long_script(cluster: Cluster, leader: VirtualNode) -> None:
     leader.script_ms = 1000
-    client, operator = leader.client(), leader.client()
+    client = leader.client()
+    operator = leader.client()
     assert run(client, "redis.call('set', KEYS[1], 1) while true do end", "a") is None
     assert operator.ask("RAFT TRANSFER")[0].startswith("-BUSY")
     assert operator.ask("RAFT TRANSFER FORCE") == [b"OK"]
@@ -464,7 +474,8 @@ RO = "#!lua flags=no-writes\n"
 
 def test_script_behind_a_blocked_command_waits_for_a_long_one(cluster: Cluster, leader: VirtualNode) -> None:
     leader.script_ms = 2000
-    waiting, client = leader.client(), leader.client()
+    waiting = leader.client()
+    client = leader.client()
     waiting.raw(encode(["BLPOP", "q", "1"]) + encode(["EVAL_RO", "return 1", "0"]))
     cluster.settle()
     assert run(client, LONG + "return 2") is None
@@ -479,7 +490,9 @@ def test_batched_scripts_wait_for_a_long_readonly_script(make_cluster: Maker) ->
     cluster = make_cluster(1).boot()
     leader = cluster.elect()
     leader.script_ms = 1000
-    writing, reading, behind = leader.client(), leader.client(), leader.client()
+    writing = leader.client()
+    reading = leader.client()
+    behind = leader.client()
     send_script(writing, "return redis.call('incr', KEYS[1])", "a")
     send_script(reading, LONG + "return 2", command="EVAL_RO")
     send_script(behind, RO + "return 3")
@@ -530,7 +543,8 @@ def test_clients_of_followers_get_busy_during_a_long_script(make_cluster: Maker)
     cluster.advance(1000)  # until the feature level allows sessions
     assert leader.keyspace.feature_level >= feature_level.SESSIONS
     leader.script_ms = 8000
-    client, follower = leader.client(), cluster.followers()[0]
+    client = leader.client()
+    follower = cluster.followers()[0]
     early, late, script, several = [follower.client() for _ in range(4)]
     assert early.ask("DEL a") == [0]  # the opening of the follower's session would wait for the script
     assert run(client, LONG + "return 1") is None
@@ -605,7 +619,8 @@ def test_long_script_on_a_follower_finds_no_expired_key(cluster: Cluster, leader
 
 def time_scripts(node: VirtualNode) -> list[int]:
     """Let each script take 2 ms. Return a list that gets their time in each iteration of the loop, in ns."""
-    runner, times_ns = node.features.scripts.runner, [0]
+    runner = node.features.scripts.runner
+    times_ns = [0]
 
     def clock_ns() -> int:
         if not times_ns[-1]:
@@ -625,7 +640,8 @@ def test_a_pipeline_of_short_scripts_lets_timers_run(
     cluster: Cluster, leader: VirtualNode, command: str, body: str
 ) -> None:
     """Each script takes 2 ms here, so all of them would hold the event loop for 0.6 s."""
-    client, text = leader.client(), f"{body} return tonumber(KEYS[1])"
+    client = leader.client()
+    text = f"{body} return tonumber(KEYS[1])"
     assert run(client, text, "0") == 0
     times_ns = time_scripts(leader)
     client.raw(b"".join(encode([command, text, "1", str(number)]) for number in range(300)))
@@ -652,7 +668,8 @@ def test_short_scripts_of_many_clients_let_timers_run(
     leader.client().ask("SET k value")
     assert run(leader.client(), text) == 5
     node = leader if on_leader else cluster.followers()[0]
-    clients, times_ns = [node.client() for _ in range(300)], time_scripts(node)
+    clients = [node.client() for _ in range(300)]
+    times_ns = time_scripts(node)
     requests = b"".join(encode([line, text, "0"] if "EVAL" in line else [line]) for line in lines)
     for client in clients:
         client.raw(requests + encode(["ECHO", "end"]))
@@ -670,7 +687,8 @@ def test_waiting_readonly_scripts_run_before_newer_ones(cluster: Cluster, leader
     time_scripts(leader)
     for client in clients:
         send_script(client, "return 1", command="EVAL_RO")
-    first, last = clients[0], clients[-1]
+    first = clients[0]
+    last = clients[-1]
     first.take()
     first.raw(encode(["EVAL_RO", "return 1", "0"]) * 1000)
     answered_before: list[int] = []

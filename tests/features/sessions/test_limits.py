@@ -70,14 +70,16 @@ def entries_after(cluster: Cluster, index: int) -> list[bytes]:
 
 @pytest.mark.parametrize("transaction", [[], ["GET k"]], ids=["empty", "read"])
 def test_run_without_a_write_logs_nothing(cluster: Cluster, transaction: list[str]) -> None:
-    session, before = open_session(cluster, "reader"), cluster.leader().core.last_index
+    session = open_session(cluster, "reader")
+    before = cluster.leader().core.last_index
     replies = run(cluster, "reader", session, 1, *["GET k"] * 100, "MULTI", *transaction, "EXEC")
     assert replies[-1] == [None] * len(transaction)
     assert cluster.leader().core.last_index == before
 
 
 def test_run_without_a_write_adds_nothing_to_the_entry_of_others(cluster: Cluster) -> None:
-    session, before = open_session(cluster, "reader"), cluster.leader().core.last_index
+    session = open_session(cluster, "reader")
+    before = cluster.leader().core.last_index
     login(cluster, "reader").send(head(cluster, session, 1, 4), "GET k", "MULTI", "GET k", "EXEC")
     assert cluster.leader().client().ask("SET other v") == [b"OK"]
     assert [entry_codec.decode_all(data)[2] for data in entries_after(cluster, before)] == [[]]
@@ -94,7 +96,8 @@ def test_replies_of_an_entry_in_flight_are_logged_with_the_next_write(
 
 def test_receipts_close_a_batch(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(proposals, "ENTRY_BYTES", 10_000)
-    session, clients = open_session(cluster, "app"), [login(cluster, "app") for _ in range(10)]
+    session = open_session(cluster, "app")
+    clients = [login(cluster, "app") for _ in range(10)]
     clients[0].ask(f"SET k {'x' * 200}")
     for number, client in enumerate(clients, 1):
         client.ask(head(cluster, session, number, 51), *["GET k"] * 50)
@@ -107,7 +110,8 @@ def test_receipts_close_a_batch(cluster: Cluster, monkeypatch: pytest.MonkeyPatc
 
 @pytest.mark.parametrize("ending", ["RESET", "CLIENT REPLY ON", "close"])
 def test_leader_holds_no_replies_of_a_run_that_was_left(cluster: Cluster, ending: str) -> None:
-    session, client = open_session(cluster, "app"), login(cluster, "app")
+    session = open_session(cluster, "app")
+    client = login(cluster, "app")
     client.ask(head(cluster, session, 1, 100), "GET k")
     if ending == "close":
         client.vanish()
@@ -178,7 +182,9 @@ def test_large_replies_of_one_user_leave_room_for_others_in_their_entry(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, read: str
 ) -> None:
     monkeypatch.setattr(receipts, "KEPT_BYTES", 2_500)
-    session, greedy, app = open_session(cluster, "app"), login(cluster, "greedy"), login(cluster, "app")
+    session = open_session(cluster, "app")
+    greedy = login(cluster, "greedy")
+    app = login(cluster, "app")
     app.ask("SETRANGE k 999 x")
     greedy.send(head(cluster, session, 1, 6), *[f"{read} k"] * 5, "INCR n")
     app.ask(head(cluster, session, 2, 2), f"{read} k", "INCR n")
@@ -191,7 +197,9 @@ def test_no_run_that_has_happened_is_taken_for_lost(runs: list[tuple[int, int, s
     """A second table goes through a snapshot after each run, and must make the same choices."""
     with pytest.MonkeyPatch.context() as monkeypatch:
         monkeypatch.setattr(table, "KEPT_BYTES", 2_500)
-        kept, restored, newest = Sessions(), Sessions(), {}
+        kept = Sessions()
+        restored = Sessions()
+        newest = {}
         for each in kept, restored:
             each.open(b"0", 1_000, b"a")
             each.open(b"1", 1_000)
@@ -271,7 +279,8 @@ def test_proxy_opens_its_session_for_a_user_behind_one_who_is_refused(
 
 
 def test_resumed_runs_take_no_memory_and_end_no_session(cluster: Cluster) -> None:
-    session, reader = open_session(cluster, "app"), login(cluster, "reader")
+    session = open_session(cluster, "app")
+    reader = login(cluster, "reader")
     reader.ask(*(f"IRONKV SESSION-RESUME {session} {slot} {slot}" for slot in range(100)))
     assert cluster.leader().features.sessions._fences == {session.encode(): {b"reader": 99}}
     assert run(cluster, "app", session, 1, "INCR n") == [1]

@@ -82,7 +82,8 @@ def test_resume_waits_for_the_writes_in_flight_and_ends_the_run(cluster: Cluster
 @pytest.mark.parametrize("why", ["resumed", "other term", "ended", "subscriber", "arity"])
 def test_nothing_runs_behind_a_refused_head(cluster: Cluster, why: str) -> None:
     sender = Sender(cluster)
-    head, before = sender.head(1, 1), []
+    head = sender.head(1, 1)
+    before = []
     if why == "resumed":
         assert sender.client().ask(sender.resume(1)) == [[]]
     elif why == "other term":
@@ -119,7 +120,8 @@ def test_deposed_leader_ends_the_run_with_unknown_and_closes(cluster: Cluster) -
 
 
 def test_session_needs_a_login_and_no_permission(cluster: Cluster) -> None:
-    sender, admin = Sender(cluster), cluster.leader().client()
+    sender = Sender(cluster)
+    admin = cluster.leader().client()
     admin.ask(
         "ACL SETUSER app on >pw ~* +incr", "ACL SETUSER other on >pw ~* +@all", "CONFIG SET requirepass pw"
     )
@@ -131,7 +133,8 @@ def test_session_needs_a_login_and_no_permission(cluster: Cluster) -> None:
 
 
 def test_id_of_a_session_is_not_shown_to_others(cluster: Cluster) -> None:
-    sender, monitor = Sender(cluster), cluster.leader().client()
+    sender = Sender(cluster)
+    monitor = cluster.leader().client()
     sender.client().ask("CONFIG SET slowlog-log-slower-than 0")
     monitor.ask("MONITOR")
     sender.client().ask(sender.head(1, 1), "INCR n", sender.resume(1))
@@ -142,7 +145,8 @@ def test_idle_session_ends_but_not_one_with_a_blocked_run(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sessions, "IDLE_MS", -9_000)
-    idle, blocked = Sender(cluster), Sender(cluster)
+    idle = Sender(cluster)
+    blocked = Sender(cluster)
     blocked.client().ask(blocked.head(1, 1), "BLPOP l 0")
     cluster.advance(4_000)
     assert idle.client().ask(idle.resume(1))[0].startswith("-NOSESSION")
@@ -191,7 +195,8 @@ def test_entry_holds_no_more_replies_than_replicas_can_keep(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(receipts, "KEPT_BYTES", 25_000)
-    sender, core = Sender(cluster), cluster.leader().core
+    sender = Sender(cluster)
+    core = cluster.leader().core
     sender.client().ask("SETRANGE big 9999 x")
     for slot in range(10):
         sender.client().send(

@@ -97,7 +97,8 @@ def test_shard_that_has_skipped_a_deletion_closes_the_connections_of_that_user(
 ) -> None:
     first.ask(ADA, "ACL SETUSER bob on >secret +@all")
     shards.advance(4_000)
-    ada, bob = as_user(second), as_user(second, "bob")
+    ada = as_user(second)
+    bob = as_user(second, "bob")
     if fault == "none":  # as in Redis, a new password alone closes nothing
         assert first.ask("ACL SETUSER ada resetpass >new") == [b"OK"]
     else:

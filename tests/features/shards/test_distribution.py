@@ -55,7 +55,8 @@ def test_image_and_digest_are_those_of_the_previous_version(first: Shard) -> Non
         "ACL SETUSER zoe on >x ~a* (+get %R~b)", "ACL SETUSER ada", "CONFIG SET set-max-intset-entries 7"
     )
     load(first, "ba")
-    keyspace, state = first.leader().keyspace, parts_of(first).own.shared
+    keyspace = first.leader().keyspace
+    state = parts_of(first).own.shared
     users = [keyspace.users[name].plain() for name in (b"ada", b"zoe")]
     image = pack([users, [each.plain() for each in keyspace.libraries], [("set_integers", 7)]])
     assert (state.encode(), state.digest) == (image, blake2b(image, digest_size=16).digest())

@@ -54,9 +54,11 @@ def test_each_setting_is_compared_unless_it_is_named() -> None:
 
 
 def test_each_access_setting_must_be_equal(shards: Shards) -> None:
-    first, new = shards.start(1), shards.start(1)
+    first = shards.start(1)
+    new = shards.start(1)
     open_all_ports(first.leader().settings)
-    settings, links = open_all_ports(new.leader().settings), new.leader().links
+    settings = open_all_ports(new.leader().settings)
+    links = new.leader().links
     ours = report(first, "a-password")
     assert [*access_differences(ours, report(new, "a-password"))] == []
     for key, value in DIFFERENT.items():
@@ -71,7 +73,8 @@ def test_each_access_setting_must_be_equal(shards: Shards) -> None:
 
 
 def test_new_shard_has_no_token_if_the_first_has_no_console(shards: Shards) -> None:
-    first, new = shards.start(1), shards.start(1)
+    first = shards.start(1)
+    new = shards.start(1)
     first.leader().settings.http.enabled = False
     new.leader().settings.http.enabled = True
     assert [*access_differences(report(first), report(new))] == []
@@ -81,7 +84,8 @@ def test_new_shard_has_no_token_if_the_first_has_no_console(shards: Shards) -> N
 
 
 def test_password_in_the_log_of_the_first_shard_may_be_a_setting_of_the_new_one(shards: Shards) -> None:
-    first, new = shards.start(1), shards.start(1)
+    first = shards.start(1)
+    new = shards.start(1)
     first.ask("CONFIG SET requirepass hunter2")
     (step,) = access_differences(report(first, "hunter2"), report(new))
     assert "the user default" in step
@@ -90,7 +94,8 @@ def test_password_in_the_log_of_the_first_shard_may_be_a_setting_of_the_new_one(
 
 
 def test_user_of_the_new_cluster_does_not_inherit_other_rights(shards: Shards) -> None:
-    first, new = shards.start(1), shards.start(1)
+    first = shards.start(1)
+    new = shards.start(1)
     first.ask("ACL SETUSER ada on >one +@all", "ACL SETUSER bob on >b", "ACL SETUSER only-first")
     new.ask("ACL SETUSER ada on >two", "ACL SETUSER bob on >b", "ACL SETUSER only-new")
     (step,) = access_differences(report(first), report(new))
@@ -99,7 +104,8 @@ def test_user_of_the_new_cluster_does_not_inherit_other_rights(shards: Shards) -
 
 def test_order_of_authorities_does_not_matter(shards: Shards, tmp_path: Path) -> None:
     one, two = (f"-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----\n" for text in "AB")
-    shard, file = shards.start(1), tmp_path / "ca.pem"
+    shard = shards.start(1)
+    file = tmp_path / "ca.pem"
     shard.leader().settings.tls.cluster = True
     shard.leader().settings.tls.ca_cert_file = str(file)
     reports = []

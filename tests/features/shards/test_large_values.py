@@ -86,9 +86,11 @@ def restart_from_snapshots(shards: Shards, shard: Shard) -> None:
 
 @pytest.mark.parametrize("kind", WRITES)
 def test_value_arrives_in_small_parts_and_survives_a_restart_halfway(shards: Shards, kind: str) -> None:
-    first, second = shards.add(2), shards.add(2)
+    first = shards.add(2)
+    second = shards.add(2)
     first.ask("SET {a}before 1", *WRITES[kind], "PEXPIRE a 1000000", "SET {a}behind 1")
-    before, sizes = image(first), []
+    before = image(first)
+    sizes = []
 
     def measuring(envelope: Envelope, to: Shard) -> bool:
         if type(envelope.body) is Offer:
@@ -126,7 +128,8 @@ def test_value_that_changes_halfway_is_copied_again_before_the_freeze(
 
 
 def test_value_that_always_changes_is_copied_in_the_pause(shards: Shards) -> None:
-    first, second = shards.add(2), shards.add(2)
+    first = shards.add(2)
+    second = shards.add(2)
     first.ask(*WRITES["list"])
     writer = first.client()
 
@@ -144,7 +147,8 @@ def test_value_that_always_changes_is_copied_in_the_pause(shards: Shards) -> Non
 
 
 def test_fields_that_expire_halfway_take_no_others_with_them(shards: Shards) -> None:
-    first, second = shards.add(2), shards.add(2)
+    first = shards.add(2)
+    second = shards.add(2)
     first.ask("HSET a " + " ".join(f"f{n} v{n}" for n in range(400)))
     first.ask("HPEXPIRE a 500 FIELDS 200 " + " ".join(f"f{n}" for n in range(200)), "PEXPIRE a 900000")
     begin(shards, second, up_to_part(2))
@@ -156,7 +160,8 @@ def test_fields_that_expire_halfway_take_no_others_with_them(shards: Shards) -> 
 
 
 def test_key_that_expires_halfway_does_not_arrive_in_part(shards: Shards) -> None:
-    first, second = shards.add(2), shards.add(2)
+    first = shards.add(2)
+    second = shards.add(2)
     first.ask(*WRITES["list"], "PEXPIRE a 500")
     begin(shards, second, up_to_part(2))
     shards.advance(2_000)
@@ -188,7 +193,8 @@ def test_fragments_do_not_outlive_their_attempt(
 def test_value_waits_for_the_feature_level_of_the_target(
     shards: Shards, monkeypatch: pytest.MonkeyPatch, kind: str
 ) -> None:
-    first, second = shards.add(2), shards.start(2, level=feature_level.SHARDS)
+    first = shards.add(2)
+    second = shards.start(2, level=feature_level.SHARDS)
     shards.join(second)
     newer = value_types.VALUE_TYPES[b"set"]._replace(level=feature_level.SHARDS + 1)
     monkeypatch.setitem(value_types.VALUE_TYPES, b"set", newer)
@@ -206,7 +212,8 @@ def test_value_waits_for_the_feature_level_of_the_target(
 
 
 def test_target_refuses_a_part_of_a_higher_feature_level(shards: Shards) -> None:
-    first, second = shards.add(2), shards.add(2)
+    first = shards.add(2)
+    second = shards.add(2)
     first.ask("SET a 1")
     held: list[Envelope] = []
 
@@ -233,7 +240,8 @@ def test_source_that_fails_to_copy_a_value_reports_it_and_loses_no_key(
     shards: Shards, first: Shard, second: Shard, monkeypatch: pytest.MonkeyPatch, error: Exception, text: str
 ) -> None:
     first.ask("SET {a}1 x", "SET {a}2 y")
-    before, tries = image(first), []
+    before = image(first)
+    tries = []
 
     def failing(*arguments: Any) -> None:
         tries.append(shards.now)
@@ -286,7 +294,8 @@ def limit_memory(shard: Shard, size: int, monkeypatch: pytest.MonkeyPatch) -> No
 def test_waiting_move_leaves_the_target_to_its_own_clients(
     shards: Shards, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    first, second = shards.add(2), shards.add(2)
+    first = shards.add(2)
+    second = shards.add(2)
     shards.move(str(slot_of(b"b")), second)
     first.ask(*(f"SETRANGE {{a}}{n} {VALUE} x" for n in range(7)))
     before = image(first)
@@ -309,7 +318,8 @@ def test_waiting_move_leaves_the_target_to_its_own_clients(
 def test_target_discards_the_copy_of_a_silent_source_when_it_needs_the_room(
     shards: Shards, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    first, second = shards.add(2), shards.add(2)
+    first = shards.add(2)
+    second = shards.add(2)
     shards.move(str(slot_of(b"b")), second)
     first.ask(f"SETRANGE a {VALUE} x")
     limit_memory(second, 4 * VALUE, monkeypatch)
@@ -326,7 +336,8 @@ def test_slots_are_not_frozen_for_changes_that_would_not_fit(
     shards: Shards, monkeypatch: pytest.MonkeyPatch, count: int
 ) -> None:
     monkeypatch.setattr(export, "LEFT_BYTES", VALUE)
-    first, second = shards.add(2), shards.add(2)
+    first = shards.add(2)
+    second = shards.add(2)
     limit_memory(second, 4 * VALUE, monkeypatch)
     first.ask("SET a 1")
     begin(shards, second, up_to_part(0))
@@ -348,7 +359,8 @@ def test_slots_are_not_frozen_for_changes_that_would_not_fit(
 def test_frozen_slots_thaw_if_the_target_runs_out_of_room(
     shards: Shards, monkeypatch: pytest.MonkeyPatch, source_is_first: bool
 ) -> None:
-    source, target = shards.add(2), shards.add(2)
+    source = shards.add(2)
+    target = shards.add(2)
     if not source_is_first:
         source = shards.add(2)
         shards.move(str(A), source)
@@ -375,7 +387,8 @@ def test_frozen_slots_thaw_if_the_target_runs_out_of_room(
 def test_snapshot_that_holds_older_fragments_does_not_stop_the_move(
     shards: Shards, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    first, second = shards.add(2), shards.add(2)
+    first = shards.add(2)
+    second = shards.add(2)
     first.ask(f"SETRANGE a {2 * VALUE} x")
     limit_memory(second, 4 * VALUE, monkeypatch)
     counted = second.leader().features.memory.counted
@@ -386,7 +399,8 @@ def test_snapshot_that_holds_older_fragments_does_not_stop_the_move(
 
 
 def test_fragments_are_joined_without_a_copy() -> None:
-    size, db = 1_000 * PIECE_BYTES, Keyspace().database(0)
+    size = 1_000 * PIECE_BYTES
+    db = Keyspace().database(0)
     cut = [*pieces.cut(b"a", bytes(size), None)]
     tracemalloc.start()
     try:

@@ -119,7 +119,9 @@ def test_requests_for_frozen_slots_wait_and_others_do_not(
     first.ask("SET a 1")
     begin(shards, second, without_last_part)
     assert first.sharding.is_frozen
-    writer, reader, at_follower = first.client(), first.client(), first.followers()[0].client()
+    writer = first.client()
+    reader = first.client()
+    at_follower = first.followers()[0].client()
     assert writer.ask("SET a 2") == reader.ask("GET a") == at_follower.ask("GET a") == []
     assert first.ask("SET b 1") == [b"OK"]
     resume(shards)
@@ -210,7 +212,8 @@ def test_move_ends_although_clients_write_faster_than_it_copies(
     monkeypatch.setattr(parts, "PART_KEYS", 2)
     monkeypatch.setattr(export, "LEFT_KEYS", 2)
     monkeypatch.setattr(export, "CATCH_UP_MIN", 10)
-    writer, names = first.client(), [f"{{a}}{n}" for n in range(20)]
+    writer = first.client()
+    names = [f"{{a}}{n}" for n in range(20)]
     writer.ask(*(f"INCR {name}" for name in names))
 
     def write_on(envelope: Envelope, to: Shard) -> bool:

@@ -148,7 +148,8 @@ def test_blocked_client_whose_attempt_follows_the_freeze_is_redirected(
 ) -> None:
     popper = first.client()
     popper.ask("BLPOP a 0")
-    leader, node = first.leader(), parts_of(first)
+    leader = first.leader()
+    node = parts_of(first)
     (waiter,) = leader.features.blocking.queues[0, b"a"]
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(

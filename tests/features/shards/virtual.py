@@ -22,11 +22,15 @@ class Shard(Cluster):
     """Cluster whose time and events are those of all shards."""
 
     def __init__(self, shards: Shards, number: int, size: int, **more: Any) -> None:
-        self._shards, now = shards, shards.now
+        self._shards = shards
+        now = shards.now
         super().__init__(shards.path / str(number), size, on_follower_write="redirect", **more)
         self.path.mkdir()
-        self.now, self._events, self._order = now, shards.events, shards.order
-        self.name, self.first_port = f"shard{number}", 7000 + 10 * number
+        self.now = now
+        self._events = shards.events
+        self._order = shards.order
+        self.name = f"shard{number}"
+        self.first_port = 7000 + 10 * number
         self.token = self.name.encode().ljust(16, b".")
 
     @property
@@ -59,7 +63,8 @@ class Shards:
     """Shards, and the messages between them. `passes` decides which of these arrive; the others are lost."""
 
     def __init__(self, path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.path, self.now = path, STARTED_MS
+        self.path = path
+        self.now = STARTED_MS
         self.events: list[tuple[float, int, Callable[[], Any]]] = []
         self.order = count()
         self.all: list[Shard] = []

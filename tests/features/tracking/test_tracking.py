@@ -41,7 +41,8 @@ def cluster(make_cluster: Maker) -> Cluster:
 
 
 def test_follower_invalidates_no_later_than_it_returns_the_new_value(cluster: Cluster) -> None:
-    follower, other = tracking(cluster.nodes["node2"]), cluster.nodes["node2"].client()
+    follower = tracking(cluster.nodes["node2"])
+    other = cluster.nodes["node2"].client()
     leader = cluster.nodes["node1"].client()
     leader.ask("SET a 1")
     assert follower.ask("GET a") == [b"1"]
@@ -119,7 +120,8 @@ def test_reads_are_tracked_in_scripts_and_transactions(
 def test_messages_wait_for_the_end_of_a_large_reply_from_the_leader(cluster: Cluster) -> None:
     """The leader sends large replies in parts, which end anywhere."""
     node = cluster.nodes["node2"]
-    client, writer = tracking(node), cluster.nodes["node1"].client()
+    client = tracking(node)
+    writer = cluster.nodes["node1"].client()
     writer.ask("SET a 1", "SETRANGE large 5000000 x")
     client.ask("GET a", "SUBSCRIBE news")
     client.transport.stuck = True
@@ -175,7 +177,8 @@ def test_planned_change_of_leader_leaves_nothing_stale(cluster: Cluster) -> None
 def test_new_state_from_a_snapshot_invalidates_everything(make_cluster: Maker) -> None:
     cluster = make_cluster().boot()
     cluster.elect("node1")
-    client, writer = tracking(cluster.nodes["node2"]), cluster.nodes["node1"].client()
+    client = tracking(cluster.nodes["node2"])
+    writer = cluster.nodes["node1"].client()
     client.ask("GET a")
     node = cluster.nodes["node2"]
     writer.ask("SET a 1")
@@ -280,7 +283,8 @@ def node(make_cluster: Maker) -> VirtualNode:
 
 def test_invalidation_follows_the_reply_with_the_old_value(node: VirtualNode) -> None:
     """All three requests are in one batch, and the read is answered when the batch is applied."""
-    client, other = tracking(node), node.client()
+    client = tracking(node)
+    other = node.client()
     client.send("SET b 1", "GET a")
     other.send("SET a 2")
     client.send("GET a")
@@ -292,7 +296,8 @@ def test_invalidation_follows_the_reply_with_the_old_value(node: VirtualNode) ->
 
 
 def test_expired_key_is_invalidated_with_the_first_read_that_misses_it(node: VirtualNode) -> None:
-    client, other = tracking(node), node.client()
+    client = tracking(node)
+    other = node.client()
     other.ask("SET a 1 PX 500")
     assert client.ask("GET a") == [b"1"]
     node.cluster.advance(499)
@@ -303,7 +308,8 @@ def test_expired_key_is_invalidated_with_the_first_read_that_misses_it(node: Vir
 
 
 def test_expired_key_is_invalidated_without_any_access(node: VirtualNode) -> None:
-    plain, broadcast = tracking(node), tracking(node, "BCAST")
+    plain = tracking(node)
+    broadcast = tracking(node, "BCAST")
     plain.ask("SET a 1 PX 500", "GET a")
     broadcast.take()
     node.cluster.advance(2_000)
@@ -344,7 +350,8 @@ def test_full_table_invalidates_the_oldest_keys(node: VirtualNode) -> None:
 
 
 def test_replaced_databases_invalidate_everything_once(node: VirtualNode) -> None:
-    clients, other = [tracking(node), tracking(node, "BCAST")], node.client()
+    clients = [tracking(node), tracking(node, "BCAST")]
+    other = node.client()
     other.ask("SET a 1", "SELECT 1", "SET a 2")
     for line in "SWAPDB 0 1", "FLUSHDB", "FLUSHALL", "FLUSHALL":
         for client in clients:
@@ -354,7 +361,8 @@ def test_replaced_databases_invalidate_everything_once(node: VirtualNode) -> Non
 
 
 def test_nodes_listen_only_while_there_is_something_to_invalidate(node: VirtualNode) -> None:
-    client, other = tracking(node), node.client()
+    client = tracking(node)
+    other = node.client()
     assert node.keyspace.listener is None
     client.ask("GET a")
     assert node.keyspace.listener is not None
@@ -371,7 +379,8 @@ def test_nodes_listen_only_while_there_is_something_to_invalidate(node: VirtualN
 
 
 def test_noloop_still_reports_later_changes_by_others(node: VirtualNode) -> None:
-    client, other = tracking(node, "NOLOOP"), node.client()
+    client = tracking(node, "NOLOOP")
+    other = node.client()
     assert client.ask("GET a", "SET a 1") == [None, b"OK"]
     client.send("SET b 1", "SET a 2")
     other.send("SET c 1")
@@ -385,7 +394,8 @@ def test_caching_concerns_one_command_even_if_that_has_to_wait(make_cluster: Mak
     cluster = make_cluster().boot()
     leader = cluster.elect("node1")
     follower = cluster.nodes["node2"]
-    chosen, refused = tracking(follower, "OPTIN"), tracking(follower, "OPTOUT")
+    chosen = tracking(follower, "OPTIN")
+    refused = tracking(follower, "OPTOUT")
     for client, word in (chosen, "YES"), (refused, "NO"):
         assert client.ask(f"CLIENT CACHING {word}", "GET a", "GET b") == [b"OK", None, None]
         client.ask(f"CLIENT CACHING {word}", "MULTI", "GET c", "GET d", "EXEC", "GET e")
@@ -399,7 +409,8 @@ def test_caching_concerns_one_command_even_if_that_has_to_wait(make_cluster: Mak
 
 
 def test_caching_is_not_used_up_by_a_pipeline_of_one_command(node: VirtualNode) -> None:
-    client, other = tracking(node, "OPTOUT"), node.client()
+    client = tracking(node, "OPTOUT")
+    other = node.client()
     client.ask("CLIENT CACHING NO")
     client.ask(*["SET x 1"] * 8)
     client.ask("GET a")
@@ -408,7 +419,8 @@ def test_caching_is_not_used_up_by_a_pipeline_of_one_command(node: VirtualNode) 
 
 
 def test_scripts_track_the_keys_that_they_read(node: VirtualNode) -> None:
-    client, other = tracking(node), node.client()
+    client = tracking(node)
+    other = node.client()
     for name in "EVAL", "EVAL_RO":
         client.ask(f"{name} return(redis.call('get',KEYS[1])) 2 a b", f"{name} redis.call('get','c') 1 b")
         other.ask("SET a 1", "SET b 1", "SET c 1")
@@ -423,7 +435,8 @@ def test_scripts_track_the_keys_that_they_read(node: VirtualNode) -> None:
 
 
 def test_client_that_does_not_read_its_messages_is_closed(node: VirtualNode) -> None:
-    client, other = tracking(node, "BCAST"), node.client()
+    client = tracking(node, "BCAST")
+    other = node.client()
     node.server.clients.output_limit = node.server.clients.output_limit._replace(hard=1_000)
     client.transport.stuck = True
     for at in range(100):
@@ -433,7 +446,8 @@ def test_client_that_does_not_read_its_messages_is_closed(node: VirtualNode) -> 
 
 
 def test_expired_field_is_invalidated_with_the_first_read_that_misses_it(node: VirtualNode) -> None:
-    client, other = tracking(node), node.client()
+    client = tracking(node)
+    other = node.client()
     other.ask("HSET h f 1 g 2 h 3", "HPEXPIRE h 500 FIELDS 1 f", "HPEXPIRE h 700 FIELDS 1 g")
     for wait_ms, field in ((500, "f"), (200, "g")):
         client.ask("HGETALL h")
@@ -444,7 +458,8 @@ def test_expired_field_is_invalidated_with_the_first_read_that_misses_it(node: V
 
 @pytest.mark.parametrize("command", ["HDEL h f", "HGETDEL h FIELDS 1 f", "PING"])
 def test_expired_field_is_invalidated_however_it_goes(node: VirtualNode, command: str) -> None:
-    reader, writer = tracking(node), node.client()
+    reader = tracking(node)
+    writer = node.client()
     writer.ask("HSET h f 1 g 2", "HPEXPIRE h 200 FIELDS 1 f")
     reader.ask("HGETALL h")
     node.cluster.advance(300)
@@ -466,7 +481,8 @@ def test_noloop_reports_fields_that_expire_with_an_own_write(node: VirtualNode) 
 
 @pytest.mark.parametrize("requests", [["GET a"], ["GET a", "GET b"]])
 def test_caching_concerns_a_get_in_the_next_chunk(node: VirtualNode, requests: list[str]) -> None:
-    client, other = tracking(node, "OPTIN"), node.client()
+    client = tracking(node, "OPTIN")
+    other = node.client()
     other.ask("MSET a 0 b 0")
     client.ask("CLIENT CACHING YES")
     client.ask(*requests)

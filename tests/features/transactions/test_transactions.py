@@ -163,7 +163,8 @@ def test_queued_commands_are_limited_in_bytes(make: Maker) -> None:
 
 
 def test_client_list_shows_transactions(leader: VirtualNode) -> None:
-    client, other = leader.client(), leader.client()
+    client = leader.client()
+    other = leader.client()
     client.ask("WATCH a b", "MULTI", "SET a 1")
     line = next(line for line in other.ask("CLIENT LIST")[0].splitlines() if b"multi=1" in line)
     assert b"flags=x " in line
@@ -197,7 +198,8 @@ SPARES = [
 
 @pytest.mark.parametrize("line", TOUCHES)
 def test_change_of_a_watched_key_aborts_exec(leader: VirtualNode, line: str) -> None:
-    client, other = leader.client(), leader.client()
+    client = leader.client()
+    other = leader.client()
     other.ask("SET w 1", "SET v 1")
     client.ask("WATCH w")
     other.ask(line)
@@ -207,7 +209,8 @@ def test_change_of_a_watched_key_aborts_exec(leader: VirtualNode, line: str) -> 
 
 @pytest.mark.parametrize("line", SPARES)
 def test_commands_without_a_change_do_not_abort_exec(leader: VirtualNode, line: str) -> None:
-    client, other = leader.client(), leader.client()
+    client = leader.client()
+    other = leader.client()
     other.ask("SET w 1", "SET v 1")
     client.ask("WATCH w")
     other.ask(line)
@@ -222,7 +225,8 @@ def test_flushall_does_not_change_a_missing_watched_key(leader: VirtualNode) -> 
 
 
 def test_unwatch_discard_and_reset_remove_watches(leader: VirtualNode) -> None:
-    client, other = leader.client(), leader.client()
+    client = leader.client()
+    other = leader.client()
     for forget in (["UNWATCH"], ["MULTI", "DISCARD"], ["RESET"]):
         client.ask("WATCH w")
         other.ask("INCR w")
@@ -232,7 +236,8 @@ def test_unwatch_discard_and_reset_remove_watches(leader: VirtualNode) -> None:
 
 
 def test_watch_applies_to_the_selected_database(leader: VirtualNode) -> None:
-    client, other = leader.client(), leader.client()
+    client = leader.client()
+    other = leader.client()
     client.ask("SELECT 1", "WATCH w")
     other.ask("SET w 1")
     assert transaction(client) == [b"OK"]
@@ -245,7 +250,8 @@ def test_write_of_the_same_client_aborts_exec(leader: VirtualNode) -> None:
 
 
 def test_exec_waits_for_writes_in_flight(leader: VirtualNode) -> None:
-    client, other = leader.client(), leader.client()
+    client = leader.client()
+    other = leader.client()
     client.ask("SET w 1", "WATCH w")
     other.send("SET w 2")  # in the open batch, or in flight
     client.send("MULTI", "SET done 1", "EXEC")
@@ -255,7 +261,9 @@ def test_exec_waits_for_writes_in_flight(leader: VirtualNode) -> None:
 
 def test_later_transaction_does_not_skip_the_watch_check(leader: VirtualNode) -> None:
     """A later transaction joins the batch that waits for the check. It once made the batch run unchecked."""
-    client, other, third = leader.client(), leader.client(), leader.client()
+    client = leader.client()
+    other = leader.client()
+    third = leader.client()
     client.ask("SET w 1", "WATCH w")
     other.send("SET w 2")
     client.send("MULTI", "SET w lost", "EXEC")
@@ -271,7 +279,9 @@ def test_noop_writes_do_not_starve_exec(leader: VirtualNode) -> None:
 
     Meanwhile the holder releases the lock.
     """
-    cluster, holder, others = leader.cluster, leader.client(), [leader.client() for _ in range(3)]
+    cluster = leader.cluster
+    holder = leader.client()
+    others = [leader.client() for _ in range(3)]
     holder.ask("SET lock me", "WATCH lock")
     cluster.automatic_disk = False
     others[0].send("SET lock other NX")
@@ -303,7 +313,8 @@ def test_watched_key_that_expires_before_exec_aborts_it(leader: VirtualNode) -> 
 
 
 def test_all_nodes_judge_expiry_by_the_time_of_the_entry(leader: VirtualNode) -> None:
-    cluster, client = leader.cluster, leader.client()
+    cluster = leader.cluster
+    client = leader.client()
     client.ask("SET w 1 PX 500", "WATCH w")
     cluster.automatic_disk = False
     leader.client().send("SET x 1")
@@ -322,7 +333,8 @@ def test_all_nodes_judge_expiry_by_the_time_of_the_entry(leader: VirtualNode) ->
 
 
 def test_former_leader_refuses_exec_after_watch(leader: VirtualNode) -> None:
-    cluster, client = leader.cluster, leader.client()
+    cluster = leader.cluster
+    client = leader.client()
     client.ask("WATCH w")
     other = cluster.followers()[0].id
     cluster.elect(other)
@@ -336,7 +348,8 @@ def test_former_leader_refuses_exec_after_watch(leader: VirtualNode) -> None:
 
 
 def test_watch_is_void_after_its_node_lost_leadership(leader: VirtualNode) -> None:
-    cluster, client = leader.cluster, leader.client()
+    cluster = leader.cluster
+    client = leader.client()
     client.ask("WATCH w")
     cluster.elect(cluster.followers()[0].id)
     cluster.elect(leader.id)
@@ -347,7 +360,8 @@ def test_watch_is_void_after_its_node_lost_leadership(leader: VirtualNode) -> No
 @pytest.mark.parametrize("persisted", [0, 1, 2])
 def test_leader_crash_keeps_transactions_atomic(leader: VirtualNode, persisted: int) -> None:
     """The leader crashes with an EXEC in flight, which `persisted` followers have stored."""
-    cluster, client = leader.cluster, leader.client()
+    cluster = leader.cluster
+    client = leader.client()
     cluster.automatic_disk = False
     client.send("MULTI", "SET a 1", "SET b 1", "SELECT 1", "SET c 1", "EXEC")
     cluster.turn()
@@ -369,7 +383,8 @@ def test_leader_crash_keeps_transactions_atomic(leader: VirtualNode, persisted: 
 
 
 def test_exec_with_unknown_outcome_keeps_the_selected_database(leader: VirtualNode) -> None:
-    cluster, client = leader.cluster, leader.client()
+    cluster = leader.cluster
+    client = leader.client()
     client.ask("SELECT 2")
     cluster.isolate(leader.id)
     client.send("MULTI", "SET a 1", "SELECT 3", "EXEC", "PING")
@@ -380,7 +395,9 @@ def test_exec_with_unknown_outcome_keeps_the_selected_database(leader: VirtualNo
 
 
 def test_exec_waiting_for_the_watch_check_fails_at_a_step_down(leader: VirtualNode) -> None:
-    cluster, client, other = leader.cluster, leader.client(), leader.client()
+    cluster = leader.cluster
+    client = leader.client()
+    other = leader.client()
     client.ask("WATCH w")
     cluster.isolate(leader.id)
     other.send("SETNX w 1")

@@ -67,7 +67,8 @@ def test_nodes_ask_each_other_at_their_own_addresses(tmp_path: Path) -> None:
 def test_changes_need_a_token(watched: Cluster, cluster: Cluster) -> None:
     follower = cluster.followers()[0]
     leader = cluster.wait_for_leader()
-    transfer, remove = f"/api/members/transfer?id={follower.id}", f"/api/members/remove?id={follower.id}"
+    transfer = f"/api/members/transfer?id={follower.id}"
+    remove = f"/api/members/remove?id={follower.id}"
     for path in (transfer, remove, "/api/members/add?id=x&host=h&port=1&cluster_port=2"):
         assert post(watched.wait_for_leader(), path, None).status == 403
         assert post(leader, path, None).status == 401

@@ -16,7 +16,8 @@ def filled() -> Keyspace:
 
 
 def test_hot_keys_come_first_and_a_part_is_projected_to_all() -> None:
-    survey, keyspace = KeySurvey(), filled()
+    survey = KeySurvey()
+    keyspace = filled()
     survey.scan_some(keyspace, [(0, b"big:1"), (0, b"deleted")])
     assert survey.biggest()[0][1:] == (0, b"big:1")
     while survey.progress < 0.2:
@@ -27,7 +28,8 @@ def test_hot_keys_come_first_and_a_part_is_projected_to_all() -> None:
 
 
 def test_complete_pass_is_exact_and_the_next_one_keeps_its_result() -> None:
-    survey, keyspace = KeySurvey(), filled()
+    survey = KeySurvey()
+    keyspace = filled()
     while survey.progress < 1:
         survey.scan_some(keyspace, [])
     counts = {name: keys for name, keys, _ in survey.prefixes()}

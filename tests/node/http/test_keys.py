@@ -15,14 +15,16 @@ from tests.cluster.conftest import CALM
 from tests.node.http.conftest import TOKEN, Answer, get, post, settled
 
 KEY = b"\xff\x00 key\r\n"
-OLD, NEW = b"\xfe\x00old\r", b"\x80new\r\n"
+OLD = b"\xfe\x00old\r"
+NEW = b"\x80new\r\n"
 HOUR_MS = 3_600_000
 ROUTES = ("/api/keys", "/api/types", "/api/value", "/api/edit", "/api/command", "/api/run")
 
 
 def pages(node: Node, key: bytes = KEY, **more: object) -> list[list[list[Any]]]:
     """Return the rows of all pages of a value. A fragment is (its beginning, the size of the whole)."""
-    found, at = [], ""
+    found = []
+    at = ""
     while at is not None:
         answer = post(node, "/api/value", key=key, at=at, **more)
         assert len(answer.text) < 1_500_000
@@ -42,7 +44,9 @@ def rows(node: Node, **more: Any) -> list[list[Any]]:
 
 def names(node: Node, **more: Any) -> tuple[set[bytes], int]:
     """Return the keys that a whole scan lists, and the number of the others."""
-    found, unlisted, cursor = set(), 0, "0"
+    found = set()
+    unlisted = 0
+    cursor = "0"
     while True:
         page = post(node, "/api/keys", cursor=cursor, **more).json
         found |= set(map(b64decode, page["keys"]))
@@ -219,7 +223,8 @@ def test_invalid_edit_writes_nothing(node: Node, client: Client) -> None:
 
 
 def test_largest_editable_element_fits_into_a_request(node: Node, client: Client) -> None:
-    old, new = b"o" * 1_040_000, b"n" * 1_040_000
+    old = b"o" * 1_040_000
+    new = b"n" * 1_040_000
     client.call("RPUSH", KEY, old)
     assert rows(node) == [[old]]
     assert (

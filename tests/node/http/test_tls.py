@@ -30,7 +30,8 @@ def ask(node: Node, path: str, authority: Authority) -> Any:
 
 
 def test_nodes_verify_each_other_and_reload_certificates(tmp_path: Path) -> None:
-    old, new = Authority(tmp_path / "old"), Authority(tmp_path / "new")
+    old = Authority(tmp_path / "old")
+    new = Authority(tmp_path / "new")
     files = old.files("node1", "node2", "node3")  # none of them is for 127.0.0.1
     pem = {"cert_file": files.certificate, "key_file": files.key, "ca_cert_file": files.authority}
     settings = {**CALM, "http": {"enabled": True, "token": TOKEN, "tls": True}, "tls": pem}

@@ -132,14 +132,16 @@ def test_a_restarted_peer_is_reconnected() -> None:
 
 def test_a_peer_is_dialled_again_after_its_host_could_not_be_looked_up() -> None:
     async def test() -> None:
-        loop, lookups = asyncio.get_running_loop(), []
+        loop = asyncio.get_running_loop()
+        lookups = []
 
         async def without_threads(*args: Any, **options: Any) -> Any:
             lookups.append(args)
             raise RuntimeError("can't start new thread")
 
         ports = dict(zip("ab", free_ports(2), strict=True))
-        a, b = End("a", ports), End("b", ports)
+        a = End("a", ports)
+        b = End("b", ports)
         await b.links.listen("127.0.0.1", b.port)
         loop.getaddrinfo, look_up = without_threads, loop.getaddrinfo  # type: ignore[method-assign]
         a.links.peers = {"b": ("localhost", b.port)}
@@ -222,7 +224,8 @@ def test_an_older_incarnation_cannot_reconnect_for_a_while(monkeypatch: pytest.M
 
     async def test() -> None:
         async with before_b() as a:
-            first, second = await _speaker(a, 1), await _speaker(a, 2)
+            first = await _speaker(a, 1)
+            second = await _speaker(a, 2)
             reader, again = await asyncio.open_connection("127.0.0.1", a.port)
             again.write(wire.hello("c", "b", 1) + _vote(9))
             assert await reader.read() == b""
@@ -240,7 +243,8 @@ def test_an_older_incarnation_cannot_reconnect_for_a_while(monkeypatch: pytest.M
 def test_a_peer_with_a_new_directory_is_reconnected() -> None:
     async def test() -> None:
         ports = dict(zip("ab", free_ports(2), strict=True))
-        a, b = await End("a", ports, incarnation=1).start(), await End("b", ports, incarnation=2).start()
+        a = await End("a", ports, incarnation=1).start()
+        b = await End("b", ports, incarnation=2).start()
         await until(lambda: a.ups and b.ups, "connected")
         await b.links.close()
         b = await End("b", ports, incarnation=3).start()
@@ -305,7 +309,8 @@ def test_an_unknown_node_is_answered_on_its_own_connection() -> None:
 
     async def test() -> None:
         ports = dict(zip("ab", free_ports(2), strict=True))
-        a, b = End("a", {"a": ports["a"]}), End("b", ports)
+        a = End("a", {"a": ports["a"]})
+        b = End("b", ports)
         for end in (a, b):
             await end.start()
         try:
@@ -487,7 +492,8 @@ def test_links_can_close_while_a_connection_is_made(monkeypatch: pytest.MonkeyPa
     async def test() -> None:
         a = End("a", {"a": 1, "b": 2})
         loop = asyncio.get_running_loop()
-        dialling, connected = asyncio.Event(), asyncio.Event()
+        dialling = asyncio.Event()
+        connected = asyncio.Event()
 
         async def connect(make: Callable[[], Any], *_: object, **__: object) -> tuple[Any, Any]:
             dialling.set()

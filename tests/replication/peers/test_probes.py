@@ -90,7 +90,8 @@ def asks_for_votes(core: RaftCore, until: float) -> bool:
 
 @pytest.mark.parametrize(("sender", "term"), [("n3", 5), ("n2", 4), ("n2", 0)])
 def test_only_busy_heartbeats_of_the_current_leader_count(sender: str, term: int) -> None:
-    silent, told = follower_of("n2", 5), follower_of("n2", 5)
+    silent = follower_of("n2", 5)
+    told = follower_of("n2", 5)
     for now in range(0, 200, 10):
         told.on_busy_heartbeat(sender, term, float(now))
     assert told.next_wakeup() == silent.next_wakeup()
@@ -115,7 +116,8 @@ def test_the_cpu_timer_reports_computing_but_not_sleeping_threads() -> None:
 def test_a_busy_heartbeat_reaches_probing_peers() -> None:
     async def test() -> None:
         ports = dict(zip("ab", free_ports(2), strict=True))
-        a, b = await End("a", ports).start(), await End("b", ports).start()
+        a = await End("a", ports).start()
+        b = await End("b", ports).start()
         heard: list[int] = []
         b.links.events.on_busy_heartbeat = lambda peer, term: heard.append(term)
         await until(lambda: a.links._probing and b.links._probing and heard, "both have probed")

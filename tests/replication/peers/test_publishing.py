@@ -25,7 +25,8 @@ def test_each_frame_has_its_numbers_unless_the_peer_is_older() -> None:
             await until(lambda: len(a.ups) == 2, "a is connected")
             a.links.feature_levels.update(b=wire.NUMBERED_LEVEL, c=wire.NUMBERED_LEVEL - 1)
             heard: dict[str, list[wire.Published]] = {"b": [], "c": []}
-            b.links.events.on_published, c.links.events.on_published = heard["b"].append, heard["c"].append
+            b.links.events.on_published = heard["b"].append
+            c.links.events.on_published = heard["c"].append
             a.links.publish(wire.Published([], 77, 5))
             a.links.publish(wire.Published([(False, b"a", bytes(1 << 20))] * 2, 77, 5))
             await until(lambda: (len(heard["b"]), len(heard["c"])) == (3, 2), "all frames arrive")
@@ -114,7 +115,8 @@ def test_messages_of_unknown_nodes_are_dropped() -> None:
         async with before_b() as a:
             heard: list[Message] = []
             listen(a, heard)
-            stranger, member = await _speaker(a.port, "stranger"), await _speaker(a.port)
+            stranger = await _speaker(a.port, "stranger")
+            member = await _speaker(a.port)
             stranger.write(wire.published([(False, b"a", b"1")]))
             stranger.write(wire.raft_messages(wire.plain([Vote("stranger", "a", 1, 0, 0, False)]), 0, 0))
             await until(lambda: a.mail, "both frames have arrived")

@@ -28,7 +28,8 @@ async def two(
     ends = End("a", ports), End("b", ports)
     for end, secret in zip(ends, (one, other), strict=True):
         end.links.secret, _, end.links.previous_secret = secret.partition(b"|")
-        end.links.allow_insecure, end.links.feature_level = allow_insecure, 3 if end is ends[0] else level
+        end.links.allow_insecure = allow_insecure
+        end.links.feature_level = 3 if end is ends[0] else level
         await end.start()
     try:
         yield ends
@@ -123,7 +124,9 @@ def test_a_proof_is_valid_for_one_connection_and_one_side() -> None:
     def hello(node: str) -> wire.Hello:
         return wire.Hello(wire.VERSION, "c", node, 1, nonce(SECRET))
 
-    a, b, later = hello("a"), hello("b"), hello("b")
+    a = hello("a")
+    b = hello("b")
+    later = hello("b")
     given = proof([SECRET], dialled=True, dialler=a, acceptor=b)
     check_proof([SECRET], given, dialled=True, dialler=a, acceptor=b)
     for dialled, dialler, acceptor in ((False, a, b), (True, b, a), (True, a, later), (False, b, a)):

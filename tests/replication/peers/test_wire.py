@@ -23,8 +23,10 @@ number = st.integers(0, wire.NUMBER_MAX - 8)
 
 @st.composite
 def appends(draw: st.DrawFn) -> Append:
-    prev, datas = draw(number), draw(st.lists(st.binary(max_size=300), max_size=4))
-    size, kinds = len(datas) + 2, st.sampled_from(EntryKind)
+    prev = draw(number)
+    datas = draw(st.lists(st.binary(max_size=300), max_size=4))
+    size = len(datas) + 2
+    kinds = st.sampled_from(EntryKind)
     prev_term, *terms, term = sorted(draw(st.lists(number, min_size=size, max_size=size)))
     entries = tuple(Entry(prev + 1 + i, terms[i], draw(kinds), data) for i, data in enumerate(datas))
     return Append("a", "b", term, prev, prev_term, draw(number), draw(number), entries, draw(st.booleans()))

@@ -37,7 +37,10 @@ def replay(seed: int) -> int:
 def many(seeds: Sequence[int], minutes: float, failures: Path, *, only_one: bool) -> int:
     """Run seeds until the time is reached. Each one that fails is appended to `failures`."""
     counts: Counter[Any] = Counter()
-    began, runs, failed, mark = time.monotonic(), 0, 0, 0
+    began = time.monotonic()
+    runs = 0
+    failed = 0
+    mark = 0
     gc.freeze()
     for seed in seeds:
         runs += 1

@@ -30,7 +30,8 @@ class Access:
 
     def revoke_user(self) -> Task[None]:
         """Delete an administrator who is logged in at some node, and keeps creating itself there."""
-        cluster, chance = self._cluster, self._chance
+        cluster = self._cluster
+        chance = self._chance
         name = b"admin%d" % next(self._numbers)
         first = cluster.shards[0]
         yield from cluster.operator.order(first, "ACL", "SETUSER", name, "on", b">" + PASSWORD, "+@all")

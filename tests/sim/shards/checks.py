@@ -60,16 +60,20 @@ class Checks:
 
     def watch(self, process: Process) -> None:
         """Check each entry that a process applies."""
-        run, keyspace, machine = process.state_machine.run, process.keyspace, process.machine
+        run = process.state_machine.run
+        keyspace = process.keyspace
+        machine = process.machine
 
         def watched(index: int, stamp_ms: int, items: Sequence[object], receipts: Any = ()) -> list[Any]:
-            before, evicted = keyspace.sharding, keyspace.evicted
+            before = keyspace.sharding
+            evicted = keyspace.evicted
             replies = run(index, stamp_ms, items, receipts)
             must(
                 not process.state_machine.failed_effects,
                 f"an effect of entry {index} fails on {machine.name}",
             )
-            is_new, after = index > self._applied[machine.shard], keyspace.sharding
+            is_new = index > self._applied[machine.shard]
+            after = keyspace.sharding
             if before is not None and after is not None and after is not before:
                 _changes_only_slots_of_its_hand_over(before, after)
             if self._may_lose_logs:
@@ -106,7 +110,8 @@ class Checks:
 
     def _changed(self, machine: Machine, keyspace: Keyspace, now: Sharding) -> None:
         shard = machine.shard
-        before, self._states[shard] = self._states.get(shard, now), now
+        before = self._states.get(shard, now)
+        self._states[shard] = now
         if now.is_first:
             self.map = self._maps[now.map.version] = now.map
         must(self._maps.get(now.map.version) == now.map, f"{shard.name} has a map that was never committed")
@@ -117,11 +122,13 @@ class Checks:
         self._report_steps(machine, before, now)
 
     def _serves(self, shard: Shard, keyspace: Keyspace, served: int) -> None:
-        before, self._served[shard] = self._served.get(shard, served), served
+        before = self._served.get(shard, served)
+        self._served[shard] = served
         for other, its in self._served.items():
             must(other is shard or not its & served, f"{shard.name} and {other.name} serve the same slot")
         for slot in SLOTS_IN_USE:
-            had, has = before >> 8 * slot & 1, served >> 8 * slot & 1
+            had = before >> 8 * slot & 1
+            has = served >> 8 * slot & 1
             if had and not has:
                 self._left[slot] = Left(shard.name, keyspace.stamp_ms, content_of(keyspace, slot))
             elif has and not had:
@@ -130,19 +137,23 @@ class Checks:
 
     def _takes_over(self, shard: Shard, keyspace: Keyspace, slot: int, left: Left) -> None:
         """Check that a shard serves a slot exactly as the last one has left it, apart from expiry."""
-        now_ms, what = keyspace.stamp_ms, f"{shard.name} has taken slot {slot} from {left.shard}"
+        now_ms = keyspace.stamp_ms
+        what = f"{shard.name} has taken slot {slot} from {left.shard}"
         must(now_ms >= left.stamp_ms, f"{what}, but its time is behind, and expired keys come back")
-        wanted, found = _live(left.content, now_ms), _live(content_of(keyspace, slot), now_ms)
+        wanted = _live(left.content, now_ms)
+        found = _live(content_of(keyspace, slot), now_ms)
         wrong = {name: (wanted.get(name), found.get(name)) for name in sorted(wanted | found)}
         wrong = {name: pair for name, pair in wrong.items() if pair[0] != pair[1]}
         must(not wrong, f"{what} with other keys (as left, as taken): {wrong}")
-        cluster, source = self._cluster, self._cluster.by_name[left.shard]
+        cluster = self._cluster
+        source = self._cluster.by_name[left.shard]
         cluster.counts["keys compared"] += len(found)
         if source is not shard and self._states[source].is_frozen:
             cluster.clients.meet_former_owner(slot, source, shard)
 
     def _lists_only_its_keys(self, machine: Machine, keyspace: Keyspace, sharding: Sharding) -> None:
-        db, owned = keyspace.database(0), bits_of(sharding.own.slots if sharding.own else ())
+        db = keyspace.database(0)
+        owned = bits_of(sharding.own.slots if sharding.own else ())
         own = {key for slot in SLOTS_IN_USE if owned >> slot & 1 for key in db.values[slot]}
         if all(owned >> slot & 1 or not db.values[slot] for slot in SLOTS_IN_USE):
             return
@@ -191,7 +202,8 @@ class Checks:
             return "commands do not succeed"
         shared = set()
         for machine in cluster.by_port.values():
-            process, listed = machine.process, self.map.by_name.get(machine.shard.name)
+            process = machine.process
+            listed = self.map.by_name.get(machine.shard.name)
             if not machine.life:
                 continue
             must(not machine.stop_reason, f"{machine.name} has stopped serving: {machine.stop_reason}")

@@ -56,7 +56,8 @@ def _popped(replies: list[Any]) -> Any:
 
 def _with_deadline(replies: list[Any]) -> Any:
     """Return a value whose text is its deadline."""
-    value, deadline = replies[0], replies[1][0] if type(replies[1]) is list else replies[1]
+    value = replies[0]
+    deadline = replies[1][0] if type(replies[1]) is list else replies[1]
     must(deadline == (-2 if value is None else int(value)), f"the value {value} has the deadline {deadline}")
     return value
 
@@ -141,7 +142,9 @@ def _errors(replies: list[Any]) -> list[str]:
 
 class Clients:
     def __init__(self, cluster: Cluster) -> None:
-        self._cluster, self._chance, self._world = cluster, cluster.chance, cluster.world
+        self._cluster = cluster
+        self._chance = cluster.chance
+        self._world = cluster.world
         self.history = History()
         self.history.early_by = self.history.late_by = inf  # a lock may expire at any time, but never returns
         self._types = self._chance.sample(sorted(FORMS), 3)
@@ -170,7 +173,8 @@ class Clients:
 
     def _sized(self, command: str, slot: int) -> list[bytes]:
         """Return a command of `NOISE` or `LARGE` for a slot."""
-        value, size = next(self._values), self._cluster.large_bytes
+        value = next(self._values)
+        size = self._cluster.large_bytes
         count = size // 50 + 1
         numbers = [str(value % 40 + number) for number in range(2 * count)]
         long = "".join(self._chance.choices(ascii_lowercase, k=size)) if "LONG" in command else ""
@@ -299,7 +303,8 @@ class Clients:
 
     def _try(self, op: Op, form: Form, machine: Machine) -> Task[list[str] | None]:
         """Send an operation once. Return its errors, or None if its outcome is unknown."""
-        chance, value = self._chance, next(self._values)
+        chance = self._chance
+        value = next(self._values)
         op.value = b"%d" % value
         self.history.began(op)
         commands = [_words(each, op.key.decode(), value) for each in form.commands.split(";")]

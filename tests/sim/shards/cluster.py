@@ -92,7 +92,8 @@ class Thresholds(Knobs):
     """The thresholds of one seed that differ from the real ones."""
 
     def __init__(self, seed: int) -> None:
-        self._seed, self._share = seed, 0.15
+        self._seed = seed
+        self._share = 0.15
         self.constants = self._draw(
             {name: CONSTANTS[name] for name in CONSTANTS if name.startswith(OF_NODES)}
         )
@@ -113,7 +114,9 @@ class Shard:
     """The machines of one shard."""
 
     def __init__(self, cluster: Cluster, number: int, size: int) -> None:
-        self.cluster, self.number, self.name = cluster, number, f"s{number}"
+        self.cluster = cluster
+        self.number = number
+        self.name = f"s{number}"
         self.token = cluster.chance.randbytes(16).hex().encode()
         self.wall_off_ms = cluster.wall_off()
         self.machines = [Machine(self, each + 1) for each in range(size)]
@@ -156,7 +159,8 @@ class Cluster:
     """One run, which `run` executes."""
 
     def __init__(self, seed: int, path: Path, trace: bool = False, layout: tuple[int, ...] = ()) -> None:
-        self.path, self.trace = path, trace
+        self.path = path
+        self.trace = trace
         self.world = World(seed)
         self.chance = chance = self.world.chance
         self.knobs = Thresholds(seed)
@@ -170,7 +174,8 @@ class Cluster:
         piece_bytes = int(self.knobs.constants.get("state.machine.shards.pieces.PIECE_BYTES", 200))
         self.large_bytes = int(piece_bytes * chance.choice((0.9, 1.5, 4)))
         """Approximate size of a large value, and of a long element."""
-        self.delay_ms, self.disk_ms = chance.choice((0.2, 1.0, 2.0)), chance.choice((0.2, 1.0))
+        self.delay_ms = chance.choice((0.2, 1.0, 2.0))
+        self.disk_ms = chance.choice((0.2, 1.0))
         skew_max_ms = float(self.knobs.constants.get("features.shards.export.SKEW_MAX_MS", 2_000))
         self._skew_ms = 0.6 * skew_max_ms * chance.choice((0, 1, 1))
         is_tiny = all(
@@ -205,7 +210,9 @@ class Cluster:
 
     def make_plain(self, delay_ms: float) -> None:
         """Use the real thresholds and settings, right clocks and this mean delay, whatever was drawn."""
-        self.knobs.constants, self.raft, self.limits = {}, {"reads": "lease"}, {}
+        self.knobs.constants = {}
+        self.raft = {"reads": "lease"}
+        self.limits = {}
         self.delay_ms = self.disk_ms = delay_ms
         for machine in self.by_port.values():
             machine.wall_off_ms = 0.0
@@ -249,7 +256,9 @@ class Cluster:
 
     def post(self, sender: Machine, to: Machine, receive: Callable[[], None], *, once: bool = False) -> None:
         """Let a message arrive, perhaps late, twice or never. It may reach a later process."""
-        chance, share, delay = self.chance, self.unreliability, self.delay()
+        chance = self.chance
+        share = self.unreliability
+        delay = self.delay()
         if sender.shard is not to.shard:
             delay += max(0.0, self.slow_until.get(sender.shard, 0.0) - self.world.now)
         else:
@@ -264,7 +273,9 @@ class Cluster:
 
     def send(self, node: str, address: Address, data: bytes) -> None:
         """Do what `ShardLinks.send` does, for the node whose turn it is."""
-        sender, to, body = self._turn(), self.by_port[address[1] - CLUSTER_PORTS], decode_envelope(data).body
+        sender = self._turn()
+        to = self.by_port[address[1] - CLUSTER_PORTS]
+        body = decode_envelope(data).body
         self.on_message(to, body, len(data))
         self.access.check_message(body)
         if self.trace:
@@ -362,7 +373,8 @@ class Cluster:
 def run(seed: int, *, trace: bool = False) -> Cluster:
     """Run one seed. Raises Violation, or any other error of the run."""
     with place() as path, log_level(logging.DEBUG if trace else logging.CRITICAL + 1):
-        cluster, collects = Cluster(seed, path, trace), gc.isenabled()
+        cluster = Cluster(seed, path, trace)
+        collects = gc.isenabled()
         gc.disable()
         try:
             cluster.run()

@@ -46,7 +46,9 @@ OF_THREE: Final = ("isolate", "lost disk", "transfer", "members")
 
 class Faults:
     def __init__(self, cluster: Cluster) -> None:
-        self._cluster, self._chance, self._world = cluster, cluster.chance, cluster.world
+        self._cluster = cluster
+        self._chance = cluster.chance
+        self._world = cluster.world
         self._aimed: list[tuple[str, str]] = []
         """Faults that wait for their step."""
         self._heals: list[Callable[[], Any]] = []
@@ -93,7 +95,8 @@ class Faults:
         submit = OwnLog.submit
 
         def observed(own: OwnLog, name: Hashable, step: Step, *more: Any, **named: Any) -> Any:
-            before, move = len(own.in_flight), own.sharding.move
+            before = len(own.in_flight)
+            move = own.sharding.move
             refusal = submit(own, name, step, *more, **named)
             machine: Any = self._world.turn_of
             if len(own.in_flight) > before:
@@ -130,7 +133,8 @@ class Faults:
 
     def step(self, step: str, machine: Machine, move: Move | None) -> None:
         """Set off the requests and the faults for a step that a machine has just taken."""
-        cluster, self._move = self._cluster, move
+        cluster = self._cluster
+        self._move = move
         assert move is not None
         cluster.tell(f"step: {step} at {machine.name}, {move}")
         cluster.clients.meet_step(slots_in(move.slots), machine)
@@ -175,7 +179,8 @@ class Faults:
         self._for_a_while(*(machine.start for machine in machines))
 
     def _strike(self, step: str, fault: str, shard: Shard, move: Move) -> Task[None]:
-        cluster, chance = self._cluster, self._chance
+        cluster = self._cluster
+        chance = self._chance
         if chance.random() < 0.5:  # by then the entry may be on some disks
             yield cluster.delay() + chance.expovariate(1 / cluster.disk_ms)
         if not (cluster.clients.is_active and self._fits(fault, shard)):
@@ -205,7 +210,8 @@ class Faults:
                 self._cut([*product(peers, [leader]), *product([leader] * chance.randrange(2), peers)])
             case "cut shards":
                 others = [each for each in cluster.by_port.values() if each.shard is not shard]
-                inward, outward = [*product(others, shard.machines)], [*product(shard.machines, others)]
+                inward = [*product(others, shard.machines)]
+                outward = [*product(shard.machines, others)]
                 self._cut(chance.choice((inward, outward, inward + outward)))
             case "delay":
                 cluster.slow_until[shard] = self._world.now + chance.choice((20, 100, 300))
@@ -300,7 +306,8 @@ class Faults:
         self._for_a_while(make_room)
 
     def _remove_and_add(self, machine: Machine) -> Task[None]:
-        shard, operator = machine.shard, self._cluster.operator
+        shard = machine.shard
+        operator = self._cluster.operator
         yield from operator.insist(shard, "RAFT", "REMOVE", machine.id, done="not a member")
         yield self._chance.choice((0.0, 50.0))
         address = HOST, str(machine.port), str(machine.port + CLUSTER_PORTS)

@@ -65,7 +65,8 @@ class Histories:
 
     def end_run(self) -> Task[None]:
         """Set a shard back or replace it, in a cluster that is at rest."""
-        cluster, chance = self._cluster, self._chance
+        cluster = self._cluster
+        chance = self._chance
         listed = [cluster.by_name[each.name] for each in cluster.checks.map.shards]
         if len(listed) == 1:
             return
@@ -80,8 +81,10 @@ class Histories:
     # -- old volumes
 
     def _set_back(self, shard: Shard, listed: list[Shard]) -> Task[None]:
-        cluster, chance = self._cluster, self._chance
-        first, true_map = listed[0], cluster.checks.map
+        cluster = self._cluster
+        chance = self._chance
+        first = listed[0]
+        true_map = cluster.checks.map
         others = [each for each in listed if each is not shard]
         cluster.tell(f"the volumes of {shard.name} are set back")
         yield from self._stop(shard)
@@ -120,7 +123,8 @@ class Histories:
     # -- rejoining
 
     def _rejoin(self, shard: Shard, listed: list[Shard]) -> Task[None]:
-        cluster, chance = self._cluster, self._chance
+        cluster = self._cluster
+        chance = self._chance
         others = [each for each in listed if each is not shard]
         backup = self.copy_volumes(shard)
         owned = [slot for slot in SLOTS_IN_USE if _state(shard).served[slot]]
@@ -175,7 +179,8 @@ class Histories:
         yield from self._until(lambda: _is_current(shard), f"{shard.name} has no leader")
         process = shard.leader().process
         assert process is not None
-        state, term = process.state_machine, process.driver.core.term
+        state = process.state_machine
+        term = process.driver.core.term
         yield from self._stop(shard)
         cluster.cuts.clear()
         history_id = str(1 + self._chance.getrandbits(62))

@@ -50,9 +50,11 @@ class Machine:
 
     def __init__(self, shard: Shard, number: int) -> None:
         self.shard, self.cluster, self.world = shard, shard.cluster, shard.cluster.world
-        self.id, self.port = f"n{number}", 7000 + 10 * shard.number + number
+        self.id = f"n{number}"
+        self.port = 7000 + 10 * shard.number + number
         self.name = f"{shard.name}{self.id}"
-        self.disk, self.incarnation = Disk(), 1
+        self.disk = Disk()
+        self.incarnation = 1
         self.process: Process | None = None
         self.life = 0
         self.held: list[Callable[[], Any]] | None = None
@@ -98,7 +100,8 @@ class Machine:
 
     def later(self, delay_ms: float, work: Callable[[], Any]) -> Timer:
         """Run work in the process after a delay, unless the process has ended."""
-        timer, life = Timer(), self.life
+        timer = Timer()
+        life = self.life
         self.world.after(delay_ms, lambda: life != self.life or timer.cancelled or self.do(work))
         return timer
 
@@ -112,7 +115,8 @@ class Machine:
             self.held.append(work)
         elif self.process is not None:
             world: Any = self.world
-            before, world.turn_of = world.turn_of, self
+            before = world.turn_of
+            world.turn_of = self
             try:
                 work()
             except PowerCut:
@@ -126,9 +130,11 @@ class Machine:
         if self.process is not None or self.disk.full:
             return
         self.cluster.tell(f"{self.name} starts")
-        self.life, self.disk.cut_in = self.life + 1, 0
+        self.life = self.life + 1
+        self.disk.cut_in = 0
         world: Any = self.world
-        before, world.turn_of = world.turn_of, self
+        before = world.turn_of
+        world.turn_of = self
         try:
             self.process = Process(self)
             self.process.begin()
@@ -142,7 +148,9 @@ class Machine:
             self.cluster.tell(f"{self.name} is gone")
             self.process.release()
             self.disk.crash()
-            self.process, self.held, self.life = None, None, self.life + 1
+            self.process = None
+            self.held = None
+            self.life = self.life + 1
             for line in [*self.lines]:
                 line.end()
             self._tell_peers(up=False)
@@ -159,7 +167,8 @@ class Machine:
 
     def lose_disk(self) -> None:
         self.crash()
-        self.disk, self.incarnation = Disk(), self.incarnation + 1
+        self.disk = Disk()
+        self.incarnation = self.incarnation + 1
         shutil.rmtree(self.cluster.path / self.name, ignore_errors=True)
 
     def pause(self) -> None:
@@ -167,7 +176,9 @@ class Machine:
             self.held = []
 
     def resume(self) -> None:
-        held, self.held, life = self.held or [], None, self.life
+        held = self.held or []
+        self.held = None
+        life = self.life
         for work in held:
             if life == self.life:
                 self.do(work)
@@ -200,7 +211,8 @@ class Process(OpenNode):
     """A real node with simulated sockets, event loop and exit."""
 
     def __init__(self, machine: Machine) -> None:
-        self.machine, self.cluster = machine, machine.cluster
+        self.machine = machine
+        self.cluster = machine.cluster
         self._known: dict[str, int] = {}
         """Incarnations of the peers."""
         super().__init__(machine.shard.settings(machine))
@@ -256,7 +268,8 @@ class Process(OpenNode):
         for message in messages:
             by_peer.setdefault(message.to, []).append(message)
         for peer, mail in by_peer.items():
-            wall_ms, cluster_id = self.machine.wall_ms(), self.links.cluster_id
+            wall_ms = self.machine.wall_ms()
+            cluster_id = self.links.cluster_id
             self.send_frame(peer, wire.raft_messages(wire.plain(mail), wall_ms, cluster_ms, cluster_id))
 
     def send_snapshot_part(self, peer: str, part: list[Any]) -> None:
@@ -270,7 +283,8 @@ class Process(OpenNode):
         return False
 
     def send_frame(self, peer: str, frame: bytes) -> bool:
-        sender, to = self.machine, self.machine.shard.by_id[peer]
+        sender = self.machine
+        to = self.machine.shard.by_id[peer]
         incarnations = sender.incarnation, self._known.get(peer, to.incarnation)
 
         def receive() -> None:
@@ -293,7 +307,8 @@ class Process(OpenNode):
     def receive(self, peer: str, incarnation: int, frame: bytes) -> None:
         if not self.meet(peer, incarnation):
             return
-        mail, events = wire.parse(frame[wire.HEAD.size :], peer, self.machine.id), self.peer_events
+        mail = wire.parse(frame[wire.HEAD.size :], peer, self.machine.id)
+        events = self.peer_events
         if isinstance(mail, wire.RaftMessages):
             events.on_raft_messages(peer, mail)
         elif isinstance(mail, wire.SnapshotPart):
@@ -311,7 +326,8 @@ class Line(Transport):
     def __init__(self, machine: Machine) -> None:
         super().__init__()
         assert machine.process is not None
-        self.machine, self.is_used = machine, False
+        self.machine = machine
+        self.is_used = False
         self._reader = hiredis.Reader(replyError=Error)
         self._replies: list[Any] = []
         self._wanted = 0
@@ -326,7 +342,9 @@ class Line(Transport):
             if self.closed:
                 machine.world.after(0, lambda: done(None))
                 return
-            self._replies, self._wanted, self._done = [], len(commands), done
+            self._replies = []
+            self._wanted = len(commands)
+            self._done = done
             machine.cluster.tell(f"→ {machine.name} {str(commands)[:500]}" if machine.cluster.trace else "")
             machine.world.after(REPLY_MS, lambda: self._done is done and self.close())
             machine.do(lambda: self.protocol.data_received(b"".join(map(encode, commands))))
@@ -342,7 +360,8 @@ class Line(Transport):
             self._finish(self._replies)
 
     def _finish(self, replies: Replies) -> None:
-        done, self._done = self._done, None
+        done = self._done
+        self._done = None
         if done is not None:
             self.machine.world.after(0, lambda: done(replies))
 

@@ -28,7 +28,9 @@ LIBRARY: Final = b"#!lua name=lib\nredis.register_function('f', function() retur
 
 class Operator:
     def __init__(self, cluster: Cluster) -> None:
-        self._cluster, self._chance, self._first = cluster, cluster.chance, cluster.shards[0]
+        self._cluster = cluster
+        self._chance = cluster.chance
+        self._first = cluster.shards[0]
         self._joined = [self._first]
         self.busy = 0
         """Number of its tasks that go on beside the moves."""
@@ -61,7 +63,8 @@ class Operator:
 
     def found(self, *, all_at_once: bool = False) -> Task[None]:
         """Start the first shards. One of three or more may be left for the storm."""
-        shards, first = self._cluster.shards, self._first
+        shards = self._cluster.shards
+        first = self._first
         if len(shards) > 2 and not all_at_once and self._chance.random() < 0.4:
             shards = shards[:-1]
         for machine in (machine for shard in shards for machine in shard.machines):
@@ -95,7 +98,8 @@ class Operator:
     # -- the storm
 
     def storm(self) -> Task[None]:
-        cluster, chance = self._cluster, self._chance
+        cluster = self._cluster
+        chance = self._chance
         for _ in range(ROUNDS):
             cluster.faults.aim()
             listed = [cluster.by_name[each.name] for each in cluster.checks.map.shards]
@@ -144,7 +148,8 @@ class Operator:
 
     def move_under_flood(self) -> Task[None]:
         """Move a slot whose keys change faster than they are copied. Nothing fails meanwhile."""
-        cluster, slot = self._cluster, MOVING_SLOTS[0]
+        cluster = self._cluster
+        slot = MOVING_SLOTS[0]
         source = cluster.by_name[cluster.checks.map.owners[slot].name]
         others = [each.name for each in cluster.checks.map.shards if each.name != source.name]
         keys = [f"{tag_of(slot)}flood{number}".encode() for number in range(5)]
@@ -176,7 +181,8 @@ class Operator:
 
     def cancel(self, *, again: bool) -> Task[None]:
         """Cancel all moves. With `again`, order the first of them once more directly behind that."""
-        commands, moves = [[b"SHARDS", b"CANCEL"]], self._cluster.checks.map.moves
+        commands = [[b"SHARDS", b"CANCEL"]]
+        moves = self._cluster.checks.map.moves
         if again and moves:
             commands.append(
                 [b"SHARDS", b"MOVE", moves[0].target.encode(), format_ranges(moves[0].slots).encode()]

@@ -46,7 +46,8 @@ def _version(machine: Machine) -> int:
 
 def _even(cluster: Cluster) -> Task[None]:
     """Give each shard the same number of slots."""
-    shards, operator = cluster.shards, cluster.operator
+    shards = cluster.shards
+    operator = cluster.operator
     words = [
         word
         for place, shard in enumerate(shards)
@@ -101,7 +102,8 @@ def measure(shards: int, nodes: int, idle_s: float, moves: int) -> Found:
             cluster.world.run_until(cluster.world.now + 1_000)
             cluster.on_message = count
             cluster.world.run_until(cluster.world.now + 1_000 * idle_s)
-            known, idle = cluster.checks.map, (sent["messages"], sent["bytes"], max(received.values()))
+            known = cluster.checks.map
+            idle = (sent["messages"], sent["bytes"], max(received.values()))
             a_second = [each / idle_s for each in idle]
             found = Found(
                 len(pack_fast(known)),

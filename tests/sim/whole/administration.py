@@ -89,7 +89,8 @@ class Administrator(Stage):
         self._pause_ms = 40
 
     def _begin(self) -> None:
-        cluster, chance = self._cluster, self._chance
+        cluster = self._cluster
+        chance = self._chance
         running = [each for each in cluster.computers.values() if each.running]
         if not (cluster.stormy and running):
             return
@@ -130,7 +131,8 @@ def fill_disk(cluster: Cluster, computer: Computer) -> None:
 
 def crash_by_script(cluster: Cluster, computer: Computer) -> None:
     """Crash a node, and do what its crash reporter does then. No client sends that script."""
-    sha, report = b"%040x" % computer.life, b"it has ended %b" % computer.name.encode()
+    sha = b"%040x" % computer.life
+    report = b"it has ended %b" % computer.name.encode()
     assert computer.process is not None
     peers = sorted(computer.process.address_book.peers.keys() & computer.known.keys())
     computer.crash()

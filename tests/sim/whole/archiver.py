@@ -28,7 +28,8 @@ class Archiver(Caller):
         self._cluster_id = b""
 
     def go_on(self) -> None:
-        cluster, chance = self.cluster, self._chance
+        cluster = self.cluster
+        chance = self._chance
         if self.stopped:
             return
         if not self.waiting:
@@ -36,7 +37,8 @@ class Archiver(Caller):
                 self.hang_up()
                 self.connect(chance.choice([*cluster.computers.values()]))
             if self.computer is not None:
-                self._committed, mark = len(cluster.checks.log), b"%d" % self._position
+                self._committed = len(cluster.checks.log)
+                mark = b"%d" % self._position
                 report = [b"IRONKV", b"ARCHIVED", b"s3://b", mark, mark]
                 self.send([Request([report, [b"IRONKV", b"ENTRIES", b"%d" % (self._position + 1)]], None)])
         cluster.world.after(chance.expovariate(1 / self._pause_ms), self.go_on)
@@ -49,7 +51,8 @@ class Archiver(Caller):
         self._cluster_id = self._cluster_id or cluster_id
         must(cluster_id == self._cluster_id, "the archiver sees the id of the cluster change")
         must(not is_current or applied >= self._committed, f"a current node has applied only {applied}")
-        entries, position = unpack_entries(packed), self._position
+        entries = unpack_entries(packed)
+        position = self._position
         committed = self.cluster.checks.entries[position : position + len(entries)]
         must(entries == committed, f"the archiver gets other entries after {position} than were committed")
         must(bool(entries) == (first_index <= position + 1 <= applied), "the archiver gets no entries")

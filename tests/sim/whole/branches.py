@@ -46,7 +46,8 @@ def report() -> None:
 
     A file of which no run has executed a line counts, too.
     """
-    measurement, result = _measurement(of_a_process=False), PLACE / "coverage.json"
+    measurement = _measurement(of_a_process=False)
+    result = PLACE / "coverage.json"
     measurement.combine()
     files = [str(file) for package in PACKAGES for file in (ROOT / "ironkv" / package).rglob("*.py")]
     measurement.json_report(files, outfile=str(result))

@@ -151,7 +151,8 @@ class Actor(Caller):
 
     def play(self, step: str) -> None:
         """Send the pipeline of a step, without waiting for the replies to the last one."""
-        self._heard, self._asks_id = b"", "CLIENT ID" in step
+        self._heard = b""
+        self._asks_id = "CLIENT ID" in step
         self._must_hear = _CONFINING.get(step.strip(), b"")
         self._is_confined |= bool(self._must_hear)
         if self.computer is not None:
@@ -223,7 +224,8 @@ class Bystander(Actor):
 
     def go_on(self) -> None:
         """Send the next pipeline of an episode, without waiting for the replies to the last one."""
-        cluster, chance = self.cluster, self._chance
+        cluster = self.cluster
+        chance = self._chance
         if not self._steps or self.computer is None or self.has_escaped:
             self.hang_up()
             if cluster.world.now > cluster.calm_from + 1500:

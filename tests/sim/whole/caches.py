@@ -35,7 +35,8 @@ class Cache:
 
     def replied(self, request: Request, reply: Any) -> None:
         """Cache a reply, and compare it with the cached value. The client drops what it changes itself."""
-        op, cluster = request.op, self._client.cluster
+        op = request.op
+        cluster = self._client.cluster
         assert op is not None
         cached = self.values.pop(op.key, None)
         if not cluster.caching or isinstance(reply, Error) or op.kind not in READS:

@@ -27,7 +27,8 @@ class Wire(Transport):
 
     def __init__(self, caller: Caller, computer: Computer) -> None:
         super().__init__()
-        self._caller, self._computer = caller, computer
+        self._caller = caller
+        self._computer = computer
         self._requests: deque[bytes] = deque()
         """Chunks that the node has not read yet. An empty one is the end of the stream."""
         self._is_accepted = self._is_lost = False
@@ -69,7 +70,8 @@ class Wire(Transport):
     def take_replies(self) -> None:
         """Let the caller read again."""
         self.stuck = False
-        data, self.sent = bytes(self.sent), bytearray()
+        data = bytes(self.sent)
+        self.sent = bytearray()
         self._caller.told(self, data)
         if not self._is_lost:
             self.drain()
@@ -97,7 +99,8 @@ class Request:
     """Commands that are one operation of the history together, or not recorded."""
 
     def __init__(self, commands: list[list[bytes]], op: Op | None) -> None:
-        self.commands, self.op = commands, op
+        self.commands = commands
+        self.op = op
         self.replies: list[Any] = []
         self.term = 0
         """Term of its node when it was sent."""
@@ -116,7 +119,8 @@ class Caller:
     """Whether a seed determines its replies. Those to INFO tell of the real process, too."""
 
     def __init__(self, cluster: Cluster, name: str) -> None:
-        self.cluster, self.name = cluster, name
+        self.cluster = cluster
+        self.name = name
         self.computer: Computer | None = None
         self._life = 0
         self._transport: Wire | None = None
@@ -132,16 +136,20 @@ class Caller:
     def connect(self, computer: Computer) -> None:
         if computer.process is None:
             return
-        self.computer, self._life = computer, computer.life
+        self.computer = computer
+        self._life = computer.life
         self._transport = Wire(self, computer)
         self._reader = hiredis.Reader(replyError=Error)
         connection = Connection(computer.process.server)
         transport = self._transport
-        transport.protocol, transport.peer = connection, (self.host, 5555)
+        transport.protocol = connection
+        transport.peer = (self.host, 5555)
         computer.do(transport.accept)
 
     def send(self, requests: list[Request]) -> None:
-        computer, transport, world = self.computer, self._transport, self.cluster.world
+        computer = self.computer
+        transport = self._transport
+        world = self.cluster.world
         assert computer is not None
         assert transport is not None
         self.waiting.extend(requests)
@@ -152,7 +160,8 @@ class Caller:
             asked = "; ".join(shown(args)[:400] for each in requests for args in each.commands)
             self.cluster.tell(f"{self.name} → {computer.name} {asked}")
         self._timeout += 1
-        timeout, chance = self._timeout, self.cluster.chance
+        timeout = self._timeout
+        chance = self.cluster.chance
         cut = chance.randrange(len(data)) if chance.random() < 0.1 else len(data)
         for part in (data[:cut], data[cut:]):
             if part:
@@ -215,7 +224,8 @@ class Caller:
             self.forget()
 
     def hang_up(self) -> None:
-        computer, transport = self.computer, self._transport
+        computer = self.computer
+        transport = self._transport
         if computer is not None and transport is not None and computer.life == self._life:
             computer.do(transport.lose)
         self.forget()

@@ -84,11 +84,9 @@ class Checks:
 
     def watch(self, computer: Computer, process: Process) -> None:
         """Wrap methods of a process, to check what it applies and the results."""
-        run, apply, finish = (
-            process.state_machine.run,
-            process.proposals.in_flight.apply,
-            process.persistence.snapshots.finish,
-        )
+        run = process.state_machine.run
+        apply = process.proposals.in_flight.apply
+        finish = process.persistence.snapshots.finish
 
         def watched_run(index: int, stamp_ms: int, items: Iterable[Any], receipts: Any = ()) -> list[Any]:
             program = list(items)
@@ -116,7 +114,8 @@ class Checks:
             self.cluster.snapshots += 1
             finish(manifest, received=received)
 
-        hashed, refetch = process.features.comparison.hashed, process.persistence.refetch
+        hashed = process.features.comparison.hashed
+        refetch = process.persistence.refetch
 
         def watched_hashed(index: int, digest: bytes) -> None:
             self._stands(index, digest, computer.name)
@@ -200,7 +199,8 @@ class Checks:
             case TimeoutNow():
                 self.transfers.add(message.term)
             case AppendReply() if message.match is not None:
-                hard, keys = computer.promised(), computer.entries.keys
+                hard = computer.promised()
+                keys = computer.entries.keys
                 base = base_of(computer.disk)
                 last = codec.index_of(keys[-1]) if keys else base.index
                 must(message.recovering or not hard.recovering, f"{computer.name} forgets that it is fresh")
@@ -222,7 +222,8 @@ class Checks:
     def elected(self, computer: Computer) -> None:
         core = computer.core
         assert core is not None
-        term, who = core.term, (computer.name, computer.life)
+        term = core.term
+        who = (computer.name, computer.life)
         first = self.leaders.setdefault(term, who)
         must(first == who, f"two leaders in term {term}: {first}, {who}")
         log = core._log
@@ -243,7 +244,8 @@ class Checks:
 
     def _applies(self, computer: Computer, entry: Entry) -> None:
         assert computer.process is not None
-        index, now = entry.index, fact(entry)
+        index = entry.index
+        now = fact(entry)
         machine = computer.process.state_machine
         must(index == machine.applied + 1, f"{computer.name} is given {index} after {machine.applied}")
         if index <= len(self.log):
@@ -299,14 +301,16 @@ class Checks:
         assert computer.process is not None
         if computer.disk.damaged:
             return  # the damaged record may be the configuration
-        applied, table = computer.process.state_machine.applied, computer.entries
+        applied = computer.process.state_machine.applied
+        table = computer.entries
         at, newest = self.configuration_at(applied)
         for key in reversed(table.keys):
             if codec.index_of(key) <= applied:
                 break
             entry = codec.decode_entry(codec.index_of(key), table.values[key])
             if entry.kind is EntryKind.CONFIG:
-                at, newest = entry.index, Configuration.decode(entry.data)
+                at = entry.index
+                newest = Configuration.decode(entry.data)
                 break
         rules = computer.process.driver.core.configuration
         must(
@@ -331,7 +335,8 @@ class Checks:
 
     def _watch_resumed_runs(self, computer: Computer, forwarder: Forwarder) -> None:
         """Check that a resumed run gets all its replies. The history shows whether they are the true ones."""
-        resumed, knobs = forwarder._resumed, self.cluster.knobs
+        resumed = forwarder._resumed
+        knobs = self.cluster.knobs
         is_tight = knobs.concern("sessions", "receipts", "kept")
 
         def watched(forwarded: Any, run: Any, kept: Any) -> None:
@@ -375,7 +380,8 @@ class Checks:
                 theirs = other.journal(b"entries")
                 same = False
                 for key in reversed([key for key in mine.keys[-200:] if key in theirs.values]):
-                    first, second = mine.values[key], theirs.values[key]
+                    first = mine.values[key]
+                    second = theirs.values[key]
                     if same:
                         must(
                             first[4:] == second[4:], "two logs agree on an entry, but not on those before it"

@@ -131,7 +131,8 @@ class Client(Caller):
 
     def go_on(self) -> None:
         """Send a request unless the client waits for a reply."""
-        cluster, chance = self.cluster, self.cluster.chance
+        cluster = self.cluster
+        chance = self.cluster.chance
         if self.stopped:
             return
         cluster.world.after(chance.expovariate(1 / (cluster.client_every * len(cluster.clients))), self.go_on)
@@ -160,7 +161,8 @@ class Client(Caller):
         return Request([[b"MULTI"], [b"SET", key, value], [b"EXEC"]], self.cluster.checks.history.began(op))
 
     def _request(self) -> Request:
-        chance, history = self.cluster.chance, self.cluster.checks.history
+        chance = self.cluster.chance
+        history = self.cluster.checks.history
         kind = chance.choice((b"register", b"register", b"counter", b"list", b"set", b"lock"))
         if kind == b"lock" and self.cluster.using_fields:
             kind = b"field"
@@ -176,7 +178,8 @@ class Client(Caller):
         what = "append" if marks else chance.choice(KINDS[kind])
         expected = None
         if self.cluster.comparing_values and not marks and kind in CONDITIONAL and chance.random() < 0.4:
-            what, expected = chance.choice(CONDITIONAL[kind]), history.last_value(key)
+            what = chance.choice(CONDITIONAL[kind])
+            expected = history.last_value(key)
         op = history.began(Op(what, key, value, self.cluster.world.now, expected=expected))
         commands = [[b"MARK", key, value]] if marks else COMMANDS[op.kind](key, value)
         if expected is not None and what != "incr to limit":
@@ -193,7 +196,8 @@ class Client(Caller):
     # -- replies
 
     def take(self, request: Request) -> None:
-        op, reply = request.op, request.replies[-1]
+        op = request.op
+        reply = request.replies[-1]
         if self.cluster.trace:
             shown = f"-{reply}" if isinstance(reply, Error) else repr(reply)
             self.cluster.tell(f"{self.name} ← {op.kind if op else ''} {shown}")
@@ -214,16 +218,21 @@ class Client(Caller):
         ):
             self._watched = [(op.key, reply)]
         if op.kind == "append and get" and isinstance(reply, list) and str(reply[0]).startswith("MISCONF"):
-            op.kind, reply = "get", reply[1]  # the disk became full between EXEC and the run of its scripts
+            # The disk became full between EXEC and the run of its scripts.
+            op.kind = "get"
+            reply = reply[1]
         if op.kind == "append and get" and isinstance(reply, list) and is_ended(reply[1]):
-            op.kind, reply = "append", reply[0]  # the write takes effect without the read
+            # The write takes effect without the read.
+            op.kind = "append"
+            reply = reply[0]
         if op.kind == "pop" and isinstance(reply, list):
             reply = reply[1]  # BLPOP names the key, too
         if op.kind == "lock field" and not isinstance(reply, Error):
             reply = b"OK" if reply else None
         self.cache.replied(request, reply)
         if not isinstance(reply, Error):
-            op.ended, op.reply = self.cluster.world.now, reply
+            op.ended = self.cluster.world.now
+            op.reply = reply
             self.cluster.checks.served(self.computer, op.began)
         elif str(reply).startswith(NOT_DONE) or any(text in str(reply) for text in self._refusals):
             history.did_not_happen(op)
@@ -262,7 +271,8 @@ class Client(Caller):
         return self
 
     def read(self, keys: list[bytes]) -> None:
-        history, requests = self.cluster.checks.history, []
+        history = self.cluster.checks.history
+        requests = []
         for key in keys:
             kind = READS.get(key.split()[0], "get")
             op = history.began(Op(kind, key, b"", self.cluster.world.now))

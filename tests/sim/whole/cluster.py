@@ -80,7 +80,9 @@ class Cluster:
     def __init__(self, seed: int, path: Path, trace: bool = False, redis: Path | None = None) -> None:
         """`redis` is the unix socket of the server for the serial oracle. Without one, it judges nothing."""
         self._redis = redis
-        self.seed, self.path, self.trace = seed, path, trace
+        self.seed = seed
+        self.path = path
+        self.trace = trace
         self._depth = len(path.parts)
         self.world = World(seed)
         self.chance = chance = self.world.chance
@@ -154,7 +156,9 @@ class Cluster:
         self.digests = self.refetched = 0
         self.callers: list[Caller] = []
         """All callers, each of which adds itself."""
-        self.order_every, self.orders_done, self.operators = 0.0, 0, list[Operator]()
+        self.order_every = 0.0
+        self.orders_done = 0
+        self.operators = list[Operator]()
         if self.changing:
             self.names += [f"n{len(self.names) + 1 + number}" for number in range(chance.choice((1, 2, 3)))]
             self.order_every = chance.choice((100, 300, 900))
@@ -299,14 +303,17 @@ class Cluster:
     # -- the network
 
     def post(self, sender: Computer, to: str, frame: bytes) -> None:
-        chance, weather, receiver = self.chance, self.weather, self.computers[to]
+        chance = self.chance
+        weather = self.weather
+        receiver = self.computers[to]
         if receiver.process is not None and sender.known.get(to) != receiver.incarnation:
             if to in sender.known:
                 # The connection leads to the stale incarnation, so it breaks. The next one starts anew.
                 sender.later(chance.expovariate(1 / weather.delay), lambda: self._hello(sender, receiver))
                 return
             sender.meet(to, receiver.incarnation)
-        incarnations, life = (sender.incarnation, receiver.incarnation), sender.life
+        incarnations = (sender.incarnation, receiver.incarnation)
+        life = sender.life
         for _ in range(2 if chance.random() < weather.repeat else 1):
             if (sender.name, to) in self.cuts or chance.random() < weather.loss:
                 self.tell(f"{sender.name} → {to} a frame is lost")
@@ -494,7 +501,8 @@ class Cluster:
 
     def _move_clients_if_idle(self, entries_before: int) -> None:
         """Move the clients to the leader if none writes. Nodes compare states only at entries."""
-        entries, leaders = len(self.checks.log), self.leaders()
+        entries = len(self.checks.log)
+        leaders = self.leaders()
         if entries == entries_before and leaders:
             for client in self.clients:
                 if not client.waiting:
@@ -687,7 +695,8 @@ class Cluster:
             if not outside and len(members.voters) < 2:
                 return
         asked = self.chance.choice([self.computers[name] for name in sorted(members.everybody)])
-        order, term = Operator(self, 9).order(asked, words), leader.core.term
+        order = Operator(self, 9).order(asked, words)
+        term = leader.core.term
         self.world.run_until(self.world.now + 1000)
         unknown = any(str(reply).startswith("UNKNOWN") for reply in order.replies)
         if unknown and self._leads().promised().term > term:

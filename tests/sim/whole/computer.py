@@ -59,7 +59,9 @@ class Computer:
     """One machine. `life` counts the starts of its process, and events from before a restart are dropped."""
 
     def __init__(self, cluster: Cluster, name: str) -> None:
-        self.cluster, self.world, self.name = cluster, cluster.world, name
+        self.cluster = cluster
+        self.world = cluster.world
+        self.name = name
         self.disk = Disk()
         self.lost: list[Disk] = []
         """Disks that the node has lost since it last completed a recovery."""
@@ -71,7 +73,8 @@ class Computer:
         self.life = 0
         self.held: list[Callable[[], None]] | None = None
         """Work that waits while the process is paused (SIGSTOP)."""
-        self.rate, self._offset = 1.0, 0.0
+        self.rate = 1.0
+        self._offset = 0.0
         self.wall_off_ms = cluster.weather.wall_off(self.world.chance)
         self.disk_slow_until = 0.0
         self.beyond_help: str | None = None
@@ -141,7 +144,8 @@ class Computer:
         self._take_turn(work)
 
     def _take_turn(self, work: Callable[[], Any]) -> None:
-        before, self.world.turn_of = self.world.turn_of, self
+        before = self.world.turn_of
+        self.world.turn_of = self
         try:
             if self.level == feature_level.LEVEL:
                 work()
@@ -164,7 +168,8 @@ class Computer:
 
     def later(self, delay_ms: float, work: Callable[[], Any]) -> Timer:
         """Run work after a delay by the process's own clock, unless the process restarts."""
-        timer, life = Timer(), self.life
+        timer = Timer()
+        life = self.life
 
         def run() -> None:
             if life == self.life and not timer.cancelled:
@@ -176,7 +181,8 @@ class Computer:
     on_disk = later
 
     def disk_delay(self) -> float:
-        weather, chance = self.cluster.weather, self.world.chance
+        weather = self.cluster.weather
+        chance = self.world.chance
         delay = chance.expovariate(1 / 0.7)
         if chance.random() < weather.slow_disk:
             delay += chance.uniform(0, weather.slow_by)
@@ -199,10 +205,13 @@ class Computer:
             self.joiner.begin()
             return
         self.life += 1
-        self.known, self.held = {}, None
+        self.known = {}
+        self.held = None
         self.cluster.tell(f"{self.name} starts")
-        before, self.world.turn_of = self.world.turn_of, self
-        process, failed = None, self.disk.failed
+        before = self.world.turn_of
+        self.world.turn_of = self
+        process = None
+        failed = self.disk.failed
         try:
             with versions.as_version(self.level):
                 process = Process(self, self.cluster.settings(self, snapshot))
@@ -257,7 +266,9 @@ class Computer:
 
     def _gone(self) -> None:
         self.disk.crash()
-        self.process, self.held, self._stood_at = None, None, None
+        self.process = None
+        self.held = None
+        self._stood_at = None
         self.life += 1
         self.cluster.streams.gone(self)
         self.cluster.connections(self.name, up=False)
@@ -302,7 +313,8 @@ class Computer:
         if self.held is None:
             return
         self.cluster.tell(f"{self.name} goes on")
-        held, self.held = self.held, None
+        held = self.held
+        self.held = None
         if self._stood_at is not None:
             self._offset -= self.rate * (self.world.now - self._stood_at)
             self._stood_at = None
@@ -441,7 +453,8 @@ class Process(OpenNode):
             self.loop.call_later(after_ms / 1000, end, result)
 
         def end(result: T) -> None:
-            reads, self.late_reads = self.late_reads or [], None
+            reads = self.late_reads or []
+            self.late_reads = None
             self.scheduler.guard(done, result)
             for read in reads:
                 read()
@@ -512,7 +525,8 @@ class Process(OpenNode):
 
     def is_busy(self, peer: str) -> bool:
         """Do what `Links.is_busy` does, except that the reply of a peer that is not busy takes no time."""
-        other, cuts = self.computer.cluster.computers[peer], self.computer.cluster.cuts
+        other = self.computer.cluster.computers[peer]
+        cuts = self.computer.cluster.cuts
         if other.process is None or {(self.computer.name, peer), (peer, self.computer.name)} & cuts:
             return False
         if other.running:
@@ -530,7 +544,8 @@ class Process(OpenNode):
                 self.peer_events.on_connect(name)
 
     def members_changed(self) -> None:
-        computer, before = self.computer, set(self.address_book.peers)
+        computer = self.computer
+        before = set(self.address_book.peers)
         Environment.members_changed(self.group.environment)
         if self.loading:
             return

@@ -27,7 +27,8 @@ class Intruder(Actor):
         self._is_logged_in = False
 
     def go_on(self) -> None:
-        cluster, chance = self.cluster, self._chance
+        cluster = self.cluster
+        chance = self._chance
         if cluster.world.now > cluster.calm_from:
             self.hang_up()
             return

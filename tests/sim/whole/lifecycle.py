@@ -34,14 +34,17 @@ class Visitor(Actor):
     def __init__(self, computer: Computer) -> None:
         cluster = computer.cluster
         super().__init__(cluster, f"visitor of {computer.name}", cluster.knobs.chance(computer.name))
-        self._visited, self._start = computer, 0
+        self._visited = computer
+        self._start = 0
         self.frames: dict[type, tuple[Computer, bytes, tuple[int, int], int]] = {}
         """Newest frame of each kind that the node has received. The network may repeat it."""
 
     def visit(self, process: Process) -> None:
         """Sometimes ask the process, which must serve no data, and give it frames, which it must survive."""
-        computer, chance = self._visited, self._chance
-        is_first, self._start = self._start != computer.life, computer.life
+        computer = self._visited
+        chance = self._chance
+        is_first = self._start != computer.life
+        self._start = computer.life
         if chance.random() > (0.3 if is_first else 0.03):  # a node may pause at each entry
             return
         computer.process = process

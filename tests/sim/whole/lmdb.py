@@ -108,7 +108,8 @@ class Disk:
 
     def append(self, at: int, record: tuple[int, int, bytes]) -> None:
         """Write a record to the write-ahead log, whose space is allocated. Raises OSError, PowerCut."""
-        fails, self.fail = self.fail, False
+        fails = self.fail
+        self.fail = False
         self.failed += fails
         lands = self.fail_lands if fails else True
         cut = self.cut_in == 1
@@ -156,8 +157,10 @@ class Disk:
 
     def journal(self, name: bytes) -> Table:
         """Return a table of the journal as recovery would see it, with the records of the write-ahead log."""
-        stored, node = self.table("journal", name), self.table("journal", b"node")
-        version, known = (stored, stored.changes, node, node.changes), self._merged.get(name)
+        stored = self.table("journal", name)
+        node = self.table("journal", b"node")
+        version = (stored, stored.changes, node, node.changes)
+        known = self._merged.get(name)
         if known is None or known[0] != version:
             known = self._merged[name] = version, self._merge(name, stored)
         return known[1]
@@ -167,7 +170,8 @@ class Disk:
         if not payloads:
             return stored
         merged = Table()
-        merged.keys, merged.values = [*stored.keys], dict(stored.values)
+        merged.keys = [*stored.keys]
+        merged.values = dict(stored.values)
         for hard, records in payloads:
             if name == b"entries":
                 for key, record in records:
@@ -209,10 +213,12 @@ class Disk:
         sizes = [2 * copy_bytes(len(payload)) for payload in self._unmoved()]
         if not sizes:
             return False
-        begin, end = START + sum(sizes[: chance.randrange(len(sizes))]), START + sum(sizes)
+        begin = START + sum(sizes[: chance.randrange(len(sizes))])
+        end = START + sum(sizes)
         file = self.wal_file
         how = chance.choice(("cut", "zeros", "noise", "earlier"))
-        earlier, first = self.earlier_wal_file, slice(START, START + sizes[0])
+        earlier = self.earlier_wal_file
+        first = slice(START, START + sizes[0])
         if how == "earlier" and (earlier[:START] == file[:START] or earlier[first] == file[first]):
             how = "zeros"  # after a failed commit it has the same checkpoint, and would undo writes exactly
         match how:
@@ -250,7 +256,10 @@ def take_back(undo: list[tuple[Table, bytes, bytes | None]]) -> None:
 class Lmdb:
     """Replacement for the module `lmdb`."""
 
-    Error, MapFullError, PanicError, CorruptedError = Error, MapFullError, PanicError, CorruptedError
+    Error = Error
+    MapFullError = MapFullError
+    PanicError = PanicError
+    CorruptedError = CorruptedError
     Transaction = object
 
     def __init__(self, disk_of: Callable[[Path], Disk]) -> None:
@@ -298,7 +307,8 @@ class WriteAheadLog(wal.WriteAheadLog):
         return is_first or (super().has_space(length) and self.number - self._checkpoint < self.PLACES)
 
     def append(self, payload: bytes) -> None:
-        place, record = self.number - self._checkpoint, (self.identity, self.number + 1, payload)
+        place = self.number - self._checkpoint
+        record = (self.identity, self.number + 1, payload)
         try:
             self._disk.append(place, record)
         finally:
@@ -316,7 +326,8 @@ class HighWaterMark:
     """Replacement for `storage.high_water.HighWaterMark`."""
 
     def __init__(self, disk: Disk, path: Path) -> None:
-        self._disk, self.path = disk, path
+        self._disk = disk
+        self.path = path
 
     def read(self) -> tuple[int, int] | None:
         return self._disk.mark
@@ -330,7 +341,10 @@ class HighWaterMark:
 
 class Environment:
     def __init__(self, disk: Disk, tables: dict[bytes, Table], map_size: int, synced: bool) -> None:
-        self._disk, self._tables, self._map_size, self._synced = disk, tables, map_size, synced
+        self._disk = disk
+        self._tables = tables
+        self._map_size = map_size
+        self._synced = synced
         self.panicked = False
 
     def __enter__(self) -> Environment:
@@ -373,14 +387,18 @@ class Transaction:
         self, environment: Environment, disk: Disk, db: Table | None, write: bool, synced: bool
     ) -> None:
         self._environment = environment
-        self._disk, self._db, self._write, self._synced = disk, db, write, synced
+        self._disk = disk
+        self._db = db
+        self._write = write
+        self._synced = synced
         self._undo: list[tuple[Table, bytes, bytes | None]] = []
 
     def __enter__(self) -> Transaction:
         return self
 
     def __exit__(self, kind: Any, *_: Any) -> None:
-        undo, self._undo = self._undo, []
+        undo = self._undo
+        self._undo = []
         if kind is not None:
             take_back(undo)
         elif undo:
@@ -434,7 +452,8 @@ class Cursor:
     """A cursor. Its position is an index into the sorted keys, and iteration continues from there."""
 
     def __init__(self, transaction: Transaction, table: Table) -> None:
-        self._transaction, self._table = transaction, table
+        self._transaction = transaction
+        self._table = table
         self._at = 0
 
     def _there(self) -> bool:

@@ -31,7 +31,8 @@ class Operator(Caller):
         self._seen = 0
 
     def go_on(self) -> None:
-        cluster, chance = self.cluster, self.cluster.chance
+        cluster = self.cluster
+        chance = self.cluster.chance
         if self.stopped:
             return
         cluster.world.after(chance.expovariate(1 / cluster.order_every), self.go_on)
@@ -50,7 +51,8 @@ class Operator(Caller):
         return request
 
     def _words(self) -> list[bytes]:
-        cluster, chance = self.cluster, self.cluster.chance
+        cluster = self.cluster
+        chance = self.cluster.chance
         now = cluster.checks.configurations[-1][1]
         what = chance.choice(("ADD", "ADD", "PROMOTE", "REMOVE", "REMOVE", "TRANSFER"))
         if what == "REMOVE" and len(now.voters) <= 3 and chance.random() < 0.8:
@@ -112,7 +114,8 @@ class Joiner(Caller):
         self._ask(self._asking)
 
     def _ask(self, asking: int) -> None:
-        newcomer, chance = self._newcomer, self.cluster.chance
+        newcomer = self._newcomer
+        chance = self.cluster.chance
         if asking != self._asking or newcomer.process is not None or newcomer.dead or not newcomer.joins:
             return
         self.cluster.world.after(self.timeout_ms + 100, lambda: self._ask(asking))
@@ -127,7 +130,8 @@ class Joiner(Caller):
             self.send([Request([[b"RAFT", b"MEMBERS"]], None)])
 
     def take(self, request: Request) -> None:
-        reply, newcomer = request.replies[0], self._newcomer
+        reply = request.replies[0]
+        newcomer = self._newcomer
         if isinstance(reply, Error):
             must(str(reply).startswith(REFUSALS), f"{self.name} is told {reply}")
             asking = self._asking
@@ -138,7 +142,8 @@ class Joiner(Caller):
         else:
             self._asking += 1
             self.hang_up()
-            newcomer.told, newcomer.dead = parse_members(maps(reply)), False
+            newcomer.told = parse_members(maps(reply))
+            newcomer.dead = False
             self.cluster.start_later(newcomer, 5)
 
 

@@ -38,7 +38,8 @@ def replacements(
     seed: int, steady_ms: Callable[[], float], wall_ms: Callable[[], float]
 ) -> Mapping[object, object]:
     """Return the replacement for each module and function that depends on more than the seed."""
-    stopwatch, chance = Stopwatch(random.Random(f"{seed} stopwatch")), random.Random(seed)
+    stopwatch = Stopwatch(random.Random(f"{seed} stopwatch"))
+    chance = random.Random(seed)
     clocks = {
         "time": lambda: wall_ms() / 1000.0,
         "time_ns": lambda: int(wall_ms() * 1e6),

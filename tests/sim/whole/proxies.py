@@ -49,7 +49,8 @@ class Proxies:
     """The proxy of a run, its network, and the faults of that network."""
 
     def __init__(self, cluster: Cluster) -> None:
-        self.cluster, self.world = cluster, cluster.world
+        self.cluster = cluster
+        self.world = cluster.world
         self.chance = chance = cluster.knobs.chance("proxy")
         self.timeout_s = chance.choice((60.0, 60.0, 60.0, 0.4))
         ages_at_once = 2 * cluster.weather.clocks_off >= KEPT_MS  # a leader may advance the log's time so far
@@ -123,7 +124,8 @@ class Proxies:
         self.post(lambda: self._connect(computer, protocol))
 
     def _connect(self, computer: Computer, protocol: asyncio.Protocol) -> None:
-        process, life = computer.process, computer.life
+        process = computer.process
+        life = computer.life
         if process is None or process.stopping:
             protocol.connection_lost(OSError("Connection refused"))
             return
@@ -229,8 +231,10 @@ class Application(asyncio.Protocol):
     """A client of the proxy."""
 
     def __init__(self, proxies: Proxies, number: int) -> None:
-        self._proxies, self._chance = proxies, proxies.chance
-        self.name, self.key = f"application {number}", b"{proxy} list %d" % number
+        self._proxies = proxies
+        self._chance = proxies.chance
+        self.name = f"application {number}"
+        self.key = b"{proxy} list %d" % number
         self.is_stopped = False
         self._end: End | None = None
         self._reader: Any = None
@@ -245,7 +249,8 @@ class Application(asyncio.Protocol):
         self._unknown: set[bytes] = set()
 
     def go_on(self) -> None:
-        proxies, chance = self._proxies, self._chance
+        proxies = self._proxies
+        chance = self._chance
         if self.is_stopped:
             return
         proxies.world.after(chance.expovariate(1 / 40), self.go_on)
@@ -276,7 +281,8 @@ class Application(asyncio.Protocol):
 
     def _operation(self) -> list[list[bytes]]:
         self._number += 1
-        key, value = self.key, b"%b:%d" % (self.key[-1:], self._number)
+        key = self.key
+        value = b"%b:%d" % (self.key[-1:], self._number)
         kind, commands = self._chance.choice(
             (
                 ("push", [[b"RPUSH", key, value]]),

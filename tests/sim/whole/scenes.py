@@ -228,7 +228,8 @@ class Stage:
     """A sequence of scenes, with a connection for each role."""
 
     def __init__(self, cluster: Cluster, number: int) -> None:
-        self._cluster, self._prefix = cluster, f"own:{number}:"
+        self._cluster = cluster
+        self._prefix = f"own:{number}:"
         self._chance = chance = cluster.knobs.chance(f"stage {number}")
         self._actors = {role: Actor(cluster, f"actor {number}{role}", chance) for role in "ABCDX"}
         for role, actor in self._actors.items():  # limits of rates count by address
@@ -240,7 +241,8 @@ class Stage:
 
     def go_on(self) -> None:
         """Play the steps up to the next pause, without waiting for replies."""
-        cluster, chance = self._cluster, self._chance
+        cluster = self._cluster
+        chance = self._chance
         if any(actor.has_escaped for actor in self._actors.values()):
             self._steps = []
         if not self._steps:
@@ -256,7 +258,8 @@ class Stage:
         cluster.world.after(chance.expovariate(1 / self._pause_ms), self.go_on)
 
     def _begin(self) -> None:
-        cluster, chance = self._cluster, self._chance
+        cluster = self._cluster
+        chance = self._chance
         running = [each for each in cluster.computers.values() if each.process is not None]
         self._node = chance.choice([*running, *cluster.leaders()] or [self._node])
         if cluster.is_tight and chance.random() < 0.25:
@@ -268,7 +271,8 @@ class Stage:
 
     def _play(self, role: str, step: str) -> None:
         """Send a pipeline, or cause a fault. Faults happen only in the storm, and not in each scene."""
-        cluster, actor = self._cluster, self._actors[role]
+        cluster = self._cluster
+        actor = self._actors[role]
         if actor.computer is None:
             actor.connect([*cluster.leaders(), self._node][0] if role in "CD" else self._node)
         computer = actor.computer

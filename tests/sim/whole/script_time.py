@@ -50,7 +50,8 @@ class ScriptTime:
     @contextlib.contextmanager
     def applied(self) -> Iterator[None]:
         """Replace the clocks that scripts read during the block."""
-        call, poll = ScriptCalls.call, ScriptCalls.poll
+        call = ScriptCalls.call
+        poll = ScriptCalls.poll
 
         def timed_call(calls: ScriptCalls, args: Args) -> Reply:
             if self._chance.random() < self._slow_share:

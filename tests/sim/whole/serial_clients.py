@@ -41,7 +41,8 @@ class SerialRequest(Request):
 class SerialClient(Caller):
     def __init__(self, clients: SerialClients, name: str) -> None:
         super().__init__(clients.cluster, name)
-        self._workload, self._chance = clients.workload, clients.chance
+        self._workload = clients.workload
+        self._chance = clients.chance
         self._think_ms = clients.chance.choice((0.2, 2, 15))
         self._session: Session | None = None
         self._pipelines = 0
@@ -56,7 +57,8 @@ class SerialClient(Caller):
                 self._go_on_soon()
 
     def _move(self) -> None:
-        cluster, chance = self.cluster, self._chance
+        cluster = self.cluster
+        chance = self._chance
         leaders = cluster.leaders() if chance.random() < (0.3 if cluster.mode == "forward" else 0.7) else []
         self.open(chance.choice(leaders or [*cluster.computers.values()]), self._workload.session(self.name))
         if self.computer and self._session and self._session.proto == 3 and chance.random() < 0.3:
@@ -108,7 +110,8 @@ class SerialClients:
     """All such clients of one run."""
 
     def __init__(self, cluster: Cluster) -> None:
-        self.cluster, self.chance = cluster, cluster.knobs.chance("serial clients")
+        self.cluster = cluster
+        self.chance = cluster.knobs.chance("serial clients")
         scale = Scale(cluster.knobs.chance("scale"), **cluster.knobs.sizes)
         self.workload = Workload(self.chance, ("source", 6379), scale)
         self.clients = [SerialClient(self, f"client {number}") for number in range(CLIENTS)]
@@ -140,11 +143,13 @@ class SerialClients:
 
     def finish(self, members: list[Computer], redis: Path | None) -> None:
         """End a migration, read the whole state of a member, and let Redis judge all replies."""
-        world, workload = self.cluster.world, self.workload
+        world = self.cluster.world
+        workload = self.workload
         for client in self.clients:
             client.stop()
         world.run_until(world.now + 700)
-        last, session = SerialClient(self, "the last writer"), Session("the last writer", 0, 2)
+        last = SerialClient(self, "the last writer")
+        session = Session("the last writer", 0, 2)
         last.open(self.cluster.leaders()[0], session)
         world.run_until(world.now + 50)
         last.run(workload.last_write(session))

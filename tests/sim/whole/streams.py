@@ -40,7 +40,8 @@ class Streams:
         """Send a frame. Return False if there is no connection."""
         if to not in self._cluster.computers:  # as `Links.forward` does for a peer that it does not know
             return False
-        cluster, receiver = self._cluster, self._cluster.computers[to]
+        cluster = self._cluster
+        receiver = self._cluster.computers[to]
         stream = self._between(sender, receiver)
         if stream is None:
             return False
@@ -50,7 +51,8 @@ class Streams:
             self._break(stream)
         if stream.broken:  # the sender does not know it yet
             return True
-        now, delay = cluster.world.now, cluster.chance.expovariate(1 / cluster.weather.delay)
+        now = cluster.world.now
+        delay = cluster.chance.expovariate(1 / cluster.weather.delay)
         at = stream.arrives_at[to] = max(now + delay, stream.arrives_at.get(to, 0.0) + 0.001)
         cluster.world.after(at - now, lambda: self._arrive(stream, sender, receiver, frame))
         return True

@@ -125,7 +125,8 @@ class SequentialClient(asyncio.Protocol):
             self.take(reply)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._end, self.is_waiting = None, False
+        self._end = None
+        self.is_waiting = False
 
 
 class _Subscription:
@@ -169,8 +170,10 @@ class Listener(SequentialClient):
             series, number = reply[-1].split()
             must(tuple(reply) not in self._got, f"the listener gets {reply} twice")
             self._got.add(tuple(reply))
-            heard, first_due = self.subscriptions[key].heard, self.subscriptions[key].first_due.get(series)
-            last, heard[series] = heard.get(series), int(number)
+            heard = self.subscriptions[key].heard
+            first_due = self.subscriptions[key].first_due.get(series)
+            last = heard.get(series)
+            heard[series] = int(number)
             must(last in (None, int(number) - 1), f"the listener gets {reply} after number {last}")
             if last is None and first_due is not None:
                 must(int(number) <= first_due, f"the listener gets {reply} without number {first_due}")
@@ -178,7 +181,8 @@ class Listener(SequentialClient):
     def connection_lost(self, exc: Exception | None) -> None:
         super().connection_lost(exc)
         self.proxies.cluster.tell("the listener loses its connection")
-        self.subscriptions, self._got = {}, set()
+        self.subscriptions = {}
+        self._got = set()
 
     def check(self) -> None:
         # If only a new feed has a dead node's last messages, an end waits until the proxy gives up.
@@ -205,7 +209,8 @@ class Publisher(SequentialClient):
     def next_request(self) -> list[bytes]:
         session = self.proxies.proxy.shard.session.id
         self._series += not session or session != self._session  # only a session's messages are logged
-        self._session, self._number = session, self._number + 1
+        self._session = session
+        self._number = self._number + 1
         self._receivers = [*self._listener.subscriptions.values()] if session else []
         return [b"PUBLISH", CHANNEL, b"%d %d" % (self._series, self._number)]
 

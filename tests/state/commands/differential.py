@@ -24,6 +24,7 @@ def answers_agree(oracle: Oracle, sequence: list[Args], proto: int) -> None:
     ask_redis([b"SELECT", b"0"])
     for place, words in enumerate(sequence):
         args = written_out(words, place)
-        theirs, ours = answer(ask_redis, args), answer(ask_ironkv, args)
+        theirs = answer(ask_redis, args)
+        ours = answer(ask_ironkv, args)
         note(f"{args} -> {theirs!r}")
         assert agree(args, ours, theirs), f"{args}\n  Redis   {theirs!r}\n  IronKV  {ours!r}"

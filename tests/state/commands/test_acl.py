@@ -31,7 +31,8 @@ def test_snapshots_keep_users() -> None:
     assert encode_globals(users.keyspace) == empty, "what older versions wrote stays the same"
     users.do("ACL SETUSER b on >x ~a* %R~b* &c +@all -get (~z +set %W~q)")
     users.do("ACL SETUSER a nopass")
-    image, other = encode_globals(users.keyspace), Keyspace()
+    image = encode_globals(users.keyspace)
+    other = Keyspace()
     decode_globals(other, image)
     assert other.users == users.keyspace.users
     assert encode_globals(other) == image
@@ -42,7 +43,8 @@ def test_snapshots_keep_users() -> None:
 
 def test_fast_permission_check_allows_no_more_than_the_full_one() -> None:
     """Users and requests are random. The fast check must also allow some of the requests."""
-    rng, plain = random.Random(7), 0
+    rng = random.Random(7)
+    plain = 0
     rules = [
         "+@all", "-@all", "+@read", "+@write", "-set", "+get", "-@string", "+set", "~*", "~a*", "%R~b*",
         "%W~b*", "%R~c", "resetkeys", "~b?*", "~", "~\\\\a*", "(+@all ~d*)", "(+get %R~e*)", "+config|get",

@@ -31,7 +31,8 @@ def test_changes_are_counted_as_in_redis(oracle: Oracle) -> None:
         args = line.strip().encode().split(b" ")
         if args == [b""]:
             continue
-        before, ours_before = dirty(oracle), local.keyspace.changes
+        before = dirty(oracle)
+        ours_before = local.keyspace.changes
         oracle.ask(args)
         local.ask(list(args))
         changed = dirty(oracle) != before

@@ -37,7 +37,8 @@ def typed(raw: bytes) -> Any:
 
 def _typed(stream: IO[bytes]) -> Any:
     line = stream.readline()
-    kind, rest = line[:1].decode(), line[1:-2]
+    kind = line[:1].decode()
+    rest = line[1:-2]
     if kind == "$":
         return kind, stream.read(int(rest) + 2)[:-2] if rest != b"-1" else None
     if kind not in "*~%":
@@ -128,7 +129,8 @@ def test_arguments_are_those_of_redis(oracle: Oracle) -> None:
 
 def test_the_syntax_and_the_arguments_agree() -> None:
     for row in rows():
-        found, syntax = documented(row).get(b"arguments", []), documentation()[row.name].get("syntax", "")
+        found = documented(row).get(b"arguments", [])
+        syntax = documentation()[row.name].get("syntax", "")
         minimum = 1 + row.name.count("|") + sum(not argument.get(b"flags") for argument in found)
         assert row.subcommands or minimum <= row.minimum, f"{row.name}: {syntax}"
         words = re.findall(r"(?<![\w-])(?:[A-Z][A-Z0-9-]*|[=~*$])(?![\w-])", syntax)

@@ -30,7 +30,8 @@ from ironkv.state.rdb.extent import extent
 COUNT = 5_000
 SLOWER = 4
 """Factor by which a run may exceed its estimate on a slow or busy machine."""
-NOISE_NS, NOISE_BYTES = 1_000_000, 50_000
+NOISE_NS = 1_000_000
+NOISE_BYTES = 50_000
 
 SAMPLES = """
 APPEND str x; BITCOUNT str; BITFIELD new SET u8 80000000 1; BITFIELD_RO str GET u8 0; BITOP XOR new str str
@@ -209,7 +210,8 @@ def test_no_estimate_fails_for_unknown_sizes_or_odd_arguments(db: Database) -> N
 )
 def test_estimates_bound_the_unpacking_of_many_keys(line: str) -> None:
     """A packed value needs many times its memory while a command holds it."""
-    db, names = Keyspace().database(0), [b"%d" % number for number in range(300)]
+    db = Keyspace().database(0)
+    names = [b"%d" % number for number in range(300)]
     run(db, [b"RPUSH", b"numbers", *names])
     for name in names:
         run(db, [b"SADD", b"s" + name, *names[:127], b"1" + name])
@@ -235,7 +237,8 @@ def test_sort_counts_the_values_of_each_pattern(db: Database) -> None:
 
 def test_write_that_stores_makes_only_its_destination_unknown() -> None:
     for line in ("SUNIONSTORE d a b", "ZUNIONSTORE d 2 a b", "BITOP OR d a", "COPY a d", "SORT a STORE d"):
-        growths, args = Growths(), line.encode().split()
+        growths = Growths()
+        args = line.encode().split()
         growths.add(find(args), args)
         assert growths.by_key == {b"d": REPLACED}
 
@@ -260,7 +263,8 @@ def test_compressed_payload_counts_with_its_full_size() -> None:
 )
 def test_stored_strings_are_not_shared(line: str) -> None:
     """Shared strings take no memory until a restart, so `maxmemory` would not limit them."""
-    db, large = Keyspace().database(0), b"x" * (1 << 20)
+    db = Keyspace().database(0)
+    large = b"x" * (1 << 20)
     run(db, [b"SET", b"text", large])
     run(db, [b"SADD", b"members", large])
     run(db, line.encode().split() + [b"new"] * ("new" not in line))

@@ -102,7 +102,8 @@ def disordered(rng: Random, known: list[syntax.Syntax], keys: list[bytes]) -> Ar
 
 def _is_compared(args: Args) -> bool:
     """Return False for a request that would abort the transaction, or on which Redis 8.8 differs."""
-    name, words = args[0].upper(), set(map(bytes.upper, args))
+    name = args[0].upper()
+    words = set(map(bytes.upper, args))
     if name == b"SET" and b"GET" in words and words & {b"IFDEQ", b"IFDNE"}:
         return False  # Redis replies twice if the digest is malformed
     if name == b"HSETEX" and words & {b"NX", b"XX"}:
@@ -137,7 +138,8 @@ def in_one_moment(oracle: Oracle, sequence: list[Args], proto: int) -> tuple[int
 
 
 def comparable(args: Args, raw: bytes) -> Any:
-    name, reply = args[0].upper(), meaning(raw)
+    name = args[0].upper()
+    reply = meaning(raw)
     if isinstance(reply, ErrorReply):
         return raw
     if name == b"GET" and reply and reply.startswith(b"HYLL"):  # only Redis's PFCOUNT caches its result

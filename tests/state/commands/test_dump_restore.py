@@ -75,7 +75,8 @@ def test_restore_rejects_a_ttl_that_overflows_and_keeps_the_old_key() -> None:
 
 
 def test_restore_with_replace_sends_a_new_event() -> None:
-    local, told = Local(now_ms=1_000), []
+    local = Local(now_ms=1_000)
+    told = []
     local.keyspace.listener = lambda db, event, key: told.append(event)
     for _ in range(2):
         local.ask([b"RESTORE", b"k", b"0", dump(b"v"), b"REPLACE"])

@@ -107,7 +107,8 @@ def test_random_commands_send_the_same_events_as_in_redis(
         if args and args[0].upper() in CHOOSING and len(args) > 1:
             for ask in (local.ask, oracle.ask):
                 ask([b"DEL", args[1]])
-        ours, theirs = _meant(local.told), _meant(events.heard(oracle))
+        ours = _meant(local.told)
+        theirs = _meant(events.heard(oracle))
         local.told.clear()
         assert ours == theirs, f"{args}\n  Redis   {theirs}\n  IronKV  {ours}"
 

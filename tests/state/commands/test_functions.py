@@ -31,7 +31,8 @@ def listed(name: str) -> list[str]:
 
 def same(oracle: Oracle, local: Local, args: list[bytes], proto: int = 2) -> bytes:
     """Assert that both replies are equal, and return the reply."""
-    theirs, ours = oracle.ask(list(args), proto), local.ask(list(args), proto)
+    theirs = oracle.ask(list(args), proto)
+    ours = local.ask(list(args), proto)
     assert ours == theirs, f"{args}\n  Redis  {theirs!r}\n  IronKV {ours!r}"
     return ours
 
@@ -50,7 +51,8 @@ def test_libraries_load_as_in_redis(oracle: Oracle, proto: int) -> None:
         local = both(oracle)
         args = [b"FUNCTION", b"LOAD", HEAD + body.encode()]
         for request in (args, [b"FUNCTION", b"STATS"], [b"FCALL", b"f", b"0"]):
-            theirs, ours = oracle.ask(request, proto), local.ask(list(request), proto)
+            theirs = oracle.ask(request, proto)
+            ours = local.ask(list(request), proto)
             if ours != theirs:
                 differing.append(f"{body!r} {request[0]!r}\n  Redis  {theirs!r}\n  IronKV {ours!r}")
     assert not differing, "\n".join(differing)
@@ -69,7 +71,8 @@ def test_a_function_replies_as_in_redis(oracle: Oracle, proto: int) -> None:
         same(oracle, local, [b"FUNCTION", b"LOAD", library])
         for name in (b"FCALL", b"fcall_ro"):
             request = [name, b"f", b"2", b"k1", b"k2", b"a1"]
-            theirs, ours = oracle.ask(request, proto), local.ask(list(request), proto)
+            theirs = oracle.ask(request, proto)
+            ours = local.ask(list(request), proto)
             if ours != theirs:
                 differing.append(f"{name!r} {body!r}\n  Redis  {theirs!r}\n  IronKV {ours!r}")
     assert not differing, "\n".join(differing)
@@ -193,7 +196,8 @@ def test_random_function_commands_reply_as_in_redis(oracle: Oracle, sequence: li
     """If several names are wrong, Redis reports a random one."""
     local = both(oracle)
     for args in sequence:
-        ours, theirs = local.ask(list(args)), oracle.ask(args)
+        ours = local.ask(list(args))
+        theirs = oracle.ask(args)
         for kind in (b"-ERR Function ", b"-ERR Library "):
             if ours.startswith(kind) and theirs.startswith(kind):
                 ours = theirs
@@ -264,7 +268,8 @@ def test_snapshots_contain_libraries(local: Local) -> None:
         "redis.register_function{function_name='f', callback=function() return 7 end,"
         " flags={'no-writes'}, description='d'}",
     )
-    other, listing = Local(), [b"FUNCTION", b"LIST", b"WITHCODE"]
+    other = Local()
+    listing = [b"FUNCTION", b"LIST", b"WITHCODE"]
     other.keyspace = slot_codec.reread(local.keyspace)
     assert slot_codec.digest_of_keyspace(other.keyspace) == slot_codec.digest_of_keyspace(local.keyspace)
     assert other.ask(listing) == local.ask(listing)

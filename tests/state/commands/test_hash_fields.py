@@ -362,7 +362,9 @@ steps = st.lists(
 @given(steps)
 def test_time_alone_only_removes_expired_fields(steps: list[tuple[Args, int]]) -> None:
     """Purges do not change what clients see, and every kind of read agrees."""
-    local, naive, keys = Local(NOW_MS), Naive(), [b"a", b"b"]
+    local = Local(NOW_MS)
+    naive = Naive()
+    keys = [b"a", b"b"]
     for place, (words, after_ms) in enumerate(steps):
         local.reply(written_out(words, place))
         naive.read(local, keys)

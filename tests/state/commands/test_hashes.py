@@ -107,7 +107,9 @@ def test_scans_return_every_field_that_stays(
     hash_ = Hash(indexed=True)
     for number in sorted(start):
         hash_.set(b"%d" % number, b"")
-    always, found, cursor = set(hash_.fields()), set(), 0
+    always = set(hash_.fields())
+    found = set()
+    cursor = 0
     for happening in chain(rounds, repeat([])):
         cursor, pairs = hash_.scan(cursor, count)
         assert len(pairs) <= count

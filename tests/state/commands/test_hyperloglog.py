@@ -88,7 +88,8 @@ def test_sparse_form_has_the_registers_of_the_dense_one_however_they_are_spread(
     rng = Random(spread)
     sparse, dense = (hyperloglog.HyperLogLog(hyperloglog.EMPTY, limit) for limit in (1 << 20, 0))
     for _ in range(3_000):
-        index, value = rng.randrange(spread), rng.randint(1, 3)
+        index = rng.randrange(spread)
+        value = rng.randint(1, 3)
         assert sparse.raise_to(index, value) == dense.raise_to(index, value)
     assert sparse.encoded()[4] == hyperloglog.SPARSE
     assert hyperloglog.registers(sparse.encoded()) == hyperloglog.registers(dense.encoded())

@@ -21,11 +21,14 @@ def redis_walk(one: bytes, other: bytes) -> list[tuple[int, int]]:
     for i, a in enumerate(one, 1):
         for j, b in enumerate(other, 1):
             table[i][j] = table[i - 1][j - 1] + 1 if a == b else max(table[i - 1][j], table[i][j - 1])
-    i, j, matches = len(one), len(other), []
+    i = len(one)
+    j = len(other)
+    matches = []
     while i and j:
         if one[i - 1] == other[j - 1]:
             matches.append((i - 1, j - 1))
-            i, j = i - 1, j - 1
+            i = i - 1
+            j = j - 1
         elif table[i - 1][j] > table[i][j - 1]:
             i -= 1
         else:

@@ -60,7 +60,8 @@ def test_progress_of_groups_is_that_of_redis(oracle: Oracle, writes: list[str]) 
 )
 def test_new_orders_of_arguments_need_the_level(older: str, newer: str) -> None:
     keyspace = Keyspace()
-    old, new = older.encode().split(), newer.encode().split()
+    old = older.encode().split()
+    new = newer.encode().split()
     find(old).verify(old, keyspace)
     with pytest.raises(CommandError, match="needs feature level"):
         find(new).verify(new, keyspace)

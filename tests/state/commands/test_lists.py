@@ -84,7 +84,8 @@ def test_lists_behave_like_python_lists(steps: list[Any], block: int) -> None:
         patch.setattr(lists, "BLOCK", block)
         patch.setattr(encoding_limits, "active", EncodingLimits(list_size=-1))
         patch.setattr(lists, "SIZED_MAX", 200)
-        value, model = List(), list[bytes]()
+        value = List()
+        model = list[bytes]()
         for step in steps:
             _do(value, model, *step)
             assert list(value) == model

@@ -40,6 +40,7 @@ def test_newer_commands_reply_as_scripts(oracle: Oracle, sequence: list[tuple[Ar
     for place, (words, script) in enumerate(sequence):
         args = written_out(words, place)
         asked = args if script is None else [b"EVAL", script.encode(), b"0", *args[1:]]
-        theirs, ours = answer(oracle.ask, asked), answer(local.ask, args)
+        theirs = answer(oracle.ask, asked)
+        ours = answer(local.ask, args)
         note(f"{args} -> {theirs!r}")
         assert agree(args, ours, theirs), f"{args}\n  script  {theirs!r}\n  IronKV  {ours!r}"

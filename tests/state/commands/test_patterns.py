@@ -15,7 +15,8 @@ from tests.state.commands.wire import meaning
 
 def stringmatchlen(pattern: bytes, string: bytes) -> bool:
     """Match as in Redis 7.2's util.c, line by line (case-sensitive). `p` and `s` are the C pointers."""
-    p, s = 0, 0
+    p = 0
+    s = 0
 
     def at(place: int) -> int:
         return pattern[place] if place < len(pattern) else 0  # the NUL after every sds
@@ -134,7 +135,8 @@ def test_patterns_with_many_stars_are_fast(pattern: bytes) -> None:
 
 def test_patterns_with_too_many_stars_match_nothing(oracle: Oracle) -> None:
     for stars, expected in ((1_000, True), (1_001, False)):
-        name, pattern = b"a" * stars, b"*a" * stars
+        name = b"a" * stars
+        pattern = b"*a" * stars
         assert bool(matcher(pattern)(name)) is expected
         oracle.ask([b"FLUSHALL"])
         oracle.ask([b"SET", name, b""])

@@ -55,14 +55,16 @@ CALLS = 40
 
 @pytest.mark.parametrize("seed", range(25))
 def test_random_lua_calls_reply_as_in_redis(oracle: Oracle, seed: int) -> None:
-    rng, local = random.Random(seed), Local()
+    rng = random.Random(seed)
+    local = Local()
     differing = []
     for _ in range(CALLS):
         arguments = ", ".join(rng.choice(VALUES) for _ in range(rng.choice([0, 1, 1, 2, 2, 3, 4])))
         call = f"{rng.choice(FUNCTIONS)}({arguments})"
         script = f"{SHOW} return all(pcall(function() local a, b, c, d = {call} return a, b, c, d end))"
         request = [b"EVAL", script.encode(), b"0"]
-        theirs, ours = oracle.ask(request), local.ask(list(request))
+        theirs = oracle.ask(request)
+        ours = local.ask(list(request))
         if b"nan" in ours:
             continue  # its sign depends on the C library
         if ours != theirs:
@@ -104,16 +106,19 @@ def table(rng: random.Random, depth: int) -> str:
 
 @pytest.mark.parametrize("seed", range(10))
 def test_random_results_reply_as_in_redis(oracle: Oracle, seed: int) -> None:
-    rng, local = random.Random(seed), Local()
+    rng = random.Random(seed)
+    local = Local()
     for command in STATE:
         assert oracle.ask(command.encode().split()) == local.ask(command.encode().split())
     differing = []
     for _ in range(10 * CALLS):
-        proto, result = rng.choice([2, 3]), rng.choice(["t", "{t}", "#t", "{unpack(t)}", "cmsgpack.pack(t)"])
+        proto = rng.choice([2, 3])
+        result = rng.choice(["t", "{t}", "#t", "{unpack(t)}", "cmsgpack.pack(t)"])
         change = rng.choice(["", "", "t[#t + 1] = 'last'", "t[1] = 'first'", "t.ok = 'late'", "t[2] = nil"])
         script = f"redis.setresp({rng.choice([2, 3])}) local t = {table(rng, 3)} {change} return {result}"
         request = [b"EVAL", script.encode(), b"0"]
-        theirs, ours = oracle.ask(request, proto), local.ask(list(request), proto)
+        theirs = oracle.ask(request, proto)
+        ours = local.ask(list(request), proto)
         if ours != theirs:
             differing.append(f"{script}\n  Redis  {theirs[:200]!r}\n  IronKV {ours[:200]!r}")
     assert not differing, "\n".join(differing[:5])

@@ -39,7 +39,9 @@ def test_scans_return_every_key_that_stays(
     local = Local(now_ms=1_000)
     for key in sorted(start):
         local.reply([b"SET", key, b"x"])
-    always, found, cursor = set(local.reply([b"KEYS", b"*"])), set(), b"0"
+    always = set(local.reply([b"KEYS", b"*"]))
+    found = set()
+    cursor = b"0"
     for happening in chain(rounds, repeat([])):  # the last calls run without changes
         cursor, names = local.reply([b"SCAN", cursor, b"COUNT", count])
         found.update(names)
@@ -53,7 +55,8 @@ def test_scans_return_every_key_that_stays(
 
 
 def _scan(local: Local, *options: bytes) -> list[bytes]:
-    found, cursor = [], b"0"
+    found = []
+    cursor = b"0"
     while True:
         cursor, names = local.reply([b"SCAN", cursor, *options])
         found += names

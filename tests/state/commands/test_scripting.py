@@ -42,7 +42,8 @@ def test_a_script_replies_as_in_redis(oracle: Oracle, name: str, proto: int) -> 
         if b"redis." in args[1]:  # it may see keys of the scripts before it
             for ask in (oracle.ask, local.ask):
                 ask([b"FLUSHALL"], proto)
-        theirs, ours = oracle.ask(args, proto), local.ask(list(args), proto)
+        theirs = oracle.ask(args, proto)
+        ours = local.ask(list(args), proto)
         if ours != theirs:
             differing.append(f"{args[1]!r}\n  Redis  {theirs!r}\n  IronKV {ours!r}")
     assert not differing, "\n".join(differing)
@@ -205,7 +206,8 @@ def test_scripts_do_not_share_lua_state(local: Local) -> None:
 
 def test_random_numbers_differ_in_every_run(local: Local) -> None:
     """This also holds after a run that set the seed."""
-    script, seeded = "return math.random(1000000000)", "math.randomseed(7) return math.random(1000000000)"
+    script = "return math.random(1000000000)"
+    seeded = "math.randomseed(7) return math.random(1000000000)"
     found = (
         [run(local, script) for _ in range(4)] + [run(local, seeded) for _ in range(2)] + [run(local, script)]
     )

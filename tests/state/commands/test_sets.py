@@ -122,7 +122,9 @@ def test_scans_return_every_member_that_stays(
     set_ = Set(b"hashtable")
     for number in sorted(start):
         set_.add(b"%d" % number)
-    always, found, cursor = set(set_), set(), 0
+    always = set(set_)
+    found = set()
+    cursor = 0
     for happening in chain(rounds, repeat([])):
         cursor, members = set_.scan(cursor, count)
         assert len(members) <= count

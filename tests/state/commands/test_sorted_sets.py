@@ -98,7 +98,8 @@ def test_sorted_sets_behave_like_sorted_lists(steps: list[Any], block: int, list
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(zsets, "BLOCK", block)
         patch.setattr(encoding_limits, "active", EncodingLimits(zset_entries=listpack_most))
-        zset, model = SortedSet(), dict[bytes, float]()
+        zset = SortedSet()
+        model = dict[bytes, float]()
         for step in steps:
             _do(zset, model, *step)
             check_invariants(zset)
@@ -160,7 +161,9 @@ def test_scans_return_every_member_that_stays() -> None:
         zset = SortedSet()
         for n in range(300):
             zset.set(b"%d" % n, float(rng.randrange(9)))
-        always, found, cursor = {name for name, _ in zset.by_position()}, set(), 0
+        always = {name for name, _ in zset.by_position()}
+        found = set()
+        cursor = 0
         while True:
             cursor, scored = zset.scan(cursor, 10)
             found.update(name for name, _ in scored)
@@ -176,7 +179,8 @@ def test_scans_return_every_member_that_stays() -> None:
 
 def test_blocks_are_split_and_merged_again() -> None:
     rng = Random(7)
-    zset, members = SortedSet(), [b"%d" % n for n in range(5_000)]
+    zset = SortedSet()
+    members = [b"%d" % n for n in range(5_000)]
     for member in rng.sample(members, len(members)):
         zset.set(member, float(len(member)))
         zset.rank(member)

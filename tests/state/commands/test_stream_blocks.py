@@ -74,7 +74,9 @@ def test_entries_behave_like_a_dict(steps: list[Any], maximum: int, size: int, f
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(stream_blocks, "FRESH_PART", fresh_part)
         patch.setattr(encoding_limits, "active", EncodingLimits(stream_entries=maximum, stream_bytes=size))
-        entries, model, top = Entries(), Model(), 0
+        entries = Entries()
+        model = Model()
+        top = 0
         for step in steps:
             top = _do(entries, model, top, *step)
             check_invariants(entries)
@@ -91,7 +93,9 @@ def test_blocks_do_not_depend_on_when_entries_are_packed(steps: list[Any], limit
     """After a restart from a snapshot, all entries are packed. Later trims must remove the same ones."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(stream_blocks, "FRESH_PART", 1)
-        entries, restored, top = Entries(), Entries(), 0
+        entries = Entries()
+        restored = Entries()
+        top = 0
         for step, maximum in zip(steps, limits, strict=False):
             patch.setattr(encoding_limits, "active", EncodingLimits(stream_entries=maximum))
             for twin in entries, restored:
@@ -123,7 +127,8 @@ def _do(entries: Entries, model: Model, top: Id, what: str, *given: Any) -> Id:
                 order[: place % len(order)] if order else [],
             )
         case "look", [one, other] if order:
-            low, high = order[one % len(order)] - one % 2, order[other % len(order)] + other % 2
+            low = order[one % len(order)] - one % 2
+            high = order[other % len(order)] + other % 2
             found = [(id_, model[id_]) for id_ in order if low <= id_ <= high]
             assert list(entries.between(low, min(high, ID_MAX))) == found
             assert list(entries.between_backwards(low, min(high, ID_MAX))) == found[::-1]
@@ -165,7 +170,8 @@ def test_radix_tree_nodes_are_counted_as_in_redis(oracle: Oracle, seed: int) -> 
     try:
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(encoding_limits, "active", EncodingLimits(stream_entries=1))
-            id_, ids = 0, []
+            id_ = 0
+            ids = []
             for _ in range(150):
                 id_ += 1 << rng.randrange(20 + 30 * seed)
                 ids.append(id_)
@@ -214,7 +220,8 @@ AFTER = [
 
 @pytest.mark.parametrize("maximum", [1, 100, 4_096])
 def test_streams_rebuilt_from_pieces_behave_like_the_original(maximum: int) -> None:
-    original, other = _busy(), _busy()
+    original = _busy()
+    other = _busy()
     slot = slot_of(b"a")
     stream = other.db.values[slot][b"a"]
     pieces = list(stream.pieces(maximum))

@@ -17,7 +17,8 @@ def read_reply(stream: IO[bytes]) -> tuple[bytes, Any]:
     line = stream.readline()
     if not line.endswith(b"\r\n"):
         raise EOFError("the connection ended within a reply")
-    kind, rest = line[:1], line[1:-2]
+    kind = line[:1]
+    rest = line[1:-2]
     if kind in b"$=" and rest != b"-1":
         body = stream.read(int(rest) + 2)
         return line + body, body[:-2]

@@ -118,7 +118,8 @@ def effects_suffice(before: list[Args], scripted: list[Args]) -> None:
         local.reply(written_out(words, place))
     keyspace = local.keyspace
     was = contents(keyspace)
-    draft, context = Draft(keyspace, NOW_MS, 7), Context()
+    draft = Draft(keyspace, NOW_MS, 7)
+    context = Context()
     for place, words in enumerate(scripted):
         write(draft.database(0), written_out(words, place), context)
     assert contents(keyspace) == was, "the keyspace below was changed"
@@ -144,6 +145,7 @@ def test_a_write_that_fails_has_changed_nothing(steps: tuple[list[Args], list[Ar
     draft = Draft(local.keyspace, NOW_MS, 7)
     shown = contents(draft)
     for place, words in enumerate(scripted):
-        has_succeeded, was = write(draft.database(0), written_out(words, place), Context()), shown
+        has_succeeded = write(draft.database(0), written_out(words, place), Context())
+        was = shown
         shown = contents(draft)
         assert has_succeeded or shown == was

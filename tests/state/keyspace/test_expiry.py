@@ -47,7 +47,8 @@ class CalendarAgainstDict(RuleBasedStateMachine):
 
     @initialize(crowd=st.sampled_from(CROWDS))
     def choose_crowd(self, crowd: int) -> None:
-        self.usual_crowd, expiry.CROWD = expiry.CROWD, crowd
+        self.usual_crowd = expiry.CROWD
+        expiry.CROWD = crowd
 
     def teardown(self) -> None:
         expiry.CROWD = self.usual_crowd
@@ -103,7 +104,8 @@ TestCalendar = CalendarAgainstDict.TestCase
     st.integers(1, 4),
 )
 def test_many_small_purges_take_the_same_keys_as_one(pairs: list[tuple[bytes, int]], maximum: int) -> None:
-    one, other = ExpiryIndex(), ExpiryIndex()
+    one = ExpiryIndex()
+    other = ExpiryIndex()
     for key, deadline in pairs:
         one.add(key, deadline)
     for key, deadline in reversed(pairs):

@@ -24,7 +24,8 @@ def check(keyspace: Keyspace) -> None:
     for database in keyspace.used():
         pairs: dict[bytes, int] = {}
         for slot in SLOTS_OF_KEYS:
-            values, deadlines = database.values[slot], database.deadlines[slot] or {}
+            values = database.values[slot]
+            deadlines = database.deadlines[slot] or {}
             assert deadlines.keys() <= values.keys(), "K1"
             assert all(slot_of(key) == slot for key in values)
             assert None not in values.values(), "K3"

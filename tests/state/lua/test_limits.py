@@ -61,7 +61,8 @@ def test_an_exception_in_a_command_ends_a_run() -> None:
 
 def test_a_run_is_polled_often() -> None:
     """The caller is polled at least 100 times per second of processor time."""
-    caller, began = Echo(0.5), time.thread_time()
+    caller = Echo(0.5)
+    began = time.thread_time()
     with pytest.raises(Ended):
         run(interpreter, "local n = 0 while true do n = n + 1 end", caller=caller)
     assert caller.polls > 100 * (time.thread_time() - began)
@@ -155,7 +156,8 @@ def test_host_copies_no_more_arguments_than_fit_into_lua(source: str) -> None:
 @pytest.mark.parametrize("source", ["redis.call('GET', 'k')", "redis.call('MGET', 'k')[1]"])
 def test_hook_runs_more_often_after_a_large_reply(source: str) -> None:
     """Each addition reads the whole string, and allocates nothing that would start the garbage collector."""
-    interpreter, began = Interpreter("7.2.4"), time.thread_time()
+    interpreter = Interpreter("7.2.4")
+    began = time.thread_time()
     with pytest.raises(Ended):
         run(interpreter, f"local s = {source} while true do local n = s + 1 end", caller=Large(RUN_S))
     assert time.thread_time() - began < PROCESSOR_S
@@ -179,7 +181,8 @@ def test_a_script_thread_does_not_block_a_busy_one() -> None:
 
     thread = threading.Thread(target=work, daemon=True)
     thread.start()
-    deadline, turns = time.monotonic() + 30, 0
+    deadline = time.monotonic() + 30
+    turns = 0
     while thread.is_alive() and time.monotonic() < deadline:
         turns += 1
     assert outcomes == [7, "ended"]
@@ -221,7 +224,8 @@ def test_a_run_may_end_while_its_function_is_looked_up() -> None:
     source = b"""for i = 1, 1000 do
         redis.register_function('f' .. i, function() for _ = 1, i % 7 do end return i end)
     end"""
-    fresh, late = Interpreter("7.2.4"), Echo(-1)
+    fresh = Interpreter("7.2.4")
+    late = Echo(-1)
     for library in range(20):
         sha = b"%d" % library
         assert fresh.call(b"f1", sha, source, [], [], Echo(60)) == 1

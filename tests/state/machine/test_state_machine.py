@@ -109,7 +109,8 @@ def test_failed_handler_leaves_the_same_state_on_all_replicas(
         raise ZeroDivisionError
 
     monkeypatch.setitem(WRITE_HANDLERS, b"INCR", half_done)
-    one, other = StateMachine(), StateMachine()
+    one = StateMachine()
+    other = StateMachine()
     with caplog.at_level(logging.CRITICAL, "ironkv.state.machine.state_machine"):
         first = [run(m, 5, "SET a 1", "INCR b", "APPEND a x") for m in (one, other)]
     assert [str(replies[1]) for replies in first] == ["ERR internal error, see the node's log"] * 2
@@ -182,7 +183,8 @@ some_items = st.lists(
 @given(st.lists(st.tuples(st.integers(0, 3000), some_items), max_size=12))
 def test_leader_and_replica_reach_the_same_state(log: list[tuple[int, list[str | int]]]) -> None:
     """The leader applies the clients' commands, and the replica applies the encoded entry."""
-    leader, replica = StateMachine(), StateMachine()
+    leader = StateMachine()
+    replica = StateMachine()
     stamp = 0
     for index, (later, items) in enumerate(log, 1):
         stamp += later
@@ -227,12 +229,10 @@ WORDS = [b"1", b"23", b"x", b"-7", b"y" * 70, b"1000000", b"z" * 900]
 
 def in_a_row(rng: random.Random) -> list[list[bytes]]:
     """Return some calls of one command on one key, mostly plain ones."""
-    name, key = (
-        rng.choice(
-            (b"LPUSH", b"RPUSH", b"LPOP", b"RPOP", b"SADD", b"HSET", b"ZADD", b"MSET", b"SET", b"SETEX")
-        ),
-        rng.choice((b"a", b"b")),
+    name = rng.choice(
+        (b"LPUSH", b"RPUSH", b"LPOP", b"RPOP", b"SADD", b"HSET", b"ZADD", b"MSET", b"SET", b"SETEX")
     )
+    key = rng.choice((b"a", b"b"))
     if name == b"SET":
         return several_sets(rng)
     if name == b"SETEX":
@@ -281,7 +281,9 @@ def several_sets_with_deadline(rng: random.Random) -> list[list[bytes]]:
     times = [b"1", b"2", b"9", b"300000", b"700000000"]
     calls = []
     for _ in range(rng.choice((1, 3, 5, 30, 600))):
-        key, value, time = rng.choice(keys), rng.choice(WORDS), rng.choice(times[: rng.choice((1, 5))])
+        key = rng.choice(keys)
+        value = rng.choice(WORDS)
+        time = rng.choice(times[: rng.choice((1, 5))])
         calls.append(
             [form, key, time, value] if form.endswith(b"SETEX") else [b"SET", key, value, form, time]
         )
@@ -308,7 +310,8 @@ def test_bulk_and_single_execution_have_equal_results(seed: int) -> None:
     The follower has no deferred replies, so it applies runs in bulk.
     """
     rng = random.Random(seed)
-    leader, follower = StateMachine(), StateMachine()
+    leader = StateMachine()
+    follower = StateMachine()
     if seed % 2:
         leader.keyspace.listener = lambda database, event, key: None
     for stamp_ms in range(1, 15):

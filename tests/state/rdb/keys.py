@@ -99,7 +99,8 @@ def seen(ask: Ask, key: bytes) -> list[Any]:
     def asked(*words: bytes) -> Any:
         return meaning(ask(list(words)))
 
-    kind, encoding = asked(b"TYPE", key), asked(b"OBJECT", b"ENCODING", key)
+    kind = asked(b"TYPE", key)
+    encoding = asked(b"OBJECT", b"ENCODING", key)
     found: list[Any] = [kind, encoding, asked(b"PEXPIRETIME", key)]
     if kind == b"string":
         found.append(asked(b"GET", key))

@@ -38,7 +38,8 @@ def test_payloads_are_exchanged_with_redis(oracle: Oracle, maker: Any, size: int
         _made_alike(oracle, local, maker(b"k", Random(seed), size))
         if not meaning(oracle.ask([b"EXISTS", b"k"])):
             continue
-        theirs, ours = meaning(oracle.ask([b"DUMP", b"k"])), meaning(local.ask([b"DUMP", b"k"]))
+        theirs = meaning(oracle.ask([b"DUMP", b"k"]))
+        ours = meaning(local.ask([b"DUMP", b"k"]))
         oracle.ask([b"RESTORE", b"k", b"0", theirs, b"REPLACE"])  # loading may choose a smaller encoding
         expected = seen(oracle.ask, b"k")
         assert local.ask([b"RESTORE", b"theirs", b"0", theirs]) == b"+OK\r\n"

@@ -15,7 +15,8 @@ from tests.state.commands.local import Local
 from tests.state.rdb.test_hostile import sealed
 
 NOW_MS = 1_700_000_000_000
-SOON, LATER = NOW_MS + 5_000, NOW_MS + 90_000
+SOON = NOW_MS + 5_000
+LATER = NOW_MS + 90_000
 
 BODIES = {
     "24": b"\x18" + pack("<q", SOON) + b"\x03" + b"\x00" + string(b"a") + string(b"1")
@@ -65,7 +66,8 @@ def test_payload_has_field_deadlines(longest: int, kind: int) -> None:
 
 
 def test_file_has_field_deadlines() -> None:
-    local, out = Local(now_ms=NOW_MS), io.BytesIO()
+    local = Local(now_ms=NOW_MS)
+    out = io.BytesIO()
     local.do("HSETEX h PX 5000 FIELDS 1 a 1")
     file.write(out, [(0, b"h", local.db.find(b"h"), None)], version=12)
     out.seek(0)
@@ -107,7 +109,8 @@ def _flipped(body: bytes, place: int, mask: int) -> bytes:
 
 
 def test_large_hash_is_imported_in_parts_with_its_deadlines() -> None:
-    local, other = Local(now_ms=NOW_MS), Local(now_ms=NOW_MS)
+    local = Local(now_ms=NOW_MS)
+    other = Local(now_ms=NOW_MS)
     pairs = [b"%d" % number for number in range(6_000)]
     local.ask([b"HSETEX", b"h", b"PX", b"5000", b"FIELDS", b"3000", *pairs])
     local.do("HPERSIST h FIELDS 1 8")

@@ -91,7 +91,8 @@ def _short_waits(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _source(seed: int, count: int = 60) -> Local:
-    local, chance = Local(now_ms=1_700_000_000_000), Random(seed)
+    local = Local(now_ms=1_700_000_000_000)
+    chance = Random(seed)
     for number in range(count):
         local.index = number // 40
         for command in making(b"key:%d" % number, chance):
@@ -125,7 +126,9 @@ def test_every_key_arrives_once_whatever_breaks(
 ) -> None:
     monkeypatch.setattr(import_target, "WHOLE_MAX", whole_max)
     monkeypatch.setattr(import_target, "PART_ITEMS", 40)
-    source, nodes, chance = _source(seed), Nodes(), Random(seed)
+    source = _source(seed)
+    nodes = Nodes()
+    chance = Random(seed)
     faults = ["lost before", "lost after", "unknown", "not leader", "down"]
     nodes.faults = lambda: chance.choice(faults) if nodes.connections and chance.random() < 0.01 else ""
     done = _import(nodes, list(items(source.keyspace)), replace=replace)
@@ -135,7 +138,8 @@ def test_every_key_arrives_once_whatever_breaks(
 
 
 def test_an_import_that_is_repeated_writes_only_what_is_missing() -> None:
-    source, nodes = _source(1), Nodes()
+    source = _source(1)
+    nodes = Nodes()
     keys = list(items(source.keyspace))
     first = _import(nodes, keys[:40])
     assert (first.written, nodes.writes) == (40, 40)
@@ -177,7 +181,8 @@ def test_a_key_that_costs_two_leaders_ends_the_import(
 ) -> None:
     monkeypatch.setattr(import_target, "WHOLE_MAX", whole_max)
     monkeypatch.setattr(import_target, "TIMEOUT_S", 1.0)
-    source, nodes = Local(), Nodes()
+    source = Local()
+    nodes = Nodes()
     source.ask([b"SET", b"k", b"v"])
     execute = nodes.execute
 

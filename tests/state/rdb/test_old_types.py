@@ -21,11 +21,15 @@ NUMBERS = [
 
 
 def ziplist(items: list[bytes]) -> bytes:
-    body, before, tail = b"", 0, 10
+    body = b""
+    before = 0
+    tail = 10
     for item in items:
         entry = bytes((before,)) if before < 254 else b"\xfe" + pack("<I", before)
         entry += _ziplist_content(item)
-        tail, body, before = 10 + len(body), body + entry, len(entry)
+        tail = 10 + len(body)
+        body = body + entry
+        before = len(entry)
     return pack("<IIH", len(body) + 11, tail, len(items)) + body + b"\xff"
 
 
@@ -78,7 +82,8 @@ BODIES = {
 
 @pytest.mark.parametrize("name", BODIES)
 def test_old_types_are_read_as_redis_reads_them(oracle: Oracle, name: str) -> None:
-    local, whole = Local(), sealed(BODIES[name], version=6)
+    local = Local()
+    whole = sealed(BODIES[name], version=6)
     oracle.ask([b"FLUSHALL"])
     for ask in (oracle.ask, local.ask):
         assert ask([b"RESTORE", b"k", b"0", whole]) == b"+OK\r\n"

@@ -32,7 +32,8 @@ LATER_MS = 4_102_444_800_000
 
 
 def _many_keys() -> Local:
-    local, chance = Local(now_ms=1_700_000_000_000), Random(3)
+    local = Local(now_ms=1_700_000_000_000)
+    chance = Random(3)
     for number in range(120):
         local.index = number % 2 * 3
         key = b"key:%d" % number
@@ -70,7 +71,8 @@ def test_file_is_imported_into_a_node_and_exported_again(
 ) -> None:
     local = _many_keys()
     expected = _all_of(local)
-    source, target = _written(tmp_path / "in.rdb", local.keyspace), tmp_path / "out.rdb"
+    source = _written(tmp_path / "in.rdb", local.keyspace)
+    target = tmp_path / "out.rdb"
     with Cluster(1, parent=tmp_path) as cluster:
         node = cluster.nodes[0]
         address = ["--host", node.settings.host, "--port", str(node.settings.port), "--json"]
@@ -230,7 +232,8 @@ def test_import_through_a_follower_finds_the_leader(
     ids=["string", "list"],
 )
 def test_large_value_is_sent_in_parts(value: Value) -> None:
-    local, command = Local(), [b"APPEND", b"k", value]
+    local = Local()
+    command = [b"APPEND", b"k", value]
     if isinstance(value, list):
         command = [b"RPUSH", b"k", *value]
     local.ask(command)
@@ -239,7 +242,8 @@ def test_large_value_is_sent_in_parts(value: Value) -> None:
 
 @pytest.mark.parametrize("name", ["SADD", "HSET", "ZADD"])
 def test_large_collection_is_sent_in_parts(name: str) -> None:
-    local, chance = Local(), Random(1)
+    local = Local()
+    chance = Random(1)
     for _ in range(30):
         words = [b"%d" % chance.randrange(10**9) for _ in range(1_000)]
         local.ask([name.encode(), b"k", *words])
@@ -247,7 +251,8 @@ def test_large_collection_is_sent_in_parts(name: str) -> None:
 
 
 def _goes_in_parts(local: Local) -> None:
-    other, count = Local(), 0
+    other = Local()
+    count = 0
     for part in import_target.parts(b"k", local.db.find(b"k")):
         assert not other.ask(part).startswith(b"-")
         assert sum(map(len, part)) < 2 * import_target.PART_BYTES

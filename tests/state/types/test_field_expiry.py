@@ -37,7 +37,8 @@ def half_expired() -> tuple[Database, Watched]:
     """Return a database with a hash `h`. Half of its fields have expired, and are not removed yet."""
     keyspace = Keyspace()
     keyspace.advance(NOW_MS)
-    database, hash_ = keyspace.database(0), ExpiringHash(indexed=True)
+    database = keyspace.database(0)
+    hash_ = ExpiringHash(indexed=True)
     for n in range(MANY):
         hash_.set(b"%d" % n, b"v")
     hash_.deadlines = Deadlines({b"%d" % n: NOW_MS + (n - MANY // 2) * 10 + 5 for n in range(1, MANY)})

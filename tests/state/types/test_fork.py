@@ -88,7 +88,8 @@ def change_list(items: Any, action: str, where: Any) -> Any:
 @settings(max_examples=EXAMPLES, deadline=None)
 @given(st.lists(st.integers(), max_size=12), st.lists(list_steps, max_size=12))
 def test_an_overlay_of_a_list_behaves_like_a_list(base: list[int], steps: list[tuple[str, Any]]) -> None:
-    before, plain = base[:], base[:]
+    before = base[:]
+    plain = base[:]
     with small_parts():
         items = OverlayList(base)
         for action, where in steps:
@@ -131,7 +132,8 @@ def test_an_overlay_of_a_dict_behaves_like_a_dict_in_the_same_order(
     keys: list[int], steps: list[tuple[str, int]]
 ) -> None:
     base = {key: -key for key in keys}
-    before, plain = list(base.items()), base.copy()
+    before = list(base.items())
+    plain = base.copy()
     items = OverlayDict(base)
     for value, (action, key) in enumerate(steps):
         assert change_dict(items, action, key, value) == change_dict(plain, action, key, value)
@@ -280,7 +282,8 @@ def _group(stream: Stream, number: int) -> Group:
 
 def _hold(stream: Stream, one: int, other: int) -> None:
     """Make an entry pending, or hand it over to another consumer."""
-    group, id_ = _group(stream, one), _id(stream, other)
+    group = _group(stream, one)
+    id_ = _id(stream, other)
     consumer = group.consumers[word(one % 3 + 1)]
     pending = group.pending.get(id_)
     if pending is None:
@@ -369,7 +372,8 @@ def check_forks(kind: str, size: int, generations: list[list[tuple[int, int, int
     value = original = build(size)
     for taken in generations:
         before = held(value)
-        fork, copy = value.fork(), value.copy()
+        fork = value.fork()
+        copy = value.copy()
         assert held(fork) == held(copy) == before
         take_steps(actions, taken, fork, copy)
         assert held(fork.copy()) == held(copy)
@@ -402,7 +406,8 @@ def test_indexes_of_a_list_do_not_depend_on_its_copies() -> None:
     with small_parts():
         original = a_list(40)
         assert original[20] == word(20)
-        copy, fork = original.copy(), original.fork()
+        copy = original.copy()
+        fork = original.fork()
         fork.push_right([b"last"])
         fork.take_left(1)
         assert [fork[place] for place in range(40)] == [*fork]
@@ -464,7 +469,8 @@ def test_commands_have_the_same_effect_on_forks_and_copies(before: list[Args], a
         for place, command in enumerate(before):
             original.reply(written_out(command, place))
         image = state(original.keyspace)
-        fork, copy = derived(original, forked=True), derived(original, forked=False)
+        fork = derived(original, forked=True)
+        copy = derived(original, forked=False)
         for place, command in enumerate(after):
             args = written_out(command, place)
             assert fork.ask(args) == copy.ask(args), args

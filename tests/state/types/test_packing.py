@@ -76,7 +76,8 @@ def few_unpacked(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize(("line", "encoding"), FORMS.items())
 def test_both_forms_have_the_same_image(line: str, encoding: bytes) -> None:
     keyspace = applied(line).keyspace
-    structure, image = stored(keyspace), state(keyspace)
+    structure = stored(keyspace)
+    image = state(keyspace)
     keyspace.pack_oldest()
     for each in (keyspace, slot_codec.reread(keyspace)):
         value = stored(each)
@@ -148,7 +149,8 @@ def _sequences(group: Any) -> st.SearchStrategy[list[Args]]:
     size=st.sampled_from([4, 8192]),
 )
 def test_no_reply_and_no_image_shows_the_form(sequence: list[Args], elements: int, size: int) -> None:
-    always, never = Fixed(packs=True), Fixed(packs=False)
+    always = Fixed(packs=True)
+    never = Fixed(packs=False)
     with pytest.MonkeyPatch.context() as patch:
         for name, value in (("ELEMENTS_MAX", elements), ("SCORED_MAX", elements), ("BYTES_MAX", size)):
             patch.setattr(packing, name, value)
@@ -168,7 +170,8 @@ def test_a_read_does_not_share_its_copy_with_a_write() -> None:
 @pytest.mark.usefixtures("few_unpacked")
 @pytest.mark.parametrize("way", ["alone", "in bulk", "in a transaction", "as effects"])
 def test_one_entry_does_not_leave_many_keys_unpacked(way: str) -> None:
-    machine, peaks = StateMachine(), []
+    machine = StateMachine()
+    peaks = []
     writes = [
         words(f"HSET k{key} f{field} v") for key in range(9) for field in range(4 if way == "in bulk" else 1)
     ]
@@ -199,7 +202,8 @@ def test_keys_are_packed_after_their_databases_were_swapped() -> None:
 @pytest.mark.usefixtures("few_unpacked")
 def test_a_snapshot_has_the_value_from_before_a_write() -> None:
     machine = applied("HSET k f old")
-    image, capture = state(machine.keyspace), Capture(machine.keyspace)
+    image = state(machine.keyspace)
+    capture = Capture(machine.keyspace)
     applied("HSET k f new", machine=machine)
     assert [[part[1] for _, part in capture.walk() if part]] == [*image.values()]
 
@@ -216,7 +220,8 @@ def _elements(command: str, key: int) -> Iterator[str]:
     ("command", "maximum"), [("HSET", 450), ("SADD", 300), ("ZADD", 700), ("RPUSH", 550)]
 )
 def test_memory_usage_is_what_a_key_takes(command: str, maximum: int) -> None:
-    local, keys = Fixed(packs=True), range(70_000, 70_300)
+    local = Fixed(packs=True)
+    keys = range(70_000, 70_300)
     local.do("SET first x")
     tracemalloc.start()
     try:

@@ -37,7 +37,8 @@ def digest(local: Local) -> bytes:
 
 
 def test_the_entry_agrees_with_the_commands(local: Local, name: bytes) -> None:
-    value, entry = local.db.find(b"key"), VALUE_TYPES[name]
+    value = local.db.find(b"key")
+    entry = VALUE_TYPES[name]
     assert type_of(value) is entry
     assert local.ask([b"TYPE", b"key"]) == b"+%b\r\n" % name
     assert local.reply([b"SCAN", b"0", b"TYPE", name, b"COUNT", b"100000"]) == [b"0", [b"key"]]
@@ -58,7 +59,8 @@ def test_a_copy_is_equal(local: Local) -> None:
 
 
 def test_a_copy_of_a_fork_is_equal(local: Local) -> None:
-    value, before = local.db.find(b"key"), digest(local)
+    value = local.db.find(b"key")
+    before = digest(local)
     local.db.restore(b"key", copied(value if isinstance(value, bytes | None) else value.fork()), None)
     assert digest(local) == before
 
@@ -69,7 +71,8 @@ def test_a_snapshot_keeps_the_value(local: Local) -> None:
 
 def test_a_move_in_pieces_keeps_the_value(local: Local, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pieces, "PIECE_BYTES", 1)
-    before, cut = digest(local), [*pieces.cut(b"key", local.db.find(b"key"), None)]
+    before = digest(local)
+    cut = [*pieces.cut(b"key", local.db.find(b"key"), None)]
     assert local.do("DEL key") == 1
     for piece in cut:
         pieces.store(local.db, piece)
@@ -77,7 +80,8 @@ def test_a_move_in_pieces_keeps_the_value(local: Local, monkeypatch: pytest.Monk
 
 
 def test_rdb_keeps_the_value(local: Local) -> None:
-    before, dumped = digest(local), local.do("DUMP key")
+    before = digest(local)
+    dumped = local.do("DUMP key")
     assert type(dumped) is bytes
     assert local.reply([b"RESTORE", b"key", b"0", dumped, b"REPLACE"]) == OK
     assert digest(local) == before

@@ -116,9 +116,12 @@ def test_original_and_restored_replica_behave_alike(
     log: list[tuple[list[bytes], int, int]] = []
     for place, words in enumerate(before):
         one.write(written_out(words, place), chance.choice((0, 0, 1)), chance.choice((1, 1, 700)))
-    digest, index, stamp_ms = one.digest(), one.machine.applied, one.stamp_ms
+    digest = one.digest()
+    index = one.machine.applied
+    stamp_ms = one.stamp_ms
     imaging = Capture(one.keyspace)
-    walk, image = imaging.walk(), Image()
+    walk = imaging.walk()
+    image = Image()
     answers = []
     for place, words in enumerate(during):
         taken(walk, image, chance.choice((0, 0, 1, 50, 2_000)))
@@ -165,7 +168,8 @@ def test_every_changed_slot_is_captured_again(sequence: list[Args], seed: int) -
 )
 def test_restored_replica_removes_the_same_fields(sequence: list[tuple[Args, int]], maximum: int) -> None:
     """The original knows more outdated deadlines than a replica that was restored in between."""
-    one, others = Replica(), [Replica()]
+    one = Replica()
+    others = [Replica()]
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("ironkv.state.machine.state_machine.PURGE_MAX", maximum)
         for place, (words, after_ms) in enumerate(sequence):
@@ -174,7 +178,8 @@ def test_restored_replica_removes_the_same_fields(sequence: list[tuple[Args, int
             assert all(reply == replies[0] for reply in replies)
             assert all(each.digest() == one.digest() for each in others)
             if place % 7 == 3:
-                imaging, image = Capture(one.keyspace), Image()
+                imaging = Capture(one.keyspace)
+                image = Image()
                 taken(imaging.walk(), image)
                 others.append(restored(image, imaging.extras, imaging, one.machine.applied))
                 others[-1].stamp_ms = one.stamp_ms
@@ -233,8 +238,10 @@ def test_large_value_is_split_into_parts(what: str) -> None:
     replica.write(BIG[what])
     replica.write([b"PEXPIRE", b"k", b"100000"])
     replica.write([b"SET", b"{k}behind", b"x"])
-    digest, index = replica.digest(), replica.machine.applied
-    imaging, image = Capture(replica.keyspace), Image()
+    digest = replica.digest()
+    index = replica.machine.applied
+    imaging = Capture(replica.keyspace)
+    image = Image()
     walk = imaging.walk()
     taken(walk, image, 2)
     replica.write([b"DEL", b"k", b"{k}before"])
@@ -254,8 +261,10 @@ def test_write_does_not_wait_until_a_large_value_is_encoded(monkeypatch: pytest.
         replica.write([b"XADD", b"{k}stream", b"*", b"f", b"%1000d" % number])
     replica.write([b"XGROUP", b"CREATE", b"{k}stream", b"g", b"0"])
     replica.write([b"XREADGROUP", b"GROUP", b"g", b"c", b"COUNT", b"9", b"STREAMS", b"{k}stream", b">"])
-    digest, index = replica.digest(), replica.machine.applied
-    imaging, image = Capture(replica.keyspace), Image()
+    digest = replica.digest()
+    index = replica.machine.applied
+    imaging = Capture(replica.keyspace)
+    image = Image()
     with monkeypatch.context() as patch:
         patch.setattr(slot_codec, "_pack", lambda part: pytest.fail("the write encodes a part"))
         replica.write([b"LPOP", b"k"])
@@ -283,8 +292,10 @@ def test_half_captured_slot_stays_complete_across_swapdb(other: int, steps: int)
     for number in range(0, 12_000, 1_000):
         pairs = [b"{t}%d" % n for n in range(number, number + 1_000)]
         replica.write([b"MSET", *(word for key in pairs for word in (key, b"v" * 100))])
-    digest, index = replica.digest(), replica.machine.applied
-    imaging, image = Capture(replica.keyspace), Image()
+    digest = replica.digest()
+    index = replica.machine.applied
+    imaging = Capture(replica.keyspace)
+    image = Image()
     walk = imaging.walk()
     taken(walk, image, steps)
     replica.write([b"SET", b"{t}1", b"changed"])
@@ -295,7 +306,8 @@ def test_half_captured_slot_stays_complete_across_swapdb(other: int, steps: int)
     taken(walk, image)
     assert restored(image, imaging.extras, imaging, index).digest() == digest
     # The changed slots are marked, so the next snapshot holds the current state.
-    later, more = Capture(replica.keyspace), Image()
+    later = Capture(replica.keyspace)
+    more = Image()
     taken(later.walk(), more)
     again = restored({**image, **more}, later.extras, later, replica.machine.applied)
     assert again.digest() == replica.digest()

@@ -142,7 +142,8 @@ def test_a_snapshot_restores_the_state(disk: Disk) -> None:
     )
     disk.machine.membership = 1, told
     assert disk.snapshot()
-    digest, again = disk.digest(), disk.recovered()
+    digest = disk.digest()
+    again = disk.recovered()
     assert again.digest() == digest
     newest = again.snapshots.newest
     assert newest is not None
@@ -226,7 +227,8 @@ def test_a_cleared_database_leaves_no_keys(disk: Disk) -> None:
     disk.snapshot()
     disk.write("FLUSHALL")
     disk.snapshot()
-    digest, again = disk.digest(), disk.recovered()
+    digest = disk.digest()
+    again = disk.recovered()
     assert again.digest() == digest
     assert sum(map(len, again.machine.keyspace.used())) == 0
 
@@ -391,7 +393,8 @@ def test_every_flipped_byte_is_noticed(disk: Disk) -> None:
     disk.snapshot()
     newest = disk.snapshots.newest
     assert newest is not None
-    env, table = disk.snapshots._env, disk.snapshots._images
+    env = disk.snapshots._env
+    table = disk.snapshots._images
     with env.begin(db=table) as txn:
         records = list(txn.cursor())
     for key, value in records:
@@ -424,7 +427,8 @@ def put(env: lmdb.Environment, table: Any, key: bytes, value: bytes) -> None:
 def test_a_damaged_manifest_is_refused(disk: Disk) -> None:
     fill(disk)
     disk.snapshot()
-    env, table = disk.snapshots._env, disk.snapshots._manifests
+    env = disk.snapshots._env
+    table = disk.snapshots._manifests
     with env.begin(db=table) as txn:
         key, value = next(iter(txn.cursor()))
     for place in range(len(value)):

@@ -85,7 +85,8 @@ def check_setuser(args: Args) -> None:
 )
 def acl_setuser(db: Database, args: Args, now_ms: int) -> Reply:
     """ACL SETUSER username [rule [rule ...]]."""
-    keyspace, name = db.keyspace, args[2]
+    keyspace = db.keyspace
+    name = args[2]
     known = keyspace.users.get(name, DEFAULT_USER if name == DEFAULT_NAME else User(name))
     user = changed(known, args[3:])
     if keyspace.feature_level >= SIZE_LIMITS:

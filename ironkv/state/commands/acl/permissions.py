@@ -287,7 +287,8 @@ def _names_keys(args: Args) -> list[str]:
     """Return the options of a SORT that make it read keys which it does not name."""
     found = []
     for index in range(2, len(args) - 1):
-        option, pattern = args[index].upper(), args[index + 1]
+        option = args[index].upper()
+        pattern = args[index + 1]
         if (option == b"BY" and b"*" in pattern) or option == b"GET":
             found.append(option.decode())
     return found

@@ -52,13 +52,15 @@ class AclLog:
     def add(
         self, reason: Reason, context: bytes, what: bytes, user: bytes, client: bytes, now_ms: int
     ) -> None:
-        what, user = what[:NAME_MAX], user[:NAME_MAX]
+        what = what[:NAME_MAX]
+        user = user[:NAME_MAX]
         self.denied[reason] += 1
         for index, entry in enumerate(self.entries[:10]):
             same = (entry.reason, entry.context, entry.object, entry.user) == (reason, context, what, user)
             if same and now_ms - entry.updated_ms <= SAME_WITHIN_MS:
                 entry.count += 1
-                entry.updated_ms, entry.client = now_ms, client
+                entry.updated_ms = now_ms
+                entry.client = client
                 self.entries.insert(0, self.entries.pop(index))
                 return
         self.entries.insert(0, Logged(self._last_id, reason, context, what, user, client, now_ms, now_ms))

@@ -107,7 +107,8 @@ def password_and_rule(args: Args) -> tuple[str, Args] | None:
     CommandError.
     """
     wanted = parse_set(args)
-    item, password = logged_item(wanted), wanted[0][2]
+    item = logged_item(wanted)
+    password = wanted[0][2]
     return (password, item) if item[0] == b"ACL" and password else None
 
 

@@ -86,7 +86,8 @@ def parse_follow(args: Args) -> Following:
         if upper[2:] not in ([], ["DISCARD"]):
             raise SyntaxFault
         return Following(discard=len(upper) == 3)
-    host, port = words[0], integer(args[3])
+    host = words[0]
+    port = integer(args[3])
     if not 0 < len(host) <= _HOST_MAX or not host.isprintable() or " " in host:
         raise CommandError("ERR host must be a name or an address")
     if not 1 <= port <= 65535:
@@ -127,7 +128,8 @@ def follow(db: Database, args: Args, now_ms: int) -> Reply:
 
     IRONKV FOLLOW (host port [TLS] [AUTH username password] | NO ONE [DISCARD])
     """
-    wanted, keyspace = parse_follow(args), db.keyspace
+    wanted = parse_follow(args)
+    keyspace = db.keyspace
     if not wanted.host:
         return _end(keyspace, now_ms, discard=wanted.discard)
     host, port, tls, user, password, is_sealed, _ = wanted

@@ -85,7 +85,9 @@ def footprint(value: Value, samples: int) -> int:
         return getsizeof(value)
     if type(value) is Stream:
         return _stream_footprint(value, samples)
-    total, seen, count = 0, 0, 0
+    total = 0
+    seen = 0
+    count = 0
     for piece in value.pieces(samples or 4096):
         count += len(piece)
         looked_at = piece[: 2 * samples - seen] if samples else piece
@@ -108,7 +110,8 @@ def slot_bytes(db: Database, slot: int) -> int:
     total += sum(map(getsizeof, values)) + sum(map(getsizeof, values.values()))
     structures = [value for value in values.values() if not isinstance(value, bytes)]
     structures.sort(key=len, reverse=True)
-    longest, others = structures[:SLOT_STRUCTURES], structures[SLOT_STRUCTURES:]
+    longest = structures[:SLOT_STRUCTURES]
+    others = structures[SLOT_STRUCTURES:]
     total += sum(footprint(value, SLOT_SAMPLES) for value in longest)
     if others:
         sample = others[:: ceil(len(others) / SLOT_STRUCTURES)]

@@ -70,7 +70,8 @@ class _Allocators:
 
     def _small(self) -> int:
         """Return pymalloc's part, from the report that it writes to a C stream."""
-        text, size = ctypes.c_void_p(), ctypes.c_size_t()
+        text = ctypes.c_void_p()
+        size = ctypes.c_size_t()
         stream = self._libc.open_memstream(ctypes.byref(text), ctypes.byref(size))
         if not stream:
             raise OSError("cannot allocate memory for pymalloc's report")
@@ -96,7 +97,8 @@ class _ProcessMemory:
         """Resident bytes that no allocator had handed out at the last measurement."""
         self._left = 0
         """Unused bytes that remained after pages were last returned: they cannot be returned."""
-        self._measured_s, self._took_s = -math.inf, 0.0
+        self._measured_s = -math.inf
+        self._took_s = 0.0
         try:
             self._allocators: _Allocators | None = _Allocators()
         except (AttributeError, OSError):
@@ -105,7 +107,8 @@ class _ProcessMemory:
     def bytes(self, share: float = USUAL) -> int:
         """Return the bytes in use. They are measured again if that takes at most `share` of the time."""
         resident, of_files = _resident()
-        own, now = resident - of_files, perf_counter()
+        own = resident - of_files
+        now = perf_counter()
         if self._allocators is not None and now - self._measured_s >= self._took_s / share:
             began = thread_time()  # a busy machine stretches the measurement, but does not make it cost more
             self.unused = max(0, own - self._allocators.allocated())

@@ -138,7 +138,8 @@ def _georadiusbymember(args: Args) -> Args:
 def _exact_trim(args: Args) -> Args:
     """Remove the LIMIT of XADD and XTRIM. The source replaces `~` by the exact result, but keeps LIMIT."""
     options = parse_trimming(args, adding=args[0] == b"XADD")
-    cut, rest = options.cut, args[options.end :]
+    cut = options.cut
+    rest = args[options.end :]
     if rest and rest[0].upper() in (b"IDMP", b"IDMPAUTO"):
         raise CommandError(f"IronKV does not have the option {rest[0].upper().decode()}")
     if cut is None or cut.roughly:
@@ -181,7 +182,8 @@ def _hsetex(args: Args) -> Args:
 def _hpexpireat(args: Args) -> Args:
     """Accept the late deadlines of Valkey, and its several conditions. GT implies XX, but LT does not."""
     options, fields = _split_at_fields(args)
-    head, conditions = [*args[:2], _in_range(args[2])], _each_once(options[1:])
+    head = [*args[:2], _in_range(args[2])]
+    conditions = _each_once(options[1:])
     if sorted(conditions) == [b"LT", b"XX"]:
         _checked([*head, b"LT", *fields])
         return [*head, b"XX", b"LT", *fields]

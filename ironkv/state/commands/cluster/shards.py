@@ -120,7 +120,8 @@ def record_map(keyspace: Keyspace, newer: ShardMap) -> None:
 @_write("INIT", 4, "+founds_shard")
 def shards_init(db: Database, args: Args, now_ms: int) -> Reply:
     """Make this cluster the first shard: SHARDS INIT name token."""
-    name, token = _name(args[2]), _token(args[3])
+    name = _name(args[2])
+    token = _token(args[3])
     _check_unsharded(db.keyspace)
     db.keyspace.set_sharding(Sharding(name, token, ShardMap(token, (Shard(name, token, ALL_SLOTS),))))
     return OK
@@ -129,7 +130,8 @@ def shards_init(db: Database, args: Args, now_ms: int) -> Reply:
 @_write("JOIN", 5, "+founds_shard")
 def shards_join(db: Database, args: Args, now_ms: int) -> Reply:
     """Make this empty cluster a shard without slots: SHARDS JOIN name token map."""
-    name, token = _name(args[2]), _token(args[3])
+    name = _name(args[2])
+    token = _token(args[3])
     _check_unsharded(db.keyspace)
     try:
         known = decode_map(args[4])

@@ -93,7 +93,8 @@ def _copying(length: int) -> int:
 
 def _padded(sizes: Sizes, key: bytes, end: int) -> Cost:
     """Return the cost of changing a string up to byte `end`. Strings are immutable, so it is copied."""
-    value, growth = sizes.stored(key), sizes.growth(key)
+    value = sizes.stored(key)
+    growth = sizes.growth(key)
     # What earlier writes pad does not count as present: they may be refused, or name another database.
     known = len(value) if type(value) is bytes and growth.bytes < UNKNOWN else 0
     length = max(sizes.length(key), end)
@@ -162,7 +163,9 @@ def _scan_bits(sizes: Sizes, args: Args) -> Cost:
 
 @cost_of("GETRANGE", "SUBSTR")
 def _getrange(sizes: Sizes, args: Args) -> Cost:
-    start, end, length = integer(args[2]), integer(args[3]), sizes.length(args[1])
+    start = integer(args[2])
+    end = integer(args[3])
+    length = sizes.length(args[1])
     if start < 0:
         length = min(length, -start)
     elif end >= 0:
@@ -198,7 +201,8 @@ def _mget(sizes: Sizes, args: Args) -> Cost:
 
 @cost_of("BITOP")
 def _bitop(sizes: Sizes, args: Args) -> Cost:
-    longest, count = max(map(sizes.length, {*args[3:]})), len(args) - 3
+    longest = max(map(sizes.length, {*args[3:]}))
+    count = len(args) - 3
     chunks = count * (1 + (longest >> 18))
     work = 2 * _named(sizes, args[3:], Sizes.length) + 500 * chunks + longest * (3 + count // 2)
     return Cost(work, longest, longest + count * min(longest, 1 << 18))
@@ -206,7 +210,8 @@ def _bitop(sizes: Sizes, args: Args) -> Cost:
 
 @cost_of("LCS")
 def _lcs(sizes: Sizes, args: Args) -> Cost:
-    one, other = sizes.length(args[1]), sizes.length(args[2])
+    one = sizes.length(args[1])
+    other = sizes.length(args[2])
     return FREE if sizes.is_exact and one * other > STRING_MAX else Cost(one * other + 500 * (one + other))
 
 
@@ -261,8 +266,10 @@ cost_of("RANDOMKEY", "DBSIZE")(lambda sizes, args: Cost(SLOTS_NS))
 
 @cost_of("COPY")
 def _copy(sizes: Sizes, args: Args) -> Cost:
-    key, value = args[1], sizes.value(args[1])
-    count, size = sizes.count(key), sizes.length(key) + sizes.weight(key)
+    key = args[1]
+    value = sizes.value(args[1])
+    count = sizes.count(key)
+    size = sizes.length(key) + sizes.weight(key)
     work, memory = (250, 60) if type(value) is List else (1_500, 2 * WORD_BYTES)
     groups = copy_of_stream(sizes, key) if type(value) is Stream else FREE
     return Cost(work * count + 2 * size, memory * count + size, WORD_BYTES * count + size) + groups
@@ -300,13 +307,16 @@ def _matching(pattern: bytes, count: int, names: Callable[[], Iterable[bytes]]) 
 
 def _scan_options(words: list[bytes]) -> tuple[bytes, int, Cost]:
     """Return the last MATCH and COUNT of a scan, and the cost of compiling the other patterns."""
-    pattern, count, compiling = b"", COUNT_DEFAULT, 0
+    pattern = b""
+    count = COUNT_DEFAULT
+    compiling = 0
     rest = iter(words)
     for word in rest:
         option = word.upper()
         argument = b"" if option == b"NOVALUES" else next(rest, b"")
         if option == b"MATCH":
-            compiling, pattern = compiling + compile_ns(pattern), argument
+            compiling = compiling + compile_ns(pattern)
+            pattern = argument
         elif option == b"COUNT":
             count = max(0, integer(argument))
     return pattern, count, Cost(compiling)
@@ -331,7 +341,8 @@ def _scan(sizes: Sizes, args: Args) -> Cost:
 @cost_of("SSCAN", "HSCAN", "ZSCAN")
 def _scan_elements(sizes: Sizes, args: Args) -> Cost:
     pattern, count, others = _scan_options(args[3:])
-    value, size = sizes.value(args[1]), sizes.count(args[1])
+    value = sizes.value(args[1])
+    size = sizes.count(args[1])
     is_large = value is not None and encoding(value) in (b"hashtable", b"skiplist")
     if not is_large or sizes.growth(args[1]) is not UNCHANGED:
         count += FEW  # a small collection returns all its elements at once
@@ -401,7 +412,8 @@ def _hgetex(sizes: Sizes, args: Args) -> Cost:
 
 @cost_of("SRANDMEMBER", "HRANDFIELD", "ZRANDMEMBER", minimum=3)
 def _random_elements(sizes: Sizes, args: Args) -> Cost:
-    wanted, count = integer(args[2]), sizes.count(args[1])
+    wanted = integer(args[2])
+    count = sizes.count(args[1])
     each = 1_000 + SCORE_NS * (len(args) > 3)
     if wanted >= -count or not count or wanted < -RANDOM_MAX:
         return Cost(each * min(abs(wanted), count))
@@ -426,7 +438,8 @@ def _search_list(sizes: Sizes, args: Args) -> Cost:
 @cost_of("LINDEX", "LSET")
 def _locate(sizes: Sizes, args: Args) -> Cost:
     """Count the index of a list's blocks, which is built again after a block was added or removed."""
-    key, value = args[1], sizes.value(args[1])
+    key = args[1]
+    value = sizes.value(args[1])
     # For a write, the other replicas may lack an index that a read has built on this one.
     has_index = len(args) == 3 and type(value) is List and value.has_index and sizes.growth(key) is UNCHANGED
     return FREE if has_index or args[2] in (b"0", b"-1") else Cost(sizes.count(key) // 3)
@@ -479,7 +492,8 @@ def _lex_range(sizes: Sizes, args: Args) -> Cost:
 
 def _range(kind: bytes | None, backwards: bool | None) -> Estimate:
     def estimate(sizes: Sizes, args: Args) -> Cost:
-        value, count = sizes.value(args[1]), sizes.count(args[1])
+        value = sizes.value(args[1])
+        count = sizes.count(args[1])
         if count <= FEW or type(value) is not SortedSet:
             return Cost(SCORE_NS * count)
         query = ranges.parse_range(args[2:], kind, backwards)
@@ -507,7 +521,8 @@ def _new_zset(count: int, size: int) -> Cost:
 
 @cost_of("ZRANGESTORE")
 def _zrangestore(sizes: Sizes, args: Args) -> Cost:
-    key, value = args[2], sizes.value(args[2])
+    key = args[2]
+    value = sizes.value(args[2])
     search = _lex_search(sizes, key) if ranges.LEX in map(bytes.upper, args[5:]) else 0
     if search or type(value) is not SortedSet or sizes.growth(key) is not UNCHANGED:
         return Cost(search) + _new_zset(sizes.count(key), sizes.weight(key))
@@ -517,8 +532,12 @@ def _zrangestore(sizes: Sizes, args: Args) -> Cost:
 
 def _geo(parse: Callable[[Args], geo_search.Search], source: int) -> Estimate:
     def estimate(sizes: Sizes, args: Args) -> Cost:
-        search, value, growth = parse(args), sizes.value(args[source]), sizes.growth(args[source])
-        count, center, size = sizes.count(args[source]), search.center, growth.bytes
+        search = parse(args)
+        value = sizes.value(args[source])
+        growth = sizes.growth(args[source])
+        count = sizes.count(args[source])
+        center = search.center
+        size = growth.bytes
         if type(value) is SortedSet and search.shape is not None:
             if isinstance(center, bytes) and growth is UNCHANGED and (at := value.score(center)) is not None:
                 center = point_of(at)
@@ -553,7 +572,8 @@ cost_of("GEORADIUSBYMEMBER", "GEORADIUSBYMEMBER_RO")(_geo(geo_search.parse_geora
 def _combining(sizes: Sizes, args: Args) -> Cost:
     command = find(args)
     name = command.name
-    is_sorted, stores = name[0] == "Z", name.endswith("STORE")
+    is_sorted = name[0] == "Z"
+    stores = name.endswith("STORE")
     step = 400 if is_sorted else 150
     keys = command.key_args(args)[stores:]
     if not keys:
@@ -561,14 +581,17 @@ def _combining(sizes: Sizes, args: Args) -> Cost:
     counts = {key: sizes.count(key) for key in keys}
     total = sum(map(counts.__getitem__, keys))
     if "UNION" in name:
-        results, steps = [*counts], total
+        results = [*counts]
+        steps = total
     elif "INTER" in name:  # with writes in flight, any set may turn out to be the smallest
         results = [min(counts, key=counts.__getitem__)]
         steps = counts[results[0]] * len(keys)
     else:
-        results, steps = [keys[0]], min(counts[keys[0]] * len(keys), 2 * total)
+        results = [keys[0]]
+        steps = min(counts[keys[0]] * len(keys), 2 * total)
     unpacking = sizes.unpacking(keys)  # also of those that the result does not need
-    count, work = sum(map(counts.__getitem__, results)), 1_000 * len(keys) + step * steps + unpacking.work
+    count = sum(map(counts.__getitem__, results))
+    work = 1_000 * len(keys) + step * steps + unpacking.work
     if work > sizes.work_max:
         return Cost(work)
     weights = {key: sizes.weight(key) for key in results}
@@ -595,7 +618,9 @@ def _found_bytes(sizes: Sizes, pattern: Pattern, element: bytes) -> int:
 
 @cost_of("SORT", "SORT_RO")
 def _sort(sizes: Sizes, args: Args) -> Cost:
-    sorting, value, count = parse_sort(args), sizes.value(args[1]), sizes.count(args[1])
+    sorting = parse_sort(args)
+    value = sizes.value(args[1])
+    count = sizes.count(args[1])
     patterns = sorting.gets if sorting.by is None else [sorting.by, *sorting.gets]
     work = count * (2_500 + sum(1_500 + pattern.size for pattern in patterns))
     if patterns and sizes.growth(args[1]) is not UNCHANGED:

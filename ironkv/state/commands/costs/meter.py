@@ -153,7 +153,8 @@ class WriteMeter(Struct):
         total = Cost(0, self.memory + cost.memory - reused, scratch)
         if (cost.memory or cost.scratch) and not self.fits(total, self.promised):
             raise LacksMemory(total)
-        self.work, self.memory = self.work + cost.work, total.memory
+        self.work = self.work + cost.work
+        self.memory = total.memory
         self.freed -= reused
 
     def add_delete(self, cost: Cost) -> None:
@@ -167,7 +168,8 @@ class WriteMeter(Struct):
         keys = keys_of(command, args)[command.grown_keys]
         if command.grows is None or len(keys) != 1:
             return command.handler(db, args, now_ms)
-        value, index = Sizes(db, 0).stored, (db.index, keys[0])
+        value = Sizes(db, 0).stored
+        index = (db.index, keys[0])
         old = value(keys[0])
         reply = command.handler(db, args, now_ms)
         if value(keys[0]) is not old:

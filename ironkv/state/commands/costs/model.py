@@ -130,12 +130,14 @@ class Sizes:
         for growths in self._earlier:
             growth = REPLACED if growths.is_unknown else growths.by_key.get(key)
             if growth is not None:
-                total, self.is_exact = growth if total is UNCHANGED else total + growth, False
+                total = growth if total is UNCHANGED else total + growth
+                self.is_exact = False
         return total
 
     def length(self, key: bytes) -> int:
         """Return the bytes of a string."""
-        value, growth = self.stored(key), self.growth(key)
+        value = self.stored(key)
+        growth = self.growth(key)
         return max(len(value) if type(value) is bytes else 0, growth.reach) + growth.bytes
 
     def count(self, key: bytes) -> int:
@@ -165,7 +167,8 @@ def cost_of_request(command: Command, args: Args) -> Cost:
     """Return the cost that follows from the size of a write that adds data. It is FREE for other commands."""
     if not command.adds_data:
         return FREE
-    size, words = sum(map(len, args)), len(args)
+    size = sum(map(len, args))
+    words = len(args)
     work = BYTE_NS * size + command.word_ns * words
     return Cost(work, size + WORD_BYTES * words + command.key_bytes, 3 * size)
 

@@ -37,22 +37,27 @@ FEW: Final = 1_000
 
 def _reading(sizes: Sizes, key: bytes, count: int, *, repeats: bool = False) -> Cost:
     """Return the cost of decoding `count` entries. With `repeats`, they may all be the same."""
-    value, growth = sizes.value(key), sizes.growth(key)
+    value = sizes.value(key)
+    growth = sizes.growth(key)
     times = count if repeats else min(count, 1)
-    words, size = times * growth.elements, times * growth.bytes
+    words = times * growth.elements
+    size = times * growth.bytes
     if type(value) is Stream:
         entries = value.entries
-        old_words, old_size = count * entries.words_max, count * entries.bytes_max
+        old_words = count * entries.words_max
+        old_size = count * entries.bytes_max
         if old_size > 16 << 20 and not repeats:
             old_size = min(old_size, entries.weight())
             old_words = min(old_words, old_size)
-        words, size = words + old_words, size + old_size
+        words = words + old_words
+        size = size + old_size
     return Cost(ENTRY_NS * count + 200 * words + size, 0, 300 * count + 50 * words + size)
 
 
 def _between(sizes: Sizes, key: bytes, first: Id, last: Id, maximum: int | None) -> int:
     """Return the number of entries from id `first` to `last`, at most `maximum`."""
-    value, count = sizes.value(key), min(sizes.count(key), maximum or UNKNOWN)
+    value = sizes.value(key)
+    count = min(sizes.count(key), maximum or UNKNOWN)
     if count > FEW and type(value) is Stream:
         return min(count, value.entries.count_near(first, last) + sizes.growth(key).elements)
     return count
@@ -95,7 +100,8 @@ def _xrange(sizes: Sizes, args: Args) -> Cost:
 
 @cost_of("XREAD")
 def _xread(sizes: Sizes, args: Args) -> Cost:
-    request, total = parse_read(args), FREE
+    request = parse_read(args)
+    total = FREE
     for (key, start), times in Counter(zip(request.keys, request.ids, strict=True)).items():
         if start != b"$":
             count = 1 if start == b"+" else _between(sizes, key, parse_id(start), ID_MAX, request.maximum)
@@ -105,8 +111,12 @@ def _xread(sizes: Sizes, args: Args) -> Cost:
 
 @cost_of("XREADGROUP")
 def _xreadgroup(sizes: Sizes, args: Args) -> Cost:
-    request, work, memory, scratch = parse_read(args), 0, 0, 0
-    name, maximum = request.group or b"", request.maximum or UNKNOWN
+    request = parse_read(args)
+    work = 0
+    memory = 0
+    scratch = 0
+    name = request.group or b""
+    maximum = request.maximum or UNKNOWN
     for key, times in Counter(request.keys).items():
         value = sizes.value(key)
         group = value.groups.get(name) if type(value) is Stream else None
@@ -132,7 +142,8 @@ def _xclaim(sizes: Sizes, args: Args) -> Cost:
 
 @cost_of("XAUTOCLAIM")
 def _xautoclaim(sizes: Sizes, args: Args) -> Cost:
-    maximum, pending = parse_xautoclaim(args).maximum, _pending(sizes, args[1], args[2])
+    maximum = parse_xautoclaim(args).maximum
+    pending = _pending(sizes, args[1], args[2])
     examining = Cost(PENDING_NS * min(pending, ATTEMPTS * maximum))
     return examining + _reading(sizes, args[1], min(pending, maximum))
 
@@ -142,7 +153,8 @@ growth_of("XREADGROUP", "XCLAIM", "XAUTOCLAIM", "XGROUP|SETID")(lambda args: Gro
 
 @cost_of("XPENDING")
 def _xpending(sizes: Sizes, args: Args) -> Cost:
-    value, pending = sizes.value(args[1]), _pending(sizes, args[1], args[2])
+    value = sizes.value(args[1])
+    pending = _pending(sizes, args[1], args[2])
     if len(args) < 6:
         group = value.groups.get(args[2]) if type(value) is Stream else None
         return Cost(PENDING_NS * (len(group.consumers) if group else 0))

@@ -52,7 +52,8 @@ class Search:
         """
         at = 0
         while at < len(words):
-            option, rest = words[at].upper(), words[at + 1 : at + 4]
+            option = words[at].upper()
+            rest = words[at + 1 : at + 4]
             at += 1
             if option in SHOWING:
                 self.showing.add(option)
@@ -171,7 +172,8 @@ def _parse_radius(args: Args, center: Point | bytes, at: int) -> Search:
 
     def special(option: bytes, rest: list[bytes]) -> int:
         if option in (b"STORE", b"STOREDIST") and rest and stores:
-            search.destination, search.stores_distance = rest[0], option == b"STOREDIST"
+            search.destination = rest[0]
+            search.stores_distance = option == b"STOREDIST"
             return 1
         raise SyntaxFault
 
@@ -253,7 +255,8 @@ def _within(
     places = places_of([score for _, score in scored])
     if sure:
         near = shape.wider.within(center, places)
-        scored, places = [scored[at] for at in near], [places[at] for at in near]
+        scored = [scored[at] for at in near]
+        places = [places[at] for at in near]
     return scored, places, shape.within(center, places, portable_math if sure else math)
 
 

@@ -53,7 +53,8 @@ def parse_restore(args: Args) -> RestoreOptions:
     idle_s = frequency = None
     at = 4
     while at < len(args):
-        option, has_next = args[at].upper(), at + 1 < len(args)
+        option = args[at].upper()
+        has_next = at + 1 < len(args)
         if option == b"REPLACE":
             replace = True
         elif option == b"ABSTTL":
@@ -98,7 +99,8 @@ def restore(db: Database, args: Args, now_ms: int) -> Reply:
 
     IDLETIME has an effect under an LRU policy, and FREQ under an LFU policy.
     """
-    options, key = parse_restore(args), args[1]
+    options = parse_restore(args)
+    key = args[1]
     old = db.find(key)
     if old is not None and not options.replace:
         raise CommandError("BUSYKEY Target key name already exists.")

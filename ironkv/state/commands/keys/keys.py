@@ -142,7 +142,8 @@ class CopyOptions(NamedTuple):
 
 def parse_copy(args: Args) -> CopyOptions:
     """Parse COPY source destination [DB destination-db] [REPLACE]."""
-    index, replace = None, False
+    index = None
+    replace = False
     words = iter(args[3:])
     for word in words:
         option = word.upper()
@@ -171,7 +172,8 @@ def copy(db: Database, args: Args, now_ms: int) -> Reply:
     if options.database:
         refuse_with_shards(db, "Copying to another database")
     target = db if options.database is None else db.keyspace.database(options.database)
-    source, destination = args[1], args[2]
+    source = args[1]
+    destination = args[2]
     if target is db and source == destination:
         raise _same_object()
     value = db.find(source)
@@ -212,7 +214,8 @@ def _carry(
 
     With `twice`, the value is copied, because the source keeps it.
     """
-    value, deadline_ms = source.find(key), source.deadline(key)
+    value = source.find(key)
+    deadline_ms = source.deadline(key)
     old = target.find(new_key)
     target.set(new_key, copied(value) if twice else value, as_new=True)
     if deadline_ms is not None:

@@ -52,7 +52,9 @@ class ScanOptions(NamedTuple):
 
 def parse_scan(words: list[bytes], *, types: bool = False) -> ScanOptions:
     """Parse [MATCH pattern] [COUNT count] [TYPE type]. `types` allows TYPE. Raises CommandError."""
-    maximum, matches, wanted_type = COUNT_DEFAULT, None, None
+    maximum = COUNT_DEFAULT
+    matches = None
+    wanted_type = None
     if len(words) % 2:
         # Only the last option lacks its argument, and an error in an earlier option comes first.
         parse_scan(words[:-1], types=types)
@@ -88,7 +90,8 @@ def scan(db: Database, args: Args, now_ms: int) -> Reply:
     start = cursor(args[1])
     options = parse_scan(args[2:], types=True)
     following, found = walk(db, start, options.maximum)
-    matches, wanted = options.matches, options.type_name
+    matches = options.matches
+    wanted = options.type_name
     if matches is not None:
         found = list(filter(matches, found))
     names = list(filter(db.lives, found))
@@ -99,7 +102,8 @@ def scan(db: Database, args: Args, now_ms: int) -> Reply:
 
 def walk(db: Database, start: int, maximum: int) -> tuple[int, list[bytes]]:
     """Return the next cursor and up to `maximum` keys, expired ones among them."""
-    slot, remaining = start & (SLOTS - 1), start >> SLOT_BITS
+    slot = start & (SLOTS - 1)
+    remaining = start >> SLOT_BITS
     found: list[bytes] = []
     owned = db.owned
     while slot < SLOTS:
@@ -111,7 +115,8 @@ def walk(db: Database, start: int, maximum: int) -> tuple[int, list[bytes]]:
             found += islice(reversed(values), size - left, size - left + take)
             if left > take:
                 return (left - take) << SLOT_BITS | slot, found
-        slot, remaining = slot + 1, 0
+        slot = slot + 1
+        remaining = 0
         if len(found) >= maximum:
             break
     return slot % SLOTS, found

@@ -95,7 +95,8 @@ def parse_sort(args: Args) -> Sorting:
     stores = not args[0].upper().endswith(b"_RO")
     at = 2
     while at < len(args):
-        option, rest = args[at].upper(), args[at + 1 : at + 3]
+        option = args[at].upper()
+        rest = args[at + 1 : at + 3]
         needed = ARGUMENTS.get(option, 0)
         if len(rest) < needed:
             raise SyntaxFault

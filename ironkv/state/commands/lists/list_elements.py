@@ -58,7 +58,8 @@ def span(start: int, end: int, size: int) -> tuple[int, int]:
 @command("LRANGE", 4, Route.READ, "readonly @list", keys=ONE_KEY)
 def lrange(db: Database, args: Args, now_ms: int) -> Reply:
     """Return a range of elements: LRANGE key start stop."""
-    start, end = integer(args[2]), integer(args[3])
+    start = integer(args[2])
+    end = integer(args[3])
     items = list_at(db, args[1])
     return [] if items is None else items.range(*span(start, end, len(items)))
 
@@ -84,7 +85,8 @@ def parse_lpos(args: Args) -> PositionOptions:
     rank, count, maximum = PositionOptions()
     words = iter(args[3:])
     for word in words:
-        option, argument = word.upper(), next(words, None)
+        option = word.upper()
+        argument = next(words, None)
         if argument is None:
             raise SyntaxFault
         if option == b"RANK":

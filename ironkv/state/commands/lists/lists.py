@@ -231,7 +231,8 @@ def parse_lmovem(args: Args) -> MoveRequest:
         return MoveRequest(*ends, 1, False, True)
     if len(args) != 8:
         raise SyntaxFault
-    selector, order = args[5].upper(), args[7].upper()
+    selector = args[5].upper()
+    order = args[7].upper()
     if selector not in (b"COUNT", b"EXACTLY") or order not in (b"OBO", b"BULK"):
         raise SyntaxFault
     count = number_between(args[6], 1, INT64_MAX, "ERR count should be greater than 0")

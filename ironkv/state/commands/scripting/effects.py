@@ -54,7 +54,8 @@ def apply_effects(db: Database, item: list[Any], now_ms: int) -> Reply:
     Raises EffectsFailed after the last effect. Raises Fault, MemoryError and RecursionError at once, because
     these say nothing about the state.
     """
-    keyspace, failed = db.keyspace, 0
+    keyspace = db.keyspace
+    failed = 0
     for each in item[1]:
         if type(each) is int:
             if each != db.index:
@@ -142,7 +143,8 @@ def _raise_feature_level(db: Database, item: list[Any], now_ms: int) -> Reply:
 
 def _evict(db: Database, item: list[Any], now_ms: int) -> Reply:
     """Apply [EVICT, key, …]. The leader has chosen the keys (`features.memory.eviction`)."""
-    keyspace, keys = db.keyspace, item[1:]
+    keyspace = db.keyspace
+    keys = item[1:]
     if keyspace.sharding is not None:  # a slot may have been frozen since, and its copy must stay exact
         keys = [key for key in keys if keyspace.sharding.served[slot_of(key)]]
     evicted = db.remove_all(keys)

@@ -41,7 +41,8 @@ def _call(context: Context, db: Database, args: Args, now_ms: int, read_only: bo
     count = _numkeys(args)
     calls = calls_for(context, db, function.flags, now_ms, read_only)
     code = code_of(library.text)
-    keys, argv = args[3 : 3 + count], args[3 + count :]
+    keys = args[3 : 3 + count]
+    argv = args[3 + count :]
     return run_watched(
         context, db, code.sha, eval.lua.call, function.name, code.sha, code.source, keys, argv, calls
     )

@@ -205,7 +205,8 @@ def parse_load(args: Args) -> bool:
 )
 def function_load(db: Database, args: Args, now_ms: int, context: Context) -> Reply:
     """Load a library: FUNCTION LOAD [REPLACE] function-code."""
-    libraries, replace = db.keyspace.libraries, parse_load(args) or _is_repeated(db, args[-1])
+    libraries = db.keyspace.libraries
+    replace = parse_load(args) or _is_repeated(db, args[-1])
     library = _loaded(context, db, args[-1], Libraries() if replace else libraries)
     libraries.check([library], replace=replace)
     _add(context, db, [library], flush=False)
@@ -255,7 +256,8 @@ class ListOptions(NamedTuple):
 
 def parse_list(args: Args) -> ListOptions:
     """Parse the options of a FUNCTION LIST. Raises CommandError."""
-    pattern, with_code = None, False
+    pattern = None
+    with_code = False
     words = iter(args[2:])
     for word in words:
         if word.upper() == b"WITHCODE" and not with_code:

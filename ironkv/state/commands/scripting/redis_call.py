@@ -207,7 +207,8 @@ class Context(Struct):
 
         A run checks this once in `POLL_S`. Within that time, it cannot copy much.
         """
-        new, self.measured = self.effects[self.measured :], len(self.effects)
+        new = self.effects[self.measured :]
+        self.measured = len(self.effects)
         commands = [item for item in new if type(item) is list]
         self.size += sum(map(length_hint, chain.from_iterable(commands)))  # a number has no length
         self.size += WORD_BYTES * sum(map(len, commands))
@@ -285,7 +286,8 @@ class ScriptCalls:
         self._read_only = read_only
         self._may_add = may_add
         """Whether commands may add data. They always may after the first write of the script."""
-        self._memory, self._stats = run.activity.memory, run.calls
+        self._memory = run.activity.memory
+        self._stats = run.calls
         is_restricted = (
             read_only or not may_add or run.permissions is not None or db.keyspace.sharding is not None
         )
@@ -368,7 +370,8 @@ class ScriptCalls:
         """Poll if that is due, and return a command that may run. Raises CommandError."""
         run = self._context
         if now_s > run.polls_at_s:
-            run.polls_at_s, run.has_polled = now_s + POLL_S, True
+            run.polls_at_s = now_s + POLL_S
+            run.has_polled = True
             self.poll()
             run.check_size()
         command = _command_of(args)
@@ -454,12 +457,15 @@ def carry_out_write(run: Context, command: Command, db: Database, args: Args, no
         raise CommandError(READ_ONLY)
     if draft.sharding is not None and (refusal := refusal_of_request(draft.sharding, command, args)):
         raise CommandError(str(refusal))
-    handler, before = command.handler, draft.changes
+    handler = command.handler
+    before = draft.changes
     meter = run.meter
     if meter is not None and len(args) >= command.estimated_from and command.has_estimate(args):
-        handler, meter = partial(_metered, run, meter, command), None
+        handler = partial(_metered, run, meter, command)
+        meter = None
     run.has_written = True
-    draft.applying, draft.logged_form = True, None
+    draft.applying = True
+    draft.logged_form = None
     try:
         reply = handler(db, args, now_ms)
     except CommandError as error:

@@ -51,7 +51,8 @@ def check_sha(args: Args) -> None:
 def refuse_script(db: Database, args: Args, now_ms: int) -> Reply:
     """IRONKV REFUSE-SCRIPT sha1 report."""
     check_sha(args)
-    sha, report = args[2].lower(), args[3]
+    sha = args[2].lower()
+    report = args[3]
     if db.keyspace.allowed_scripts.get(sha) != report:
         db.keyspace.allowed_scripts.pop(sha, None)
         db.keyspace.refused_scripts[sha] = report

@@ -53,10 +53,12 @@ def sadd(db: Database, args: Args, now_ms: int) -> Reply:
 @noop_when("SADD", 0, minimum=3)
 def adding_members(db: Database, requests: Sequence[Args]) -> int:
     """Count the leading requests that would only add existing members."""
-    key, set_ = requests[0][1], find_set(db, requests[0][1])
+    key = requests[0][1]
+    set_ = find_set(db, requests[0][1])
     for count, args in enumerate(requests):
         if args[1] != key:
-            key, set_ = args[1], find_set(db, args[1])
+            key = args[1]
+            set_ = find_set(db, args[1])
         if set_ is None:
             return count
         if args[2] not in set_ or (len(args) > 3 and not all(map(set_.__contains__, args[3:]))):
@@ -97,7 +99,8 @@ def smove(db: Database, args: Args, now_ms: int) -> Reply:
     _, source, destination, member = args
     if db.find(source) is None:
         return 0
-    giver, taker = find_set(db, source), find_set(db, destination)
+    giver = find_set(db, source)
+    taker = find_set(db, destination)
     assert giver is not None
     if giver is taker:
         return 1 if member in giver else 0

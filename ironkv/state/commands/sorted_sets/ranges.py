@@ -22,7 +22,9 @@ from ironkv.state.types.recent import recent
 from ironkv.state.types.values import unshared
 from ironkv.state.types.zsets import LexBound, SortedSet
 
-RANK, SCORE, LEX = b"BYRANK", b"BYSCORE", b"BYLEX"
+RANK = b"BYRANK"
+SCORE = b"BYSCORE"
+LEX = b"BYLEX"
 
 NOT_A_FLOAT: Final = "ERR min or max is not a float"
 NOT_A_LEX_BOUND: Final = "ERR min or max not valid string range item"
@@ -91,7 +93,8 @@ def by_rank(first: bytes, last: bytes, *, backwards: bool = False) -> Find:
 
     With `backwards`, ranks count from the highest score.
     """
-    start, end = integer(first), integer(last)
+    start = integer(first)
+    end = integer(last)
 
     def find(zset: SortedSet) -> Range:
         low, high = span(start, end, len(zset))
@@ -115,7 +118,8 @@ def by_score(lowest: bytes, highest: bytes, *, backwards: bool = False) -> Find:
 
 def by_lex(lowest: bytes, highest: bytes, *, backwards: bool = False) -> Find:
     """Return a function that finds a range of members by their bytes. Raises CommandError."""
-    lower, upper = _lex_bound(lowest), _lex_bound(highest)
+    lower = _lex_bound(lowest)
+    upper = _lex_bound(highest)
     return lambda zset: zset.lex_range(lower, upper, backwards=backwards)
 
 
@@ -183,7 +187,8 @@ def parse_range(
 
 def _parse_range(kind: bytes | None, backwards: bool | None, stores: bool, *words: bytes) -> RangeQuery:
     with_scores = False
-    offset, limit = 0, -1
+    offset = 0
+    limit = -1
     rest = iter(words[2:])
     left = len(words) - 2
     for word in rest:
@@ -192,7 +197,8 @@ def _parse_range(kind: bytes | None, backwards: bool | None, stores: bool, *word
         if option == b"WITHSCORES" and not stores:
             with_scores = True
         elif option == b"LIMIT" and left >= 2:
-            offset, limit = integer(next(rest)), integer(next(rest))
+            offset = integer(next(rest))
+            limit = integer(next(rest))
             left -= 2
         elif option == b"REV" and backwards is None:
             backwards = True
@@ -200,7 +206,8 @@ def _parse_range(kind: bytes | None, backwards: bool | None, stores: bool, *word
             kind = option
         else:
             raise SyntaxFault
-    backwards, kind = bool(backwards), kind or RANK
+    backwards = bool(backwards)
+    kind = kind or RANK
     if limit != -1 and kind == RANK:
         raise CommandError(LIMIT_BY_RANK)
     if with_scores and kind == LEX:

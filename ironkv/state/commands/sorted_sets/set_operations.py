@@ -95,7 +95,10 @@ def _parse_options(words: list[bytes], count: int, allowed: frozenset[bytes]) ->
 
     [WEIGHTS weight ...] [AGGREGATE SUM | MIN | MAX | COUNT] [WITHSCORES] [LIMIT limit]
     """
-    weights, aggregate, with_scores, limit = [1.0] * count, AGGREGATES[b"SUM"], False, 0
+    weights = [1.0] * count
+    aggregate = AGGREGATES[b"SUM"]
+    with_scores = False
+    limit = 0
     remaining = iter(words)
     for name in remaining:
         option = name.upper()
@@ -287,7 +290,8 @@ def zintercard(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the size of the intersection: ZINTERCARD numkeys key [key ...] [LIMIT limit]."""
     sources, options = _gather(db, args, 1, LIMITING)
     smallest, *others = sorted(sources, key=lambda source: source.size)
-    count, members = 0, map(itemgetter(0), smallest.scored())
+    count = 0
+    members = map(itemgetter(0), smallest.scored())
     while common := [*islice(members, 256)]:  # in parts, because LIMIT may end it early
         for other in others:
             assert other.value is not None, "it is not smaller than the first"

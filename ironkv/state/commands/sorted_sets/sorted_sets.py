@@ -113,7 +113,8 @@ def zadd(db: Database, args: Args, now_ms: int) -> Reply:
     if increment:
         return _increment(db, args[1], zset, *scored[0], only)
     zset.expect(len(scored))
-    before, updated = len(zset), 0
+    before = len(zset)
+    updated = 0
     for score, member in scored:
         old = zset.score(member)
         if old is None:

@@ -175,7 +175,8 @@ def parse_xautoclaim(args: Args) -> AutoClaim:
     complaint = "ERR Invalid min-idle-time argument for XAUTOCLAIM"
     idle_ms = max(0, integer_between(args[4], INT64_MIN, INT64_MAX, complaint))
     start = parse_start(args[5])
-    maximum, just_ids = DEFAULT_COUNT, False
+    maximum = DEFAULT_COUNT
+    just_ids = False
     words = iter(args[6:])
     for word in words:
         option = word.upper()

@@ -89,7 +89,8 @@ class Position(NamedTuple):
 def parse_position(args: Args) -> Position:
     """Parse key group id | $ [MKSTREAM] [ENTRIESREAD entries-read]. Only CREATE allows MKSTREAM."""
     creating = args[1].upper() == b"CREATE"
-    make, entries_read = False, UNKNOWN
+    make = False
+    entries_read = UNKNOWN
     words = iter(args[5:])
     for word in words:
         option = word.upper()
@@ -126,7 +127,8 @@ def _at_most_all(db: Database, stream: Stream, entries_read: int) -> int:
 def xgroup_create(db: Database, args: Args, now_ms: int) -> Reply:
     """Create a group: XGROUP CREATE key group (id | $) [MKSTREAM] [ENTRIESREAD entries-read]."""
     last_id, make, entries_read = parse_position(args)
-    key, name = args[2], args[3]
+    key = args[2]
+    name = args[3]
     if make and stream_at(db, key) is None:
         db.set(key, Stream())
     stream = _stream_of(db, key)
@@ -235,7 +237,8 @@ def xackdel(db: Database, args: Args, now_ms: int) -> Reply:
     group = None if stream is None else stream.groups.get(args[2])
     if stream is None or group is None:
         return [MISSING] * len(ids)
-    length, found = len(stream), []
+    length = len(stream)
+    found = []
     for id_ in ids:
         if not group.release(id_):
             found.append(MISSING)
@@ -268,14 +271,16 @@ def _parse_pending(args: Args) -> Wanted | None:
         return None
     if not 6 <= len(args) <= 9:
         raise SyntaxFault
-    index, idle_ms = 3, 0
+    index = 3
+    idle_ms = 0
     if args[3].upper() == b"IDLE":
         idle_ms = integer(args[4])
         if len(args) < 8:
             raise SyntaxFault
         index = 5
     count = integer(args[index + 2])
-    first, last = parse_start(args[index]), parse_stop(args[index + 1])
+    first = parse_start(args[index])
+    last = parse_stop(args[index + 1])
     # Redis ignores arguments after the consumer.
     return Wanted(first, last, max(0, count), idle_ms, args[index + 3] if index + 3 < len(args) else None)
 

@@ -104,10 +104,16 @@ def parse_read(args: Args) -> ReadRequest:
     STREAMS key [key ...] id [id ...]
     """
     of_group = args[0].upper() == b"XREADGROUP"
-    count, block_ms, group, consumer, noack, claim_ms = 0, None, None, b"", False, None
+    count = 0
+    block_ms = None
+    group = None
+    consumer = b""
+    noack = False
+    claim_ms = None
     index = 1
     while True:
-        more, width = len(args) - index - 1, 2
+        more = len(args) - index - 1
+        width = 2
         option = args[index].upper() if more >= 0 else b""
         if option == b"STREAMS" and more:
             break
@@ -124,7 +130,8 @@ def parse_read(args: Args) -> ReadRequest:
             claim_ms = _parse_claim(args[index + 1])
         elif option == b"NOACK":
             _only_of_group(option, of_group)
-            noack, width = True, 1
+            noack = True
+            width = 1
         else:
             raise SyntaxFault
         index += width
@@ -300,7 +307,8 @@ def deliver(db: Database, request: ReadRequest, starts: list[Id], now_ms: int) -
     assert name is not None, "XREADGROUP names a group"
     where = " in XREADGROUP with GROUP option"
     served = [group_at(db, key, name, where) for key in request.keys]
-    found, level = Keyed(), db.keyspace.feature_level
+    found = Keyed()
+    level = db.keyspace.feature_level
     for key, start, (stream, group) in zip(request.keys, starts, served, strict=True):
         consumer = consumer_of(db, key, group, request.consumer, now_ms)
         if start != NEW:
@@ -376,7 +384,8 @@ def _deliver_new(
             group.hold(id_, consumer, now_ms, 1)
         else:  # XGROUP SETID has set the group back
             group.hand_over(id_, pending, consumer)
-            pending.delivered_ms, pending.deliveries = now_ms, 1
+            pending.delivered_ms = now_ms
+            pending.deliveries = 1
         consumer.active_ms = now_ms
     return list(map(entry_reply, entries))
 

@@ -52,7 +52,8 @@ class Trimming(NamedTuple):
 
     def limited(self) -> Cut | None:
         """Return what to trim, with its limit. Raises CommandError if LIMIT is not allowed."""
-        cut, limit = self.cut, self.limit
+        cut = self.cut
+        limit = self.limit
         if limit and cut is None:
             raise CommandError(
                 "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy"
@@ -79,9 +80,11 @@ def parse_trimming(args: Args, *, adding: bool) -> Trimming:
     cut: Cut | None = None
     limit: int | None = None
     references: bytes | None = None
-    make, index = True, 2
+    make = True
+    index = 2
     while index < len(args):
-        word, more = args[index].upper(), index + 1 < len(args)
+        word = args[index].upper()
+        more = index + 1 < len(args)
         if word in (b"MAXLEN", b"MINID") and more:
             if cut is not None:
                 raise CommandError(INCOMPATIBLE)
@@ -260,7 +263,8 @@ def parse_deletion(words: Args) -> Deletion:
             index += 1
         elif option == b"IDS" and index + 1 < len(words):
             complaint = "ERR Number of IDs must be a positive integer"
-            count, index = number_between(words[index + 1], 1, INT64_MAX, complaint), index + 2
+            count = number_between(words[index + 1], 1, INT64_MAX, complaint)
+            index = index + 2
             if count > len(words) - index:
                 raise CommandError("ERR The `numids` parameter must match the number of arguments")
             lists.append(words[index : index + count])
@@ -353,10 +357,12 @@ class Counters(NamedTuple):
 def parse_xsetid(args: Args) -> Counters:
     """Parse last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]."""
     last_id = parse_id(args[2])
-    added, max_deleted = None, 0
+    added = None
+    max_deleted = 0
     words = iter(args[3:])
     for word in words:
-        option, text = word.upper(), next(words, None)
+        option = word.upper()
+        text = next(words, None)
         if option == b"ENTRIESADDED" and text is not None:
             added = integer(text)
             if added < 0:

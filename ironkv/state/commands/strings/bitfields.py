@@ -47,14 +47,17 @@ class Field(Struct, frozen=True, gc=False):
 
     def read(self, data: bytes | bytearray) -> int:
         """Return the integer in `data`. Bits after the end of `data` count as 0."""
-        start, end, width = self.offset >> 3, self.end, self.width
+        start = self.offset >> 3
+        end = self.end
+        width = self.width
         window = int.from_bytes(data[start:end].ljust(end - start, b"\0"))
         number = window >> (-(self.offset + width) & 7) & (1 << width) - 1
         return number - (1 << width) if self.signed and number >> width - 1 else number
 
     def write(self, data: bytearray, number: int) -> None:
         """Write a number that fits. `data` must be long enough."""
-        start, shift = self.offset >> 3, -(self.offset + self.width) & 7
+        start = self.offset >> 3
+        shift = -(self.offset + self.width) & 7
         mask = (1 << self.width) - 1
         window = int.from_bytes(data[start : self.end]) & ~(mask << shift) | (number & mask) << shift
         data[start : self.end] = window.to_bytes(self.end - start)

@@ -159,7 +159,8 @@ def bitop(db: Database, args: Args, now_ms: int) -> Reply:
 
     BITOP (AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE) destkey key [key ...]
     """
-    operation, destination = args[1].upper(), args[2]
+    operation = args[1].upper()
+    destination = args[2]
     values = [db.string(key) or b"" for key in args[3:]]
     result = (
         bits.inverted(values[0]) if operation == b"NOT" else bits.combined(bits.COMBINING[operation], values)

@@ -40,7 +40,8 @@ def holds(option: bytes, operand: bytes, value: bytes) -> bool:
     if option in _BY_DIGEST:
         if len(operand) != DIGEST_SIZE:
             raise CommandError("ERR must be exactly 16 hexadecimal characters")
-        operand, value = operand.lower(), digest_of(value)
+        operand = operand.lower()
+        value = digest_of(value)
     return (operand == value) is (option in EQUAL)
 
 

@@ -60,7 +60,8 @@ def _merged(db: Database, keys: list[bytes]) -> tuple[bytes, bool]:
 
     The first invalid key determines the error. Raises CommandError, ExpiryNotLogged.
     """
-    highest, has_dense = bytes(hyperloglog.REGISTERS), False
+    highest = bytes(hyperloglog.REGISTERS)
+    has_dense = False
     for key in keys:
         value = _find(db, key)
         if value is not None:

@@ -140,7 +140,8 @@ class Increment(NamedTuple):
 def parse_increx(args: Args) -> Increment:
     """Parse the arguments of INCREX: `increx` shows them. No option may occur twice."""
     found: dict[bytes, bytes] = {}
-    numbers, amount = INTEGERS, 1
+    numbers = INTEGERS
+    amount = 1
     words = iter(args[2:])
     for word in words:
         option = word.upper()
@@ -163,7 +164,9 @@ def parse_increx(args: Args) -> Increment:
         raise CommandError("ERR ENX flag requires an expiration")
     expiry = next((positive_expiry(unit, found[unit], "increx") for unit in units), None)
     others = [word for pair in found.items() if pair[0] not in units for word in pair if word]
-    saturate, only_new, persist = b"SATURATE" in found, b"ENX" in found, b"PERSIST" in found
+    saturate = b"SATURATE" in found
+    only_new = b"ENX" in found
+    persist = b"PERSIST" in found
     return Increment(numbers, amount, minimum, maximum, saturate, expiry, only_new, persist, others)
 
 

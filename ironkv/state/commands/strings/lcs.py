@@ -148,7 +148,8 @@ def _walk_along_one(one: bytes, other: bytes) -> Iterator[tuple[int, int]]:
     """
     masks = _masks(other, set(one))
     rows = list(_rows(one, other, masks))
-    i, j = len(one), len(other)
+    i = len(one)
+    j = len(other)
     while i and j:
         mask = masks[one[i - 1]]
         j = ((rows[i - 1] | mask) & ((1 << j) - 1)).bit_length()
@@ -166,7 +167,8 @@ def _walk_along_other(one: bytes, other: bytes) -> Iterator[tuple[int, int]]:
     """
     masks = _masks(one, set(other))
     rows = [0, *_rows(other, one, masks)]
-    i, j = len(one), len(other)
+    i = len(one)
+    j = len(other)
     left = rows[j].bit_count()
     while left:
         before = (1 << i) - 1

@@ -58,9 +58,11 @@ def parse(text: bytes) -> LongDouble:
     if len(text) <= FLOAT_TEXT_MAX:
         if _infinity(text):
             return INFINITE
-        match, base = _decimal(text), 10
+        match = _decimal(text)
+        base = 10
         if match is None:
-            match, base = _hexadecimal(text), 16
+            match = _hexadecimal(text)
+            base = 16
         if match is not None and (match[2] or match[3]):
             value = _from_parts(match[1], match[2], match[3] or b"", match[4] or b"0", base)
             if value is not None:

@@ -73,7 +73,8 @@ def pfselftest(client: object, args: Args) -> Reply:
             sparse.add(element)
             dense.add(element)
         done = count
-        one, other = sparse.encoded(), dense.encoded()
+        one = sparse.encoded()
+        other = dense.encoded()
         if hyperloglog.registers(one) != hyperloglog.registers(other):
             raise CommandError(f"TESTFAILED sparse and dense differ after {count} elements")
         estimate = hyperloglog.cardinality(other)

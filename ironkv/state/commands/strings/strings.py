@@ -100,11 +100,13 @@ def _parse_options(args: Args, name: str) -> SetOptions:
         elif option in (b"NX", b"XX") and only in COMPARING and also in (b"", option):
             also = option
         elif option in COMPARING and is_set and only in (b"", option) and not also:
-            only, operand = option, next_word(words)
+            only = option
+            operand = next_word(words)
         elif option == b"KEEPTTL" and not unit:
             keep_ttl = True
         elif option in EXPIRY_UNITS and unit in (b"", option) and not keep_ttl:
-            unit, amount = option, next_word(words)
+            unit = option
+            amount = next_word(words)
         else:
             raise SyntaxFault
     # As in Redis, an invalid amount is reported only if all options are valid.
@@ -122,7 +124,8 @@ def parse_getex(args: Args) -> tuple[bool, Expiry | None]:
         if option == b"PERSIST" and not unit:
             persist = True
         elif option in EXPIRY_UNITS and unit in (b"", option) and not persist:
-            unit, amount = option, next_word(words)
+            unit = option
+            amount = next_word(words)
         else:
             raise SyntaxFault
     return persist, positive_expiry(unit, amount, "getex") if unit else None
@@ -159,7 +162,8 @@ def get(db: Database, args: Args, now_ms: int) -> Reply:
     slot = slot_of(key) if BRACE in key else crc_hqx(key, 0) & 0x3FFF
     if db.expiry_index.parts and (deadlines := db.deadlines[slot]) and key in deadlines:
         return db.string(key)
-    value, keyspace = db.values[slot].get(key), db.keyspace
+    value = db.values[slot].get(key)
+    keyspace = db.keyspace
     if value is not None and type(value) is not bytes:
         return db.string(key)  # WRONGTYPE, unless it is a hash whose fields have all expired
     if db.accesses is not None and value is not None:
@@ -248,7 +252,8 @@ def _may_set(db: Database, key: bytes, only: bytes, operand: bytes, also: bytes)
 
 
 def _set_with_options(db: Database, args: Args, now_ms: int) -> Reply:
-    options, key = parse_set(args), args[1]
+    options = parse_set(args)
+    key = args[1]
     deadline_ms = None if options.expiry is None else options.expiry.at(now_ms)
     # With GET the old value is the reply, whether or not anything was set.
     old = db.string(key) if options.get else None
@@ -368,7 +373,9 @@ def mset(db: Database, args: Args, now_ms: int) -> Reply:
 
 def set_pairs(db: Database, pairs: Args) -> None:
     """Set several strings from [key, value, ...]. The keyspace must have no listener."""
-    all_values, all_deadlines, write_seen = db.values, db.deadlines, db.write_seen
+    all_values = db.values
+    all_deadlines = db.deadlines
+    write_seen = db.write_seen
     none_expires = not db.expiry_index.parts
     for key, value in zip(pairs[::2], pairs[1::2], strict=True):
         slot = slot_of(key) if BRACE in key else crc_hqx(key, 0) & 0x3FFF
@@ -496,7 +503,8 @@ def psetex(db: Database, args: Args, now_ms: int) -> Reply:
 @command("APPEND", 3, Route.WRITE, "write denyoom fast @string +heavy", keys=ONE_KEY, key_flags="RW insert")
 def append(db: Database, args: Args, now_ms: int) -> Reply:
     """Append to a string and return the new length: APPEND key value."""
-    key, tail = args[1], args[2]
+    key = args[1]
+    tail = args[2]
     value = db.string(key)
     if value is not None:
         check_string_size(len(value) + len(tail))
@@ -519,7 +527,8 @@ def getrange(db: Database, args: Args, now_ms: int) -> Reply:
 
     Both ends are inclusive, and negative ones count from the end of the string.
     """
-    start, end = integer(args[2]), integer(args[3])
+    start = integer(args[2])
+    end = integer(args[3])
     value = db.string(args[1]) or b""
     size = len(value)
     # If both ends are negative and reversed, the range is empty, although both may become 0 below.
@@ -545,7 +554,8 @@ def setrange(db: Database, args: Args, now_ms: int) -> Reply:
     The string grows with zeros up to `offset`.
     """
     offset = parse_setrange(args)
-    key, patch = args[1], args[3]
+    key = args[1]
+    patch = args[3]
     value = db.string(key) or b""
     if not patch:
         return len(value)
@@ -564,7 +574,8 @@ def get_all(db: Database, keys: Sequence[bytes], proto: int) -> bytes | None:
     if len(keys) == 1:
         key = keys[0]
         slot = slot_of(key) if BRACE in key else crc_hqx(key, 0) & 0x3FFF
-        value, deadlines = db.values[slot].get(key), db.deadlines[slot]
+        value = db.values[slot].get(key)
+        deadlines = db.deadlines[slot]
         if type(value) is bytes and len(value) < SHORT and db.accesses is None:
             if deadlines and key in deadlines and deadlines[key] <= db.keyspace.now_ms:
                 return None
@@ -600,7 +611,8 @@ def get_all(db: Database, keys: Sequence[bytes], proto: int) -> bytes | None:
 
 def _some_expired(db: Database, keys: Sequence[bytes]) -> bool:
     """Return whether the time of a key has come. It may still exist, because the log decides that."""
-    now_ms, all_deadlines = db.keyspace.now_ms, db.deadlines
+    now_ms = db.keyspace.now_ms
+    all_deadlines = db.deadlines
     for key in keys:
         deadlines = all_deadlines[slot_of(key) if BRACE in key else crc_hqx(key, 0) & 0x3FFF]
         if deadlines and key in deadlines and deadlines[key] <= now_ms:
@@ -610,7 +622,9 @@ def _some_expired(db: Database, keys: Sequence[bytes]) -> bool:
 
 def _note_uses(db: Database, keys: Sequence[bytes]) -> None:
     assert db.accesses is not None
-    uses, now_ms, note = db.accesses.direct(), db.accesses.now_ms, db.accesses.note
+    uses = db.accesses.direct()
+    now_ms = db.accesses.now_ms
+    note = db.accesses.note
     for key in keys:
         slot = slot_of(key) if BRACE in key else crc_hqx(key, 0) & 0x3FFF
         if uses is not None and (records := uses[slot]) is not None:

@@ -113,7 +113,8 @@ def effect_of(step: Step) -> list[bytes]:
 
 def apply_step(db: Database, item: list[Any], now_ms: int) -> Reply:
     """Apply [SHARD, encoded step]. Raises Fault if this version does not know the step."""
-    keyspace, sharding = db.keyspace, db.keyspace.sharding
+    keyspace = db.keyspace
+    sharding = db.keyspace.sharding
     try:
         step: Step = decode_step(item[1])
     except (ValueError, Mismatch) as error:
@@ -148,7 +149,8 @@ def apply_step(db: Database, item: list[Any], now_ms: int) -> Reply:
 
 def _import(db: Database, sharding: Sharding, part: Part) -> None:
     """Apply a part if it is the next one of the newest attempt."""
-    keyspace, state = db.keyspace, sharding.imported
+    keyspace = db.keyspace
+    state = sharding.imported
     assert sharding.move is not None
     if keyspace.migration is not None or (state is not None and state.is_complete):
         return

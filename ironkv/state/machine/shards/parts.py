@@ -116,13 +116,15 @@ class Backlog:
 
     def changed_bytes(self) -> int:
         """Estimate the memory of the values of `changed`, from at most `PART_KEYS` of them."""
-        values, sample = self._db.values, [*islice(self.changed, PART_KEYS)]
+        values = self._db.values
+        sample = [*islice(self.changed, PART_KEYS)]
         size = sum(footprint(values[slot_of(key)].get(key, b""), SAMPLES) for key in sample)
         return size * len(self.changed) // max(len(sample), 1)
 
     def note_writes(self, keys: Iterable[bytes]) -> None:
         """Note keys that an applied entry may have changed. They may be of any slot."""
-        is_open, changed = self._is_open, self.changed
+        is_open = self._is_open
+        changed = self.changed
         for key in keys:
             if is_open[slot_of(key)]:
                 changed[key] = None
@@ -178,7 +180,8 @@ class Backlog:
             slot, keys = self._listed
             if keys:
                 count = _fitting(self._db.values[slot], islice(reversed(keys), PART_KEYS))
-                some, keys[-count:] = keys[: -count - 1 : -1], []
+                some = keys[: -count - 1 : -1]
+                keys[-count:] = []
                 self.copied += count
                 yield slot, some
             else:

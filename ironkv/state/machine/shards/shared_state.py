@@ -36,7 +36,8 @@ class SharedState:
 
     def is_of(self, keyspace: Keyspace) -> bool:
         """Return whether a keyspace still has these very objects. This reads none of their contents."""
-        users, libraries = keyspace.users.values(), keyspace.libraries
+        users = keyspace.users.values()
+        libraries = keyspace.libraries
         return (
             self.limits is keyspace.encoding_limits
             and (len(self.users), len(self.libraries)) == (len(users), len(libraries))
@@ -47,7 +48,8 @@ class SharedState:
     def install(self, keyspace: Keyspace) -> None:
         """Replace the shared state of a keyspace."""
         keyspace.users = {user.name: user for user in self.users}
-        keyspace.libraries, keyspace.encoding_limits = Libraries(self.libraries), self.limits
+        keyspace.libraries = Libraries(self.libraries)
+        keyspace.encoding_limits = self.limits
         keyspace.notify_users()
 
     # -- digests

@@ -33,7 +33,8 @@ def _written(maximum: float) -> st.SearchStrategy[bytes]:
     return st.one_of(usual, usual, near, near, near, near, edges, wrong)
 
 
-longitudes, latitudes = _written(180.0), _written(85.05112878)
+longitudes = _written(180.0)
+latitudes = _written(85.05112878)
 units = st.one_of(
     st.sampled_from([b"m", b"km", b"ft", b"mi", b"KM"]), st.sampled_from([b"m", b"km", b"yd", b""])
 )
