@@ -25,10 +25,19 @@ from ironkv.message_pack import pack_fast
 from ironkv.state.commands.scripting.effects import EFFECTS
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.machine.shards import parts
-from ironkv.state.machine.shards.effects import Finish, Freeze, Learn, Members, Part, Step, Sweep, effect_of
+from ironkv.state.machine.shards.effects import (
+    Finish,
+    Freeze,
+    Learn,
+    Part,
+    SetMembers,
+    ShardStep,
+    Sweep,
+    effect_of,
+)
 from ironkv.state.rdb import file
 from ironkv.state.slots import slot_of
-from ironkv.state.tables.shard_map import Member
+from ironkv.state.tables.shard_map import ShardMember
 from ironkv.state.tables.sharding import Sharding
 from ironkv.storage.snapshots.store import SnapshotStore
 from tests.admin.archive.helpers import Ran, ironkv
@@ -46,7 +55,7 @@ class Log(Builder):
         assert self.machine.keyspace.sharding is not None
         return self.machine.keyspace.sharding
 
-    def step(self, step: Step) -> None:
+    def step(self, step: ShardStep) -> None:
         effects: Any = [EFFECTS, [effect_of(step)]]
         self.write(effects)
 
@@ -59,7 +68,7 @@ class Pair:
         self.path = path
         self.one, self.two = one, two = Log(path / "shards/one"), Log(path / "shards/two")
         one.write(f"SHARDS INIT one {'1' * 16}")
-        one.step(Members("one", (Member("n1", "old", 1, "old", 2),)))
+        one.step(SetMembers("one", (ShardMember("n1", "old", 1, "old", 2),)))
         two.write([b"SHARDS", b"JOIN", b"two", b"2" * 16, pack_fast(one.sharding.map)])
         one.write(f"SHARDS ADD two {'2' * 16}")
         one.write("SET b stays", f"SET {{a}}kept old PXAT {LATER_MS}", "RPUSH {a}deleted x")
@@ -118,7 +127,7 @@ class Pair:
         assert two is not None
         assert (one.map, one.map.moves, one.is_first) == (two.map, (), True)
         assert (one.served[A], two.served[A]) == (owner == "one", owner == "two")
-        assert one.map.shards[0].members == (Member("n1", "h", 1, "h", 2),)
+        assert one.map.shards[0].members == (ShardMember("n1", "h", 1, "h", 2),)
         assert not {one.token, two.token} & {self.one.sharding.token, self.two.sharding.token}
         assert one.map.version > self.one.sharding.map.version
 

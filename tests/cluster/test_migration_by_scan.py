@@ -169,7 +169,7 @@ def test_a_source_without_dump_is_refused_at_once(
 def test_a_slow_switch_is_undone(managed: SourceServer, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(source_fence, "PAUSE_MS", 50)
     with managed.connect() as client:
-        fence = source_fence.Fence(client)
+        fence = source_fence.SourceFence(client)
         with pytest.raises(OSError, match="Try again"), source_fence.raised([fence]):
             time.sleep(0.1)  # the source accepts writes again, which the cluster would not get
         assert client.call("SET", "a", 1) == "OK"

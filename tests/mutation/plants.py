@@ -1633,8 +1633,8 @@ PLANTS: Final = (
     Plant(
         "V3: every kind of message is accepted from every shard",
         "features/shards/directory.py",
-        "        match SENDERS.get(type(envelope.body), Sender.IN_MAP):\n",
-        "        match Sender.ANY_SHARD:\n",
+        "        match SENDERS.get(type(envelope.body), AcceptedSender.IN_MAP):\n",
+        "        match AcceptedSender.ANY_SHARD:\n",
         ACCESS,
     ),
     Plant(
@@ -1748,7 +1748,7 @@ PLANTS: Final = (
     ),
     Plant(
         "shards, M9: ownership is not checked when an entry is applied",
-        "state/machine/shards/fence.py",
+        "state/machine/shards/slot_fence.py",
         "    served = sharding.served\n",
         "    return True\n",
         (SHARDS,),

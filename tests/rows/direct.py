@@ -93,7 +93,7 @@ def _call_hooks(row: Command, data: Data, args: Args) -> None:
         with suppress(CommandError):
             source_commands.normalized(row, [*args])
         if limits.estimate(row, db, args).work < RUN_MAX_NS:
-            memory.Writes([args], 0).upper_bound(data.keyspace)
+            memory.PartWrites([args], 0).upper_bound(data.keyspace)
 
 
 def excess(row: Command, data: Data, args: Args, above: float) -> Excess:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from ironkv.state.commands.admin.follow import SOURCE, Kind
+from ironkv.state.commands.admin.follow import SOURCE, EffectKind
 from ironkv.state.tables.migration import Phase
 from tests.serial.matching import Logged
 
@@ -60,12 +60,12 @@ class Migration:
         for each in effects:
             if not isinstance(each, list) or self._phase in (None, Phase.STOPPED):
                 continue
-            if each[:3] == [SOURCE, Kind.BEGIN, self._number]:
+            if each[:3] == [SOURCE, EffectKind.BEGIN, self._number]:
                 if self._phase is Phase.CONNECTING and not self._is_empty():
                     self._phase = Phase.STOPPED  # a write was logged together with IRONKV FOLLOW
                 else:
                     self._clear()
                     self._token = each[3]
                     self._phase = Phase.TRANSFER
-            elif each[:3] == [SOURCE, Kind.FOLLOW, self._token] and self._phase is Phase.TRANSFER:
+            elif each[:3] == [SOURCE, EffectKind.FOLLOW, self._token] and self._phase is Phase.TRANSFER:
                 self._phase = Phase.FOLLOWING

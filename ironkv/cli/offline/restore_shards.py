@@ -36,7 +36,7 @@ from ironkv.state.machine.shards import parts
 from ironkv.state.machine.shards.shared_state import SharedState
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.tables.feature_level import SHARD_HISTORIES
-from ironkv.state.tables.shard_map import Member, Shard, ShardMap, format_ranges, format_slots, ranges_of
+from ironkv.state.tables.shard_map import Shard, ShardMap, ShardMember, format_ranges, format_slots, ranges_of
 from ironkv.state.tables.sharding import ShardHistory, Sharding
 
 Addresses: TypeAlias = dict[str, tuple[str, int, int]]
@@ -365,7 +365,7 @@ def _new_map(
     for old, name in names.items():
         known = {node: addresses[f"{old}/{node}"] for node in into[old] if f"{old}/{node}" in addresses}
         members = tuple(
-            Member(node, host, port, host, cluster_port)
+            ShardMember(node, host, port, host, cluster_port)
             for node, (host, port, cluster_port) in sorted(known.items())
         )
         shards.append(Shard(name, secrets.token_hex(16).encode(), ranges_of(slots[old]), members))

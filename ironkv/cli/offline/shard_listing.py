@@ -51,14 +51,14 @@ def step_in(items: list[Any]) -> list[bytes]:
     return [effects.SHARD, *(word.encode() for word in words)]
 
 
-def _words(step: effects.Step) -> list[str]:
+def _words(step: effects.ShardStep) -> list[str]:
     match step:
         case effects.Learn():
             owners = (f"{each.name}={format_ranges(each.slots)}" for each in step.map.shards)
             return ["map", f"version={step.map.version}", *owners, f"moves={len(step.map.moves)}"]
-        case effects.Share():
+        case effects.SharedUpdate():
             return ["users and functions", f"index={step.index}"]
-        case effects.Members():
+        case effects.SetMembers():
             return ["members", step.shard, *(f"{each.id}={each.host}:{each.port}" for each in step.members)]
         case effects.Part():
             size = f"bytes={parts.size_of(step.records)}"
@@ -68,7 +68,11 @@ def _words(step: effects.Step) -> list[str]:
                 f"number={step.number}",
                 size,
             ]
-        case effects.Freeze() | effects.Finish() | effects.Restart():
-            return [type(step).__name__.lower(), f"move={step.move}"]
+        case effects.Freeze():
+            return ["freeze", f"move={step.move}"]
+        case effects.Finish():
+            return ["finish", f"move={step.move}"]
+        case effects.RestartMove():
+            return ["restart", f"move={step.move}"]
         case effects.Sweep():
             return ["sweep", f"maximum={step.maximum}"]

@@ -29,7 +29,7 @@ from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.online import connection, migrate_shards, redis_cluster, scan_source
 from ironkv.cli.online.connection import access, add_options
 from ironkv.cli.online.import_target import Cluster
-from ironkv.cli.online.source_fence import CATCH_UP_S, NEAR_BYTES, Fence, offset_of, raised, release
+from ironkv.cli.online.source_fence import CATCH_UP_S, NEAR_BYTES, SourceFence, offset_of, raised, release
 
 PASSWORD: Final = "IRONKV_SOURCE_PASSWORD"
 LEADER_S: Final = 30.0
@@ -313,7 +313,7 @@ def _finish(target: Target, options: argparse.Namespace) -> None:
     with _source(options, status).connect() as source:
         if not _same_server(source, status):
             raise OSError("the cluster follows another server than this source")
-        fence = Fence(source)
+        fence = SourceFence(source)
         fence.check(force=options.force)
         _wait_until_near(target, source)
         began = time.monotonic()

@@ -26,7 +26,7 @@ from ironkv.cli.online.redis_cluster import Node, SlotMoves
 from ironkv.cli.online.source_fence import (
     CATCH_UP_S,
     NEAR_BYTES,
-    Fence,
+    SourceFence,
     is_fenced,
     offset_of,
     raised,
@@ -251,7 +251,7 @@ class _Link:
         self._primary = primary
         self._source = source
         self.missing_bytes()
-        self.fence = Fence(source)
+        self.fence = SourceFence(source)
         self.fence.check(force=force)
 
     def missing_bytes(self) -> int:
@@ -306,7 +306,7 @@ def _fence_replicas(seeds: Sequence[Access]) -> list[str]:
         try:
             if "slave" in node.flags:
                 with node.access.connect() as client:
-                    Fence(client).refuse()
+                    SourceFence(client).refuse()
         except (OSError, ErrorReply):
             unfenced.append(node.address)
     return unfenced

@@ -23,7 +23,7 @@ from ironkv.admin.client.access import Access, Unreachable
 from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault, info, mapped
 from ironkv.cli import output
 from ironkv.cli.online.import_target import Cluster
-from ironkv.cli.online.source_fence import Fence, raised
+from ironkv.cli.online.source_fence import SourceFence, raised
 from ironkv.state.keyspace.keyspace import DATABASES
 from ironkv.state.rdb import payload, streams
 from ironkv.state.rdb.corrupt import Corrupt
@@ -196,7 +196,7 @@ def _has_groups(dumped: bytes) -> bool:
     return False
 
 
-def take_over(source: Access, cluster: Cluster, *, at_once: bool, force: bool) -> Fence:
+def take_over(source: Access, cluster: Cluster, *, at_once: bool, force: bool) -> SourceFence:
     """Take over the data, and make the switch at once, or when the user presses Enter. Raises OSError."""
     output.line("--mode scan is weaker than replication. Until the switch, the keys here are of different")
     output.line("moments, and nothing keeps other clients from writing to this cluster")
@@ -213,11 +213,11 @@ def take_over(source: Access, cluster: Cluster, *, at_once: bool, force: bool) -
         time.sleep(RETRY_S)
 
 
-def _attempt(access: Access, cluster: Cluster, *, at_once: bool, force: bool) -> Fence:
+def _attempt(access: Access, cluster: Cluster, *, at_once: bool, force: bool) -> SourceFence:
     with access.connect(timeout=TIMEOUT_S) as source, access.connect(timeout=TIMEOUT_S) as events:
         _check_dump(source)
         _claim(cluster, f"{access.host}:{access.port}".encode())
-        fence = Fence(source)
+        fence = SourceFence(source)
         fence.check(force=force)
         with _publishing(source) as is_certain:
             changes = Changes(events)

@@ -24,7 +24,7 @@ NEAR_BYTES: Final = 1 << 20
 """Maximum distance in the stream at which the switch begins."""
 
 
-class Fence:
+class SourceFence:
     """What a source can do against writes, and the commands for it."""
 
     def __init__(self, source: Client) -> None:
@@ -91,7 +91,7 @@ class Fence:
 
 
 @contextlib.contextmanager
-def raised(fences: Sequence[Fence]) -> Iterator[None]:
+def raised(fences: Sequence[SourceFence]) -> Iterator[None]:
     """Delay writes during the block, and refuse them from its end on. Undo both if the block fails.
 
     Raises OSError if the block took so long that a source has accepted writes again.
@@ -111,7 +111,7 @@ def raised(fences: Sequence[Fence]) -> Iterator[None]:
         raise
 
 
-def _undo(fences: Sequence[Fence]) -> None:
+def _undo(fences: Sequence[SourceFence]) -> None:
     result = "nothing was changed: the source accepts writes again"
     for fence in fences:
         try:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ironkv.errors import CommandError, SyntaxFault
-from ironkv.features.cluster.status import Member, is_transferring, raft_status
+from ironkv.features.cluster.status import MemberStatus, is_transferring, raft_status
 from ironkv.replication.group import Group
 from ironkv.resp.replies import Reply
 from ironkv.server.client import Client
@@ -80,7 +80,7 @@ class RaftCommands(Feature):
         return self.group.persistence.save()
 
 
-def _described(member: Member) -> Reply:
+def _described(member: MemberStatus) -> Reply:
     return {
         b"id": member.id.encode(),
         b"host": member.host.encode(),

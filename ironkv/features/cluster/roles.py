@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ironkv.features.cluster.status import Member, RaftStatus, is_master, is_transferring, raft_status
+from ironkv.features.cluster.status import MemberStatus, RaftStatus, is_master, is_transferring, raft_status
 from ironkv.resp.replies import Reply
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports, serves
@@ -62,7 +62,7 @@ class Roles(Feature):
         for position, member in enumerate(raft.nodes):
             yield f"raft_node{position}", _member(member)
 
-    def _online_followers(self, raft: RaftStatus) -> list[Member]:
+    def _online_followers(self, raft: RaftStatus) -> list[MemberStatus]:
         return [member for member in raft.nodes if member.online and member.id != self.settings.node.id]
 
 
@@ -79,7 +79,7 @@ def _master_link(raft: RaftStatus) -> tuple[str, int, bool]:
     return host, port, any(member.id == raft.leader and member.online for member in raft.nodes)
 
 
-def _slave(member: Member) -> str:
+def _slave(member: MemberStatus) -> str:
     lag_s = int((member.lag_ms or 0) / 1000)
     return f"ip={member.host},port={member.port},state=online,offset={member.match or 0},lag={lag_s}"
 
@@ -97,7 +97,7 @@ def _as_follower(raft: RaftStatus) -> Fields:
     yield "connected_slaves", 0
 
 
-def _member(member: Member) -> str:
+def _member(member: MemberStatus) -> str:
     known = {
         "id": member.id,
         "host": member.host,

@@ -9,7 +9,7 @@ from ironkv.replication.group import Group
 from ironkv.system import clock
 
 
-class Member(NamedTuple):
+class MemberStatus(NamedTuple):
     """Member of the cluster. Only the leader knows `match` and `lag_ms` of other members."""
 
     id: str
@@ -42,7 +42,7 @@ class RaftStatus(NamedTuple):
     commit: int
     applied: int
     last_index: int
-    nodes: list[Member]
+    nodes: list[MemberStatus]
     member: bool
     """False once this node is removed from the cluster."""
     feature_level: int
@@ -97,11 +97,13 @@ def is_transferring(group: Group) -> bool:
     return not group.loading and group.driver.transferring
 
 
-def _configured_member(group: Group, name: str) -> Member:
+def _configured_member(group: Group, name: str) -> MemberStatus:
     book = group.address_book
     host, port = book.clients[name]
     is_me = name == group.settings.node.id
-    return Member(name, host, port, book.cluster_port(name), "voter", "follower", None, None, is_me, None)
+    return MemberStatus(
+        name, host, port, book.cluster_port(name), "voter", "follower", None, None, is_me, None
+    )
 
 
 def _vote(rules: Configuration, name: str) -> str:
@@ -110,7 +112,7 @@ def _vote(rules: Configuration, name: str) -> str:
     return "voter" if name in rules.voters else "leaving"
 
 
-def _member(group: Group, name: str) -> Member:
+def _member(group: Group, name: str) -> MemberStatus:
     core = group.driver.core
     is_me = name == group.settings.node.id
     follower = core.followers.get(name)

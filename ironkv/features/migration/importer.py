@@ -1,4 +1,4 @@
-"""Importer: runs a session with the source on the leader, logs what arrives, and reports the progress."""
+"""Importer: runs a link with the source on the leader, logs what arrives, and reports the progress."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
 from ironkv.errors import CommandError, ReplyError, reply_for
-from ironkv.features.migration.memory import Writes
-from ironkv.features.migration.source import Received, Session
+from ironkv.features.migration.memory import PartWrites
+from ironkv.features.migration.source import Received, SourceLink
 from ironkv.features.pubsub.pubsub import PubSub
 from ironkv.features.scripts.scripts import Scripts
 from ironkv.replication.batch import ReplyReceiver
@@ -26,7 +26,7 @@ from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports
 from ironkv.server.server import Fields, Server
 from ironkv.state.commands.admin import sealed_password, source_commands
-from ironkv.state.commands.admin.follow import SOURCE, Kind, has_own_libraries, seal_password
+from ironkv.state.commands.admin.follow import SOURCE, EffectKind, has_own_libraries, seal_password
 from ironkv.state.commands.costs.model import FREE, Cost
 from ironkv.state.commands.scripting import redis_call
 from ironkv.state.commands.table import Args, Command, find
@@ -43,7 +43,7 @@ RETRY_TRANSFER_S: Final = 5.0
 NO_MEMORY: Final = "the leader's machine has too little memory for the data of the source"
 
 
-class Progress(NamedTuple):
+class MigrationProgress(NamedTuple):
     """Progress of a migration, which only the leader knows."""
 
     link: str
@@ -62,7 +62,7 @@ class Progress(NamedTuple):
 def _without_functions(received: Received) -> list[Any]:
     """Return the values of a part without the commands that change function libraries."""
     values = received.values
-    if received.kind not in (Kind.FOLLOW, Kind.COMMANDS):
+    if received.kind not in (EffectKind.FOLLOW, EffectKind.COMMANDS):
         return values
     items = [each for each in values[3] if isinstance(each, int) or each[0] != b"FUNCTION"]
     return [*values[:3], items, *values[4:]]
@@ -76,16 +76,16 @@ class RedisImporter(Feature, ReplyReceiver):
         ReplyReceiver.__init__(self)
         self._scripts = scripts
         self._pubsub = pubsub
-        self._session: Session | None = None
+        self._link: SourceLink | None = None
         self._retry_at = 0.0
         self._trouble = ""
-        """Reason why the last session ended."""
+        """Reason why the last link ended."""
         self._waiting: deque[tuple[bytes, Received, float]] = deque()
-        """Parts of the session that are not logged yet, each with its token and the time of its arrival."""
-        self._sent: deque[tuple[Session, Received, float]] = deque()
-        """Parts on their way through the log, each with its session and the monotonic time of its arrival."""
+        """Parts of the link that are not logged yet, each with its token and the time of its arrival."""
+        self._sent: deque[tuple[SourceLink, Received, float]] = deque()
+        """Parts on their way through the log, each with its link and the monotonic time of its arrival."""
         self._heard_s = time.monotonic()
-        """Monotonic time at which the last session had its newest data."""
+        """Monotonic time at which the last link had its newest data."""
         self.route(self._run_follow, lambda command: command.name == "IRONKV|FOLLOW")
         self.group.cron.every(STORAGE_INTERVAL_S, self.check)
         self._resealing = ReplyReceiver()
@@ -103,14 +103,14 @@ class RedisImporter(Feature, ReplyReceiver):
         return self.server.writes.run(client, command, args)
 
     def check(self) -> None:
-        """Start or end the session as the state and the role of this node require."""
+        """Start or end the link as the state and the role of this node require."""
         group = self.group
         state = self.keyspace.migration
-        session = self._session
+        link = self._link
         wanted = group.leading and state is not None and state.phase is not Phase.STOPPED
-        if session is not None:
-            if not wanted or state is None or state.number != session.state.number:
-                self._end(session, "")
+        if link is not None:
+            if not wanted or state is None or state.number != link.state.number:
+                self._end(link, "")
             return
         # A new leader knows the position once it has applied an entry of its own term.
         ready = wanted and not self.pending and group.driver.applied_term == group.driver.core.term
@@ -140,12 +140,12 @@ class RedisImporter(Feature, ReplyReceiver):
                 return
         log.info("following the Redis server %s from offset %d", state.address, state.offset)
         port = group.settings.server.port
-        session = Session(state, context, port, secrets.token_bytes(8), self._post, self._has_ended)
-        self._session = session
+        link = SourceLink(state, context, port, secrets.token_bytes(8), self._post, self._has_ended)
+        self._link = link
         try:
-            threading.Thread(target=session.run, name="migration", daemon=True).start()
+            threading.Thread(target=link.run, name="migration", daemon=True).start()
         except RuntimeError as error:  # the system has no thread left
-            self._end(session, str(error))
+            self._end(link, str(error))
 
     def reseal(self) -> None:
         """Seal the password with the new cluster secret, once every node that may lead next can open that."""
@@ -163,74 +163,74 @@ class RedisImporter(Feature, ReplyReceiver):
             old = state.password.encode()
             new = sealed_password.seal(password.encode(), links.secret)
             if new != old:
-                effect = [SOURCE, int(Kind.RESEAL), state.number, old, new]
+                effect = [SOURCE, int(EffectKind.RESEAL), state.number, old, new]
                 self.server.admission.submit(self._resealing, Effects([effect]), need=Need.NOTHING)
 
-    def _end(self, session: Session, why: str) -> None:
-        session.close()
-        self._session = None
+    def _end(self, link: SourceLink, why: str) -> None:
+        link.close()
+        self._link = None
         self._waiting.clear()
-        if session.received:
-            self._heard_s = session.heard_s
+        if link.received:
+            self._heard_s = link.heard_s
         state = self.keyspace.migration
         repeats = why and state is not None and state.phase is Phase.TRANSFER
         self._retry_at = time.monotonic() + (RETRY_TRANSFER_S if repeats else RETRY_S)
         if why and why != self._trouble:
-            address = session.state.address
+            address = link.state.address
             log.warning("the connection to the Redis server %s has ended: %s", address, why)
         self._trouble = why
 
     def close(self) -> None:
-        """End the session, because the node stops."""
-        if self._session is not None:
-            self._end(self._session, "")
+        """End the link, because the node stops."""
+        if self._link is not None:
+            self._end(self._link, "")
 
-    # -- called in the thread of the session
+    # -- called in the thread of the link
 
-    def _post(self, session: Session, received: Received) -> None:
-        token = session.token
-        self.group.scheduler.call_from_thread(self._receive, session, token, received)
+    def _post(self, link: SourceLink, received: Received) -> None:
+        token = link.token
+        self.group.scheduler.call_from_thread(self._receive, link, token, received)
 
-    def _has_ended(self, session: Session, why: str, is_final: bool) -> None:
+    def _has_ended(self, link: SourceLink, why: str, is_final: bool) -> None:
         with contextlib.suppress(RuntimeError):  # the node has stopped
-            self.group.scheduler.call_from_thread(self._after, session, why, is_final)
+            self.group.scheduler.call_from_thread(self._after, link, why, is_final)
 
     # -- on the event loop
 
-    def _after(self, session: Session, why: str, is_final: bool) -> None:
-        if session is not self._session:
+    def _after(self, link: SourceLink, why: str, is_final: bool) -> None:
+        if link is not self._link:
             return
-        self._end(session, why)
+        self._end(link, why)
         if is_final:
             log.error("the migration has stopped: %s", why)
             values = [why.encode("utf-8", "replace")]
-            stop = Received(Kind.STOP, values)
-            self._write(session, stop, session.state.number, values, time.monotonic(), FREE)
+            stop = Received(EffectKind.STOP, values)
+            self._write(link, stop, link.state.number, values, time.monotonic(), FREE)
 
-    def _receive(self, session: Session, token: bytes, received: Received) -> None:
-        if session is self._session:
+    def _receive(self, link: SourceLink, token: bytes, received: Received) -> None:
+        if link is self._link:
             self._waiting.append((token, received, time.monotonic()))
             if len(self._waiting) == 1:
                 self._log_waiting()
 
     def _log_waiting(self) -> None:
         """Log the waiting parts in their order, up to one that must wait longer."""
-        while self._waiting and (session := self._session) is not None:
+        while self._waiting and (link := self._link) is not None:
             try:
-                if not self._log(session, *self._waiting[0]):
+                if not self._log(link, *self._waiting[0]):
                     return
             except Exception as error:
-                # No later part may be logged without this one. The next session begins at the logged offset.
+                # No later part may be logged without this one. The next link begins at the logged offset.
                 self.group.scheduler.report(self._log_waiting, error)
-                self._end(session, NO_MEMORY if isinstance(error, MemoryError) else str(reply_for(error)))
+                self._end(link, NO_MEMORY if isinstance(error, MemoryError) else str(reply_for(error)))
                 return
             self._waiting.popleft()
 
-    def _log(self, session: Session, token: bytes, received: Received, arrived_s: float) -> bool:
-        """Log a part. Return False if it must wait, or if the session has ended."""
+    def _log(self, link: SourceLink, token: bytes, received: Received, arrived_s: float) -> bool:
+        """Log a part. Return False if it must wait, or if the link has ended."""
         admission = self.server.admission
         if (no_room := admission.confirmed_no_room()) is not None:
-            self._end(session, str(no_room))
+            self._end(link, str(no_room))
             return False
         values = received.values
         if not has_own_libraries(self.keyspace):
@@ -241,13 +241,13 @@ class RedisImporter(Feature, ReplyReceiver):
             try:
                 values = [*values[:3], self._with_effects(values[3]), *values[4:]]
             except CommandError as error:
-                self._after(session, f"a function library cannot be loaded: {error}", True)
+                self._after(link, f"a function library cannot be loaded: {error}", True)
                 return False
-        memory = self._memory_of(session, received)
+        memory = self._memory_of(link, received)
         if memory is None:
             return False
-        fence = session.state.number if received.kind is Kind.BEGIN else token
-        return self._write(session, received, fence, values, arrived_s, Cost(0, memory))
+        guard = link.state.number if received.kind is EffectKind.BEGIN else token
+        return self._write(link, received, guard, values, arrived_s, Cost(0, memory))
 
     def _waits_for_script(self) -> bool:
         """Return whether a script runs. The waiting parts are then tried again later."""
@@ -256,7 +256,7 @@ class RedisImporter(Feature, ReplyReceiver):
         self.group.scheduler.call_later(0.02, self._log_waiting)
         return True
 
-    def _memory_of(self, session: Session, received: Received) -> int | None:
+    def _memory_of(self, link: SourceLink, received: Received) -> int | None:
         """Return the bytes that a part may add, if the machine has them.
 
         Else return None: the part waits for the earlier ones, or the migration has stopped.
@@ -265,9 +265,9 @@ class RedisImporter(Feature, ReplyReceiver):
         state = self.keyspace.migration
         cost = Cost(0, received.memory, 3 * received.size) if received.memory else FREE
         writes = None
-        if received.kind is Kind.COMMANDS and state is not None:
+        if received.kind is EffectKind.COMMANDS and state is not None:
             # The database matters only for estimates, and for those all earlier parts are applied.
-            writes = Writes(received.values[3], state.database)
+            writes = PartWrites(received.values[3], state.database)
             if writes.depend_on_state and self.pending:
                 return None
             cost = writes.upper_bound(self.keyspace)
@@ -286,28 +286,26 @@ class RedisImporter(Feature, ReplyReceiver):
 
         if writes is not None and writes.trial(self.keyspace, take):
             return taken
-        self._after(session, NO_MEMORY, True)
+        self._after(link, NO_MEMORY, True)
         return None
 
     def _write(
         self,
-        session: Session,
+        link: SourceLink,
         received: Received,
-        fence: bytes | int,
+        guard: bytes | int,
         values: Sequence[object],
         arrived_s: float,
         cost: Cost,
     ) -> bool:
         """Log a part. Return False if it is too large, which stops the migration."""
-        item = Effects([[SOURCE, int(received.kind), fence, *values]])
+        item = Effects([[SOURCE, int(received.kind), guard, *values]])
         if item.size > ITEM_MAX:
-            self._after(
-                session, f"a value or transaction of {item.size} bytes is too large for the log", True
-            )
+            self._after(link, f"a value or transaction of {item.size} bytes is too large for the log", True)
             return False
         # `_memory_of` has found room. A second check would count values that the part frees again.
         self.server.admission.submit(self, item, cost, need=Need.NOTHING)
-        self._sent.append((session, received, arrived_s))
+        self._sent.append((link, received, arrived_s))
         self.group.proposals.close_batch()  # large entries would make the nodes wait for each other
         return True
 
@@ -331,16 +329,16 @@ class RedisImporter(Feature, ReplyReceiver):
         return logged
 
     def deliver(self, replies: list[Reply]) -> None:
-        """Acknowledge the parts that are committed, or end the session of a part that is not."""
+        """Acknowledge the parts that are committed, or end the link of a part that is not."""
         self.pending -= len(replies)
         for reply in replies:
-            session, received, _ = self._sent.popleft()
-            if session is not self._session:
+            link, received, _ = self._sent.popleft()
+            if link is not self._link:
                 continue
             if isinstance(reply, ReplyError):
-                self._end(session, str(reply))
+                self._end(link, str(reply))
                 continue
-            session.applied(received.end)
+            link.applied(received.end)
             for name, channel, message in received.messages:
                 self._pubsub.publish(name == b"SPUBLISH", channel, message)
         if self._waiting and not self.pending:  # not at once: the node is in the middle of applying entries
@@ -348,30 +346,30 @@ class RedisImporter(Feature, ReplyReceiver):
 
     # -- progress
 
-    def progress(self) -> Progress | None:
+    def progress(self) -> MigrationProgress | None:
         """Return the progress; None without a migration, or if this node does not lead."""
-        session = self._session
+        link = self._link
         state = self.keyspace.migration
         if state is None or not self.group.leading:
             return None
         now = time.monotonic()
         rate = 0.0
         left_s = None
-        if session is None or session.state.number != state.number:  # `check` ends that of a former migration
-            return Progress("down", self._trouble, state.offset, now - self._heard_s)
-        if session.received and state.phase is Phase.TRANSFER and state.token == session.token:
-            rate = state.keys / max(now - session.began_s, 0.001)
-            if session.expected_keys and rate:
-                left_s = max(session.expected_keys - state.keys, 0) / rate
-        return Progress(
-            link="up" if session.online else "transfer" if session.received else "down",
-            trouble="" if session.received else self._trouble,
-            offset=max(session.settled, state.offset),
-            bytes=session.received,
-            total_bytes=session.expected_bytes,
-            total_keys=session.expected_keys,
+        if link is None or link.state.number != state.number:  # `check` ends that of a former migration
+            return MigrationProgress("down", self._trouble, state.offset, now - self._heard_s)
+        if link.received and state.phase is Phase.TRANSFER and state.token == link.token:
+            rate = state.keys / max(now - link.began_s, 0.001)
+            if link.expected_keys and rate:
+                left_s = max(link.expected_keys - state.keys, 0) / rate
+        return MigrationProgress(
+            link="up" if link.online else "transfer" if link.received else "down",
+            trouble="" if link.received else self._trouble,
+            offset=max(link.settled, state.offset),
+            bytes=link.received,
+            total_bytes=link.expected_bytes,
+            total_keys=link.expected_keys,
             keys_per_second=rate,
-            lag_s=now - (self._sent[0][2] if self._sent else now if session.online else self._heard_s),
+            lag_s=now - (self._sent[0][2] if self._sent else now if link.online else self._heard_s),
             left_s=left_s,
         )
 

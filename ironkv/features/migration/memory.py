@@ -12,7 +12,7 @@ from ironkv.state.keyspace.draft import Draft
 from ironkv.state.keyspace.keyspace import Keyspace
 
 
-class Writes:
+class PartWrites:
     """The writes among the items of a part, which begins in `database`."""
 
     def __init__(self, items: Sequence[Args | int], database: int) -> None:

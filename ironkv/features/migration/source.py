@@ -19,8 +19,8 @@ from collections.abc import Callable, Iterator
 from typing import Any, BinaryIO, Final, NamedTuple, cast
 
 from ironkv.features.migration import stream as replication_stream
-from ironkv.features.migration.stream import Stream, Unusable
-from ironkv.state.commands.admin.follow import Kind
+from ironkv.features.migration.stream import ReplicationStream, Unusable
+from ironkv.state.commands.admin.follow import EffectKind
 from ironkv.state.commands.admin.memory import KEY_BYTES, SAMPLES, footprint
 from ironkv.state.commands.table import Args
 from ironkv.state.keyspace.keyspace import DATABASES
@@ -53,9 +53,9 @@ MARK_SIZE: Final = 40
 
 
 class Received(NamedTuple):
-    """Effect for the log: `kind` and `values` as `commands.admin.follow` defines them, without the fence."""
+    """Effect for the log: `kind` and `values` as `commands.admin.follow` defines them, without the guard."""
 
-    kind: Kind
+    kind: EffectKind
     values: list[Any]
     size: int = 0
     end: int = 0
@@ -67,12 +67,12 @@ class Received(NamedTuple):
     """Estimated bytes that the keys of a part of the transfer need in memory."""
 
 
-class Refused(OSError):
+class SourceRefused(OSError):
     """The source refused a request. It may accept it later."""
 
 
 class Closed(Exception):
-    """The node has ended the session."""
+    """The node has ended the link."""
 
 
 class Wire:
@@ -128,7 +128,7 @@ class Wire:
         """Return a simple reply or a bulk string. Raises Refused for an error."""
         line = self.line()
         if line.startswith(b"-"):
-            raise Refused(f"the source replied: {line[1:].decode('utf-8', 'replace')}")
+            raise SourceRefused(f"the source replied: {line[1:].decode('utf-8', 'replace')}")
         if not line.startswith(b"$"):
             return line[1:]
         size = _number(line[1:]) + 2
@@ -159,7 +159,7 @@ def _known_database(index: int) -> int:
     return index
 
 
-class Session:
+class SourceLink:
     """One connection to the source. `run` is the thread's function; the event loop uses the other methods."""
 
     def __init__(
@@ -168,10 +168,10 @@ class Session:
         context: ssl.SSLContext | None,
         port: int,
         token: bytes,
-        post: Callable[[Session, Received], None],
-        ended: Callable[[Session, str, bool], None],
+        post: Callable[[SourceLink, Received], None],
+        ended: Callable[[SourceLink, str, bool], None],
     ) -> None:
-        """Prepare a session that continues from `state`.
+        """Prepare a link that continues from `state`.
 
         `post` gets each part, and `ended` the reason for the end and whether it is final. Both are called in
         the thread. `token` names a transfer if one is needed.
@@ -197,7 +197,7 @@ class Session:
         self.settled = state.offset
         """Offset up to which nothing is missing here."""
         self.received = 0
-        """Bytes received in this session, and the expected bytes and keys of a transfer (0: unknown)."""
+        """Bytes received in this link, and the expected bytes and keys of a transfer (0: unknown)."""
         self.expected_bytes = self.expected_keys = 0
         self.began_s = self.heard_s = time.monotonic()
         """Monotonic times at which the transfer began, and of the newest data."""
@@ -211,7 +211,7 @@ class Session:
         self._free.release()
 
     def close(self) -> None:
-        """End the session soon."""
+        """End the link soon."""
         self.closed = True
         if self._socket is not None:
             with contextlib.suppress(OSError):
@@ -256,7 +256,7 @@ class Session:
             wire.reply()
         wire.send(b"PING")
         wire.reply()
-        with contextlib.suppress(Refused):
+        with contextlib.suppress(SourceRefused):
             wire.send(b"INFO", b"keyspace")
             self.expected_keys = _keys_in(wire.reply())
         for option in (
@@ -265,7 +265,7 @@ class Session:
             (b"version", VALKEY),
         ):
             wire.send(b"REPLCONF", *option)
-            with contextlib.suppress(Refused):  # as Redis: an old server may not know an option
+            with contextlib.suppress(SourceRefused):  # as Redis: an old server may not know an option
                 wire.reply()
         resumes = state.phase is Phase.FOLLOWING
         wire.send(
@@ -274,13 +274,13 @@ class Session:
         words = wire.reply().split()
         if words[:1] == [b"CONTINUE"] and resumes:
             if len(words) > 1 and _replid(words[1]).decode() != state.replid:
-                self._give(Received(Kind.RENAME, [words[1]]))
-            self._follow(wire, Stream(state.offset, state.database))
+                self._give(Received(EffectKind.RENAME, [words[1]]))
+            self._follow(wire, ReplicationStream(state.offset, state.database))
         elif words[:1] == [b"FULLRESYNC"] and len(words) == 3:
             offset = _number(words[2])
             self._acked = self.settled = 0
             database = self._transfer(wire, _replid(words[1]), offset)
-            self._follow(wire, Stream(offset, database))
+            self._follow(wire, ReplicationStream(offset, database))
         else:
             raise Unusable(f"the source replied {b' '.join(words)[:80]!r} to PSYNC")
 
@@ -317,7 +317,7 @@ class Session:
         else:
             self.expected_bytes = _number(head[1:])
             pieces = up_to(wire.some, self.expected_bytes)
-        self._give(Received(Kind.BEGIN, [self._new_token]))
+        self._give(Received(EffectKind.BEGIN, [self._new_token]))
         self.token = self._new_token
         self.began_s = time.monotonic()
 
@@ -333,7 +333,7 @@ class Session:
                 )
             return data
 
-        reading = file.Reading(cast(BinaryIO, _Stream(more)))
+        reading = file.Reading(cast(BinaryIO, _TransferFile(more)))
         try:
             count = self._give_keys(reading)
         except Corrupt as error:
@@ -350,7 +350,7 @@ class Session:
         database = _known_database(_number(reading.aux.get(b"repl-stream-db", b"0")))
         code = [[b"FUNCTION", b"LOAD", text] for text in reading.libraries]
         values = [count, replid, offset, code, database]
-        self._give(Received(Kind.FOLLOW, values, end=offset, has_code=bool(code)))
+        self._give(Received(EffectKind.FOLLOW, values, end=offset, has_code=bool(code)))
         self._wait_until_applied()  # the first ACK says that the cluster has all keys
         return database
 
@@ -374,7 +374,7 @@ class Session:
             size += len(key) + len(data)
             memory += KEY_BYTES + len(key) + (len(data) if data is value else footprint(value, SAMPLES))
             if count >= KEYS_MAX or size >= BYTES_MAX:
-                self._give(Received(Kind.KEYS, [total, parts], size, memory=memory))
+                self._give(Received(EffectKind.KEYS, [total, parts], size, memory=memory))
                 total += count
                 parts = []
                 count = 0
@@ -382,13 +382,13 @@ class Session:
                 memory = 0
                 database = -1
         if count:
-            self._give(Received(Kind.KEYS, [total, parts], size, memory=memory))
+            self._give(Received(EffectKind.KEYS, [total, parts], size, memory=memory))
         return total + count
 
     # -- stream
 
-    def _follow(self, wire: Wire, stream: Stream) -> None:
-        """Receive the stream until the session ends. The first ACK makes the source begin."""
+    def _follow(self, wire: Wire, stream: ReplicationStream) -> None:
+        """Receive the stream until the link ends. The first ACK makes the source begin."""
         self.online = True
         while not self.closed:
             in_flight = self._posted != self._applied
@@ -408,10 +408,12 @@ class Session:
             self.received += len(data)
             for part in stream.feed(data):
                 values = [part.begin, part.end, part.database, part.items]
-                self._give(Received(Kind.COMMANDS, values, part.size, part.end, part.messages, part.has_code))
+                self._give(
+                    Received(EffectKind.COMMANDS, values, part.size, part.end, part.messages, part.has_code)
+                )
 
 
-class _Stream:
+class _TransferFile:
     """Readable object for `state.rdb.file`."""
 
     def __init__(self, read: Callable[[int], bytes]) -> None:

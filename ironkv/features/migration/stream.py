@@ -32,7 +32,7 @@ class Unusable(Exception):
     """Data of the source that IronKV cannot apply. The migration must stop."""
 
 
-class Part(NamedTuple):
+class StreamPart(NamedTuple):
     """Part of the stream."""
 
     begin: int
@@ -52,7 +52,7 @@ class Part(NamedTuple):
         return self.end - self.begin
 
 
-class Stream:
+class ReplicationStream:
     """The stream from an offset on."""
 
     def __init__(self, offset: int, database: int = 0) -> None:
@@ -81,7 +81,7 @@ class Stream:
         """Offset up to which everything was returned by `feed`."""
         return self._begin if self._items or self._messages or self._in_transaction else self.offset
 
-    def feed(self, data: bytes) -> Iterator[Part]:
+    def feed(self, data: bytes) -> Iterator[StreamPart]:
         """Yield the parts that `data` completes, up to `CHUNK` bytes. Raises Unusable."""
         requests = self._parser.feed(data)
         self._received += len(data)
@@ -113,8 +113,10 @@ class Stream:
         elif self._items or self._messages or end - self._begin > IDLE_BYTES:
             yield self._cut()
 
-    def _cut(self) -> Part:
-        part = Part(self._begin, self.offset, self._database, self._items, self._messages, self._has_code)
+    def _cut(self) -> StreamPart:
+        part = StreamPart(
+            self._begin, self.offset, self._database, self._items, self._messages, self._has_code
+        )
         self._begin = self.offset
         self._items = []
         self._messages = []

@@ -44,7 +44,7 @@ from ironkv.state.commands.transactions import Unlogged, aborted, execute
 from ironkv.state.keyspace.draft import Draft
 from ironkv.state.keyspace.keyspace import Database, ExpiryNotLogged
 from ironkv.state.machine.items import Later, NeedsState, Outcome, Prepared, Transaction
-from ironkv.state.machine.shards import fence
+from ironkv.state.machine.shards import slot_fence
 from ironkv.state.tables import encoding_limits
 
 
@@ -286,7 +286,7 @@ class Runner:
         original = run.original
         encoded = None
         if (sharding := db.keyspace.sharding) is not None:  # a new leader's gate may not have known a freeze
-            refusal = fence.refusal(
+            refusal = slot_fence.refusal(
                 sharding, original.write if isinstance(original, Transaction) else original
             )
             if refusal is not None:

@@ -6,7 +6,7 @@ what it has heard, and takes the next step. A cluster without shards runs none o
 
 Read `shards` first, then `messages`, `directory` and `gate`. `export`, `importer` and `coordinator` make a
 move. `shared` changes users and functions, and `distribution` brings them to all shards. `replica_reads`
-keeps followers current, and `watch`, `status` and `access_report` inform operators.
+keeps followers current, and `monitor`, `status` and `access_report` inform operators.
 `unjoined` is for a cluster that is meant to be a shard, and is none. `histories`
 stops a shard that was set back or replaced, which its own log cannot notice.
 """

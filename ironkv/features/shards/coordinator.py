@@ -13,9 +13,9 @@ from ironkv.features.shards.histories import HistoryCheck
 from ironkv.features.shards.messages import Envelope, Heartbeat, MapNews
 from ironkv.features.shards.own_log import OwnLog
 from ironkv.server.admission import Need
-from ironkv.state.machine.shards.effects import Finish, Learn, Members, Restart
+from ironkv.state.machine.shards.effects import Finish, Learn, RestartMove, SetMembers
 from ironkv.state.tables.feature_level import RESTARTED_MOVES, SHARD_HISTORIES
-from ironkv.state.tables.shard_map import Member, Move
+from ironkv.state.tables.shard_map import Move, ShardMember
 
 log = logging.getLogger(__name__)
 
@@ -52,7 +52,7 @@ class Coordinator:
         if not directory.is_from(envelope, name):
             return
         if directory.heard[name].heartbeat is heartbeat and heartbeat.members != known.by_name[name].members:
-            own.submit((Members, name), Members(name, heartbeat.members), need=Need.NOTHING)
+            own.submit((SetMembers, name), SetMembers(name, heartbeat.members), need=Need.NOTHING)
         move = known.running.get(name)
         if move is not None and (move.id, move.target) == (heartbeat.imported, name):
             finished = known.finished(move.id)
@@ -67,9 +67,9 @@ class Coordinator:
     def _restart(self, move: Move) -> None:
         """Thaw the slots of a move. If it finishes at the same time, the first of the two steps wins."""
         if self._group.keyspace.feature_level >= RESTARTED_MOVES:
-            self._own.submit((Restart, move.id), Restart(move.id), need=Need.NOTHING)
+            self._own.submit((RestartMove, move.id), RestartMove(move.id), need=Need.NOTHING)
 
-    def _send_map(self, leader: Member, heartbeat: Heartbeat) -> None:
+    def _send_map(self, leader: ShardMember, heartbeat: Heartbeat) -> None:
         """Send the map and the histories to the leader of a shard, if its heartbeat shows older ones."""
         sharding = self._own.sharding
         has_had = sharding.has_had(heartbeat.version, heartbeat.map_digest)

@@ -12,20 +12,20 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from ironkv.features.shards.messages import (
     SENDERS,
-    Ask,
+    AcceptedSender,
     Body,
     Envelope,
     Heartbeat,
+    HeartbeatRequest,
+    MoveProgress,
     Objection,
-    Progress,
-    Sender,
     decode_envelope,
 )
 from ironkv.features.shards.own_log import OwnLog
 from ironkv.message_pack import Mismatch, pack_fast
 from ironkv.replication.peers.shard_links import ShardLinks
 from ironkv.replication.peers.wire import WireError
-from ironkv.state.tables.shard_map import Member, Shard
+from ironkv.state.tables.shard_map import Shard, ShardMember
 
 HEARTBEAT_MS: Final = 1_000.0
 FANOUT: Final = 15
@@ -41,7 +41,7 @@ B = TypeVar("B", bound=Body)
 class Heard(NamedTuple):
     """Newest heartbeat of a shard."""
 
-    leader: Member
+    leader: ShardMember
     heartbeat: Heartbeat
     at_ms: float
     """Time of the steady clock at its arrival."""
@@ -56,7 +56,7 @@ class Directory:
         self.links = ShardLinks(own.group.links)
         self.heard: dict[str, Heard] = {}
         """Newest heartbeat by the name of the shard. This shard's own is there while this node leads."""
-        self.export_progress: Callable[[], Progress | None] = lambda: None
+        self.export_progress: Callable[[], MoveProgress | None] = lambda: None
         self._handlers: dict[type, list[Callable[[Envelope, Any], None]]] = {}
         self._turn = 0
         """Position among all nodes of the next one that gets a heartbeat."""
@@ -69,7 +69,7 @@ class Directory:
         """What all nodes were last told, and `_reported` what the first shard was."""
         self._reported: tuple[object, ...] = ()
         self.on(Heartbeat, self._on_heartbeat)
-        self.on(Ask, lambda envelope, ask: self._send_heartbeat([envelope.node]))
+        self.on(HeartbeatRequest, lambda envelope, ask: self._send_heartbeat([envelope.node]))
 
     # -- receiving
 
@@ -109,12 +109,12 @@ class Directory:
 
     def _may_send(self, envelope: Envelope) -> bool:
         """Return whether this kind of message is accepted from the shard that has sent it."""
-        match SENDERS.get(type(envelope.body), Sender.IN_MAP):
-            case Sender.ANY_SHARD:
+        match SENDERS.get(type(envelope.body), AcceptedSender.IN_MAP):
+            case AcceptedSender.ANY_SHARD:
                 return True
-            case Sender.IN_MAP:
+            case AcceptedSender.IN_MAP:
                 return self.is_from(envelope, envelope.shard)
-            case Sender.FIRST_SHARD:
+            case AcceptedSender.FIRST_SHARD:
                 return self.is_from(envelope, self._own.sharding.map.shards[0].name)
 
     def is_from(self, envelope: Envelope, name: str) -> bool:
@@ -139,14 +139,14 @@ class Directory:
         is_fresh = heard is not None and self._group.scheduler.steady_ms() < heard.at_ms + self.silent_ms
         return heard if is_fresh else None
 
-    def members(self, shard: Shard) -> tuple[Member, ...]:
+    def members(self, shard: Shard) -> tuple[ShardMember, ...]:
         """Return the members of a shard. Its own word counts more than the map."""
         if shard is self._own.sharding.own:
             return self._own.members()
         heard = self.fresh(shard.name) if shard.members else self.heard.get(shard.name)
         return shard.members if heard is None else heard.heartbeat.members
 
-    def leader(self, shard: Shard) -> Member | None:
+    def leader(self, shard: Shard) -> ShardMember | None:
         """Return the last known leader of a shard, or else any member. None if no member is known."""
         members = self.members(shard)
         if shard is self._own.sharding.own:
@@ -155,7 +155,7 @@ class Directory:
             name = heard.leader.id if (heard := self.heard.get(shard.name)) else None
         return next((each for each in members if each.id == name), members[0] if members else None)
 
-    def other_nodes(self) -> list[Member]:
+    def other_nodes(self) -> list[ShardMember]:
         """Return the members of all other shards."""
         sharding = self._own.sharding
         return [
@@ -178,7 +178,7 @@ class Directory:
 
     # -- sending
 
-    def send(self, nodes: Iterable[Member], body: Body) -> None:
+    def send(self, nodes: Iterable[ShardMember], body: Body) -> None:
         """Send a message to these nodes, which may include this one."""
         sharding = self._own.sharding
         me = self._own.member()
@@ -196,7 +196,7 @@ class Directory:
         if (leader := self.leader(shard)) is not None:
             self.send([leader], body)
 
-    def _send_heartbeat(self, nodes: Iterable[Member]) -> None:
+    def _send_heartbeat(self, nodes: Iterable[ShardMember]) -> None:
         if self._own.leads:
             self.send(nodes, self.heartbeat())
 
@@ -247,10 +247,10 @@ class Directory:
             if shard is sharding.own:
                 continue
             if self.fresh(shard.name) is None:
-                self.send(self.members(shard), Ask())
+                self.send(self.members(shard), HeartbeatRequest())
             elif self._group.driver.core.leader is None:
                 # This shard may have been replaced, which a node learns only in answer to a message.
-                self.to_leader(shard, Ask())
+                self.to_leader(shard, HeartbeatRequest())
 
     def _lead(self, now: float) -> None:
         sharding = self._own.sharding
@@ -260,7 +260,7 @@ class Directory:
         leader = self.leader(first)
         outcome = heartbeat.imported, heartbeat.export is not None and heartbeat.export.needs_restart
         reported = leader, heartbeat.version, heartbeat.shared, heartbeat.shared_index, outcome
-        nodes: list[Member] = []
+        nodes: list[ShardMember] = []
         if announced != self._announced:
             nodes = self.other_nodes()
         elif now >= self._due_ms and (others := self.other_nodes()):

@@ -25,23 +25,23 @@ from ironkv.message_pack import UnpackError
 from ironkv.server.admission import Admission, Need
 from ironkv.state.commands.acl.users import Accounts
 from ironkv.state.machine.items import cost_of_size
-from ironkv.state.machine.shards.effects import Share
+from ironkv.state.machine.shards.effects import SharedUpdate
 from ironkv.state.machine.shards.shared_state import SharedState
 from ironkv.state.tables.feature_level import SHARED_IN_PIECES
-from ironkv.state.tables.shard_map import Member
+from ironkv.state.tables.shard_map import ShardMember
 
 log = logging.getLogger(__name__)
 
 PIECE_BYTES: Final = 1 << 20
-"""Bytes of libraries after which a `Share` is full. A single library may be larger."""
+"""Bytes of libraries after which a `SharedUpdate` is full. A single library may be larger."""
 SHARE_MAX: Final = 64 << 20
-"""Maximum bytes of a `Share`. Only a state of 0.3, which had no `tables.size_limits`, can come near it."""
+"""Maximum bytes of a `SharedUpdate`. Only a state of 0.3, which had no size limits, can come near it."""
 RESEND_MS: Final = 500.0
 """Time after which an exchange without an effect begins again."""
 RESEND_BYTES_PER_MS: Final = 2_000
-"""A large `Share` adds time at this rate, because its receiver may still be logging it."""
+"""A large `SharedUpdate` adds time at this rate, because its receiver may still be logging it."""
 BYTES_PER_MS: Final = 50_000
-"""Rate of all `Share` messages together. Otherwise a copy for each shard would be in memory at once."""
+"""Rate of all `SharedUpdate` messages together. Else a copy for each shard would be in memory at once."""
 BURST_MS: Final = 100.0
 """Time whose bytes may be sent at once."""
 NO_MEMORY: Final = "this node has too little free memory"
@@ -52,10 +52,10 @@ WOULD_OPEN: Final = (
 
 
 class _Obstacle(Exception):
-    """Reason why a `Share` is not sent or not logged."""
+    """Reason why a `SharedUpdate` is not sent or not logged."""
 
 
-class _Exchange(NamedTuple):
+class _SyncRound(NamedTuple):
     """Newest exchange with a shard."""
 
     digest: bytes
@@ -76,21 +76,21 @@ class Distribution:
         self._admission = admission
         self._accounts = accounts
         self.obstacle = ""
-        """Why the newest `Share` was not sent or not logged by this leader; empty if it was."""
+        """Why the newest `SharedUpdate` was not sent or not logged by this leader; empty if it was."""
         self._digest = b""
         """Digest of the state that this node distributes; empty while it does not lead the first shard."""
         self._since_index = 0
         """Applied index at which this node has first seen that state."""
-        self._exchanges: dict[str, _Exchange] = {}
-        self._wanted: dict[str, tuple[Member, Holdings | None]] = {}
-        """Leader and holdings of each shard that waits for a `Share`. Without holdings, it gets all."""
+        self._exchanges: dict[str, _SyncRound] = {}
+        self._wanted: dict[str, tuple[ShardMember, Holdings | None]] = {}
+        """Leader and holdings of each shard that waits for an update. Without holdings, it gets all."""
         self._image: tuple[Holdings | None, bytes] | None = None
         """Newest image, and the holdings for which it was made. Mostly, all shards need the same one."""
         self._sent_until_ms = 0.0
         """Time of the steady clock until which the sent bytes use up `BYTES_PER_MS`."""
         directory.on(Holdings, self._on_holdings)
         directory.on(Compare, self._on_compare)
-        directory.on(Share, self._on_share)
+        directory.on(SharedUpdate, self._on_share)
 
     def _report(self, obstacle: str) -> None:
         if obstacle and obstacle != self.obstacle:
@@ -108,10 +108,10 @@ class Distribution:
         ]
 
     def _has_state(self, name: str, heartbeat: Heartbeat) -> bool:
-        """Return whether a shard has the state, and would ignore a late `Share` with an earlier one.
+        """Return whether a shard has the state, and would ignore a late `SharedUpdate` with an earlier one.
 
         An equal digest is not enough. If a user is created and deleted, the shard may have missed both
-        changes, and the first one may still arrive. So it must log a `Share` with a later index.
+        changes, and the first one may still arrive. So it must log a `SharedUpdate` with a later index.
         """
         if heartbeat.shared != self._own.shared.digest:
             return False
@@ -154,7 +154,7 @@ class Distribution:
         previous = self._exchanges.get(name)
         if previous is not None and previous.cause == cause and now < previous.again_ms:
             return
-        self._exchanges[name] = _Exchange(self._digest, cause, now + RESEND_MS)
+        self._exchanges[name] = _SyncRound(self._digest, cause, now + RESEND_MS)
         if heartbeat.level >= SHARED_IN_PIECES:
             self._directory.send([leader], Compare())
         else:
@@ -165,12 +165,12 @@ class Distribution:
             self._wanted[envelope.shard] = envelope.node, holdings
             self._own.wake()
 
-    def _send_share(self, name: str, leader: Member, holdings: Holdings | None, now: float) -> None:
+    def _send_share(self, name: str, leader: ShardMember, holdings: Holdings | None, now: float) -> None:
         try:
             if self._image is None or self._image[0] != holdings:
                 self._image = holdings, self._encode(holdings)
             image = self._image[1]
-            self._directory.send([leader], Share(self._group.machine.applied, image))
+            self._directory.send([leader], SharedUpdate(self._group.machine.applied, image))
         except (_Obstacle, MemoryError) as error:
             self._report(str(error) or NO_MEMORY)
             return
@@ -210,9 +210,9 @@ class Distribution:
             state = self._own.shared
             self._directory.send([envelope.node], Holdings(state.users_digest, state.library_digests))
 
-    def _on_share(self, envelope: Envelope, share: Share) -> None:
+    def _on_share(self, envelope: Envelope, share: SharedUpdate) -> None:
         own = self._own
-        name = Share, share.index
+        name = SharedUpdate, share.index
         if not own.leads or own.sharding.is_first or name in own.in_flight:
             return
         try:
@@ -222,8 +222,8 @@ class Distribution:
         except (_Obstacle, MemoryError) as error:
             self._report(str(error) or NO_MEMORY)
 
-    def _is_news(self, share: Share) -> bool:
-        """Return whether a `Share` changes the state or its index. Raises _Obstacle."""
+    def _is_news(self, share: SharedUpdate) -> bool:
+        """Return whether a `SharedUpdate` changes the state or its index. Raises _Obstacle."""
         present = self._own.shared
         index = self._own.sharding.shared_index
         if share.index < index:

@@ -19,7 +19,7 @@ from typing import Final
 from ironkv.errors import Fault
 from ironkv.features.memory.memory import human
 from ironkv.features.shards.directory import Directory
-from ironkv.features.shards.messages import Envelope, Offer, Progress, Receipt, needs_level
+from ironkv.features.shards.messages import Envelope, MoveProgress, PartAck, PartOffer, needs_level
 from ironkv.features.shards.own_log import OwnLog
 from ironkv.replication.batch import Batch
 from ironkv.replication.group import ITEM_MAX
@@ -30,7 +30,7 @@ from ironkv.state.machine.items import commands_of
 from ironkv.state.machine.shards import parts
 from ironkv.state.machine.shards.effects import Freeze, Part, PartWithPiece, attempt_after, size_of_part
 from ironkv.state.tables.feature_level import MOVES_IN_PIECES, SHARDS
-from ironkv.state.tables.shard_map import Member, Move, slots_in
+from ironkv.state.tables.shard_map import Move, ShardMember, slots_in
 from ironkv.state.tables.sharding import Attempt
 from ironkv.system.clock import seconds_to_lose
 
@@ -66,7 +66,7 @@ PART_MAX: Final = ITEM_MAX // 2
 """Maximum bytes of a part, which must fit into one entry and one frame. Only a huge key comes near it."""
 
 
-class _Transfer:
+class _SlotTransfer:
     """One attempt to copy the slots of a move."""
 
     def __init__(
@@ -94,7 +94,7 @@ class _Transfer:
         self.obstacle = ""
         self.taken_at_ms = 0.0
         """Time of the steady clock at which `part` was taken from the backlog."""
-        self.sent_to: Member | None = None
+        self.sent_to: ShardMember | None = None
         self.resend_at_ms = 0.0
         self.resend_ms = RESEND_MS
 
@@ -122,17 +122,17 @@ class Export:
         self._group = own.group
         self._directory = directory
         self._on_freezing = on_freezing
-        self._transfer: _Transfer | None = None
+        self._transfer: _SlotTransfer | None = None
         self._setback: _Setback | None = None
         self._attempts = count()
         self.freezing: Move | None = None
         """Move whose freeze is in flight. Its requests wait already, so the fence need not refuse them."""
-        directory.on(Receipt, self._on_receipt)
+        directory.on(PartAck, self._on_receipt)
         directory.export_progress = self.progress
         own.group.events.state_suspect.subscribe(self._abandon)
         own.group.events.state_replaced.subscribe(self._abandon)
 
-    def progress(self) -> Progress | None:
+    def progress(self) -> MoveProgress | None:
         """Return the progress of the running export."""
         if (transfer := self._transfer) is None:
             return None
@@ -142,7 +142,7 @@ class Export:
         setback = "" if self._setback is None else self._setback.reason
         obstacle = transfer.obstacle or setback or self._obstacle(transfer)
         is_frozen = self._own.sharding.is_frozen
-        return Progress(transfer.move.id, copied, transfer.keys, is_frozen, obstacle, self._needs_restart)
+        return MoveProgress(transfer.move.id, copied, transfer.keys, is_frozen, obstacle, self._needs_restart)
 
     @property
     def _needs_restart(self) -> bool:
@@ -174,12 +174,14 @@ class Export:
             except Exception as error:
                 self._on_exception(transfer, error)
 
-    def _begin(self, move: Move) -> _Transfer:
+    def _begin(self, move: Move) -> _SlotTransfer:
         group = self._group
         db = self._group.keyspace.database(0)
         keys = sum(len(db.values[slot]) for slot in slots_in(move.slots))
         attempt = group.driver.core.term, next(self._attempts)
-        self._transfer = _Transfer(move, attempt, parts.Backlog(db, move.slots), keys, self._frozen_at_ms())
+        self._transfer = _SlotTransfer(
+            move, attempt, parts.Backlog(db, move.slots), keys, self._frozen_at_ms()
+        )
         group.events.batch_applied.subscribe(self._on_applied)  # all further entries are its own batches
         log.info("move %d: copying %d keys to %s", move.id, keys, move.target)
         return self._transfer
@@ -191,7 +193,7 @@ class Export:
         self._group.events.batch_applied.unsubscribe(self._on_applied)
         self._transfer = None
 
-    def _on_exception(self, transfer: _Transfer, error: Exception) -> None:
+    def _on_exception(self, transfer: _SlotTransfer, error: Exception) -> None:
         """End an attempt after an exception, because its backlog may have lost keys."""
         if isinstance(error, Fault):
             raise error
@@ -201,7 +203,7 @@ class Export:
         else:
             self._fail(transfer, f"the source has failed to copy a value: {error!r}")
 
-    def _fail(self, transfer: _Transfer, reason: str) -> None:
+    def _fail(self, transfer: _SlotTransfer, reason: str) -> None:
         """End an attempt, and hold the next one back."""
         self._abandon()
         wait_ms = RETRY_MS if self._setback is None else min(2 * self._setback.wait_ms, RETRY_MAX_MS)
@@ -213,7 +215,7 @@ class Export:
         log.warning("move %d waits, and will begin again: %s", transfer.move.id, reason)
         self._own.wake()
 
-    def _is_held_back(self, transfer: _Transfer) -> bool:
+    def _is_held_back(self, transfer: _SlotTransfer) -> bool:
         """Return whether another try would probably fail as the last one did."""
         setback = self._setback
         now = self._group.scheduler.steady_ms()
@@ -257,7 +259,7 @@ class Export:
             except Exception as error:
                 self._on_exception(transfer, error)
 
-    def _continue(self, transfer: _Transfer) -> None:
+    def _continue(self, transfer: _SlotTransfer) -> None:
         if transfer.is_complete or self._group.keyspace.migration is not None:
             return
         now = self._group.scheduler.steady_ms()
@@ -282,7 +284,7 @@ class Export:
         elif not self.freezing:
             self._freeze(transfer)
 
-    def _freeze(self, transfer: _Transfer) -> None:
+    def _freeze(self, transfer: _SlotTransfer) -> None:
         """Log the freeze, unless the target may refuse what is left, and so make clients wait needlessly."""
         has_large = transfer.backlog.has_large_changes()
         if has_large and transfer.target_level < MOVES_IN_PIECES:
@@ -298,7 +300,7 @@ class Export:
             self.freezing = transfer.move
             self._on_freezing()
 
-    def _is_nearly_done(self, transfer: _Transfer) -> bool:
+    def _is_nearly_done(self, transfer: _SlotTransfer) -> bool:
         backlog = transfer.backlog
         has_given_up = backlog.copied_again > max(backlog.copied, CATCH_UP_MIN)
         if not (backlog.has_copied_all and (len(backlog.changed) <= LEFT_KEYS or has_given_up)):
@@ -307,7 +309,7 @@ class Export:
         # While the move waits, a large value would probably change again before the freeze.
         return not (may_retry and not self._obstacle(transfer) and backlog.has_large_changes())
 
-    def _obstacle(self, transfer: _Transfer) -> str:
+    def _obstacle(self, transfer: _SlotTransfer) -> str:
         """Return why the slots must not be frozen now, or an empty string."""
         shards = self._own.sharding.map.shards
         if self._group.keyspace.migration is not None:
@@ -319,7 +321,7 @@ class Export:
             return _clock_obstacle(transfer.skew_ms, self._group.time.ahead_ms, transfer.target_ahead_ms)
         return ""
 
-    def _copy_next(self, transfer: _Transfer, to: Member | None) -> None:
+    def _copy_next(self, transfer: _SlotTransfer, to: ShardMember | None) -> None:
         """Take the next part from the backlog, and send it."""
         backlog = transfer.backlog
         number = transfer.part.number + 1
@@ -340,12 +342,12 @@ class Export:
             transfer.is_confirmed = False
             self._send(transfer, part, to)
 
-    def _send(self, transfer: _Transfer, part: Part, to: Member | None) -> None:
+    def _send(self, transfer: _SlotTransfer, part: Part, to: ShardMember | None) -> None:
         transfer.sent_to, transfer.resend_at_ms = to, self._group.scheduler.steady_ms() + transfer.resend_ms
         if to is not None:
-            self._directory.send([to], Offer(part, self._own.shared_digest(), transfer.level))
+            self._directory.send([to], PartOffer(part, self._own.shared_digest(), transfer.level))
 
-    def _on_receipt(self, envelope: Envelope, receipt: Receipt) -> None:
+    def _on_receipt(self, envelope: Envelope, receipt: PartAck) -> None:
         transfer = self._transfer
         imported = receipt.imported
         if transfer is None or receipt.move != transfer.move.id:

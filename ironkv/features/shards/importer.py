@@ -12,7 +12,7 @@ from typing import Final
 from ironkv.errors import Fault
 from ironkv.features.memory.memory import human
 from ironkv.features.shards.directory import Directory
-from ironkv.features.shards.messages import Envelope, Offer, Receipt, needs_level
+from ironkv.features.shards.messages import Envelope, PartAck, PartOffer, needs_level
 from ironkv.features.shards.own_log import OwnLog
 from ironkv.replication.group import ITEM_MAX
 from ironkv.server.admission import Admission, Need
@@ -28,8 +28,8 @@ from ironkv.state.machine.shards.effects import (
     leftover_slots,
     size_of_part,
 )
-from ironkv.state.tables.shard_map import Member, Move
-from ironkv.state.tables.sharding import Attempt, Import
+from ironkv.state.tables.shard_map import Move, ShardMember
+from ironkv.state.tables.sharding import Attempt, ImportState
 
 log = logging.getLogger(__name__)
 
@@ -57,13 +57,13 @@ class Importer:
         self._group = own.group
         self._directory = directory
         self._admission = admission
-        self._source: Member | None = None
+        self._source: ShardMember | None = None
         """Node that has sent the last offer."""
-        self._confirmed: tuple[Move, Import | None] | None = None
+        self._confirmed: tuple[Move, ImportState | None] | None = None
         """Move and its progress when this leader last saw that change."""
         self._swept: tuple[int, Attempt | None] | None = None
         """Version of the map and attempt when no key was left over. Only their changes leave keys over."""
-        self._early: tuple[Envelope, Offer] | None = None
+        self._early: tuple[Envelope, PartOffer] | None = None
         """First offer of a move that the source has learned of before this shard."""
         self._room: int | None = None
         """Bytes that could still be imported at the last offer."""
@@ -73,9 +73,9 @@ class Importer:
         """Whether the source notices that its copy was discarded. Nodes of 0.3 would wait for ever."""
         self._discard_at_ms = 0.0
         """Time of the steady clock from which an import without progress may be discarded."""
-        directory.on(Offer, self._on_offer)
+        directory.on(PartOffer, self._on_offer)
 
-    def _on_offer(self, envelope: Envelope, offer: Offer) -> None:
+    def _on_offer(self, envelope: Envelope, offer: PartOffer) -> None:
         own = self._own
         part = offer.part
         move = own.sharding.move
@@ -108,7 +108,7 @@ class Importer:
         transient = 0 if keyspace.before_write is None else _waiting_bytes(part, keyspace.database(0))
         return self._admission.memory.room_for_import(is_frozen=part.frozen_at_ms > 0, transient=transient)
 
-    def _obstacle(self, offer: Offer) -> str:
+    def _obstacle(self, offer: PartOffer) -> str:
         """Return why a part is not logged now, whatever its size, or an empty string."""
         keyspace = self._group.keyspace
         if keyspace.migration is not None:
@@ -146,7 +146,7 @@ class Importer:
             time_ms = group.leader_time_ms()
             level = group.keyspace.feature_level
             ahead_ms = int(group.time.ahead_ms)
-            receipt = Receipt(
+            receipt = PartAck(
                 sharding.move.id, sharding.imported, time_ms, obstacle, level, self._room, ahead_ms
             )
             self._directory.send([self._source], receipt)
@@ -181,7 +181,7 @@ class Importer:
             else:
                 self._swept = now
 
-    def _discard_if_full(self, move: Move, imported: Import) -> None:
+    def _discard_if_full(self, move: Move, imported: ImportState) -> None:
         """End an attempt that does not advance, if its keys take memory that this shard's clients need."""
         if imported.is_complete or not imported.parts or not self._source_begins_again:
             return

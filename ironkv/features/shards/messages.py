@@ -1,6 +1,7 @@
 """Messages between the nodes of different shards.
 
-Any of them may be lost or late. All but `Request` and `Published`, which are sent once, may be repeated.
+Any of them may be lost or late. All but `SharedRequest` and `PublishedMessages`, which are sent once,
+may be repeated.
 """
 
 from __future__ import annotations
@@ -11,13 +12,13 @@ from typing import Final, TypeAlias
 from msgspec import Struct
 
 from ironkv.message_pack import unpacker_of
-from ironkv.state.machine.shards.effects import Part, PartWithPiece, Share
+from ironkv.state.machine.shards.effects import Part, PartWithPiece, SharedUpdate
 from ironkv.state.tables.feature_level import SHARDS
-from ironkv.state.tables.shard_map import Member, ShardMap
-from ironkv.state.tables.sharding import Import, ShardHistory
+from ironkv.state.tables.shard_map import ShardMap, ShardMember
+from ironkv.state.tables.sharding import ImportState, ShardHistory
 
 
-class Progress(Struct, frozen=True, array_like=True):
+class MoveProgress(Struct, frozen=True, array_like=True):
     """Progress of a move at its source."""
 
     move: int
@@ -40,13 +41,13 @@ class Heartbeat(Struct, frozen=True, tag=10, array_like=True):
     """Version of the map in its state."""
     shared: bytes
     """Digest of its shared state."""
-    members: tuple[Member, ...]
+    members: tuple[ShardMember, ...]
     offline: tuple[str, ...]
     """Members that the leader cannot reach."""
     applied: int
     imported: int
     """Id of the move whose import is complete, else 0."""
-    export: Progress | None
+    export: MoveProgress | None
     http_port: int = 0
     """Port of the leader's console; 0 if it has none."""
     level: int = 0
@@ -61,7 +62,7 @@ class Heartbeat(Struct, frozen=True, tag=10, array_like=True):
     """Highest place among the histories in its state."""
 
 
-class Ask(Struct, tag=11, array_like=True):
+class HeartbeatRequest(Struct, tag=11, array_like=True):
     """Request for a heartbeat. Only a leader answers it."""
 
 
@@ -106,7 +107,7 @@ class Objection(Struct, tag=40, array_like=True):
         return self.history or self.shown or self.map
 
 
-class Offer(Struct, tag=13, array_like=True):
+class PartOffer(Struct, tag=13, array_like=True):
     """Part for the target of a move, with the digest of the source's shared state."""
 
     part: Part | PartWithPiece
@@ -115,11 +116,11 @@ class Offer(Struct, tag=13, array_like=True):
     """Feature level that the part needs. Nodes of 0.3 send none."""
 
 
-class Receipt(Struct, tag=14, array_like=True):
+class PartAck(Struct, tag=14, array_like=True):
     """Answer of a target to an offer, once its log has decided."""
 
     move: int
-    imported: Import | None
+    imported: ImportState | None
     time_ms: int
     """Cluster time of the target."""
     obstacle: str
@@ -138,13 +139,13 @@ def needs_level(needed: int, level: int) -> str:
     )
 
 
-class Published(Struct, tag=15, array_like=True):
+class PublishedMessages(Struct, tag=15, array_like=True):
     """(Channel, message) of PUBLISH commands."""
 
     messages: list[tuple[bytes, bytes]]
 
 
-class Request(Struct, tag=16, array_like=True):
+class SharedRequest(Struct, tag=16, array_like=True):
     """Command that changes the shared state, for the leader of the first shard."""
 
     number: int
@@ -157,7 +158,7 @@ class Request(Struct, tag=16, array_like=True):
     """For the default user: the hashes of the passwords that the sender accepts, also by its settings."""
 
 
-class Response(Struct, tag=17, array_like=True):
+class SharedResponse(Struct, tag=17, array_like=True):
     """Reply to a request in RESP2; None if the receiver does not lead."""
 
     number: int
@@ -179,21 +180,21 @@ class Holdings(Struct, tag=31, array_like=True):
 
 Body: TypeAlias = (
     Heartbeat
-    | Ask
+    | HeartbeatRequest
     | MapNews
-    | Share
-    | Offer
-    | Receipt
-    | Published
-    | Request
-    | Response
+    | SharedUpdate
+    | PartOffer
+    | PartAck
+    | PublishedMessages
+    | SharedRequest
+    | SharedResponse
     | Compare
     | Holdings
     | Objection
 )
 
 
-class Sender(Enum):
+class AcceptedSender(Enum):
     """Nodes from which a kind of message is accepted."""
 
     ANY_SHARD = auto()
@@ -202,14 +203,14 @@ class Sender(Enum):
     FIRST_SHARD = auto()
 
 
-SENDERS: Final[dict[type, Sender]] = {
-    Heartbeat: Sender.ANY_SHARD,  # so that a shard learns that it was added or removed
-    Ask: Sender.ANY_SHARD,
-    Request: Sender.ANY_SHARD,  # a shard outside the map gets an error for its client
-    MapNews: Sender.FIRST_SHARD,
-    Compare: Sender.FIRST_SHARD,
-    Share: Sender.FIRST_SHARD,
-    Response: Sender.FIRST_SHARD,
+SENDERS: Final[dict[type, AcceptedSender]] = {
+    Heartbeat: AcceptedSender.ANY_SHARD,  # so that a shard learns that it was added or removed
+    HeartbeatRequest: AcceptedSender.ANY_SHARD,
+    SharedRequest: AcceptedSender.ANY_SHARD,  # a shard outside the map gets an error for its client
+    MapNews: AcceptedSender.FIRST_SHARD,
+    Compare: AcceptedSender.FIRST_SHARD,
+    SharedUpdate: AcceptedSender.FIRST_SHARD,
+    SharedResponse: AcceptedSender.FIRST_SHARD,
 }
 """Accepted senders of each kind of message. For all other kinds, the sender must be in the map."""
 
@@ -221,7 +222,7 @@ class Envelope(Struct, array_like=True):
     """`ShardMap.id`."""
     shard: str
     token: bytes
-    node: Member
+    node: ShardMember
     body: Body
     place: int = 0
     """Place of the history that the sender belongs to."""

@@ -12,9 +12,9 @@ from ironkv.resp.replies import Reply
 from ironkv.server.admission import Admission, Need
 from ironkv.state.commands.costs.model import Cost
 from ironkv.state.machine.items import Effects
-from ironkv.state.machine.shards.effects import Step, effect_of
+from ironkv.state.machine.shards.effects import ShardStep, effect_of
 from ironkv.state.machine.shards.shared_state import SharedState
-from ironkv.state.tables.shard_map import Member
+from ironkv.state.tables.shard_map import ShardMember
 from ironkv.state.tables.sharding import Sharding
 
 
@@ -43,19 +43,19 @@ class OwnLog(ReplyReceiver):
         group = self.group
         return group.leading and group.is_serving and group.driver.applied_term == group.driver.core.term
 
-    def members(self) -> tuple[Member, ...]:
+    def members(self) -> tuple[ShardMember, ...]:
         """Return the members of this shard, as this node knows them."""
         book = self.group.address_book
         return tuple(
-            Member(name, *book.clients[name], where.host, where.cluster_port)
+            ShardMember(name, *book.clients[name], where.host, where.cluster_port)
             for name, where in sorted(book.addresses.items())
         )
 
-    def member(self) -> Member:
+    def member(self) -> ShardMember:
         """Return this node, even if it is no longer a member."""
         settings = self.group.settings
         host = settings.server.host
-        alone = Member(settings.node.id, host, settings.server.port, host, settings.cluster.port)
+        alone = ShardMember(settings.node.id, host, settings.server.port, host, settings.cluster.port)
         return next((each for each in self.members() if each.id == alone.id), alone)
 
     @property
@@ -72,7 +72,7 @@ class OwnLog(ReplyReceiver):
     def submit(
         self,
         name: Hashable,
-        step: Step,
+        step: ShardStep,
         cost: Cost | None = None,
         *,
         need: Need = Need.ROOM,

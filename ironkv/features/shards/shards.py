@@ -17,12 +17,12 @@ from ironkv.features.shards.export import Export
 from ironkv.features.shards.gate import SlotGate
 from ironkv.features.shards.histories import HistoryCheck
 from ironkv.features.shards.importer import Importer
-from ironkv.features.shards.messages import Envelope, Published
+from ironkv.features.shards.messages import Envelope, PublishedMessages
+from ironkv.features.shards.monitor import ShardMonitor
 from ironkv.features.shards.own_log import OwnLog
 from ironkv.features.shards.replica_reads import ReplicaReads
 from ironkv.features.shards.shared import FirstShardCommands, SharedCommands
 from ironkv.features.shards.unjoined import Unjoined
-from ironkv.features.shards.watch import Watch
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature
 from ironkv.server.server import Server
@@ -124,7 +124,7 @@ class ShardNode:
         self.export = Export(own, directory, self._on_freezing)
         self.shared = SharedCommands(server, own, directory, neighbours.accounts)
         self.distribution = Distribution(own, directory, server.admission, neighbours.accounts)
-        self.watch = Watch(own, directory)
+        self.monitor = ShardMonitor(own, directory)
         self.replica_reads = ReplicaReads(server.group)
         self._polls: list[Callable[[], None]] = [
             self.gate.poll,
@@ -135,7 +135,7 @@ class ShardNode:
             self.distribution.poll,
             FirstShardCommands(server, own, directory, neighbours.accounts, self.distribution).poll,
             self.shared.poll,
-            self.watch.poll,
+            self.monitor.poll,
         ]
         self._open = self._served = self._owned = b"\1" * SLOTS
         """Open, served and owned slots at the last call of `_end_uses`."""
@@ -143,7 +143,7 @@ class ShardNode:
         neighbours.config.submit = self.shared.submit
         neighbours.stale_logins.add_doubt(Contact(own, directory).is_late)
         neighbours.pubsub.published.subscribe(self._publish)
-        directory.on(Published, self._on_published)
+        directory.on(PublishedMessages, self._on_published)
         server.clients.close_gate(self.gate)
         self._group.links.shards = directory
         self._group.events.role_changed.subscribe(own.wake)
@@ -182,7 +182,7 @@ class ShardNode:
 
     def _report(self) -> None:
         if self._group.is_serving and not self.history_check.reason:
-            self.watch.report_silence()
+            self.monitor.report_silence()
 
     def _end_uses(self) -> None:
         """End the watches, waits, caches and subscriptions for slots that this shard has stopped serving."""
@@ -217,9 +217,9 @@ class ShardNode:
     def _send_published(self) -> None:
         messages = self._published
         self._published = []
-        self.directory.send(self.directory.other_nodes(), Published(messages))
+        self.directory.send(self.directory.other_nodes(), PublishedMessages(messages))
 
-    def _on_published(self, envelope: Envelope, published: Published) -> None:
+    def _on_published(self, envelope: Envelope, published: PublishedMessages) -> None:
         for channel, message in published.messages:
             self._neighbours.pubsub.deliver(False, channel, message, None)
 

@@ -22,7 +22,7 @@ from ironkv.errors import CommandError, NotAvailable, OutcomeUnknown
 from ironkv.features.acl.authorization import refusal_from_node
 from ironkv.features.shards.directory import Directory
 from ironkv.features.shards.distribution import Distribution
-from ironkv.features.shards.messages import Envelope, Request, Response
+from ironkv.features.shards.messages import Envelope, SharedRequest, SharedResponse
 from ironkv.features.shards.own_log import OwnLog
 from ironkv.resp.replies import Reply, Status
 from ironkv.server.client import Client
@@ -66,7 +66,7 @@ class _ForAllShards(ConsoleClient):
     ) -> None:
         super().__init__(server, f"{envelope.node.host}:{envelope.node.port}", 0, done)
         self.acts_for = user
-        """`Request.user`."""
+        """`SharedRequest.user`."""
         self.user = user or DEFAULT_NAME  # for the audit log
 
 
@@ -75,7 +75,7 @@ class _Asked:
     """Command of a client of this node that has no reply yet."""
 
     future: ReplyFuture
-    request: Request
+    request: SharedRequest
     """The request as it was last sent."""
     user: User | None
     """The client's user when this node checked the command; None for an unchanged default user."""
@@ -95,7 +95,7 @@ class SharedCommands:
         self._scheduler = server.group.scheduler
         self._number = random.SystemRandom().getrandbits(60)
         self._asked: dict[int, _Asked] = {}
-        directory.on(Response, self._on_response)
+        directory.on(SharedResponse, self._on_response)
 
     def run(self, here: Step, client: Client, command: Command, args: Args) -> bool:
         """Send a command to the first shard, or run the step `here` for it. This is a `Step`."""
@@ -129,7 +129,7 @@ class SharedCommands:
         """Send a valid command to the first shard, and return its future reply."""
         name = None if isinstance(client, ConsoleClient) else client.user
         default = self._accounts.user(DEFAULT_NAME) if name == DEFAULT_NAME else None
-        request = Request(0, args, user=name, passwords=default.passwords if default else ())
+        request = SharedRequest(0, args, user=name, passwords=default.passwords if default else ())
         future = ReplyFuture()
         future.waits = False
         asked = _Asked(future, request, self._user_of(request), self._scheduler.steady_ms() + CATCH_UP_MS)
@@ -137,7 +137,7 @@ class SharedCommands:
         self._scheduler.call_later(ANSWER_MS / 1000, partial(self._give_up, asked))
         return future
 
-    def _user_of(self, request: Request) -> User | None:
+    def _user_of(self, request: SharedRequest) -> User | None:
         return None if request.user is None else self._own.group.keyspace.users.get(request.user)
 
     def _send(self, asked: _Asked) -> None:
@@ -149,7 +149,7 @@ class SharedCommands:
         self._asked[asked.request.number] = asked
         self._directory.to_leader(self._own.sharding.map.shards[0], asked.request)
 
-    def _on_response(self, envelope: Envelope, response: Response) -> None:
+    def _on_response(self, envelope: Envelope, response: SharedResponse) -> None:
         asked = self._asked.get(response.number)
         if asked is None:
             return
@@ -207,14 +207,14 @@ class FirstShardCommands:
         self._loaded: set[tuple[str, bytes]] = set()
         """Name of a shard, and text of a library that its clients have loaded under this leader."""
         server.group.events.role_changed.subscribe(self._loaded.clear)
-        directory.on(Request, self._on_request)
+        directory.on(SharedRequest, self._on_request)
 
     def _answer(
-        self, envelope: Envelope, request: Request, reply: bytes | None, *, is_stale: bool = False
+        self, envelope: Envelope, request: SharedRequest, reply: bytes | None, *, is_stale: bool = False
     ) -> None:
-        self._directory.send([envelope.node], Response(request.number, reply, is_stale))
+        self._directory.send([envelope.node], SharedResponse(request.number, reply, is_stale))
 
-    def _on_request(self, envelope: Envelope, request: Request) -> None:
+    def _on_request(self, envelope: Envelope, request: SharedRequest) -> None:
         if not (self._own.leads and self._own.sharding.is_first and _is_shared(request.args)):
             self._answer(envelope, request, None)
         elif not self._directory.is_from(envelope, envelope.shard):
@@ -232,7 +232,7 @@ class FirstShardCommands:
         shard = self._own.sharding.map.by_name[envelope.shard]
         return any(member.id == envelope.node.id for member in self._directory.members(shard))
 
-    def _has_current_users(self, envelope: Envelope, request: Request) -> bool:
+    def _has_current_users(self, envelope: Envelope, request: SharedRequest) -> bool:
         """Return whether the sender has checked the command with the users that this node has."""
         if request.users:
             return request.users == self._own.shared.users_digest
@@ -241,7 +241,7 @@ class FirstShardCommands:
             return False
         return heard.heartbeat.shared == self._own.shared.digest
 
-    def _asks_for_same_password(self, request: Request) -> bool:
+    def _asks_for_same_password(self, request: SharedRequest) -> bool:
         """Return whether the sender's settings protect the default user as those of this node do.
 
         Equal users do not show this: `server.requirepass` is no part of them. During a rotation, two nodes
@@ -252,7 +252,7 @@ class FirstShardCommands:
             return True
         return not set(default.passwords).isdisjoint(request.passwords)
 
-    def _on_reply(self, envelope: Envelope, request: Request, reply: bytes, database: int) -> None:
+    def _on_reply(self, envelope: Envelope, request: SharedRequest, reply: bytes, database: int) -> None:
         reply = self._second_load(envelope.shard, request.args, reply) or reply
         send = partial(self._answer, envelope, request, reply)
         self._unsent.append(_Unsent(send, self._scheduler.steady_ms() + SPREAD_MS))

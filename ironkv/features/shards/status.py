@@ -185,12 +185,12 @@ class ShardStatus(Feature):
         sharding = self._node.own.sharding
         progress = self._node.export.progress()
         moving = self._slots_moving()
-        watch = self._node.watch
+        monitor = self._node.monitor
         yield "shard_name", sharding.name
         yield "shard_history_place", sharding.place
         yield "shard_stopped", self._node.history_check.reason
         yield "shard_map_version", sharding.map.version
-        yield "shard_map_age_seconds", int(watch.map_age_s)
+        yield "shard_map_age_seconds", int(monitor.map_age_s)
         yield "shard_count", len(sharding.map.shards)
         yield "shard_count_down", sum(not view.is_up for view in self.views())
         yield "shard_slots", sharding.owned.count(1)
@@ -200,7 +200,7 @@ class ShardStatus(Feature):
         yield "shard_moves", len(sharding.map.moves)
         yield "shard_move_obstacle", "" if progress is None else progress.obstacle
         yield "shard_users_obstacle", self._node.distribution.obstacle
-        strays = (f"{name}={each.host}:{each.port}" for name, each in watch.strays().items())
+        strays = (f"{name}={each.host}:{each.port}" for name, each in monitor.strays().items())
         yield "shard_strays", ",".join(strays)
         yield "shard_machine", machine_id()
 

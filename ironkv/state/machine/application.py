@@ -21,7 +21,7 @@ from ironkv.state.commands.scripting.effects import EffectsFailed
 from ironkv.state.commands.table import ONE_KEY, TABLE, Args, Handler, check_failed, logged_handler
 from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.machine.items import Item
-from ironkv.state.machine.shards import effects, fence  # noqa: F401  (`effects` adds its handler)
+from ironkv.state.machine.shards import effects, slot_fence  # noqa: F401  (`effects` adds its handler)
 from ironkv.state.tables import encoding_limits
 
 log = logging.getLogger(__name__)
@@ -59,8 +59,8 @@ class Application:
         append = self.replies.append
         untyped = cast("list[Any]", items)  # a decoded entry may hold anything
         is_checked = self._follows
-        if keyspace.sharding is not None and not fence.serves_all(keyspace.sharding, _writes(untyped)):
-            find_handler = fence.fenced(find_handler)
+        if keyspace.sharding is not None and not slot_fence.serves_all(keyspace.sharding, _writes(untyped)):
+            find_handler = slot_fence.fenced(find_handler)
             is_checked = True
         keyspace.applying = True
         encoding_limits.active = keyspace.encoding_limits

@@ -87,7 +87,7 @@ def format_slots(bits: int) -> str:
     return format_ranges(ranges_of(bits))
 
 
-class Member(Struct, frozen=True, array_like=True):
+class ShardMember(Struct, frozen=True, array_like=True):
     """Node of a shard, with its addresses for clients and for other nodes."""
 
     id: str
@@ -105,7 +105,7 @@ class Shard(Struct, frozen=True, array_like=True):
     token: bytes
     """Random bytes from its own log. An empty cluster that takes its name does not pass for it."""
     slots: Ranges = ()
-    members: tuple[Member, ...] = ()
+    members: tuple[ShardMember, ...] = ()
 
 
 class Move(Struct, frozen=True, array_like=True):
@@ -205,7 +205,7 @@ class ShardMap(Struct, frozen=True, array_like=True, dict=True):
             raise CommandError(f"ERR moves from or to {name} are under way: cancel them first")
         return self._next(self.shards, self.moves)
 
-    def with_members(self, name: str, members: tuple[Member, ...]) -> ShardMap:
+    def with_members(self, name: str, members: tuple[ShardMember, ...]) -> ShardMap:
         """Return the map with other members for a shard."""
         if name not in self.by_name or self.by_name[name].members == members:
             return self

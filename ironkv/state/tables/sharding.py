@@ -47,7 +47,7 @@ def import_limit(maxmemory: int, empty: int) -> int:
     return empty + int(IMPORT_SHARE * (maxmemory - empty))
 
 
-class Import(Struct, frozen=True, array_like=True):
+class ImportState(Struct, frozen=True, array_like=True):
     """Progress of the running move at its target."""
 
     attempt: Attempt
@@ -84,7 +84,7 @@ class Sharding(Struct, frozen=True, array_like=True, dict=True):
     """Newest map that this shard has recorded."""
     is_frozen: bool = False
     """Whether the slots of `move` are frozen. Only its source sets this."""
-    imported: Import | None = None
+    imported: ImportState | None = None
     """Progress of `move` if this shard is its target, and a part has arrived."""
     shared_index: int = 0
     """Index in the log of the first shard from which users, functions and encoding limits were copied."""

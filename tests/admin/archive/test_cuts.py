@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from ironkv.admin.archive.cuts import Excerpt, State, choose
 from ironkv.state.tables.shard_map import ALL_SLOTS, Shard, ShardMap, bits_of
-from ironkv.state.tables.sharding import Import, Sharding
+from ironkv.state.tables.sharding import ImportState, Sharding
 from tests.profiles import scaled
 
 NAMES = "abc"
@@ -63,10 +63,10 @@ class Run:
             if (target := self._of(move.target)).move == move and target.imported is not None:
                 self._become(replace(own, is_frozen=True))
         elif own.imported is None:
-            self._become(replace(own, imported=Import((1, 0), 1)))
+            self._become(replace(own, imported=ImportState((1, 0), 1)))
         elif (source := self.stages[move.source][-1]).sharding.move == move and source.sharding.is_frozen:
             slot = move.slots[0][0]
-            self._become(replace(own, imported=Import((1, 0), 2, True)), {slot: source.periods[slot]})
+            self._become(replace(own, imported=ImportState((1, 0), 2, True)), {slot: source.periods[slot]})
 
     def _decided(self, known: ShardMap) -> ShardMap:
         chance = self._chance

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from ironkv.errors import CommandError
-from ironkv.features.migration.memory import Writes
+from ironkv.features.migration.memory import PartWrites
 from ironkv.state.commands.admin import sealed_password, source_commands
-from ironkv.state.commands.admin.follow import SOURCE, Kind, parse_follow, seal_password
+from ironkv.state.commands.admin.follow import SOURCE, EffectKind, parse_follow, seal_password
 from ironkv.state.commands.admin.slowlog import without_secrets
 from ironkv.state.commands.scripting.effects import EFFECTS, as_redis_commands
 from ironkv.state.keyspace import slot_codec
@@ -35,18 +35,20 @@ class Replica:
         index = self.machine.applied + 1
         return self.machine.run(index, *entry_codec.decode(data))
 
-    def source(self, kind: Kind, fence: Any, *values: Any, now_ms: int = NOW) -> None:
-        self.run([EFFECTS, [[SOURCE, int(kind), fence, *values]]], now_ms=now_ms)
+    def source(self, kind: EffectKind, guard: Any, *values: Any, now_ms: int = NOW) -> None:
+        self.run([EFFECTS, [[SOURCE, int(kind), guard, *values]]], now_ms=now_ms)
 
     def follow(self, *, offset: int = 100) -> None:
         """Follow a source without keys."""
         assert str(self.run("IRONKV FOLLOW redis 6379")[0]) == "Status(b'OK')"
         assert self.keyspace.migration is not None
-        self.source(Kind.BEGIN, self.keyspace.migration.number, TOKEN)
-        self.source(Kind.FOLLOW, TOKEN, 0, REPLID, offset, [])
+        self.source(EffectKind.BEGIN, self.keyspace.migration.number, TOKEN)
+        self.source(EffectKind.FOLLOW, TOKEN, 0, REPLID, offset, [])
 
     def stream(self, begin: int, end: int, *lines: str, now_ms: int = NOW) -> None:
-        self.source(Kind.COMMANDS, TOKEN, begin, end, 0, [_logged(line) for line in lines], now_ms=now_ms)
+        self.source(
+            EffectKind.COMMANDS, TOKEN, begin, end, 0, [_logged(line) for line in lines], now_ms=now_ms
+        )
 
     def get(self, key: bytes) -> Any:
         return self.keyspace.database(0).find(key)
@@ -69,19 +71,19 @@ def test_part_of_the_stream_is_applied_once_and_in_order(replica: Replica) -> No
     assert replica.get(b"a") == b"1"
     replica.stream(120, 140, "INCR a")
     assert replica.get(b"a") == b"2"
-    replica.source(Kind.COMMANDS, b"another!", 140, 160, 0, [[b"INCR", b"a"]])
+    replica.source(EffectKind.COMMANDS, b"another!", 140, 160, 0, [[b"INCR", b"a"]])
     assert replica.get(b"a") == b"2", "it belongs to another transfer"
 
 
 def test_transfer_that_begins_again_removes_what_was_left_over(replica: Replica) -> None:
     replica.run("IRONKV FOLLOW redis 6379")
-    replica.source(Kind.BEGIN, 1, TOKEN)
-    replica.source(Kind.KEYS, TOKEN, 0, [0, [b"a", 0, b"1", b"b", NOW - 1, b"2"]])
-    replica.source(Kind.KEYS, TOKEN, 0, [0, [b"c", 0, b"1"]])
+    replica.source(EffectKind.BEGIN, 1, TOKEN)
+    replica.source(EffectKind.KEYS, TOKEN, 0, [0, [b"a", 0, b"1", b"b", NOW - 1, b"2"]])
+    replica.source(EffectKind.KEYS, TOKEN, 0, [0, [b"c", 0, b"1"]])
     assert sorted(replica.keyspace.database(0).keys()) == [b"a", b"b"]
-    replica.source(Kind.BEGIN, 1, b"87654321")
+    replica.source(EffectKind.BEGIN, 1, b"87654321")
     assert not len(replica.keyspace.database(0))
-    replica.source(Kind.KEYS, TOKEN, 2, [0, [b"c", 0, b"1"]])
+    replica.source(EffectKind.KEYS, TOKEN, 2, [0, [b"c", 0, b"1"]])
     assert not len(replica.keyspace.database(0))
 
 
@@ -129,7 +131,7 @@ def test_cluster_in_use_is_refused(replica: Replica) -> None:
     assert "the cluster is in use" in str(replica.run("IRONKV FOLLOW redis 6379")[0])
     replica.run("DEL a")
     replica.run("IRONKV FOLLOW redis 6379", "SET a 1")
-    replica.source(Kind.BEGIN, 4, TOKEN)
+    replica.source(EffectKind.BEGIN, 4, TOKEN)
     state = replica.keyspace.migration
     assert state is not None
     assert state.phase is Phase.STOPPED
@@ -189,10 +191,10 @@ def test_secrets_are_not_shown() -> None:
 
 def test_log_can_be_shown_as_redis_commands() -> None:
     items = [
-        [SOURCE, int(Kind.BEGIN), 1, TOKEN],
-        [SOURCE, int(Kind.KEYS), TOKEN, 0, [2, [b"a", 0, b"1", b"b", 5, b"2", b"c", 0, [b"x"]]]],
-        [SOURCE, int(Kind.COMMANDS), TOKEN, 0, 9, 0, [3, [b"DEL", b"a"]]],
-        [SOURCE, int(Kind.STOP), 1, b"why"],
+        [SOURCE, int(EffectKind.BEGIN), 1, TOKEN],
+        [SOURCE, int(EffectKind.KEYS), TOKEN, 0, [2, [b"a", 0, b"1", b"b", 5, b"2", b"c", 0, [b"x"]]]],
+        [SOURCE, int(EffectKind.COMMANDS), TOKEN, 0, 9, 0, [3, [b"DEL", b"a"]]],
+        [SOURCE, int(EffectKind.STOP), 1, b"why"],
     ]
     assert list(as_redis_commands(items)) == [
         [b"FLUSHALL"], 2, [b"SET", b"a", b"1"], [b"SET", b"b", b"2", b"PXAT", b"5"],
@@ -217,7 +219,7 @@ def test_keys_that_have_expired_here_do_not_count(replica: Replica) -> None:
     replica.run("SET k v PX 100")
     replica.run("IRONKV FOLLOW redis 6379", now_ms=NOW + 200)
     assert replica.keyspace.migration is not None
-    replica.source(Kind.BEGIN, replica.keyspace.migration.number, TOKEN, now_ms=NOW + 300)
+    replica.source(EffectKind.BEGIN, replica.keyspace.migration.number, TOKEN, now_ms=NOW + 300)
     assert replica.keyspace.migration.phase is Phase.TRANSFER
 
 
@@ -229,4 +231,4 @@ def test_exception_in_the_trial_of_a_part_stops_no_node(
         raise error
 
     monkeypatch.setattr(source_commands, "apply", fail)
-    assert Writes([[b"APPEND", b"k", b"x"]], 0).trial(Replica().keyspace, lambda cost: True) is fits
+    assert PartWrites([[b"APPEND", b"k", b"x"]], 0).trial(Replica().keyspace, lambda cost: True) is fits

@@ -11,17 +11,17 @@ from ironkv.features.migration.importer import RedisImporter
 from ironkv.state.tables.migration import Migration, Phase
 
 
-def progress(**session: Any) -> Any:
+def progress(**link: Any) -> Any:
     """Return the progress of a leader that has 30,000 keys of the transfer `old`."""
     state = Migration(1, "redis", 6379, phase=Phase.TRANSFER, token=b"old", keys=30_000)
     group = SimpleNamespace(leading=True)
-    session_so_far = SimpleNamespace(
-        state=state, online=False, settled=0, expected_bytes=0, expected_keys=60_000, **session
+    link_so_far = SimpleNamespace(
+        state=state, online=False, settled=0, expected_bytes=0, expected_keys=60_000, **link
     )
     importer: Any = SimpleNamespace(
         keyspace=SimpleNamespace(migration=state),
         group=group,
-        _session=session_so_far,
+        _link=link_so_far,
         _trouble="",
         _sent=(),
         _heard_s=0.0,

@@ -21,7 +21,7 @@ from hypothesis import strategies as st
 from ironkv.admin.client.connection import Argument, Client, info
 from ironkv.cli.__main__ import main
 from ironkv.cli.__main__ import main as ctl
-from ironkv.cli.online.source_fence import Fence
+from ironkv.cli.online.source_fence import SourceFence
 from ironkv.testing import Cluster, wait_for
 from tests.features.migration.random_writes import KINDS, writes
 from tests.features.migration.source_server import PASSWORD, SERVERS, SourceServer, running_source
@@ -202,7 +202,7 @@ def test_source_that_is_a_replica_begins_in_its_database(tmp_path: Path, cluster
         )
         assert not differences(node, migration.source)
         with pytest.raises(OSError, match="the source is a replica"):
-            Fence(migration.replica).check(force=False)
+            SourceFence(migration.replica).check(force=False)
 
 
 def test_what_is_missing_stops_the_migration_by_name(tmp_path: Path, cluster: Cluster) -> None:

@@ -13,9 +13,9 @@ import pytest
 
 from ironkv.admin.client.connection import encode
 from ironkv.features.migration import source
-from ironkv.features.migration.source import Received, Session
+from ironkv.features.migration.source import Received, SourceLink
 from ironkv.state.commands import registry  # noqa: F401  (fills the table)
-from ironkv.state.commands.admin.follow import Kind
+from ironkv.state.commands.admin.follow import EffectKind
 from ironkv.state.rdb import file
 from ironkv.state.tables.migration import Migration, Phase
 
@@ -31,7 +31,7 @@ def rdb(count: int = 3, size: int = 5) -> bytes:
 
 
 class Play:
-    """A source that answers the handshake and then sends `data` to PSYNC, and the session that meets it."""
+    """A source that answers the handshake and then sends `data` to PSYNC, and the link that meets it."""
 
     def __init__(self, data: bytes, *, state: Migration | None = None, closes: bool = False) -> None:
         self._listener = socket.create_server(("127.0.0.1", 0))
@@ -44,11 +44,11 @@ class Play:
         port = self._listener.getsockname()[1]
         threading.Thread(target=self._serve, daemon=True).start()
         default = Migration(1, "127.0.0.1", port, "me", "secret")
-        self.session = Session(
+        self.link = SourceLink(
             default if state is None else state, None, 7000, b"token678", self._post, self._ended
         )
         if state is not None:
-            object.__setattr__(self.session.state, "port", port)
+            object.__setattr__(self.link.state, "port", port)
 
     def _serve(self) -> None:
         with contextlib.suppress(OSError), self._listener, self._listener.accept()[0] as peer:
@@ -66,25 +66,27 @@ class Play:
                     elif words[1:2] != [b"ACK"]:
                         peer.sendall(b"+OK\r\n")
 
-    def _post(self, session: Session, received: Received) -> None:
+    def _post(self, link: SourceLink, received: Received) -> None:
         self.received.append(received)
-        session.applied(received.end)
+        link.applied(received.end)
         if self.until():
-            session.close()
+            link.close()
 
-    def _ended(self, session: Session, why: str, is_final: bool) -> None:
+    def _ended(self, link: SourceLink, why: str, is_final: bool) -> None:
         self.end = why, is_final
 
     def run(self, until: Callable[[], bool] = lambda: False) -> Play:
         self.until = until
-        self.session.run()
+        self.link.run()
         return self
 
-    def kinds(self) -> list[Kind]:
+    def kinds(self) -> list[EffectKind]:
         return [received.kind for received in self.received]
 
     def keys(self) -> list[bytes]:
-        parts = [part for kind, (*_, part), *_ in self.received if kind is Kind.KEYS for part in part[1::2]]
+        parts = [
+            part for kind, (*_, part), *_ in self.received if kind is EffectKind.KEYS for part in part[1::2]
+        ]
         return [key for records in parts for key in records[::3]]
 
 
@@ -102,11 +104,11 @@ def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_both_forms_of_the_transfer(marked: bool) -> None:
     stream = b"" if marked else encode(["SET", "a", "1"])
     play = Play(full(rdb(5_000), marked=marked) + stream)
-    last = Kind.FOLLOW if marked else Kind.COMMANDS
+    last = EffectKind.FOLLOW if marked else EffectKind.COMMANDS
     play.run(lambda: play.kinds()[-1] is last)
-    assert play.kinds()[0] is Kind.BEGIN
+    assert play.kinds()[0] is EffectKind.BEGIN
     assert len(play.keys()) == len({*play.keys()}) == 5_000
-    follow = next(received for received in play.received if received.kind is Kind.FOLLOW)
+    follow = next(received for received in play.received if received.kind is EffectKind.FOLLOW)
     assert follow.values == [5_000, REPLID.encode(), 500, [], 0]
     assert play.end == ("", False)
     assert [words[:2] for words in play.heard[:7]] == [
@@ -115,12 +117,12 @@ def test_both_forms_of_the_transfer(marked: bool) -> None:
     ]  # fmt: skip
 
 
-def test_session_continues_at_the_offset_of_the_state() -> None:
+def test_link_continues_at_the_offset_of_the_state() -> None:
     state = Migration(1, "127.0.0.1", 1, phase=Phase.FOLLOWING, replid=REPLID, offset=99, database=2)
     play = Play(b"+CONTINUE " + b"f" * 40 + b"\r\n" + encode(["INCR", "a"]), state=state)
     play.run(lambda: len(play.received) == 2)
     assert [b"PSYNC", REPLID.encode(), b"100"] in play.heard
-    assert play.received[0][:2] == (Kind.RENAME, [b"f" * 40])
+    assert play.received[0][:2] == (EffectKind.RENAME, [b"f" * 40])
     assert play.received[1].values == [99, 99 + len(encode(["INCR", "a"])), 2, [[b"INCR", b"a"]]]
 
 
@@ -149,7 +151,7 @@ def test_unusable_transfer_is_final_and_says_why(data: bytes, why: str) -> None:
 def test_broken_connection_is_not_final(cut: int) -> None:
     play = Play(full(rdb(5_000), marked=False)[:cut], closes=True).run()
     assert play.end == ("the source closed the connection", False)
-    assert Kind.FOLLOW not in play.kinds()
+    assert EffectKind.FOLLOW not in play.kinds()
 
 
 def test_silent_source_is_not_final() -> None:
@@ -163,4 +165,4 @@ def test_endless_value_needs_bounded_memory(monkeypatch: pytest.MonkeyPatch) -> 
     play = Play(b"+FULLRESYNC %b 5\r\n$%d\r\n" % (REPLID.encode(), 1 << 51) + head + b"x" * 3 * MB).run()
     assert play.end is not None
     assert "a key at byte 0 of the transfer has more than 1 MB" in play.end[0]
-    assert play.session.received < 2 * MB
+    assert play.link.received < 2 * MB

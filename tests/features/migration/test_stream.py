@@ -6,7 +6,7 @@ import pytest
 
 from ironkv.admin.client.connection import encode
 from ironkv.features.migration import stream as module
-from ironkv.features.migration.stream import Part, Stream, Unusable
+from ironkv.features.migration.stream import ReplicationStream, StreamPart, Unusable
 from ironkv.state.commands import registry  # noqa: F401  (fills the table)
 from ironkv.state.commands.scripting.effects import SCRIPT
 
@@ -15,12 +15,12 @@ def wire(*lines: str) -> bytes:
     return b"".join(encode(line.split()) for line in lines)
 
 
-def parts(stream: Stream, data: bytes) -> list[Part]:
+def parts(stream: ReplicationStream, data: bytes) -> list[StreamPart]:
     return list(stream.feed(data))
 
 
 def test_part_ends_at_the_last_complete_command() -> None:
-    stream = Stream(100)
+    stream = ReplicationStream(100)
     whole = wire("SELECT 3", "SET a 1", "incr b")
     cut = wire("SET c 1")
     (part,) = parts(stream, whole + cut[:-3])
@@ -33,7 +33,7 @@ def test_part_ends_at_the_last_complete_command() -> None:
 def test_bytes_may_be_split_anywhere() -> None:
     data = wire("SELECT 1", "MULTI", "SET a 1", "SELECT 2", "DEL b", "EXEC", "PING", "RPUSH c d e")
     for size in range(1, 12):
-        stream = Stream(0)
+        stream = ReplicationStream(0)
         items = []
         for at in range(0, len(data), size):
             for part in parts(stream, data[at : at + size]):
@@ -43,7 +43,7 @@ def test_bytes_may_be_split_anywhere() -> None:
 
 
 def test_transaction_is_never_divided(monkeypatch: pytest.MonkeyPatch) -> None:
-    stream = Stream(0)
+    stream = ReplicationStream(0)
     head = wire("SET a 1", "MULTI", "SET b 1", "SET c 1", "SET d 1")
     assert parts(stream, head) == []
     assert stream.settled == 0, "a part of a transaction must not be acknowledged"
@@ -55,7 +55,7 @@ def test_transaction_is_never_divided(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_heartbeats_move_the_offset_without_a_part() -> None:
-    stream = Stream(7)
+    stream = ReplicationStream(7)
     data = wire("PING", "REPLCONF GETACK *")
     assert parts(stream, data) == []
     assert stream.settled == 7 + len(data)
@@ -67,7 +67,7 @@ def test_heartbeats_move_the_offset_without_a_part() -> None:
 
 
 def test_messages_and_scripts() -> None:
-    (part,) = parts(Stream(0), wire("PUBLISH news x", "SCRIPT LOAD x", "FUNCTION LOAD text"))
+    (part,) = parts(ReplicationStream(0), wire("PUBLISH news x", "SCRIPT LOAD x", "FUNCTION LOAD text"))
     assert part.messages == [[b"PUBLISH", b"news", b"x"]]
     assert part.items[0][0] == SCRIPT
     assert part.has_code
@@ -83,7 +83,7 @@ def test_messages_and_scripts() -> None:
     ],
 )  # fmt: skip
 def test_command_that_cannot_be_applied_stops_with_its_name_and_offset(line: str, name: str) -> None:
-    stream = Stream(50)
+    stream = ReplicationStream(50)
     before = wire("SET a 1")
     with pytest.raises(Unusable, match=f"{name} at offset {50 + len(before)}"):
         parts(stream, before + wire(line))
@@ -92,4 +92,4 @@ def test_command_that_cannot_be_applied_stops_with_its_name_and_offset(line: str
 @pytest.mark.parametrize("data", [b"*1\r\n+PING\r\n", b"*9999999999\r\n", b"*1\r\n$-5\r\n", b"x" * 70_000])
 def test_damaged_stream_stops_with_the_offset(data: bytes) -> None:
     with pytest.raises(Unusable, match="after offset 50 "):
-        parts(Stream(50), data)
+        parts(ReplicationStream(50), data)

@@ -9,7 +9,7 @@ import pytest
 from ironkv.features.acl.authorization import Guard
 from ironkv.features.shards.messages import Heartbeat
 from ironkv.features.shards.shared import STALE
-from ironkv.state.machine.shards.effects import Share
+from ironkv.state.machine.shards.effects import SharedUpdate
 from ironkv.state.tables.users import User
 from tests.features.shards.test_obstacles import parts_of
 from tests.features.shards.virtual import Shard, Shards
@@ -66,7 +66,7 @@ def test_shard_that_lacks_a_revocation_changes_nothing(
     shards: Shards, first: Shard, second: Shard, command: str
 ) -> None:
     first.ask(ADA, "ACL SETUSER bob")
-    shards.passes = lambda envelope, to: type(envelope.body) is not Share
+    shards.passes = lambda envelope, to: type(envelope.body) is not SharedUpdate
     first.ask("ACL SETUSER ada resetpass >new")
     applied = first.leader().keyspace.changes, parts_of(first).own.shared
     ada = as_user(second).send(command)
@@ -80,7 +80,7 @@ def test_request_is_repeated_when_its_node_catches_up_unless_its_user_has_change
     shards: Shards, first: Shard, second: Shard, meanwhile: str, reply: bytes
 ) -> None:
     first.ask(ADA)
-    shards.passes = lambda envelope, to: type(envelope.body) is not Share
+    shards.passes = lambda envelope, to: type(envelope.body) is not SharedUpdate
     first.ask(f"ACL SETUSER {meanwhile}")
     ada = as_user(second).send("ACL SETUSER eve")
     shards.advance(300)
@@ -190,7 +190,7 @@ def test_only_the_first_shard_sends_users(shards: Shards, first: Shard, second: 
     third = shards.add()
     image = replace(parts_of(first).own.shared, users=(User(b"eve"),)).encode()
     third.leader().do(
-        lambda: parts_of(third).directory.to_leader(third.sharding.map.shards[1], Share(999, image))
+        lambda: parts_of(third).directory.to_leader(third.sharding.map.shards[1], SharedUpdate(999, image))
     )
     assert second.settle().ask("ACL USERS") == [[b"default"]]
 

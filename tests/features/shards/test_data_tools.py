@@ -8,7 +8,7 @@ import pytest
 
 from ironkv.features.migration.importer import _without_functions
 from ironkv.features.migration.source import Received
-from ironkv.state.commands.admin.follow import Kind
+from ironkv.state.commands.admin.follow import EffectKind
 from ironkv.state.rdb import file
 from ironkv.state.tables.libraries import Libraries, Library
 from ironkv.state.tables.migration import Phase
@@ -62,8 +62,8 @@ def test_write_for_a_foreign_slot_stops_the_migration(replica: Replica, line: st
 )
 def test_foreign_key_stops_the_transfer(replica: Replica, keys: list[object], text: str) -> None:
     replica.run("IRONKV FOLLOW redis 6379")
-    replica.source(Kind.BEGIN, 1, TOKEN)
-    replica.source(Kind.KEYS, TOKEN, 0, keys)
+    replica.source(EffectKind.BEGIN, 1, TOKEN)
+    replica.source(EffectKind.KEYS, TOKEN, 0, keys)
     assert_stopped(replica, text)
 
 
@@ -71,5 +71,5 @@ def test_further_shard_keeps_the_functions_of_the_first(replica: Replica) -> Non
     replica.keyspace.libraries = Libraries([Library(b"lib", b"text", ())])
     replica.follow()
     assert len(replica.keyspace.libraries) == 1
-    part = Received(Kind.COMMANDS, [0, 9, 0, [[b"FUNCTION", b"FLUSH"], 0, [b"DEL", b"a"]]])
+    part = Received(EffectKind.COMMANDS, [0, 9, 0, [[b"FUNCTION", b"FLUSH"], 0, [b"DEL", b"a"]]])
     assert _without_functions(part) == [0, 9, 0, [0, [b"DEL", b"a"]]]

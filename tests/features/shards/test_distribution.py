@@ -11,7 +11,7 @@ from ironkv.features.shards import distribution
 from ironkv.features.shards.messages import Envelope, Holdings
 from ironkv.message_pack import pack
 from ironkv.state.commands.scripting import function_libraries
-from ironkv.state.machine.shards.effects import Share
+from ironkv.state.machine.shards.effects import SharedUpdate
 from ironkv.state.machine.shards.shared_state import SharedState
 from ironkv.state.tables.feature_level import SHARED_IN_PIECES
 from tests.features.shards.test_obstacles import parts_of
@@ -24,11 +24,11 @@ SIZE = 20_000
 
 @pytest.fixture
 def sent(shards: Shards, monkeypatch: pytest.MonkeyPatch) -> list[bytes]:
-    """Return the list to which the image of each `Share` is added."""
+    """Return the list to which the image of each `SharedUpdate` is added."""
     images: list[bytes] = []
 
     def note(envelope: Envelope, to: Shard) -> bool:
-        if isinstance(envelope.body, Share):
+        if isinstance(envelope.body, SharedUpdate):
             images.append(envelope.body.image)
         return True
 
@@ -99,9 +99,9 @@ def test_whole_image_for_older_shards_is_encoded_once_and_seldom_sent(
 
     def losing(envelope: Envelope, to: Shard) -> bool:
         assert not isinstance(envelope.body, Holdings)
-        if isinstance(envelope.body, Share):
+        if isinstance(envelope.body, SharedUpdate):
             lost.append(envelope)
-        return not isinstance(envelope.body, Share)
+        return not isinstance(envelope.body, SharedUpdate)
 
     monkeypatch.setattr(SharedState, "encode_only", counting)
     monkeypatch.setattr(distribution, "RESEND_BYTES_PER_MS", SIZE / 4_000)
@@ -143,7 +143,7 @@ def test_lack_of_memory_is_an_obstacle_that_does_not_delay_users(
 
 
 def test_invalid_image_is_not_logged(shards: Shards, first: Shard, second: Shard) -> None:
-    share = Share(999, pack([None, [], [("a limit of a later version", 1)]]))
+    share = SharedUpdate(999, pack([None, [], [("a limit of a later version", 1)]]))
     first.leader().do(lambda: parts_of(first).directory.to_leader(first.sharding.map.shards[1], share))
     shards.settle()
     assert "not valid" in obstacle_of(second)

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from ironkv.admin.client.connection import info
-from ironkv.features.shards.messages import Heartbeat, MapNews, Published
+from ironkv.features.shards.messages import Heartbeat, MapNews, PublishedMessages
 from ironkv.message_pack import unpack
 from ironkv.state.slots import slot_of
 from ironkv.state.tables import sharding
@@ -208,7 +208,7 @@ def test_old_history_is_refused_and_stops_at_any_other_shard(
     first.ask(b"SHARDS REJOIN shard2 %b 7" % second.token)
     shards.advance(4_000)
     survivor = next(iter(second.nodes.values()))
-    shards.passes = lambda envelope, to: to is third and isinstance(envelope.body, Published)
+    shards.passes = lambda envelope, to: to is third and isinstance(envelope.body, PublishedMessages)
     survivor.client().ask("PUBLISH news old")
     shards.advance(100)
     assert subscriber.take() == []

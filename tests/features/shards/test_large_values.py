@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from ironkv.features.memory import room
 from ironkv.features.shards import export, gate, importer
-from ironkv.features.shards.messages import Envelope, Offer
+from ironkv.features.shards.messages import Envelope, PartOffer
 from ironkv.state.commands.admin.memory import slot_bytes
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.keyspace.slot_codec import encode_slot
@@ -62,7 +62,7 @@ def image(shard: Shard) -> list[bytes]:
 
 
 def up_to_part(number: int) -> Callable[[Envelope, Shard], bool]:
-    return lambda envelope, to: not (type(envelope.body) is Offer and envelope.body.part.number > number)
+    return lambda envelope, to: not (type(envelope.body) is PartOffer and envelope.body.part.number > number)
 
 
 def everything(envelope: Envelope, to: Shard) -> bool:
@@ -93,7 +93,7 @@ def test_value_arrives_in_small_parts_and_survives_a_restart_halfway(shards: Sha
     sizes = []
 
     def measuring(envelope: Envelope, to: Shard) -> bool:
-        if type(envelope.body) is Offer:
+        if type(envelope.body) is PartOffer:
             sizes.append(size_of_part(envelope.body.part))
         return True
 
@@ -117,7 +117,7 @@ def test_value_that_changes_halfway_is_copied_again_before_the_freeze(
     before = image(first)
 
     def checking(envelope: Envelope, to: Shard) -> bool:
-        part = envelope.body.part if type(envelope.body) is Offer else None
+        part = envelope.body.part if type(envelope.body) is PartOffer else None
         assert not (type(part) is PartWithPiece and part.frozen_at_ms)
         return True
 
@@ -134,7 +134,7 @@ def test_value_that_always_changes_is_copied_in_the_pause(shards: Shards) -> Non
     writer = first.client()
 
     def write_on(envelope: Envelope, to: Shard) -> bool:
-        if type(envelope.body) is Offer:
+        if type(envelope.body) is PartOffer:
             writer.send("RPUSH a x")
         return True
 
@@ -222,7 +222,7 @@ def test_target_refuses_a_part_of_a_higher_feature_level(shards: Shards) -> None
         return up_to_part(0)(envelope, to)
 
     begin(shards, second, holding)
-    envelope = [each for each in held if type(each.body) is Offer][-1]
+    envelope = [each for each in held if type(each.body) is PartOffer][-1]
     offer = replace(envelope.body, level=feature_level.LEVEL + 1)
     second.leader().do(lambda: parts_of(second).directory._dispatch(replace(envelope, body=offer)))
     shards.settle()
@@ -345,7 +345,7 @@ def test_slots_are_not_frozen_for_changes_that_would_not_fit(
     writer = first.client()
 
     def write_on(envelope: Envelope, to: Shard) -> bool:
-        if type(envelope.body) is Offer and envelope.body.part.number:
+        if type(envelope.body) is PartOffer and envelope.body.part.number:
             writer.send(*writes)
         return True
 

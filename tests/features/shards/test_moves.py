@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from ironkv.features.shards import export, gate
-from ironkv.features.shards.messages import Envelope, Heartbeat, MapNews, Offer, Receipt
+from ironkv.features.shards.messages import Envelope, Heartbeat, MapNews, PartAck, PartOffer
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from ironkv.state.machine.shards import parts
 from ironkv.state.slots import slot_of
@@ -34,7 +34,7 @@ def stored(shard: Shard) -> int:
 
 
 def without_last_part(envelope: Envelope, to: Shard) -> bool:
-    return not (type(envelope.body) is Offer and envelope.body.part.frozen_at_ms)
+    return not (type(envelope.body) is PartOffer and envelope.body.part.frozen_at_ms)
 
 
 def without_report(envelope: Envelope, to: Shard) -> bool:
@@ -217,7 +217,7 @@ def test_move_ends_although_clients_write_faster_than_it_copies(
     writer.ask(*(f"INCR {name}" for name in names))
 
     def write_on(envelope: Envelope, to: Shard) -> bool:
-        if type(envelope.body) is Offer:
+        if type(envelope.body) is PartOffer:
             writer.send(*(f"INCR {name}" for name in names))
         return True
 
@@ -231,7 +231,7 @@ def test_move_ends_although_clients_write_faster_than_it_copies(
 def test_key_that_has_expired_at_the_source_stays_expired(shards: Shards, first: Shard) -> None:
     second = shards.add(walls=dict.fromkeys(["node1", "node2", "node3"], -1_500.0))
     first.ask("SET a 1 PX 250")
-    begin(shards, second, lambda envelope, to: not (type(envelope.body) is Receipt and stored(second)))
+    begin(shards, second, lambda envelope, to: not (type(envelope.body) is PartAck and stored(second)))
     shards.advance(100)
     assert (first.ask("GET a"), stored(second)) == ([None], 1)
     resume(shards)

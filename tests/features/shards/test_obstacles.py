@@ -8,14 +8,14 @@ import pytest
 
 from ironkv.errors import OUT_OF_MEMORY
 from ironkv.features.shards import export
-from ironkv.features.shards.messages import Envelope, Receipt
+from ironkv.features.shards.messages import Envelope, PartAck
 from ironkv.features.shards.shards import ShardNode
 from ironkv.state.commands.costs.model import FREE
 from ironkv.state.commands.scripting.effects import EVICT
 from ironkv.state.keyspace.victims import POLICIES, VictimChooser
 from ironkv.state.machine.items import Effects
 from ironkv.state.machine.shards import parts
-from ironkv.state.machine.shards.effects import Share
+from ironkv.state.machine.shards.effects import SharedUpdate
 from tests.features.shards.test_moves import (
     MOVING,
     begin,
@@ -44,7 +44,7 @@ def test_key_that_is_evicted_after_its_copy_does_not_come_back(
     shards: Shards, first: Shard, second: Shard
 ) -> None:
     first.ask("SET a 1")
-    begin(shards, second, lambda envelope, to: not (type(envelope.body) is Receipt and stored(second)))
+    begin(shards, second, lambda envelope, to: not (type(envelope.body) is PartAck and stored(second)))
     evict(first, b"a")
     assert first.ask("GET a") == [None]
     resume(shards)
@@ -124,7 +124,7 @@ def test_frozen_slots_do_not_wait_for_equal_users_under_a_new_leader(
     shards: Shards, first: Shard, second: Shard
 ) -> None:
     def without_users(envelope: Envelope, to: Shard) -> bool:
-        return type(envelope.body) is not Share
+        return type(envelope.body) is not SharedUpdate
 
     begin(
         shards, second, lambda envelope, to: without_last_part(envelope, to) and without_users(envelope, to)
@@ -166,14 +166,14 @@ def test_late_message_does_not_bring_a_deleted_user_back(shards: Shards, first: 
     late: list[Envelope] = []
 
     def holding_back(envelope: Envelope, to: Shard) -> bool:
-        if type(envelope.body) is Share and b"ada" in envelope.body.image:
+        if type(envelope.body) is SharedUpdate and b"ada" in envelope.body.image:
             late.append(envelope)
         return envelope not in late
 
     shards.passes = holding_back
     first.ask("ACL SETUSER ada")
     assert first.ask("ACL DELUSER ada") == [1]
-    shards.passes = lambda envelope, to: type(envelope.body) is not Share
+    shards.passes = lambda envelope, to: type(envelope.body) is not SharedUpdate
     parts_of(second).directory._dispatch(late[0])
     assert second.settle().ask("ACL USERS") == [[b"default"]]
 

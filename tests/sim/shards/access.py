@@ -10,7 +10,7 @@ from ironkv.features.shards.messages import Body
 from ironkv.message_pack import unpack
 from ironkv.state.commands.acl.rules import hashed
 from ironkv.state.keyspace.keyspace import Keyspace
-from ironkv.state.machine.shards.effects import Share
+from ironkv.state.machine.shards.effects import SharedUpdate
 from ironkv.state.tables import size_limits
 from tests.sim.checks import must
 from tests.sim.shards.machine import Machine, Task
@@ -107,8 +107,8 @@ class Access:
             must(libraries <= size_limits.LIBRARIES_BYTES, f"the libraries take {libraries} bytes")
 
     def check_message(self, body: Body) -> None:
-        """Check that a `Share` has the users or one piece of the libraries."""
-        if isinstance(body, Share):
+        """Check that a `SharedUpdate` has the users or one piece of the libraries."""
+        if isinstance(body, SharedUpdate):
             users, listed, _ = unpack(body.image)
             texts = [each[1] for each in listed if not isinstance(each, bytes)]
             must(users is None or not texts, "a change of users waits for libraries")

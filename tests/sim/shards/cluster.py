@@ -18,7 +18,7 @@ from typing import Any, Final
 from unittest import mock
 
 from ironkv.config.settings import Settings, validate
-from ironkv.features.shards.messages import Body, MapNews, Request, decode_envelope
+from ironkv.features.shards.messages import Body, MapNews, SharedRequest, decode_envelope
 from ironkv.replication.peers.links import Address
 from ironkv.replication.peers.wire import WireError
 from tests.node.exceptions import Unexpected
@@ -71,7 +71,7 @@ OF_SHARDS: Final[Table] = {
     "state.tables.size_limits.USERS_BYTES": (1_500, 3_000),
     "state.tables.size_limits.LIBRARIES_BYTES": (2_000, 8_000),
     "features.shards.replica_reads.BUSY_STREAK": (0, 3),
-    "features.shards.watch.STRAY_MS": (50.0,),
+    "features.shards.monitor.STRAY_MS": (50.0,),
     "features.shards.unjoined.LOOK_S": (0.0,),
 }
 """Thresholds of shards. A seed replaces most of them, and a few of those that `OF_NODES` selects."""
@@ -289,7 +289,7 @@ class Cluster:
                     raise Violation(f"{to.name} refuses a message: {error}") from error
 
         if not (type(body) is MapNews and to.shard in self.without_map):
-            self.post(sender, to, receive, once=type(body) is Request)
+            self.post(sender, to, receive, once=type(body) is SharedRequest)
 
     # -- what a node learns from outside
 

@@ -10,7 +10,7 @@ from unittest import mock
 
 from ironkv.features.shards.export import SKEW_MAX_MS
 from ironkv.features.shards.own_log import OwnLog
-from ironkv.state.machine.shards.effects import Finish, Freeze, Part, PartWithPiece, Step, Sweep
+from ironkv.state.machine.shards.effects import Finish, Freeze, Part, PartWithPiece, ShardStep, Sweep
 from ironkv.state.machine.shards.parts import Backlog, Copies
 from ironkv.state.tables.shard_map import Move, slots_in
 from tests.node.exceptions import Planted, PlantedMemoryError
@@ -94,7 +94,7 @@ class Faults:
         """Observe the steps that leaders propose. `checks` reports those that are applied."""
         submit = OwnLog.submit
 
-        def observed(own: OwnLog, name: Hashable, step: Step, *more: Any, **named: Any) -> Any:
+        def observed(own: OwnLog, name: Hashable, step: ShardStep, *more: Any, **named: Any) -> Any:
             before = len(own.in_flight)
             move = own.sharding.move
             refusal = submit(own, name, step, *more, **named)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from ironkv.features.shards import export
-from ironkv.features.shards.messages import Body, Offer
+from ironkv.features.shards.messages import Body, PartOffer
 from ironkv.state.machine.shards.effects import Part
 from ironkv.state.tables.shard_map import format_ranges
 from tests.node.virtual import Error
@@ -157,7 +157,7 @@ class Operator:
 
         def write_on(to: Machine, body: Body, size: int) -> None:
             # The pieces of a large value do not count, because their number depends on its size.
-            if type(body) is Offer and type(body.part) is Part and body.part.number not in numbers:
+            if type(body) is PartOffer and type(body.part) is Part and body.part.number not in numbers:
                 numbers.add(body.part.number)
                 must(len(numbers) < FLOOD_PARTS_MAX, "a move does not end under constant writes")
                 cluster.spawn(source.leader().ask([b"MSET", *(word for key in keys for word in (key, b"x"))]))

@@ -256,6 +256,7 @@ class Knobs:
 
 
 FIRST_NAMES: Final = {
+    "features.shards.monitor.": "features.shards.watch.",
     "state.machine.shards.": "shards.",
     "state.machine.": "replication.",
     "state.keyspace.slot_codec.": "snapshots.slot_codec.",

@@ -2,9 +2,9 @@
 
 The leader connects to the source (`ironkv.features.migration`) and logs what it receives as effects:
 
-    ["SOURCE", kind, fence, value, …]
+    ["SOURCE", kind, guard, value, …]
 
-`fence` ties an effect to the state that the leader has seen: the number of the migration, or the token of the
+`guard` ties an effect to the state that the leader has seen: the number of the migration, or the token of the
 current transfer. Parts of the stream also name the offset at which they begin. An effect that does not fit
 changes nothing. So nothing is applied twice or out of order, whichever leader logged it.
 
@@ -44,7 +44,7 @@ SOURCE: Final = b"SOURCE"
 _HOST_MAX: Final = 255
 
 
-class Kind(IntEnum):
+class EffectKind(IntEnum):
     """Kinds of effects that the leader logs for the source."""
 
     BEGIN = 0
@@ -210,13 +210,15 @@ def _refuse(db: Database, args: Args, now_ms: int) -> Reply:
 
 
 def apply_source(db: Database, item: list[Any], now_ms: int) -> Reply:
-    """Apply [SOURCE, kind, fence, value, …] if it fits the state."""
-    _, kind, fence, *values = item
+    """Apply [SOURCE, kind, guard, value, …] if it fits the state."""
+    _, kind, guard, *values = item
     keyspace = db.keyspace
     current = keyspace.migration
     if current is None or current.phase is Phase.STOPPED:
         return OK
-    if fence == (current.number if kind in (Kind.BEGIN, Kind.STOP, Kind.RESEAL) else current.token):
+    if guard == (
+        current.number if kind in (EffectKind.BEGIN, EffectKind.STOP, EffectKind.RESEAL) else current.token
+    ):
         try:
             _APPLY[kind](keyspace, current, now_ms, *values)
         except Corrupt as error:
@@ -325,27 +327,27 @@ def _stop(keyspace: Keyspace, current: Migration, now_ms: int, reason: bytes) ->
 
 
 _APPLY: Final[dict[int, Callable[..., None]]] = {
-    Kind.BEGIN: _begin,
-    Kind.KEYS: _add_keys,
-    Kind.FOLLOW: _complete,
-    Kind.COMMANDS: _run,
-    Kind.RENAME: _rename,
-    Kind.STOP: _stop,
-    Kind.RESEAL: _reseal,
+    EffectKind.BEGIN: _begin,
+    EffectKind.KEYS: _add_keys,
+    EffectKind.FOLLOW: _complete,
+    EffectKind.COMMANDS: _run,
+    EffectKind.RENAME: _rename,
+    EffectKind.STOP: _stop,
+    EffectKind.RESEAL: _reseal,
 }
 
 
 def _effects_within(item: list[Any]) -> list[Any]:
     """Return the effects within an effect of the source, for tools that show the log as Redis commands."""
     _, kind, _, *values = item
-    if kind == Kind.BEGIN:
+    if kind == EffectKind.BEGIN:
         return [[b"FLUSHALL"]]
-    if kind == Kind.FOLLOW:
+    if kind == EffectKind.FOLLOW:
         return list(values[3])
-    if kind == Kind.COMMANDS:
+    if kind == EffectKind.COMMANDS:
         return list(values[3])
     shown: list[Any] = []
-    if kind == Kind.KEYS:
+    if kind == EffectKind.KEYS:
         for index, records in zip(values[1][::2], values[1][1::2], strict=True):
             shown.append(index)
             for at in range(0, len(records), 3):

@@ -28,7 +28,7 @@ from ironkv.state.types.field_expiry import DEADLINE_MAX
 from ironkv.state.types.stream_blocks import HALF_MAX, KEEP_REFERENCES
 
 
-class Form(NamedTuple):
+class SourceForm(NamedTuple):
     """How a command of the source differs from that of a client."""
 
     rewrite: Callable[[Args], Args] | None = None
@@ -211,15 +211,15 @@ def _restore(db: Database, args: Args, now_ms: int) -> Reply:
     return TABLE[b"RESTORE"].handler(db, args, NO_EXPIRY_MS if is_absolute else now_ms)
 
 
-_FORMS: Final[dict[bytes, Form]] = {
-    b"GEORADIUSBYMEMBER": Form(_georadiusbymember),
-    b"HPEXPIREAT": Form(_hpexpireat, _expire_fields),
-    b"HSETEX": Form(_hsetex),
-    b"MSETEX": Form(_msetex),
-    b"PFCOUNT": Form(handler=_store_count),
-    b"PFDEBUG": Form(),  # an administrator's command, but it makes a HyperLogLog dense
-    b"RESTORE": Form(handler=_restore),
-    b"SET": Form(_set),
-    b"XADD": Form(_exact_trim),
-    b"XTRIM": Form(_exact_trim),
+_FORMS: Final[dict[bytes, SourceForm]] = {
+    b"GEORADIUSBYMEMBER": SourceForm(_georadiusbymember),
+    b"HPEXPIREAT": SourceForm(_hpexpireat, _expire_fields),
+    b"HSETEX": SourceForm(_hsetex),
+    b"MSETEX": SourceForm(_msetex),
+    b"PFCOUNT": SourceForm(handler=_store_count),
+    b"PFDEBUG": SourceForm(),  # an administrator's command, but it makes a HyperLogLog dense
+    b"RESTORE": SourceForm(handler=_restore),
+    b"SET": SourceForm(_set),
+    b"XADD": SourceForm(_exact_trim),
+    b"XTRIM": SourceForm(_exact_trim),
 }

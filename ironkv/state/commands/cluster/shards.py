@@ -1,7 +1,7 @@
 """SHARDS: the writes that make a cluster a shard, and that change the map. `ironkv shards` sends them.
 
 Each is the last item of its entry, so one map holds for all other items of an entry
-(`state.machine.shards.fence`).
+(`state.machine.shards.slot_fence`).
 """
 
 from __future__ import annotations

@@ -14,5 +14,5 @@ Guarantees: at most one shard serves a slot, and a shard begins to serve it only
     SWEEP, SWEEP, …
 
 Read `state.tables.shard_map` and `state.tables.sharding` first, then `state.commands.cluster.shards`,
-`effects`, `parts`, `pieces` and `fence`.
+`effects`, `parts`, `pieces` and `slot_fence`.
 """

@@ -1,7 +1,7 @@
 """Effects of sharding: what the leader of a shard logs by itself, as ["SHARD", encoded step].
 
 A leader may repeat a step, or log it late. So each step names the state that it expects, and otherwise
-changes nothing. A step is the only item of its entry (`fence`).
+changes nothing. A step is the only item of its entry (`slot_fence`).
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.machine.shards import parts, pieces
 from ironkv.state.machine.shards.shared_state import SharedState
 from ironkv.state.tables.feature_level import SHARD_HISTORIES
-from ironkv.state.tables.shard_map import Member, Ranges, ShardMap
-from ironkv.state.tables.sharding import Attempt, Import, ShardHistory, Sharding
+from ironkv.state.tables.shard_map import Ranges, ShardMap, ShardMember
+from ironkv.state.tables.sharding import Attempt, ImportState, ShardHistory, Sharding
 
 log = logging.getLogger(__name__)
 
@@ -38,18 +38,18 @@ class Learn(Struct, tag=0, array_like=True):
     histories: tuple[ShardHistory, ...] = ()
 
 
-class Share(Struct, tag=1, array_like=True):
+class SharedUpdate(Struct, tag=1, array_like=True):
     """Step that records the shared state, or a piece of it, as the first shard had it at an index."""
 
     index: int
     image: bytes
 
 
-class Members(Struct, tag=2, array_like=True):
+class SetMembers(Struct, tag=2, array_like=True):
     """Step of the first shard that records the members of a shard."""
 
     shard: str
-    members: tuple[Member, ...]
+    members: tuple[ShardMember, ...]
 
 
 class Part(Struct, tag=3, array_like=True):
@@ -82,7 +82,7 @@ class Finish(Struct, tag=5, array_like=True):
     move: int
 
 
-class Restart(Struct, tag=10, array_like=True):
+class RestartMove(Struct, tag=10, array_like=True):
     """Step of the first shard that thaws the slots of a move. It needs `feature_level.RESTARTED_MOVES`."""
 
     move: int
@@ -94,8 +94,10 @@ class Sweep(Struct, tag=6, array_like=True):
     maximum: int
 
 
-Step: TypeAlias = Learn | Share | Members | Part | PartWithPiece | Freeze | Finish | Restart | Sweep
-decode_step: Final = unpacker_of(Step)  # type: ignore[arg-type,var-annotated]
+ShardStep: TypeAlias = (
+    Learn | SharedUpdate | SetMembers | Part | PartWithPiece | Freeze | Finish | RestartMove | Sweep
+)
+decode_step: Final = unpacker_of(ShardStep)  # type: ignore[arg-type,var-annotated]
 
 
 def size_of_part(part: Part) -> int:
@@ -106,7 +108,7 @@ def size_of_part(part: Part) -> int:
     return size
 
 
-def effect_of(step: Step) -> list[bytes]:
+def effect_of(step: ShardStep) -> list[bytes]:
     """Return the effect that logs a step."""
     return [SHARD, pack_fast(step)]
 
@@ -116,7 +118,7 @@ def apply_step(db: Database, item: list[Any], now_ms: int) -> Reply:
     keyspace = db.keyspace
     sharding = db.keyspace.sharding
     try:
-        step: Step = decode_step(item[1])
+        step: ShardStep = decode_step(item[1])
     except (ValueError, Mismatch) as error:
         raise Fault(
             f"the log holds a step of sharding that is unknown ({error}): upgrade this node"
@@ -129,10 +131,10 @@ def apply_step(db: Database, item: list[Any], now_ms: int) -> Reply:
             if step.histories and keyspace.feature_level >= SHARD_HISTORIES:
                 keyspace.set_sharding(sharding.with_histories(step.histories))
             record_map(keyspace, step.map)
-        case Share() if step.index >= sharding.shared_index:
+        case SharedUpdate() if step.index >= sharding.shared_index:
             SharedState.of(keyspace).after(step.image).install(keyspace)
             keyspace.set_sharding(replace(sharding, shared_index=step.index))
-        case Members():
+        case SetMembers():
             record_map(keyspace, sharding.map.with_members(step.shard, step.members))
         case Part() if move is not None and (move.id, move.target) == (step.move, sharding.name):
             _import(db, sharding, step)
@@ -140,7 +142,7 @@ def apply_step(db: Database, item: list[Any], now_ms: int) -> Reply:
             keyspace.set_sharding(replace(sharding, is_frozen=True))
         case Finish():
             record_map(keyspace, sharding.map.finished(step.move))
-        case Restart():
+        case RestartMove():
             record_map(keyspace, sharding.map.restarted(step.move))
         case Sweep():
             _sweep(keyspace, sharding, step.maximum)
@@ -155,16 +157,16 @@ def _import(db: Database, sharding: Sharding, part: Part) -> None:
     if keyspace.migration is not None or (state is not None and state.is_complete):
         return
     if part.number == 0 and (state is None or part.attempt > state.attempt):
-        state = Import(part.attempt)
+        state = ImportState(part.attempt)
     if state is None or (part.attempt, part.number) != (state.attempt, state.parts):
         return
     if state.parts or not has_keys(keyspace, sharding.move.slots):
         # A key that a client of the source has seen expire must not come back here.
         keyspace.advance(part.frozen_at_ms)
         if _store(db, part):
-            state = Import(state.attempt, state.parts + 1, part.is_last)
+            state = ImportState(state.attempt, state.parts + 1, part.is_last)
         else:
-            state = Import(attempt_after(state.attempt))
+            state = ImportState(attempt_after(state.attempt))
     keyspace.set_sharding(replace(sharding, imported=state))
 
 

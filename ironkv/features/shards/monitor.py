@@ -8,7 +8,7 @@ from typing import Final
 from ironkv.features.shards.directory import Directory
 from ironkv.features.shards.messages import Envelope, Heartbeat
 from ironkv.features.shards.own_log import OwnLog
-from ironkv.state.tables.shard_map import Member
+from ironkv.state.tables.shard_map import ShardMember
 
 log = logging.getLogger(__name__)
 
@@ -16,7 +16,7 @@ STRAY_MS: Final = 5_000.0
 """Time without a heartbeat after which a shard outside the map is forgotten."""
 
 
-class Watch:
+class ShardMonitor:
     """Observations of this node. Nothing is decided by them."""
 
     def __init__(self, own: OwnLog, directory: Directory) -> None:
@@ -24,7 +24,7 @@ class Watch:
         self._directory = directory
         self._now_ms = own.group.scheduler.steady_ms
         self._version, self._version_ms = 0, self._now_ms()
-        self._strays: dict[str, tuple[Member, float]] = {}
+        self._strays: dict[str, tuple[ShardMember, float]] = {}
         """Leader and steady time of the last heartbeat, by the name of a shard that is not in the map."""
         self._silent: set[str] = set()
         """Other shards whose heartbeats have stopped."""
@@ -56,7 +56,7 @@ class Watch:
         """Seconds for which this node has had its version of the map."""
         return (self._now_ms() - self._version_ms) / 1000
 
-    def strays(self) -> dict[str, Member]:
+    def strays(self) -> dict[str, ShardMember]:
         """Return the leaders of running shards that are not in the map. They report to the first shard."""
         since_ms = self._now_ms() - STRAY_MS
         known = self._own.sharding.map.by_name

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from ironkv.admin.client.connection import info
-from ironkv.features.shards.messages import Heartbeat, Receipt
+from ironkv.features.shards.messages import Heartbeat, PartAck
 from ironkv.node.http.key_survey import KeySurvey
 from tests.features.shards.virtual import Shard, Shards
 
@@ -49,7 +49,7 @@ def test_survey_shows_neither_arriving_nor_departed_keys(shards: Shards, first: 
     at_source = KeySurvey()
     assert surveyed(at_source, first) == [b"a"]
     shards.passes = lambda envelope, to: (
-        not (isinstance(body := envelope.body, Receipt) and body.imported and body.imported.parts > 1)
+        not (isinstance(body := envelope.body, PartAck) and body.imported and body.imported.parts > 1)
     )
     first.ask("SHARDS MOVE shard2 15495")
     shards.advance(500)
@@ -64,12 +64,12 @@ def test_survey_shows_neither_arriving_nor_departed_keys(shards: Shards, first: 
 def test_each_node_logs_once_that_a_shard_is_silent(
     shards: Shards, first: Shard, second: Shard, caplog: pytest.LogCaptureFixture
 ) -> None:
-    caplog.set_level("INFO", "ironkv.features.shards.watch")
+    caplog.set_level("INFO", "ironkv.features.shards.monitor")
     shards.passes = lambda envelope, to: to is not first or envelope.shard == first.name
     shards.advance(6_000)
     shards.passes = lambda envelope, to: True
     shards.advance(2_500)
-    assert [each.getMessage() for each in caplog.records if each.name.endswith("watch")] == [
+    assert [each.getMessage() for each in caplog.records if each.name.endswith("monitor")] == [
         *["shard shard2 is silent: it has no leader, or cannot be reached"] * 3,
         *["shard shard2 is heard again"] * 3,
     ]
