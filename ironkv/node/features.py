@@ -50,8 +50,8 @@ from ironkv.features.scripts.crash_reports import CrashReports
 from ironkv.features.scripts.script_activity import ScriptActivity
 from ironkv.features.scripts.scripts import Scripts, WantsDebugger
 from ironkv.features.sessions.commands import SessionCommands
-from ironkv.features.sessions.runs import DividedRun
-from ironkv.features.sessions.sessions import Sessions
+from ironkv.features.sessions.request_groups import DividedGroup
+from ironkv.features.sessions.sessions import SessionManager
 from ironkv.features.shards.access_report import AccessReport
 from ironkv.features.shards.gate import SlotGate
 from ironkv.features.shards.shards import Neighbours, Shards
@@ -65,17 +65,17 @@ from ironkv.features.wait import Waits
 from ironkv.replication.comparison import ReplicaComparison
 from ironkv.replication.feature_level import FeatureLevel
 from ironkv.replication.priority import Priority
-from ironkv.server.loading import Loading
+from ironkv.server.loading import LoadingGate
 from ironkv.server.server import Server
 
 GATES: Final = (
     TriedByFormerLeader,  # counts this node's attempt
     OwedByFormerLeader,  # waits
-    DividedRun,  # TRYAGAIN
+    DividedGroup,  # TRYAGAIN
     Guard,  # NOAUTH, NOPERM
     WantsDebugger,  # no scripts after SCRIPT DEBUG
     Subscriptions,  # RESP2: only the commands of subscribers
-    Loading,  # LOADING
+    LoadingGate,  # LOADING
     BusyScript,  # waits, then BUSY
     AllPaused,  # waits
     Unjoined,  # CLUSTERDOWN
@@ -117,7 +117,7 @@ class Features:
         self.crash_reports = CrashReports(server, activity)
         self.transactions = transactions = Transactions(server, authorizer, scripts)
         # It comes before Blocking, so that a run is interrupted before its blocked command gets an error.
-        self.sessions = Sessions(server)
+        self.sessions = SessionManager(server)
         self.session_commands = SessionCommands(server, self.sessions)
         self.blocking = Blocking(server, authorizer, self.client_memory)
         self.waits = Waits(server)

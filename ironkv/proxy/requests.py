@@ -13,11 +13,11 @@ from ironkv.proxy.replies import decode
 from ironkv.state.commands import blocking
 from ironkv.state.commands.streams.stream_reads import parse_read
 from ironkv.state.commands.table import TABLE, WRITE, Args, Command, find
-from ironkv.state.tables.sessions import RUN_MAX
+from ironkv.state.tables.sessions import GROUP_MAX
 
 INVALID: Final = [b"GET"]
 """A request that every node refuses, and that thereby fails an open transaction."""
-REQUESTS_MAX: Final = RUN_MAX
+REQUESTS_MAX: Final = GROUP_MAX
 """Maximum number of requests in a run. The leader would divide a longer one, which costs a new connection."""
 
 

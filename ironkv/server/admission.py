@@ -65,7 +65,7 @@ Commands = Sequence[tuple[Command, Args, int]]
 """Commands of one request, each with the index of its database."""
 
 
-class Room(NamedTuple):
+class MemoryRoom(NamedTuple):
     """Bytes that writes may add to the memory of the leader."""
 
     data: int
@@ -78,13 +78,13 @@ class Room(NamedTuple):
     """Further bytes of `data` if all keys were evicted; 0 without an eviction policy."""
 
 
-class Memory(Protocol):
+class MemoryGauge(Protocol):
     """What admission needs to know of the memory (`features.memory`). It also sets `Admission.no_room`."""
 
     def recheck(self) -> None:
         """Renew `no_room` because a write is about to be refused. Some memory may have been freed."""
 
-    def room(self, admitted: int) -> Room:
+    def room(self, admitted: int) -> MemoryRoom:
         """Measure the memory, and renew `no_room`. Writes of `admitted` bytes came since the last call."""
 
     def room_for_import(self, *, is_frozen: bool, transient: int = 0) -> int:
@@ -134,7 +134,7 @@ class Shortage:
 class Admission:
     """Limits of work and memory for the requests of this node's clients."""
 
-    memory: Memory
+    memory: MemoryGauge
 
     def __init__(self, group: Group) -> None:
         self._group = group
@@ -149,7 +149,7 @@ class Admission:
         """Value of `Proposals.credit` at the last measurement."""
         self._is_fresh = False
         """Whether there was a measurement since the last call of `forget`."""
-        self._room = Room(0, 0, 0, 0)
+        self._room = MemoryRoom(0, 0, 0, 0)
         """Room at the last measurement, without what the writes in flight were charged with."""
 
     def forget(self) -> None:

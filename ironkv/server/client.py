@@ -20,7 +20,7 @@ from ironkv.resp import replies
 from ironkv.resp.parser import Parser
 from ironkv.resp.replies import Reply
 from ironkv.server.clients import Clients
-from ironkv.server.command_stats import Sender
+from ironkv.server.command_stats import RequestSender
 from ironkv.server.states import Gate, State
 from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.commands.table import Args, Command, Refused
@@ -56,7 +56,7 @@ class _StateLookup(Protocol):
     def __call__(self, kind: type[S], /) -> S | None: ...
 
 
-class Client(Sender):
+class Client(RequestSender):
     """One client. `server.connection.Connection` adds the socket."""
 
     # Without slots, Python looks up each method of an object with more than 30 attributes anew at every call.
@@ -127,7 +127,7 @@ class Client(Sender):
         self.dirty = False
         """Whether it is in `Clients.dirty`."""
         self._lags_since_s: float | None = None
-        """Time since which its unsent bytes exceed `OutputLimit.soft`."""
+        """Time since which its unsent bytes exceed `ListenerLimit.soft`."""
         # Its connection.
         self._pauses: set[str] = set()
         """Reasons why the socket is not read."""

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from ironkv.server.client import Client
 
 
-class OutputLimit(NamedTuple):
+class ListenerLimit(NamedTuple):
     """Limits on the unsent bytes of a client that listens, as in Redis's class `pubsub`; 0 for no limit."""
 
     hard: int
@@ -45,7 +45,7 @@ class Clients:
         """Clients that wait at a gate, oldest first."""
         self.dirty: list[Client] = []
         """Clients that `flush` must visit."""
-        self.output_limit = OutputLimit(0, 0, 0)
+        self.output_limit = ListenerLimit(0, 0, 0)
         self.closes_if_unknown = group.settings.server.on_unknown_outcome == "close"
         """Whether a connection is closed in place of the reply UNKNOWN."""
         self.bytes_max = 0

@@ -48,7 +48,7 @@ LIGHT_NS: Final = 20_000
 """Time that a light command usually stays below. A long batch of them is not slow for that reason alone."""
 
 
-class Sender(ReplyReceiver):
+class RequestSender(ReplyReceiver):
     """Sender of requests, as the slow log names it. This is the base of `server.client.Client`."""
 
     __slots__ = ("address", "name", "pending_bytes", "written_name")
@@ -101,7 +101,7 @@ class CommandStats:
 
     # -- single calls
 
-    def took(self, client: Sender, command: Command, args: Args, ns: int) -> None:
+    def took(self, client: RequestSender, command: Command, args: Args, ns: int) -> None:
         """Record a call that took `ns` nanoseconds."""
         usage = command.usage
         if ns < 1_024_000:  # as `Usage.took` does, without a call
@@ -115,7 +115,7 @@ class CommandStats:
             self._timed_ns += ns
 
     def took_together(
-        self, client: Sender, command: Command, name: bytes, keys: list[bytes], ns: int
+        self, client: RequestSender, command: Command, name: bytes, keys: list[bytes], ns: int
     ) -> None:
         """Record one call for each key. All of them together took `ns` nanoseconds."""
         usage = command.usage
@@ -188,7 +188,7 @@ class CommandStats:
             shown = [b" ".join(shortened(args[:2])) for _, args in light[: ARGUMENTS_MAX - 1]]
             yield command, [b"(one of %d)" % len(light), *shown], whole_ns
 
-    def note_slow(self, command: Command, args: Args, ns: int, client: Sender | None) -> None:
+    def note_slow(self, command: Command, args: Args, ns: int, client: RequestSender | None) -> None:
         now_s = time.time()
         if ns >= self.slow_log.minimum and "skip_slowlog" not in command.flags:
             address, name = (client.address, client.name) if client is not None else ("", b"")
@@ -197,16 +197,16 @@ class CommandStats:
 
     # -- large requests and replies
 
-    def note_large_requests(self, client: Sender, requests: list[Args]) -> None:
+    def note_large_requests(self, client: RequestSender, requests: list[Args]) -> None:
         """Record the large requests of a chunk."""
         for args in requests:
             self._note_large(LARGE_REQUEST, client, args, sum(map(len, args)))
 
-    def note_large_reply(self, client: Sender, args: Args, size: int) -> None:
+    def note_large_reply(self, client: RequestSender, args: Args, size: int) -> None:
         """Record a request with a large reply."""
         self._note_large(LARGE_REPLY, client, args, size)
 
-    def _note_large(self, kind: bytes, client: Sender, args: Args, size: int) -> None:
+    def _note_large(self, kind: bytes, client: RequestSender, args: Args, size: int) -> None:
         if size >= self.logs[kind].minimum:
             self.logs[kind].note(args, size, time.time(), client.address, client.name)
 
@@ -260,7 +260,7 @@ class CommandStats:
         for args, owner in _commands(batch) if entries else ():  # in the order in which they ran
             if (entry := entries.pop(id(args), None)) is not None:
                 command, _, ns = entry
-                client = owner.origin if isinstance(owner.origin, Sender) else None
+                client = owner.origin if isinstance(owner.origin, RequestSender) else None
                 name = args[0] if client is None else _spelled(args[0], client.written_name)
                 self.note_slow(command, [name, *args[1:]], ns, client)
         for entry in entries.values():  # a list of several commands

@@ -19,7 +19,7 @@ _NOT_BEFORE_USERS: Final = frozenset({"transaction", "pubsub"})
 """ACL categories of commands that change a connection's state, which would outlast the authentication."""
 
 
-class Loading(Gate):
+class LoadingGate(Gate):
     """Gate that passes only the requests that do not need the state."""
 
     def __init__(self, clients: Clients, catch_up: CatchUp) -> None:

@@ -18,7 +18,7 @@ from ironkv.server.admission import Admission
 from ironkv.server.backpressure import Backpressure
 from ironkv.server.clients import Clients
 from ironkv.server.live_settings import LiveSettings
-from ironkv.server.loading import Loading
+from ironkv.server.loading import LoadingGate
 from ironkv.server.loop import RequestLoop
 from ironkv.server.reads import Reads
 from ironkv.server.states import Gate
@@ -58,7 +58,7 @@ class Server:
         self.reads = Reads(clients, self.admission, self.ticks)
         self.writes = Writes(clients, self.admission, self.barriers)
         self.loop = RequestLoop(clients, self.reads, self.writes, self.backpressure)
-        Loading(clients, self.catch_up)
+        LoadingGate(clients, self.catch_up)
         group.events.flush.subscribe(self._flush)
         group.cron.every(1.0, self._sample)
         self.live_settings.apply_and_watch(

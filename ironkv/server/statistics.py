@@ -13,7 +13,7 @@ SAMPLES: Final = 8
 """Number of samples, taken about once a second, over which throughput is measured."""
 
 
-class _Sample(NamedTuple):
+class _TrafficSample(NamedTuple):
     at_s: float
     commands: int
     bytes_in: int
@@ -32,7 +32,7 @@ class Statistics:
         self.query_buffer_disconnections = 0
         self.errors: Counter[str] = Counter()
         """Number of error replies by error code."""
-        self._samples: deque[_Sample] = deque(maxlen=SAMPLES)
+        self._samples: deque[_TrafficSample] = deque(maxlen=SAMPLES)
 
     def count_error(self, error: ReplyError) -> None:
         if type(error) is PassedOn:
@@ -43,7 +43,7 @@ class Statistics:
 
     def sample(self, now_s: float) -> None:
         """Record the counters at this monotonic time."""
-        self._samples.append(_Sample(now_s, self.commands_processed, self.bytes_in, self.bytes_out))
+        self._samples.append(_TrafficSample(now_s, self.commands_processed, self.bytes_in, self.bytes_out))
 
     def rates(self) -> tuple[float, float, float]:
         """Return (commands, bytes in, bytes out) per second: their mean growth over the last samples."""

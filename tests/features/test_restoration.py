@@ -12,7 +12,7 @@ from ironkv.errors import CommandError
 from ironkv.features import attachment, restoration
 from ironkv.features.limits import rate_limits
 from ironkv.proxy.restoring import restore_request
-from ironkv.server.loading import Loading
+from ironkv.server.loading import LoadingGate
 from ironkv.state.commands.table import every
 from tests.node.virtual import Maker, VirtualNode
 
@@ -172,8 +172,8 @@ def test_any_other_refusal_of_multi_closes_the_connection(
     def admit(self: object, client: object, command: Any, args: object) -> Any:
         return CommandError("TRYAGAIN later") if command.name == "MULTI" else command
 
-    monkeypatch.setattr(Loading, "admit", admit)
-    leader.server.clients.close_gate(Loading(leader.server.clients, leader.server.catch_up))
+    monkeypatch.setattr(LoadingGate, "admit", admit)
+    leader.server.clients.close_gate(LoadingGate(leader.server.clients, leader.server.catch_up))
     client = leader.client()
     assert client.ask("MULTI", "INCR n", "EXEC") == ["-TRYAGAIN later"]
     assert client.transport.closed

@@ -700,7 +700,7 @@ PLANTS: Final = (
     Plant(
         "a resumed run goes on",
         "features/sessions/sessions.py",
-        "if run.ticket.run <= ticket.run:",
+        "if run.ticket.number <= ticket.number:",
         "if False:",
         SESSIONS,
     ),
@@ -721,7 +721,7 @@ PLANTS: Final = (
     Plant(
         "requests run behind a head that a gate has refused",
         "features/sessions/commands.py",
-        "if heads_run(args):",
+        "if heads_group(args):",
         "if False:",
         SESSIONS,
     ),
@@ -763,7 +763,7 @@ PLANTS: Final = (
     Plant(
         "U5: the rest of a divided run happens without a receipt",
         "features/sessions/sessions.py",
-        "if count > RUN_MAX:",
+        "if count > GROUP_MAX:",
         "if False:",
         SESSION_LIMITS,
     ),
@@ -804,7 +804,7 @@ PLANTS: Final = (
     ),
     Plant(
         "U5: a reader ends the run of another user",
-        "features/sessions/runs.py",
+        "features/sessions/request_groups.py",
         " if run.is_of(user)]",
         "]",
         ("tests/features/acl/test_hostile_user.py",),
@@ -867,7 +867,7 @@ PLANTS: Final = (
     ),
     Plant(
         "U2: a deposed leader forwards what the proxy or a follower repeats, too",
-        "features/forwarding/runs.py",
+        "features/forwarding/grouping.py",
         "return not client.origin_node and client.state(Attached) is None",
         "return True",
         REPETITION,
@@ -956,8 +956,8 @@ PLANTS: Final = (
     Plant(
         "the slow log lacks the address of a client that waits for a future reply",
         "server/command_stats.py",
-        "owner.origin if isinstance(owner.origin, Sender) else None",
-        "owner if isinstance(owner, Sender) else None",
+        "owner.origin if isinstance(owner.origin, RequestSender) else None",
+        "owner if isinstance(owner, RequestSender) else None",
         ("tests/cluster/test_seeing_inside.py",),
     ),
     Plant(

@@ -18,10 +18,10 @@ from typing import Final
 
 from ironkv.errors import CommandError
 from ironkv.features.acl.authorization import Authorizer
-from ironkv.features.forwarding.forwarded_client import ForwardedClient, Run
+from ironkv.features.forwarding.forwarded_client import ForwardedClient, RequestGroup
 from ironkv.features.forwarding.forwarder import Forwarder
+from ironkv.features.forwarding.grouping import CONFIG_SET, may_forward, take_group
 from ironkv.features.forwarding.handover import Handover, tried_here
-from ironkv.features.forwarding.runs import CONFIG_SET, may_forward, take_run
 from ironkv.features.tracking.tracked_client import TrackedClient, keys_read
 from ironkv.features.transactions.parts import LocalCommand, Refusal
 from ironkv.features.transactions.queue import TransactionQueue
@@ -80,8 +80,10 @@ class Forwarding(Feature):
             client.answer(error)
             return True
         tried_in = tried_here(client)  # first: the gate forgets it when it sees the following request
-        commands = take_run(client, command, args)
-        self._begin(client, Run(commands, client.db_index, client.resume, tried_in=tried_in), commands)
+        commands = take_group(client, command, args)
+        self._begin(
+            client, RequestGroup(commands, client.db_index, client.resume, tried_in=tried_in), commands
+        )
         return True
 
     def _take_transaction(self, client: Client, queue: TransactionQueue) -> bool:
@@ -109,12 +111,12 @@ class Forwarding(Feature):
         commands: list[tuple[Command, Args]],
         database: int,
         finished: Callable[[], None],
-    ) -> Run:
+    ) -> RequestGroup:
         queue = self._transactions.queue_of(commands)
         own = self._own(client, queue)
         ping = (TABLE[b"PING"], [b"PING"])
         sent = [ping if position in own else each for position, each in enumerate(commands)]
-        return Run(sent, database, finished, queue, own)
+        return RequestGroup(sent, database, finished, queue, own)
 
     def _own(self, client: Client, queue: TransactionQueue) -> dict[int, Unlogged]:
         """Return the commands of a transaction that this node answers, by position. The leader gets PING."""
@@ -143,7 +145,7 @@ class Forwarding(Feature):
             command = find(args)
         return command, args
 
-    def _begin(self, client: Client, run: Run, cached: list[tuple[Command, Args]]) -> None:
+    def _begin(self, client: Client, run: RequestGroup, cached: list[tuple[Command, Args]]) -> None:
         """Suspend a client, and send a run. The client may cache the replies to the commands `cached`."""
         forwarded = self.forwarder.state_of(client)
         future = ReplyFuture()

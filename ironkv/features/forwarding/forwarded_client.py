@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from ironkv.features.forwarding.runs import writes
+from ironkv.features.forwarding.grouping import writes
 from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.repetition import NO_TERMS, Terms
 from ironkv.replication import messages
@@ -20,7 +20,7 @@ from ironkv.state.tables.sessions import Ticket
 
 
 @dataclass(slots=True, eq=False)
-class Run:
+class RequestGroup:
     """Requests that go to the leader together, until all of them are answered."""
 
     commands: list[tuple[Command, Args]]
@@ -108,7 +108,7 @@ class ForwardedClient(State):
         """User of the remote connection."""
         self.serial = 0
         """Number of the last RUN or RESUME."""
-        self.run: Run | None = None
+        self.run: RequestGroup | None = None
         self.watching = False
         self.watch_lost = False
         self.unacknowledged = 0

@@ -23,9 +23,9 @@ from functools import partial
 from typing import Final
 
 from ironkv.errors import UNKNOWN, CommandError, OutcomeUnknown, reply_for
-from ironkv.features.forwarding.forwarded_client import ForwardedClient, Run
+from ironkv.features.forwarding.forwarded_client import ForwardedClient, RequestGroup
+from ironkv.features.forwarding.grouping import without_refusals, writes
 from ironkv.features.forwarding.own_session import OwnSession
-from ironkv.features.forwarding.runs import without_refusals, writes
 from ironkv.features.tracking.tracked_client import TrackedClient
 from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.repetition import NOT_READ, NOT_REPEATED, is_exhausted, log_refusal
@@ -59,7 +59,7 @@ class Forwarder:
         self._session = OwnSession(group)
         self.connections: dict[int, ForwardedClient] = {}
         """Clients by the number of their remote connection, with or without a current run."""
-        self.waiting: dict[ForwardedClient, Run] = {}
+        self.waiting: dict[ForwardedClient, RequestGroup] = {}
         """Runs that no leader has at the moment."""
         self._leaving: set[str] = set()
         """Nodes that have announced their stop."""
@@ -76,14 +76,14 @@ class Forwarder:
     def state_of(self, client: Client) -> ForwardedClient:
         return client.state(ForwardedClient) or client.enter(ForwardedClient(client, self._send, self._drop))
 
-    def begin(self, forwarded: ForwardedClient, run: Run) -> None:
+    def begin(self, forwarded: ForwardedClient, run: RequestGroup) -> None:
         """Send a run of a client that has none."""
         forwarded.run, run.began_ms = run, self._group.scheduler.steady_ms()
         run.deadline = run.began_ms + self._group.patience_ms
         run.user = forwarded.client.user if forwarded.client.authenticated else NO_USER
         self._ask(forwarded, run)
 
-    def unblock(self, forwarded: ForwardedClient, run: Run, reply: Reply) -> None:
+    def unblock(self, forwarded: ForwardedClient, run: RequestGroup, reply: Reply) -> None:
         """End a blocking command, for CLIENT UNBLOCK."""
         run.unblocked = (reply,)
         if forwarded in self.waiting:
@@ -94,7 +94,7 @@ class Forwarder:
 
     # -- sending to the leader
 
-    def _ask(self, forwarded: ForwardedClient, run: Run) -> None:
+    def _ask(self, forwarded: ForwardedClient, run: RequestGroup) -> None:
         """Send a run to the leader, or resume it there. Without a connected leader, the run waits."""
         group = self._group
         client = forwarded.client
@@ -151,7 +151,7 @@ class Forwarder:
         if client.ending:
             forwarded.on_end_of_input(client)
 
-    def _withhold_requests(self, forwarded: ForwardedClient, run: Run) -> None:
+    def _withhold_requests(self, forwarded: ForwardedClient, run: RequestGroup) -> None:
         """Refuse those requests of a run that must not be sent again. This may end the run.
 
         None of its requests has happened: the log has said so, or a leader has refused them, or they only
@@ -168,7 +168,7 @@ class Forwarder:
         elif client.ending:
             self._withhold_reads(forwarded, run)
 
-    def _withhold_reads(self, forwarded: ForwardedClient, run: Run) -> None:
+    def _withhold_reads(self, forwarded: ForwardedClient, run: RequestGroup) -> None:
         """Refuse the reads at the beginning of a run, and end it in front of the next read.
 
         Its client has ended its input. TCP does not show whether that client still reads or has left, so its
@@ -190,7 +190,7 @@ class Forwarder:
         forwarded.client.schedule_flush()
         self._group.wake()
 
-    def _continue_with(self, forwarded: ForwardedClient, rest: Run) -> None:
+    def _continue_with(self, forwarded: ForwardedClient, rest: RequestGroup) -> None:
         """Make the rest of a divided run the client's current one."""
         forwarded.run = rest
         forwarded.client.schedule_flush()
@@ -206,7 +206,7 @@ class Forwarder:
             return None
         return leader if leader == self._me or self._group.links.online(leader) else None
 
-    def _wait(self, forwarded: ForwardedClient, run: Run) -> None:
+    def _wait(self, forwarded: ForwardedClient, run: RequestGroup) -> None:
         """Make a run wait for the next leader. A command that may have blocked gets a new deadline."""
         if run.is_running:
             run.tried_in |= {run.term}
@@ -217,7 +217,7 @@ class Forwarder:
         run.is_done = False
         self.waiting[forwarded] = run
 
-    def _settle(self, run: Run) -> None:
+    def _settle(self, run: RequestGroup) -> None:
         """Free the slot of a run, because its outcome is known or no longer matters."""
         if run.ticket is not None:
             self._session.release(run.ticket)
@@ -261,7 +261,7 @@ class Forwarder:
             elif run is not None and rest[0] == forwarded.serial:
                 self._on_reply(forwarded, run, kind, rest[1:])
 
-    def _on_reply(self, forwarded: ForwardedClient, run: Run, kind: int, rest: Message) -> None:
+    def _on_reply(self, forwarded: ForwardedClient, run: RequestGroup, kind: int, rest: Message) -> None:
         if kind == messages.PART:
             data, *index = rest
             self._once_applied(run, partial(self._part, forwarded, run, data), *index)
@@ -288,7 +288,7 @@ class Forwarder:
             run.is_running = False
             self.waiting[forwarded] = run
 
-    def _once_applied(self, run: Run, work: Callable[[], None], index: int | None = None) -> None:
+    def _once_applied(self, run: RequestGroup, work: Callable[[], None], index: int | None = None) -> None:
         """Handle replies in order, once this node has applied the writes that they answer.
 
         A leader that records the run names its applied `index`. That saves a round trip.
@@ -308,7 +308,7 @@ class Forwarder:
         else:
             self._barriers.at(index, applied)
 
-    def _part(self, forwarded: ForwardedClient, run: Run, data: bytes) -> None:
+    def _part(self, forwarded: ForwardedClient, run: RequestGroup, data: bytes) -> None:
         client = forwarded.client
         forwarded.unacknowledged += len(data)
         if run.own:
@@ -320,7 +320,7 @@ class Forwarder:
             client.flush()
         forwarded.on_drain(client)
 
-    def _done(self, forwarded: ForwardedClient, run: Run, refused: int, data: bytes) -> None:
+    def _done(self, forwarded: ForwardedClient, run: RequestGroup, refused: int, data: bytes) -> None:
         may_wait = run.blocks or self._group.scheduler.steady_ms() < run.deadline
         head = without_refusals(data, refused) if refused and may_wait else None
         if head is None:
@@ -338,7 +338,7 @@ class Forwarder:
             self._wait(forwarded, run)
             self._group.wake()
 
-    def _resumed(self, forwarded: ForwardedClient, run: Run, kept: list[Kept] | None) -> None:
+    def _resumed(self, forwarded: ForwardedClient, run: RequestGroup, kept: list[Kept] | None) -> None:
         """Pass on the kept replies, and send the other requests again. None: the session has ended."""
         client = forwarded.client
         if kept is None and run.ticket is not None:
@@ -371,7 +371,7 @@ class Forwarder:
             self._wait(forwarded, run)
             self._ask(forwarded, run)
 
-    def _complete(self, forwarded: ForwardedClient, run: Run, data: bytes) -> None:
+    def _complete(self, forwarded: ForwardedClient, run: RequestGroup, data: bytes) -> None:
         """Pass on the last replies of a run. In a transaction, this node's own commands run now."""
         client = forwarded.client
         has_run = run.passed > 0 or (data[:1] == b"*" and data[1:2] != b"-")
@@ -388,7 +388,7 @@ class Forwarder:
             _select(client, run.queue)
         self._answer(forwarded, run)
 
-    def _answer(self, forwarded: ForwardedClient, run: Run, *replies: Reply) -> None:
+    def _answer(self, forwarded: ForwardedClient, run: RequestGroup, *replies: Reply) -> None:
         """End a run with its last replies."""
         client = forwarded.client
         for reply in replies:
@@ -463,7 +463,7 @@ class Forwarder:
         else:
             self._give_up(forwarded, run)
 
-    def _give_up(self, forwarded: ForwardedClient, run: Run) -> None:
+    def _give_up(self, forwarded: ForwardedClient, run: RequestGroup) -> None:
         """End a run with an unknown outcome."""
         self._settle(run)
         if run.passed:
@@ -478,7 +478,7 @@ class Forwarder:
             self._answer(forwarded, run, *(unknown if wrote else NOT_READ for wrote in logged))
 
 
-def _may_have_effects(run: Run) -> bool:
+def _may_have_effects(run: RequestGroup) -> bool:
     """Return whether a run must not simply be repeated. Even a read-only script may have ended a node."""
     return run.recorded > 0 or any(command.runs_lua for command, _ in run.commands)
 

@@ -16,9 +16,9 @@ from functools import partial
 from typing import TypeAlias
 
 from ironkv.features.blocking.waiter import Waiter
-from ironkv.features.forwarding.forwarded_client import Run
+from ironkv.features.forwarding.forwarded_client import RequestGroup
 from ironkv.features.forwarding.forwarder import Forwarder
-from ironkv.features.forwarding.runs import REQUESTS_MAX, may_forward
+from ironkv.features.forwarding.grouping import REQUESTS_MAX, may_forward
 from ironkv.features.tracking.tracked_client import CachedRead, TrackedClient, keys_read
 from ironkv.repetition import NO_TERMS, Terms
 from ironkv.replication.batch import TAKEN, Batch, ReplyReceiver
@@ -31,7 +31,7 @@ from ironkv.server.writes import FutureReceiver
 from ironkv.state.commands.table import Args, Command, find
 from ironkv.state.machine.items import Deferred, Item
 
-RunOf: TypeAlias = Callable[[Client, list[tuple[Command, Args]], int, Callable[[], None]], Run]
+RunOf: TypeAlias = Callable[[Client, list[tuple[Command, Args]], int, Callable[[], None]], RequestGroup]
 """(client, commands of a transaction, database, what follows its reply) -> its run."""
 
 
@@ -149,7 +149,7 @@ class Handover:
                 requests = [source, *(_joining(rest, at, database) if client.replies == "on" else ())]
                 at += 2 * (len(requests) - 1)
                 finished = partial(self._finished, client, rest, term, at, len(requests))
-                run = Run([(find(args), args) for args in requests], database, finished)
+                run = RequestGroup([(find(args), args) for args in requests], database, finished)
             elif source is not None and source.queued is not None:
                 finished = partial(self._finished, client, rest, term, at, 1)
                 run = self._run_of_transaction(client, source.queued, database, finished)

@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, cast
 from ironkv.errors import CommandError, NoRoom, NotAvailable
 from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.forwarding.follower import Forwarding
-from ironkv.features.sessions.runs import DividedRun
-from ironkv.features.sessions.sessions import NO_SESSION, Sessions
+from ironkv.features.sessions.request_groups import DividedGroup
+from ironkv.features.sessions.sessions import NO_SESSION, SessionManager
 from ironkv.features.transactions.transactions import Transactions
 from ironkv.replication.messages import (
     ACK,
@@ -204,7 +204,7 @@ class RemoteConnections(Feature):
         server: Server,
         authorizer: Authorizer,
         transactions: Transactions,
-        sessions: Sessions,
+        sessions: SessionManager,
         forwarding: Forwarding | None,
     ) -> None:
         """Create an empty set. `forwarding` is None if this node does not forward its own clients."""
@@ -303,7 +303,7 @@ class RemoteConnections(Feature):
         remote.proto = proto
         # The client's node has checked its permissions, but its users may be out of date.
         self._authorizer.renew_guard(remote)
-        remote.leave(DividedRun)
+        remote.leave(DividedGroup)
         remote.names_index = record is not None
         if record is not None:
             ticket = _ticket(*record[0])

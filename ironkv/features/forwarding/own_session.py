@@ -60,7 +60,7 @@ class OwnSession:
 
     def release(self, ticket: Ticket) -> None:
         """Free the slot of a run whose replies are no longer needed."""
-        self._free.append(ticket.slot)
+        self._free.append(ticket.lane)
 
     def ended(self, ticket: Ticket) -> None:
         """Forget the session of a ticket, which the leader does not know."""

@@ -8,7 +8,7 @@ from typing import Final
 
 from ironkv.features.pubsub.subscriptions import Subscriptions
 from ironkv.server.client import Client
-from ironkv.server.clients import OutputLimit
+from ironkv.server.clients import ListenerLimit
 from ironkv.server.feature import Feature
 from ironkv.server.server import Server
 
@@ -30,7 +30,7 @@ class Timeouts(Feature):
         self.group.cron.every(1.0, self.check)
 
     def _limit_output(self) -> None:
-        self.server.clients.output_limit = OutputLimit(*map(self.settings.value, OUTPUT_SETTINGS))
+        self.server.clients.output_limit = ListenerLimit(*map(self.settings.value, OUTPUT_SETTINGS))
 
     def check(self) -> None:
         """Close the clients that exceed a limit."""

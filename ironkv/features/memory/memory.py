@@ -16,7 +16,7 @@ from ironkv.features.memory.lazy_free import LazyFree
 from ironkv.features.memory.room import RoomForWrites
 from ironkv.replication.group import STORAGE_INTERVAL_S
 from ironkv.resp.replies import OK, Reply, Verbatim
-from ironkv.server.admission import Room
+from ironkv.server.admission import MemoryRoom
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports, serves
 from ironkv.server.server import Fields, Server
@@ -43,7 +43,7 @@ class Usage(NamedTuple):
 
 
 class Memory(Feature):
-    """Memory of this node. Implements `server.admission.Memory`, and keeps `Admission.no_room` current."""
+    """Memory of this node. It is the `MemoryGauge` of admission, and keeps `Admission.no_room` current."""
 
     def __init__(self, server: Server) -> None:
         super().__init__(server)
@@ -106,7 +106,7 @@ class Memory(Feature):
         self.eviction.look_again()
         self.check(urgent=True)
 
-    def room(self, admitted: int) -> Room:
+    def room(self, admitted: int) -> MemoryRoom:
         room = self.for_writes.room(admitted, evicts=self.eviction.is_active)
         self.renew_refusal()
         return room

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from ironkv.errors import OUT_OF_MEMORY, NoRoom, NotAvailable
 from ironkv.features.memory import machine_memory
-from ironkv.server.admission import Room
+from ironkv.server.admission import MemoryRoom
 from ironkv.state.commands.admin.process_memory import URGENT, USUAL, process_memory
 from ironkv.state.tables.sharding import import_limit
 
@@ -53,7 +53,7 @@ class RoomForWrites:
             self._memory.notice_clears()
         self._memory_full = limit > 0 and self._memory.bytes(share) > limit
 
-    def room(self, admitted: int, *, evicts: bool) -> Room:
+    def room(self, admitted: int, *, evicts: bool) -> MemoryRoom:
         """Return the room for writes, after writes of `admitted` bytes. It also does `check_memory`."""
         limit = self._settings.limits.maxmemory
         memory = self._memory
@@ -61,7 +61,7 @@ class RoomForWrites:
         if not limit:
             self._limit = 0
             self._memory_full = False
-            return Room(machine_memory.UNLIMITED, machine, machine_memory.UNLIMITED, 0)
+            return MemoryRoom(machine_memory.UNLIMITED, machine, machine_memory.UNLIMITED, 0)
         margin = max(MARGIN_MIN, int(limit * MARGIN_SHARE))
         self._unmeasured = admitted + (self._unmeasured if self._measurement == memory.measurements else 0)
         self._measurement = memory.measurements
@@ -73,8 +73,8 @@ class RoomForWrites:
         self._memory_full = used > limit
         data = self._base + margin - used
         if evicts:
-            return Room(data, machine, data, max(0, used - memory.empty))
-        return Room(data, machine, max(limit - used, UNNOTICED_MIN), 0)
+            return MemoryRoom(data, machine, data, max(0, used - memory.empty))
+        return MemoryRoom(data, machine, max(limit - used, UNNOTICED_MIN), 0)
 
     def room_for_import(self, *, is_frozen: bool, transient: int = 0) -> int:
         """Return the bytes that the keys of a move may add, which may be negative. Nothing is evicted for it.

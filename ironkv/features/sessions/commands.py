@@ -11,24 +11,24 @@ from functools import partial
 
 from ironkv.errors import NO_PROXY, UNKNOWN, CommandError, OutcomeUnknown, ReplyError, SyntaxFault
 from ironkv.features.acl.authorization import NOAUTH
-from ironkv.features.sessions.sessions import Sessions
+from ironkv.features.sessions.sessions import SessionManager
 from ironkv.resp.replies import OK, Reply
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
 from ironkv.state.commands.arguments import integer
 from ironkv.state.commands.reply_future import ReplyFuture
-from ironkv.state.commands.table import Args, Command, heads_run
+from ironkv.state.commands.table import Args, Command, heads_group
 from ironkv.state.tables.sessions import Ticket
 
 
 class SessionCommands(Feature):
     """IRONKV LEADER, SESSION-OPEN, SESSION-RUN and SESSION-RESUME."""
 
-    def __init__(self, server: Server, sessions: Sessions) -> None:
+    def __init__(self, server: Server, sessions: SessionManager) -> None:
         super().__init__(server)
         self._sessions = sessions
-        self.route(self._run_head, lambda command: command.heads_run)
+        self.route(self._run_head, lambda command: command.heads_group)
         server.clients.refused.subscribe(self._on_refusal)
 
     @serves("IRONKV|LEADER")
@@ -88,7 +88,7 @@ class SessionCommands(Feature):
         return True
 
     def _on_refusal(self, client: Client, command: Command | None, args: Args, error: ReplyError) -> None:
-        if heads_run(args):  # the requests behind it would happen without a record
+        if heads_group(args):  # the requests behind it would happen without a record
             client.close_after_replies()
 
 

@@ -23,7 +23,7 @@ from math import inf
 from typing import Final
 
 from ironkv.errors import LOADING, CommandError, NotAvailable, ReplyError
-from ironkv.features.sessions.runs import DividedRun, RecordedRuns
+from ironkv.features.sessions.request_groups import DividedGroup, RecordedGroups
 from ironkv.replication.batch import Batch, ReplyReceiver
 from ironkv.resp.replies import OK, Reply
 from ironkv.server.admission import Need
@@ -36,7 +36,7 @@ from ironkv.state.commands.table import Args, Command, every
 from ironkv.state.machine.items import Deferred, Effects
 from ironkv.state.machine.receipts import Recorder
 from ironkv.state.tables.feature_level import FAIR_SESSIONS, SESSIONS
-from ironkv.state.tables.sessions import RUN_MAX, SLOTS, Ticket, names_in
+from ironkv.state.tables.sessions import GROUP_MAX, LANES, Ticket, names_in
 
 NO_SESSION: Final = CommandError("NOSESSION the session has ended")
 FORGOTTEN: Final = CommandError("ERR the outcome of the run is no longer known")
@@ -63,12 +63,12 @@ class _Callback(ReplyReceiver):
         self._done(replies[0])
 
 
-class Sessions(Feature):
+class SessionManager(Feature):
     """What the leader knows of the sessions in its term."""
 
     def __init__(self, server: Server) -> None:
         super().__init__(server)
-        self._runs = RecordedRuns()
+        self._runs = RecordedGroups()
         self._fences: dict[bytes, dict[bytes, int]] = {}
         """Number of the highest resumed run, by session and user."""
         self._heard_ms: dict[bytes, float] = {}
@@ -219,7 +219,7 @@ class Sessions(Feature):
         """Record the next `count` replies of a client that is owed none. Return why the run must not begin.
 
         `interrupt` must end the client without a further reply. It is called if the run cannot finish here.
-        A run of more than `RUN_MAX` replies is divided.
+        A run of more than `GROUP_MAX` replies is divided.
         """
         group = self.group
         if (error := self._unavailable()) is not None:
@@ -232,16 +232,16 @@ class Sessions(Feature):
             return NO_SESSION
         earlier = self._runs.at(ticket, client.user)
         fence = self._fences.get(ticket.session, {}).get(client.user, 0)
-        newest = max([fence, *(run.ticket.run for run in earlier)])
-        is_valid = 0 <= ticket.slot < SLOTS and count > 0 and client.recorder is None
-        if ticket.run <= newest or not is_valid:
+        newest = max([fence, *(run.ticket.number for run in earlier)])
+        is_valid = 0 <= ticket.lane < LANES and count > 0 and client.recorder is None
+        if ticket.number <= newest or not is_valid:
             return CommandError("ERR the run is invalid, or was resumed already")
         for run in earlier:
             run.interrupt()
-        recorder = Recorder(ticket, client.user, client.proto, min(count, RUN_MAX), limit)
+        recorder = Recorder(ticket, client.user, client.proto, min(count, GROUP_MAX), limit)
         self._runs.add(client, ticket, recorder, interrupt)
-        if count > RUN_MAX:
-            client.enter(DividedRun())
+        if count > GROUP_MAX:
+            client.enter(DividedGroup())
         self._note_use(ticket.session, client.user)
         group.proposals.has_recorders = True
         return None
@@ -254,13 +254,13 @@ class Sessions(Feature):
             return
         if ticket.session in self.keyspace.sessions.reply_limits:
             fences = self._fences.setdefault(ticket.session, {})
-            fences[user] = max(ticket.run, fences.get(user, 0))
+            fences[user] = max(ticket.number, fences.get(user, 0))
             self._note_use(ticket.session, user)
         elif group.driver.applied_term != group.driver.core.term:  # its entry may be applied in a moment
             done(group.redirects.no_quorum())
             return
         for run in self._runs.at(ticket, user):
-            if run.ticket.run <= ticket.run:
+            if run.ticket.number <= ticket.number:
                 run.interrupt()
         self.resumed += 1
         # Receipts are applied behind the items of their entry, so the replies are looked up at delivery.
@@ -270,9 +270,9 @@ class Sessions(Feature):
     def _kept(self, ticket: Ticket, user: bytes) -> Reply:
         sessions = self.keyspace.sessions
         run = sessions.newest(ticket)
-        if ticket.session not in sessions.reply_limits or (run is not None and run.number > ticket.run):
+        if ticket.session not in sessions.reply_limits or (run is not None and run.number > ticket.number):
             return NO_SESSION
-        if run is None or run.number < ticket.run:
+        if run is None or run.number < ticket.number:
             return FORGOTTEN if sessions.may_be_forgotten(ticket, user) else []
         if names_in(run.user)[0] != user:
             return CommandError("NOPERM the run belongs to another user")

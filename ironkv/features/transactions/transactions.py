@@ -167,7 +167,9 @@ class Transactions(Feature):
             return True
         if queue.flawed:
             return self._abort(client, CommandError(f"{ABORTED} previous errors."))
-        if client.pending and (not leading or _concerns_session(queue) or self._admission.must_wait(client)):
+        if client.pending and (
+            not leading or _changes_connection_state(queue) or self._admission.must_wait(client)
+        ):
             return False
         if self.elsewhere is not None and self.elsewhere(client, queue):
             return True
@@ -268,8 +270,8 @@ class Transactions(Feature):
             self._admission.close_if_full()
 
     def _receiver(self, client: Client, queue: TransactionQueue) -> ReplyReceiver:
-        """Return the receiver of a later reply to EXEC. Suspend a client whose session it changes."""
-        if not _concerns_session(queue):
+        """Return the receiver of a later reply to EXEC. Suspend the client if its state may change."""
+        if not _changes_connection_state(queue):
             return client
         if queue.changes_users:
             receiver = self.server.writes.user_changes.receiver(client)
@@ -401,7 +403,7 @@ def _is_refusal_of_redis(client: Client, error: ReplyError) -> bool:
     return is_subscriber or not client.authenticated or str(error).startswith("NOPERM")
 
 
-def _concerns_session(queue: TransactionQueue) -> bool:
+def _changes_connection_state(queue: TransactionQueue) -> bool:
     """Return whether a transaction may change how later requests are handled, so that these must wait."""
     return LOCAL in queue.routes or queue.changes_users
 

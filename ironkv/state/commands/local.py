@@ -397,7 +397,7 @@ declare("IRONKV|SESSION-RESUME", 5, f"{_OF_SENDERS} +needs_connection +direct_on
 declare(
     "IRONKV|SESSION-RUN",
     7,
-    f"{_OF_SENDERS} +needs_connection +direct_only +heads_run +always_admitted",
+    f"{_OF_SENDERS} +needs_connection +direct_only +heads_group +always_admitted",
     secrets_from=2,
 )
 declare("IRONKV|BACKUP", 2, "admin noscript no_multi +audited +needs_slots")

@@ -545,7 +545,7 @@ def meant_by(args: Args) -> Command | None:
     return command.subcommands.get(args[1].upper()) if len(args) > 1 else None
 
 
-def heads_run(args: Args) -> bool:
-    """Return whether a request, which may be invalid, is one of a command with the trait `heads_run`."""
+def heads_group(args: Args) -> bool:
+    """Return whether a request, which may be invalid, is one of a command with the trait `heads_group`."""
     command = meant_by(args)
-    return command is not None and command.heads_run
+    return command is not None and command.heads_group

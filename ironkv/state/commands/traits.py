@@ -53,7 +53,7 @@ class Traits:
     has_password: bool = False
     """WRITE: whether it may hold a password, which must be hashed or sealed before it leaves the node."""
 
-    heads_run: bool = False
+    heads_group: bool = False
     """LOCAL: whether the following requests must not run without it."""
     always_admitted: bool = False
     """LOCAL: whether no rate limit refuses it, because the following requests would run in a wrong state."""

@@ -36,15 +36,15 @@ An attempt comes last.
 LOGGED_REPLIES: Final = 2
 """Number of replies of the maximum size that the leader puts into the log for one run."""
 SMALL: Final = 256
-"""Bytes up to which a reply is kept even if a `_Budget` is spent. Changing it needs a feature level.
+"""Bytes up to which a reply is kept even if a `_ReplyBudget` is spent. Changing it needs a feature level.
 
-`state.tables.sessions.RUN_MAX` bounds the number of such replies in a run.
+`state.tables.sessions.GROUP_MAX` bounds the number of such replies in a run.
 """
 NOTED_BYTES: Final = 100
 """Approximate memory of a reply that waits for a receipt, beside its contents."""
 
 
-class _Budget:
+class _ReplyBudget:
     """Bytes that further replies may take. Short requests can have large replies, and each is a copy."""
 
     __slots__ = ("_left",)
@@ -84,11 +84,11 @@ class Recorder:
         """Prepare to record the first `count` replies. A kept one has at most `reply_limit` bytes."""
         self._ticket = ticket
         self.user = user
-        """User of the run, in the form of `state.tables.sessions.Run.user`."""
+        """User of the run, in the form of `state.tables.sessions.KeptGroup.user`."""
         self._proto = proto
         self._count = count
         self._limit = reply_limit
-        self._budget = _Budget(LOGGED_REPLIES * reply_limit)
+        self._budget = _ReplyBudget(LOGGED_REPLIES * reply_limit)
         self._answered = 0
         """Number of replies that the client has got."""
         self._assigned = 0
@@ -183,7 +183,7 @@ class Recorder:
 def receipts_of(recorded: Mapping[Recorder, Recorded]) -> list[Receipt]:
     """Return the receipts of one entry, without more large replies than replicas can keep."""
     receipts = [receipt for recorder, items in recorded.items() if (receipt := recorder.receipt(items))]
-    budget = _Budget(KEPT_BYTES)
+    budget = _ReplyBudget(KEPT_BYTES)
     for *_, forms in _modest_users_first(receipts, None):
         forms[:] = [None if type(form) is bytes and not budget.allows(form) else form for form in forms]
     return receipts
@@ -201,7 +201,7 @@ def keep(
 
     `is_fair` is false below `feature_level.FAIR_SESSIONS`.
     """
-    budget = _Budget(KEPT_BYTES)
+    budget = _ReplyBudget(KEPT_BYTES)
     if is_fair:
         receipts = _modest_users_first(receipts, results)
     for session, slot, run, user, proto, first, forms in receipts:

@@ -1,19 +1,24 @@
 """Sessions: the replies that all replicas keep, so that a request can be sent again and happen only once.
 
-A process that passes on requests, a follower or a proxy, has one session (Raft thesis, section 6.3). It sends
-*runs* of requests. Each run in flight has a *slot* of its own, and a higher number than the earlier runs in
-that slot. As in NFS 4.1, the next run in a slot confirms the replies of the previous one and replaces them.
+A *sender* is a process that passes on the requests of clients: a follower or a proxy. Each sender has one
+*session* (Raft thesis, section 6.3). It sends a client's requests in *request groups*, and names each group
+by a `Ticket`. docs/internals/sessions.md follows one group through a change of leader.
 
-A reply that is too large or too old is dropped, but the number of requests that have happened stays. So the
-sender then learns that an outcome is unknown, and never takes a request that has happened for a lost one.
+**Lanes.** Each group in flight occupies one *lane* of the session, and has a higher number than all earlier
+groups in that lane. A sender reuses a lane only when it has the replies of the previous group. So a new group
+confirms those replies and replaces them, as with the slots of NFS 4.1, and no message is needed to free them.
 
-A session carries the runs of many users, so memory is accounted by user. Above the limit, the user that holds
-most loses first: the replies of old runs, and then their numbers, too. Such a run is *forgotten*. The session
-only remembers the highest forgotten run of each user, and any run of that user up to it has an unknown
-outcome unless it is still kept. Ending the session instead would hit all its users.
+**Dropped replies.** A reply that is too large or too old is dropped, but the number of requests that have
+happened stays. The sender then learns that an outcome is unknown. Without that number, the sender would
+conclude that the request has not happened, and would send it a second time.
+
+**Forgotten groups.** One session carries the groups of many users, so memory is accounted by user. Above
+`KEPT_BYTES`, the user that holds most loses first: the replies of old groups, and then the groups themselves.
+The session remembers only the number of each user's highest *forgotten* group. Any group of that user up to
+this number has an unknown outcome, unless it is still kept. Ending the session instead would hit all users.
 
 Below `feature_level.FAIR_SESSIONS`, the oldest replies of any user are dropped, and then the largest session
-ends. Old logs need these rules.
+ends. Old logs need these rules to replay to the same digest.
 """
 
 from __future__ import annotations
@@ -29,48 +34,49 @@ KEPT_BYTES: Final = 32 << 20
 """Bytes of all kept replies above which some are dropped. Changing it needs a feature level."""
 KEPT_MS: Final = 300_000
 """Time of the log after which replies are dropped, in ms. Changing it needs a feature level."""
-RUN_BYTES: Final = 300
+GROUP_BYTES: Final = 300
 REPLY_BYTES: Final = 40
-"""Approximate memory of a run and of a reply, beside their contents."""
-SLOTS: Final = 1 << 20
-"""Number of slots of a session."""
-RUN_MAX: Final = 1 << 14
-"""Maximum number of recorded replies of a run. So the small replies of a run take 5 MB at most."""
+"""Approximate memory of a kept group and of a reply, beside their contents."""
+LANES: Final = 1 << 20
+"""Number of lanes of a session."""
+GROUP_MAX: Final = 1 << 14
+"""Maximum number of recorded replies of a request group. So its small replies take 5 MB at most."""
 
 Place: TypeAlias = tuple[bytes, int]
-"""A session and one of its slots."""
+"""A session and one of its lanes."""
 Kept: TypeAlias = bytes | None
 """An encoded reply, or None if it was dropped."""
 
 
 class Ticket(NamedTuple):
-    """Name of a run."""
+    """Name of a request group. Messages and receipts hold it as a list of these three fields."""
 
     session: bytes
-    slot: int
-    run: int
+    lane: int
+    number: int
+    """Higher than that of every earlier group in the lane."""
 
 
 def names_in(user: bytes) -> list[bytes]:
-    """Return the users in `Run.user`. The first one has sent the run."""
+    """Return the users in `KeptGroup.user`. The first one has sent the group."""
     return user.split(b" ")
 
 
-class Run:
-    """The newest run of a slot that the log knows."""
+class KeptGroup:
+    """What replicas keep of the newest request group of a lane."""
 
     __slots__ = ("bytes", "count", "number", "replies", "stamp_ms", "user")
 
     def __init__(self, number: int, user: bytes, stamp_ms: int, count: int, replies: list[Kept]) -> None:
         self.number = number
         self.user = user
-        """Name of its user. If the run has logged in as others, their names follow, each behind a space."""
+        """Name of the user. If a request has logged in as another user, that name follows behind a space."""
         self.stamp_ms = stamp_ms
         self.count = count
-        """Number of its first requests that have happened."""
+        """Number of requests that have happened. These are always the first ones of the group."""
         self.replies = replies
-        """Their replies; empty once they are dropped."""
-        self.bytes = RUN_BYTES + _size(replies)
+        """Replies to these requests; empty once they are dropped."""
+        self.bytes = GROUP_BYTES + _size(replies)
         """Approximate memory."""
 
     @property
@@ -79,24 +85,24 @@ class Run:
         return self.replies or [None] * self.count
 
 
-class _Runs:
-    """Runs of all users or of one, by place. Each of the two groups has its least recently changed first."""
+class _KeptGroups:
+    """Kept groups of all users or of one, by place. Both tables have the least recently changed first."""
 
     __slots__ = ("bytes", "dropped", "recent")
 
     def __init__(self) -> None:
-        self.recent: OrderedDict[Place, Run] = OrderedDict()
-        """Runs with replies."""
-        self.dropped: OrderedDict[Place, Run] = OrderedDict()
-        """Runs whose replies were dropped."""
+        self.recent: OrderedDict[Place, KeptGroup] = OrderedDict()
+        """Groups with replies."""
+        self.dropped: OrderedDict[Place, KeptGroup] = OrderedDict()
+        """Groups whose replies were dropped."""
         self.bytes = 0
 
 
 class Sessions:
-    """Sessions and their runs."""
+    """Open sessions, and the newest request group in each of their lanes."""
 
     __slots__ = (
-        "_all", "_by_user", "_forgotten", "_slots", "due_ms", "opened", "openers", "reply_limits", "shared"
+        "_all", "_by_user", "_forgotten", "_lanes", "due_ms", "opened", "openers", "reply_limits", "shared"
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -107,31 +113,31 @@ class Sessions:
         self.opened = Counter[bytes]()
         """Number of sessions in `openers`, by user."""
         self.shared: set[bytes] = set()
-        """Sessions in `openers` that have kept a run of another user."""
+        """Sessions in `openers` that have kept a group of another user."""
         self._forgotten: dict[bytes, dict[bytes, int]] = {}
-        """Number of the highest forgotten run, by session and user."""
-        self._all = _Runs()
-        self._by_user: dict[bytes, _Runs] = {}
-        self._slots: dict[bytes, set[int]] = {}
-        """Slots that have a run, by session."""
+        """Number of the highest forgotten group, by session and user."""
+        self._all = _KeptGroups()
+        self._by_user: dict[bytes, _KeptGroups] = {}
+        self._lanes: dict[bytes, set[int]] = {}
+        """Lanes that have a group, by session."""
         self.due_ms = inf
         """Time before which `trim` finds no reply that is too old."""
 
     def open(self, session: bytes, reply_limit: int, user: bytes | None = None) -> None:
         self.reply_limits[session] = reply_limit
-        self._slots.setdefault(session, set())
+        self._lanes.setdefault(session, set())
         if user is not None:
             self.openers[session] = user
             self.opened[user] += 1
 
     def end(self, sessions: Collection[bytes]) -> None:
-        """Remove sessions with their runs. Unknown ones are ignored."""
+        """Remove sessions with their groups. Unknown ones are ignored."""
         for session in sessions:
             if self.reply_limits.pop(session, None) is None:
                 continue
-            for slot in [*self._slots[session]]:
-                self._remove((session, slot))
-            del self._slots[session]
+            for lane in [*self._lanes[session]]:
+                self._remove((session, lane))
+            del self._lanes[session]
             self._forgotten.pop(session, None)
             self.shared.discard(session)
             if (user := self.openers.pop(session, None)) is not None:
@@ -139,13 +145,13 @@ class Sessions:
                 if not self.opened[user]:
                     del self.opened[user]
 
-    def newest(self, ticket: Ticket) -> Run | None:
-        """Return the newest run in the slot of a ticket. It may have another number."""
+    def newest(self, ticket: Ticket) -> KeptGroup | None:
+        """Return the newest group in the lane of a ticket. It may have another number."""
         return self._all.recent.get(ticket[:2]) or self._all.dropped.get(ticket[:2])
 
     def may_be_forgotten(self, ticket: Ticket, user: bytes) -> bool:
-        """Return whether a run that is not kept may have happened all the same."""
-        return ticket.run <= self._forgotten.get(ticket.session, {}).get(user, 0)
+        """Return whether a group that is not kept may have happened all the same."""
+        return ticket.number <= self._forgotten.get(ticket.session, {}).get(user, 0)
 
     def keep(
         self,
@@ -157,41 +163,46 @@ class Sessions:
         *,
         is_fair: bool = True,
     ) -> None:
-        """Set the replies of a run from position `first` on. `trim` must follow."""
-        run = self.newest(ticket)
-        if ticket.session not in self.reply_limits or (run is not None and run.number > ticket.run):
+        """Set the replies of a group from position `first` on. `trim` must follow.
+
+        A group whose writes are spread over several entries gets one call for each. Nothing is kept if the
+        session has ended, or if a newer group has taken the lane, because nobody can ask for the replies.
+        """
+        group = self.newest(ticket)
+        if ticket.session not in self.reply_limits or (group is not None and group.number > ticket.number):
             return
-        if run is not None:
+        if group is not None:
             self._remove(ticket[:2])
-        if run is None or run.number < ticket.run:
-            run = Run(ticket.run, user, stamp_ms, 0, [])
-        elif is_fair and user != run.user:
-            if names_in(user)[0] != names_in(run.user)[0]:  # the replies of two senders must not mix
-                run = Run(ticket.run, user, stamp_ms, 0, [])
-            run.user = user
-        added = [*[None] * (first - len(run.replies)), *replies]
-        run.bytes += _size(added) - _size(run.replies[first:])
-        run.replies[first:] = added
-        run.count = len(run.replies)
-        run.stamp_ms = stamp_ms
-        self._add(ticket[:2], run)
+        if group is None or group.number < ticket.number:
+            group = KeptGroup(ticket.number, user, stamp_ms, 0, [])
+        elif is_fair and user != group.user:
+            if names_in(user)[0] != names_in(group.user)[0]:  # the replies of two senders must not mix
+                group = KeptGroup(ticket.number, user, stamp_ms, 0, [])
+            group.user = user
+        # If the replies in front of `first` were dropped meanwhile, None stands for each of them.
+        added = [*[None] * (first - len(group.replies)), *replies]
+        group.bytes += _size(added) - _size(group.replies[first:])
+        group.replies[first:] = added
+        group.count = len(group.replies)
+        group.stamp_ms = stamp_ms
+        self._add(ticket[:2], group)
         if self.openers.get(ticket.session, user) != user:
             self.shared.add(ticket.session)
 
     def trim(self, stamp_ms: int, *, is_fair: bool = True) -> None:
         """Drop what exceeds `KEPT_MS` or `KEPT_BYTES`. `is_fair` is false below `FAIR_SESSIONS`."""
-        runs = self._all
+        groups = self._all
         self.due_ms = inf
-        while runs.recent:
-            place, run = next(iter(runs.recent.items()))
-            if stamp_ms < run.stamp_ms + KEPT_MS and (is_fair or runs.bytes <= KEPT_BYTES):
-                self.due_ms = run.stamp_ms + KEPT_MS
+        while groups.recent:
+            place, group = next(iter(groups.recent.items()))
+            if stamp_ms < group.stamp_ms + KEPT_MS and (is_fair or groups.bytes <= KEPT_BYTES):
+                self.due_ms = group.stamp_ms + KEPT_MS
                 break
             self._drop_replies(place)
-        if is_fair and runs.bytes > KEPT_BYTES:
+        if is_fair and groups.bytes > KEPT_BYTES:
             self._take_from_largest_holders()
-        while runs.bytes > KEPT_BYTES:
-            self.end([Counter(session for session, _ in runs.dropped).most_common(1)[0][0]])
+        while groups.bytes > KEPT_BYTES:  # only below FAIR_SESSIONS: end the session with the most groups
+            self.end([Counter(session for session, _ in groups.dropped).most_common(1)[0][0]])
 
     def _take_from_largest_holders(self) -> None:
         largest = [(-held.bytes, user) for user, held in self._by_user.items()]
@@ -199,54 +210,54 @@ class Sessions:
         while self._all.bytes > KEPT_BYTES:
             user = largest[0][1]
             held = self._by_user[user]
-            # Runs without replies are cheap, and they show that other runs have not happened. So they stay
-            # until they take half of the user's memory, and would push out even its newest replies.
-            if 2 * RUN_BYTES * len(held.dropped) > held.bytes or not held.recent:
+            # Groups without replies are cheap, and they prove that other groups have not happened. So they
+            # stay until they take half of the user's memory, and would push out even its newest replies.
+            if 2 * GROUP_BYTES * len(held.dropped) > held.bytes or not held.recent:
                 self._forget(next(iter(held.dropped)))
             else:
                 self._drop_replies(next(iter(held.recent)))
-            if user in self._by_user:  # this is not `held` if the user had only one run
+            if user in self._by_user:  # this is not `held` if the user had only one group
                 heapreplace(largest, (-self._by_user[user].bytes, user))
             else:
                 heappop(largest)
 
     def _drop_replies(self, place: Place) -> None:
-        run = self._remove(place)
-        self._add(place, Run(run.number, run.user, run.stamp_ms, run.count, []))
+        group = self._remove(place)
+        self._add(place, KeptGroup(group.number, group.user, group.stamp_ms, group.count, []))
 
     def _forget(self, place: Place) -> None:
-        run = self._remove(place)
+        group = self._remove(place)
         highest = self._forgotten.setdefault(place[0], {})
-        for name in names_in(run.user):  # its sender may ask as any of them
-            highest[name] = max(run.number, highest.get(name, 0))
+        for name in names_in(group.user):  # its sender may ask as any of them
+            highest[name] = max(group.number, highest.get(name, 0))
 
-    def _add(self, place: Place, run: Run) -> None:
-        if run.user not in self._by_user:
-            self._by_user[run.user] = _Runs()
-        for runs in self._all, self._by_user[run.user]:
-            group = runs.recent if run.replies else runs.dropped
-            group[place] = run
-            runs.bytes += run.bytes
-        self._slots[place[0]].add(place[1])
+    def _add(self, place: Place, group: KeptGroup) -> None:
+        if group.user not in self._by_user:
+            self._by_user[group.user] = _KeptGroups()
+        for groups in self._all, self._by_user[group.user]:
+            table = groups.recent if group.replies else groups.dropped
+            table[place] = group
+            groups.bytes += group.bytes
+        self._lanes[place[0]].add(place[1])
 
-    def _remove(self, place: Place) -> Run:
-        run = self._all.recent.get(place) or self._all.dropped[place]
-        for runs in self._all, self._by_user[run.user]:
-            group = runs.recent if run.replies else runs.dropped
-            del group[place]
-            runs.bytes -= run.bytes
-        if not self._by_user[run.user].bytes:
-            del self._by_user[run.user]
-        self._slots[place[0]].remove(place[1])
-        return run
+    def _remove(self, place: Place) -> KeptGroup:
+        group = self._all.recent.get(place) or self._all.dropped[place]
+        for groups in self._all, self._by_user[group.user]:
+            table = groups.recent if group.replies else groups.dropped
+            del table[place]
+            groups.bytes -= group.bytes
+        if not self._by_user[group.user].bytes:
+            del self._by_user[group.user]
+        self._lanes[place[0]].remove(place[1])
+        return group
 
     def plain(self) -> list[Any]:
         """Return everything for a snapshot."""
-        runs = [
-            [*place, run.number, run.user, run.stamp_ms, run.count, run.replies]
-            for place, run in chain(self._all.dropped.items(), self._all.recent.items())
+        groups = [
+            [*place, group.number, group.user, group.stamp_ms, group.count, group.replies]
+            for place, group in chain(self._all.dropped.items(), self._all.recent.items())
         ]
-        plain: list[Any] = [[*self.reply_limits.items()], runs]
+        plain: list[Any] = [[*self.reply_limits.items()], groups]
         if self.openers or self._forgotten:  # never below `FAIR_SESSIONS`, whose digests must not change
             forgotten = [[session, [*highest.items()]] for session, highest in self._forgotten.items()]
             plain += [*self.openers.items()], sorted(self.shared), forgotten
@@ -261,15 +272,15 @@ class Sessions:
         sessions.due_ms = 0
         for session, reply_limit in plain[0]:
             sessions.open(session, reply_limit, users.get(session))
-        for session, slot, *fields in plain[1]:
-            sessions._add((session, slot), Run(*fields))
+        for session, lane, *fields in plain[1]:
+            sessions._add((session, lane), KeptGroup(*fields))
         sessions.shared = {*shared}
         sessions._forgotten = {session: dict(highest) for session, highest in forgotten}
         return sessions
 
     @property
     def bytes(self) -> int:
-        """Approximate memory of all runs."""
+        """Approximate memory of all groups."""
         return self._all.bytes
 
 

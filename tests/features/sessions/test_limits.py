@@ -125,7 +125,7 @@ def test_leader_holds_no_replies_of_a_run_that_was_left(cluster: Cluster, ending
 
 
 def test_leader_refuses_the_rest_of_a_long_run(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sessions, "RUN_MAX", 3)
+    monkeypatch.setattr(sessions, "GROUP_MAX", 3)
     session = open_session(cluster, "app")
     replies = run(cluster, "app", session, 1, *["INCR n"] * 8)
     assert replies == [1, 2, 3, *["-TRYAGAIN too many writes in one run"] * 5]
@@ -137,9 +137,9 @@ def test_leader_refuses_the_rest_of_a_long_run(cluster: Cluster, monkeypatch: py
 def test_long_pipeline_gets_all_its_replies(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, way: str, sender: str
 ) -> None:
-    monkeypatch.setattr(sessions, "RUN_MAX", 3)
+    monkeypatch.setattr(sessions, "GROUP_MAX", 3)
     if sender == "new":
-        monkeypatch.setattr("ironkv.features.forwarding.runs.REQUESTS_MAX", 3)
+        monkeypatch.setattr("ironkv.features.forwarding.grouping.REQUESTS_MAX", 3)
         monkeypatch.setattr("ironkv.proxy.requests.REQUESTS_MAX", 3)
     client = VirtualProxy(cluster).client() if way == "proxy" else cluster.nodes["node2"].client()
     client.send(*["INCR n", "GET n"] * 4, "MULTI", *["INCR n"] * 4, "EXEC", "GET n")

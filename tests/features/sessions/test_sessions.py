@@ -209,7 +209,7 @@ def test_entry_holds_no_more_replies_than_replicas_can_keep(
 def test_replies_that_wait_for_a_receipt_count_as_memory_of_the_client(cluster: Cluster) -> None:
     sender = Sender(cluster)
     client = sender.client()
-    client.ask(sender.head(2, sessions.RUN_MAX), *["PING"] * 100)
+    client.ask(sender.head(2, sessions.GROUP_MAX), *["PING"] * 100)
     assert client.connection.memory > 10_000, "it counts for maxmemory-clients"
 
 

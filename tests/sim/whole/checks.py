@@ -330,7 +330,7 @@ class Checks:
         """Check the receipts of an entry, and the kept replies after it."""
         for _, _, _, user, _, first, forms in receipts:
             must(user != INTRUDER, "a run without a write has a receipt")
-            must(first + len(forms) <= sessions.RUN_MAX, "a run is not divided")
+            must(first + len(forms) <= sessions.GROUP_MAX, "a run is not divided")
         must(process.group.keyspace.sessions.bytes <= sessions.KEPT_BYTES, "kept replies exceed their limit")
 
     def _watch_resumed_runs(self, computer: Computer, forwarder: Forwarder) -> None:

@@ -104,12 +104,12 @@ CONSTANTS: Final[Table] = {
     "features.attachment.WATCHED_MAX": (0,),
     "state.tables.sessions.KEPT_BYTES": (1_500, 4_000),
     "state.tables.sessions.KEPT_MS": (1, 300),
-    "state.tables.sessions.RUN_MAX": (
+    "state.tables.sessions.GROUP_MAX": (
         1,
         2,
         4,
     ),  # if the senders' limits are higher, the leader divides their runs
-    "features.forwarding.runs.REQUESTS_MAX": (1, 3),
+    "features.forwarding.grouping.REQUESTS_MAX": (1, 3),
     "proxy.requests.REQUESTS_MAX": (1, 3),
     "state.machine.receipts.LOGGED_REPLIES": (0, 1),
     "features.sessions.sessions.IDLE_MS": (-1_000_000, 0),
@@ -231,7 +231,7 @@ class Knobs:
     def concern(self, *words: str) -> bool:
         """Return whether a drawn limit that may drop replies has one of these words in its name."""
         names = {*self.constants, *self.settings} - {
-            "state.tables.sessions.RUN_MAX"
+            "state.tables.sessions.GROUP_MAX"
         }  # a divided run loses nothing
         return any(word in name for name in names for word in words)
 
@@ -257,6 +257,8 @@ class Knobs:
 
 FIRST_NAMES: Final = {
     "features.shards.monitor.": "features.shards.watch.",
+    "state.tables.sessions.GROUP_MAX": "keyspace.sessions.RUN_MAX",
+    "features.forwarding.grouping.": "features.forwarding.runs.",
     "state.machine.shards.": "shards.",
     "state.machine.": "replication.",
     "state.keyspace.slot_codec.": "snapshots.slot_codec.",

@@ -195,7 +195,7 @@ class Proxies:
     def drain(self) -> None:
         """Let time pass as long as the applications get replies to a backlog from the storm.
 
-        With a tiny `RUN_MAX`, the leader divides every run, and each request then costs the proxy a new link.
+        With a tiny `GROUP_MAX`, the leader divides every group, and each request costs the proxy a new link.
         """
         before = inf
         while 0 < (left := sum(each.backlog for each in self.applications)) < before:

@@ -8,10 +8,10 @@ from ironkv.errors import CommandError
 from ironkv.features.attachment import Attached
 from ironkv.server.client import Client
 from ironkv.state.commands.table import LOCAL, WRITE, Args, Command, find
-from ironkv.state.tables.sessions import RUN_MAX
+from ironkv.state.tables.sessions import GROUP_MAX
 
 CONFIG_SET = "CONFIG|SET"
-REQUESTS_MAX: Final = RUN_MAX
+REQUESTS_MAX: Final = GROUP_MAX
 """Maximum number of requests in a run. The leader would divide a longer one, and refuse its rest."""
 
 
@@ -23,7 +23,7 @@ def may_forward(client: Client) -> bool:
     return not client.origin_node and client.state(Attached) is None
 
 
-def take_run(client: Client, command: Command, args: Args) -> list[tuple[Command, Args]]:
+def take_group(client: Client, command: Command, args: Args) -> list[tuple[Command, Args]]:
     """Return the current request of a client, and remove the following ones that may join it."""
     run = [(command, args)]
     count = min(client.queued - client.later, REQUESTS_MAX - 1)

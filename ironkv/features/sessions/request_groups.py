@@ -16,7 +16,7 @@ DIVIDED: Final = NotAvailable("TRYAGAIN too many writes in one run")
 """Refusal of the rest of a run. Proxies of version 0.3 repeat a request only after a text that begins so."""
 
 
-class DividedRun(Gate):
+class DividedGroup(Gate):
     """Gate of a client whose run has more requests than one may record.
 
     All requests behind the recorded ones are refused, because they would happen without a receipt. The sender
@@ -29,7 +29,7 @@ class DividedRun(Gate):
         return command if client.is_recorded else DIVIDED
 
 
-class RecordedRun(State):
+class RecordedGroup(State):
     """Newest recorded run of a client."""
 
     __slots__ = ("_client", "_interrupt", "_runs", "recorder", "ticket")
@@ -38,7 +38,7 @@ class RecordedRun(State):
 
     def __init__(
         self,
-        runs: RecordedRuns,
+        runs: RecordedGroups,
         client: Client,
         ticket: Ticket,
         recorder: Recorder,
@@ -66,28 +66,28 @@ class RecordedRun(State):
         self._runs.remove(self)
 
 
-class RecordedRuns:
+class RecordedGroups:
     """Recorded runs by place. A client has at most one, so closed connections hold no replies here."""
 
     def __init__(self) -> None:
-        self._by_place: dict[Place, dict[RecordedRun, Client]] = {}
+        self._by_place: dict[Place, dict[RecordedGroup, Client]] = {}
 
-    def __iter__(self) -> Iterator[RecordedRun]:
+    def __iter__(self) -> Iterator[RecordedGroup]:
         return iter([run for runs in self._by_place.values() for run in runs])
 
-    def at(self, ticket: Ticket, user: bytes) -> list[RecordedRun]:
+    def at(self, ticket: Ticket, user: bytes) -> list[RecordedGroup]:
         """Return the runs of a user in the slot of a ticket. No user may end the run of another one."""
         return [run for run in self._by_place.get(ticket[:2], ()) if run.is_of(user)]
 
     def add(self, client: Client, ticket: Ticket, recorder: Recorder, interrupt: Callable[[], None]) -> None:
         """Let a client's next replies go to a recorder."""
-        client.leave(RecordedRun)
+        client.leave(RecordedGroup)
         self._drop_finished(ticket[:2])
-        run = client.enter(RecordedRun(self, client, ticket, recorder, interrupt))
+        run = client.enter(RecordedGroup(self, client, ticket, recorder, interrupt))
         self._by_place.setdefault(ticket[:2], {})[run] = client
         client.record(recorder)
 
-    def remove(self, run: RecordedRun) -> None:
+    def remove(self, run: RecordedGroup) -> None:
         runs = self._by_place[run.ticket[:2]]
         del runs[run]
         if not runs:
@@ -100,4 +100,4 @@ class RecordedRuns:
     def _drop_finished(self, place: Place) -> None:
         for run, client in [*self._by_place.get(place, {}).items()]:
             if run.is_over:
-                client.leave(RecordedRun)
+                client.leave(RecordedGroup)
