@@ -23,7 +23,7 @@ from ironkv.server.clients import Clients
 from ironkv.server.command_stats import RequestSender
 from ironkv.server.states import Gate, State
 from ironkv.state.commands.reply_future import ReplyFuture
-from ironkv.state.commands.table import Args, Command, Refused
+from ironkv.state.commands.table import Args, Command, RejectedName
 from ironkv.state.commands.transactions import EXEC, aborted
 from ironkv.state.machine.items import KnownReply
 from ironkv.state.machine.receipts import Recorder
@@ -304,7 +304,7 @@ class Client(RequestSender):
 
     def refuse(self, command: Command | None, args: Args, error: ReplyError) -> None:
         """Reply with an error to a request that does not run. It also fails the client's transaction."""
-        if type(args[0]) is Refused:
+        if type(args[0]) is RejectedName:
             args = args[0].request
         self.clients.refused(self, command, args, error)
         self.reply(aborted(error) if args[0].upper() == EXEC else error)

@@ -36,7 +36,7 @@ from ironkv.state.commands.admin.slowlog import (
 )
 from ironkv.state.commands.blocking import wait_ms
 from ironkv.state.commands.bulk import NAME
-from ironkv.state.commands.command_usage import Usage
+from ironkv.state.commands.command_usage import CommandUsage
 from ironkv.state.commands.scripting.effects import EFFECTS, apply_effects
 from ironkv.state.commands.table import TABLE, WRITE, Args, Command, Handler, every
 from ironkv.state.keyspace.keyspace import Database
@@ -104,7 +104,7 @@ class CommandStats:
     def took(self, client: RequestSender, command: Command, args: Args, ns: int) -> None:
         """Record a call that took `ns` nanoseconds."""
         usage = command.usage
-        if ns < 1_024_000:  # as `Usage.took` does, without a call
+        if ns < 1_024_000:  # as `CommandUsage.took` does, without a call
             usage.ns += ns
             usage.counts[SMALL[ns // 1000]] += 1
         else:
@@ -120,7 +120,7 @@ class CommandStats:
         """Record one call for each key. All of them together took `ns` nanoseconds."""
         usage = command.usage
         calls = len(keys)
-        if calls == 1 and ns < 1_024_000:  # as `Usage.took` does, without a call
+        if calls == 1 and ns < 1_024_000:  # as `CommandUsage.took` does, without a call
             usage.ns += ns
             usage.counts[SMALL[ns // 1000]] += 1
         else:
@@ -277,7 +277,7 @@ def _spelled(name: bytes, written: bytes) -> bytes:
     return name.lower() if written.islower() else name
 
 
-def _charge(usage: Usage, ns: int, calls: int, together: int) -> None:
+def _charge(usage: CommandUsage, ns: int, calls: int, together: int) -> None:
     """Add calls that took `ns` nanoseconds. They ran among `together` calls that were timed as one."""
     if together > 1:
         usage.share(ns, calls)

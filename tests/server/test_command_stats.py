@@ -8,7 +8,7 @@ import pytest
 
 from ironkv.replication.batch import Batch
 from ironkv.server.command_stats import CommandStats
-from ironkv.state.commands.command_usage import Usage
+from ironkv.state.commands.command_usage import CommandUsage
 from ironkv.state.commands.table import TABLE
 from tests.node.virtual import Client, Maker
 
@@ -50,7 +50,7 @@ def stats(client: Client) -> CommandStats:
     return client.node.server.command_stats
 
 
-def counted(usage: Usage) -> tuple[int, int, int]:
+def counted(usage: CommandUsage) -> tuple[int, int, int]:
     return usage.count, usage.shared, usage.ns
 
 

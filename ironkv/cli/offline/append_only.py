@@ -22,7 +22,7 @@ from ironkv.state.commands.table import Args, find
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.rdb import append_only, file
 from ironkv.state.rdb.corrupt import Corrupt, Truncated
-from ironkv.state.rdb.reader import Source
+from ironkv.state.rdb.reader import ByteSource
 from ironkv.state.tables import feature_level
 
 _HEAD_BYTES: Final = 4096
@@ -44,7 +44,7 @@ def is_append_only(path: Path) -> bool:
 
 
 class AppendOnlyReading:
-    """Contents of an append-only directory or file. It has the attributes of `state.rdb.file.Reading`."""
+    """Contents of an append-only directory or file. It has the attributes of `state.rdb.file.RdbReader`."""
 
     def __init__(
         self, path: Path, on_unsupported: Callable[[file.UnsupportedKey], object] | None, report: Report
@@ -79,7 +79,7 @@ class AppendOnlyReading:
         self.libraries = [library.text for library in keyspace.libraries]
         self.keys = sum(map(len, keyspace.used()))
 
-    def __iter__(self) -> Iterator[file.Item]:
+    def __iter__(self) -> Iterator[file.RdbKey]:
         return items(self._machine.keyspace)
 
     def _advance(self, offset: int) -> None:
@@ -92,7 +92,7 @@ class AppendOnlyReading:
         self._database = self._machine.keyspace.database(0)
         is_rdb = stream.read(len(file.MAGIC)) in (file.MAGIC, file.VALKEY_MAGIC[: len(file.MAGIC)])
         stream.seek(0)
-        source = self._load(stream) if is_rdb else Source(more=stream.read)
+        source = self._load(stream) if is_rdb else ByteSource(more=stream.read)
         end = source.offset
         try:
             for end, commands in append_only.complete(source):
@@ -107,7 +107,7 @@ class AppendOnlyReading:
             raise Corrupt(f"at byte {source.offset}: {error}") from None
         self.offset = before + size
 
-    def _load(self, stream: BinaryIO) -> Source:
+    def _load(self, stream: BinaryIO) -> ByteSource:
         """Load the RDB file at the beginning, and return the rest."""
         reading = file.read(stream, self._on_unsupported)
         keyspace = self._machine.keyspace

@@ -20,14 +20,14 @@ from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.output import Report
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.rdb import file
-from ironkv.state.rdb.file import Item
+from ironkv.state.rdb.file import RdbKey
 from ironkv.state.rdb.values import FORMATS, VERSION, VERSION_FIELDS, VERSION_MAX, VERSION_VALKEY
 
 
-def items(keyspace: Keyspace) -> Iterator[Item]:
+def items(keyspace: Keyspace) -> Iterator[RdbKey]:
     """Yield every key that has not expired at the state's own time."""
     for key in key_listing.keys(keyspace):
-        yield Item(key.database, key.name, key.value, key.deadline_ms)
+        yield RdbKey(key.database, key.name, key.value, key.deadline_ms)
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -121,7 +121,7 @@ def run(options: argparse.Namespace) -> int:
     return 0
 
 
-def _reported(keyspace: Keyspace, report: Report) -> Iterator[Item]:
+def _reported(keyspace: Keyspace, report: Report) -> Iterator[RdbKey]:
     total = sum(db.key_count() for db in keyspace.used())
     for number, item in enumerate(items(keyspace)):
         report("writing the file", number / total)

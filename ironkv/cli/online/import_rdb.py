@@ -33,7 +33,7 @@ from ironkv.state.rdb.corrupt import Corrupt, Unsupported
 SHOWN_MAX: Final = 100
 """Maximum skipped keys that are listed. All are counted."""
 
-Contents: TypeAlias = file.Reading | AppendOnlyReading
+Contents: TypeAlias = file.RdbReader | AppendOnlyReading
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -108,7 +108,7 @@ def _opened(options: argparse.Namespace, skipped: Skipped, report: Report) -> It
 
 def _items(
     options: argparse.Namespace, contents: Contents, report: Report, keys: Callable[[], int]
-) -> Iterator[file.Item]:
+) -> Iterator[file.RdbKey]:
     """Yield the keys and show the progress. `keys` returns how many are in."""
     size = 0 if options.file is None else options.file.stat().st_size
     for number, item in enumerate(contents):

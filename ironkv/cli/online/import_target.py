@@ -220,7 +220,7 @@ class Import:
         """Function libraries that were loaded."""
         self._cluster = cluster
         self._replace = replace
-        self._batch: list[tuple[file.Item, bytes]] = []
+        self._batch: list[tuple[file.RdbKey, bytes]] = []
         """Keys with their payloads, all of the database `_db`."""
         self._size = 0
         self._db = 0
@@ -232,7 +232,7 @@ class Import:
         """Number of keys that are in the cluster."""
         return self.written + self.there_already
 
-    def add(self, item: file.Item) -> None:
+    def add(self, item: file.RdbKey) -> None:
         """Add a key to the batch, and send the batch if it is full. Raises Refused."""
         if item.deadline_ms is not None and item.deadline_ms <= 0:
             self.expired += 1
@@ -291,7 +291,7 @@ class Import:
         if there:
             self.different += len(self._without_equal(there))
 
-    def _without_equal(self, batch: list[tuple[file.Item, bytes]]) -> list[tuple[file.Item, bytes]]:
+    def _without_equal(self, batch: list[tuple[file.RdbKey, bytes]]) -> list[tuple[file.RdbKey, bytes]]:
         """Count the keys that are in the cluster as they are in the file, and return the others."""
         questions = [[name, item.key] for item, _ in batch for name in (b"DUMP", b"PEXPIRETIME")]
         replies = self._cluster.run(self._db, questions)
@@ -304,7 +304,7 @@ class Import:
         self._compares_first = 2 * len(others) < len(batch)
         return others
 
-    def _add_in_parts(self, item: file.Item) -> None:
+    def _add_in_parts(self, item: file.RdbKey) -> None:
         """Build a large key under a temporary name, then rename it, so that no part of it is seen alone."""
         while True:
             held, deadline, there = self._cluster.run(
@@ -321,7 +321,7 @@ class Import:
                 self.written += 1
                 return
 
-    def _write_in_parts(self, item: file.Item) -> None:
+    def _write_in_parts(self, item: file.RdbKey) -> None:
         name = temporary_name(item.key)
         end = [[b"RENAME" if self._replace else b"RENAMENX", name, item.key]]
         if item.deadline_ms is not None:
@@ -339,7 +339,7 @@ def temporary_name(key: bytes) -> bytes:
     return b"%b{%b}%b" % (TEMPORARY, tag, key)
 
 
-def _is_same(item: file.Item, held: object, deadline: object) -> bool:
+def _is_same(item: file.RdbKey, held: object, deadline: object) -> bool:
     """Return whether a key's DUMP and PEXPIRETIME show the value and the deadline of the file."""
     if not isinstance(held, bytes) or deadline != (-1 if item.deadline_ms is None else item.deadline_ms):
         return False

@@ -11,7 +11,7 @@ from ironkv.resp.replies import Reply, Verbatim
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
-from ironkv.state.commands.admin.latency import EVENTS, Event
+from ironkv.state.commands.admin.latency import EVENTS, LatencyEvent
 from ironkv.state.commands.table import Args, Command, every
 
 
@@ -98,7 +98,7 @@ class LatencyMonitor(Feature):
         }
 
 
-def _graph(name: str, event: Event, now_s: int) -> str:
+def _graph(name: str, event: LatencyEvent, now_s: int) -> str:
     samples = list(event.samples)[-80:]
     low = min(ms for _, ms in samples)
     high = max(ms for _, ms in samples)
@@ -120,7 +120,7 @@ def _age(seconds: int) -> str:
     return f"{max(seconds, 0)}s"
 
 
-def _diagnosis(name: str, event: Event) -> str:
+def _diagnosis(name: str, event: LatencyEvent) -> str:
     spikes = [ms for _, ms in event.samples]
     count = "1 spike" if len(spikes) == 1 else f"{len(spikes)} spikes"
     mean = sum(spikes) / len(spikes)

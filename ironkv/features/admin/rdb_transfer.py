@@ -74,7 +74,7 @@ class RdbTransfer:
         self._options = options
         self._full_resync = full_resync
         self._mark = secrets.token_hex(MARK_BYTES).encode()
-        self._writer: file.Writer | None = None
+        self._writer: file.RdbWriter | None = None
         """Writer of the file, once it has begun."""
         self._manifest: Manifest | None = None
         self._owned = b""
@@ -163,7 +163,9 @@ class RdbTransfer:
             self._send(f"+FULLRESYNC {self._server.run_id} {index}\r\n".encode())
         self._send(b"$EOF:%b\r\n" % self._mark)
         aux = {"redis-ver": "7.2.0", "redis-bits": "64", "ctime": str(int(self._scheduler.wall_ms() / 1000))}
-        self._writer = file.Writer(self._encoded.append, aux | {"ironkv-index": str(index)}, self._version())
+        self._writer = file.RdbWriter(
+            self._encoded.append, aux | {"ironkv-index": str(index)}, self._version()
+        )
 
     def _version(self) -> int:
         """Return the RDB version of the file. The protocol has no way to warn the client, so the log does."""

@@ -25,7 +25,7 @@ from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports
 from ironkv.server.server import Fields, Server
 from ironkv.server.states import State
-from ironkv.state.commands.table import Args, Refused, meant_by
+from ironkv.state.commands.table import Args, RejectedName, meant_by
 
 SETTINGS: Final = (
     "limits.rate_limit_address_commands",
@@ -155,7 +155,8 @@ class RateLimits(Feature):
         self.limited_bytes += size * refused // len(requests)
         error = CommandError(LIMITED)
         return requests[:allowed] + [
-            each if _is_always_admitted(each) else Refused.because(error, each) for each in requests[allowed:]
+            each if _is_always_admitted(each) else RejectedName.because(error, each)
+            for each in requests[allowed:]
         ]
 
     def _admit_of_proxy(self, client: Client, requests: list[Args], size: int) -> list[Args]:
@@ -168,7 +169,7 @@ class RateLimits(Feature):
                 self.charge(client, Allowance.PROXY)
                 admitted.append(args)
             else:
-                admitted.append(Refused.because(CommandError(LIMITED), args))
+                admitted.append(RejectedName.because(CommandError(LIMITED), args))
         count = len(admitted)
         if count == len(requests):
             return admitted

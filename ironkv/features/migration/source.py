@@ -333,7 +333,7 @@ class SourceLink:
                 )
             return data
 
-        reading = file.Reading(cast(BinaryIO, _TransferFile(more)))
+        reading = file.RdbReader(cast(BinaryIO, _TransferFile(more)))
         try:
             count = self._give_keys(reading)
         except Corrupt as error:
@@ -354,7 +354,7 @@ class SourceLink:
         self._wait_until_applied()  # the first ACK says that the cluster has all keys
         return database
 
-    def _give_keys(self, reading: file.Reading) -> int:
+    def _give_keys(self, reading: file.RdbReader) -> int:
         """Pass on all keys and return their number. Raises Corrupt, Unusable."""
         total = count = size = memory = 0
         parts: list[Any] = []

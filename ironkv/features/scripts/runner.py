@@ -33,10 +33,10 @@ from ironkv.state.commands.scripting import redis_call
 from ironkv.state.commands.scripting.call_stats import CallStats
 from ironkv.state.commands.scripting.redis_call import (
     Abandoned,
+    ActivityRecorder,
     Context,
     EndOfRun,
     PassedOn,
-    ScriptActivity,
     carry_out_write,
 )
 from ironkv.state.commands.table import Args, Command, find
@@ -128,7 +128,7 @@ class Runner:
     def __init__(
         self,
         server: Server,
-        activity: ScriptActivity,
+        activity: ActivityRecorder,
         authorizer: Authorizer,
         pubsub: PubSub,
         monitors: Monitors,

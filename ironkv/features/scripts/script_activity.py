@@ -57,7 +57,7 @@ class ClusterAccess(NamedTuple):
 
 
 class ScriptActivity:
-    """Record of the running script. Implements `state.commands.scripting.redis_call.ScriptActivity`.
+    """Record of the running script. Implements `state.commands.scripting.redis_call.ActivityRecorder`.
 
     The thread that runs Lua calls `begin` and `end`, and `alive` in between.
     """

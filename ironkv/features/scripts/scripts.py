@@ -26,7 +26,7 @@ from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.commands.scripting.eval import asks_to_debug, lua
 from ironkv.state.commands.scripting.fcall import needs_no_log
 from ironkv.state.commands.scripting.function_libraries import ENGINE
-from ironkv.state.commands.scripting.redis_call import ScriptActivity
+from ironkv.state.commands.scripting.redis_call import ActivityRecorder
 from ironkv.state.commands.table import READ, WRITE, Args, Command
 from ironkv.state.keyspace.draft import Draft
 from ironkv.state.keyspace.keyspace import ExpiryNotLogged
@@ -56,7 +56,7 @@ class Scripts(Feature):
     def __init__(
         self,
         server: Server,
-        activity: ScriptActivity,
+        activity: ActivityRecorder,
         authorizer: Authorizer,
         pubsub: PubSub,
         monitors: Monitors,

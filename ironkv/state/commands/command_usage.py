@@ -5,7 +5,7 @@ from __future__ import annotations
 from ironkv.histogram import SMALL, Histogram, bucket_of
 
 
-class Usage(Histogram):
+class CommandUsage(Histogram):
     """Histogram of microseconds per call, with counters."""
 
     __slots__ = ("failed", "ns", "rejected", "shared", "unfinished")

@@ -319,7 +319,7 @@ def hpexpiretime(db: Database, args: Args, now_ms: int) -> Reply:
 # -- values and deadlines together
 
 
-class _Options(NamedTuple):
+class _FieldOptions(NamedTuple):
     """The arguments that HSETEX and HGETEX share."""
 
     expiry: Expiry | None
@@ -340,7 +340,7 @@ _CONDITIONS_OF_HSETEX: Final = {
 
 def _parse_options(
     args: Args, name: str, no_time: bytes, width: int, conditions: dict[bytes, str]
-) -> _Options:
+) -> _FieldOptions:
     """Parse options and the fields, in any order. Raises CommandError.
 
     `no_time` is the option that excludes an expiry time, and `width` the number of words for each field.
@@ -381,7 +381,7 @@ def _parse_options(
         at += 1
     if not words:
         raise CommandError(NO_FIELDS)
-    return _Options(expiry, flags, words, level)
+    return _FieldOptions(expiry, flags, words, level)
 
 
 def _until(deadline_ms: int, fields: int) -> Args:

@@ -29,7 +29,7 @@ from ironkv.errors import OUT_OF_MEMORY, CommandError, Fault, NotAvailable
 from ironkv.resp.quoting import c_text
 from ironkv.resp.replies import Reply
 from ironkv.state import slots
-from ironkv.state.commands.command_usage import Usage
+from ironkv.state.commands.command_usage import CommandUsage
 from ironkv.state.commands.traits import Traits
 
 if TYPE_CHECKING:
@@ -71,7 +71,7 @@ Fills: TypeAlias = Callable[[Args, int, Collection[Key]], Filled]
 F = TypeVar("F", bound=Handler)
 
 
-class Refused(bytes):
+class RejectedName(bytes):
     """Placeholder for the name of a rejected request. `find` raises its error.
 
     So a rejected request takes the path of every other request, and its error reply comes in order.
@@ -93,7 +93,7 @@ class Refused(bytes):
 class WrongArity(CommandError):
     """A request has the wrong number of arguments. It counts as rejected when the client gets this reply."""
 
-    def __init__(self, text: str, usage: Usage) -> None:
+    def __init__(self, text: str, usage: CommandUsage) -> None:
         super().__init__(text)
         self.usage = usage
 
@@ -228,7 +228,7 @@ class Command(Traits):
         """Whether scripts may call this READ or WRITE without special rules. It is no container."""
         self.handler = self.timed = handler
         """`timed` is `handler`, or a wrapper that times each call of a heavy command."""
-        self.usage = Usage()
+        self.usage = CommandUsage()
         """Statistics of this node since its start or the last CONFIG RESETSTAT."""
         self.keys = keys
         self.has_one_key = keys == ONE_KEY and find_keys is None
@@ -479,7 +479,7 @@ def find(args: Args) -> Command:
     name = args[0]
     command = TABLE.get(name) or TABLE.get(name.upper())
     if command is None:
-        if type(name) is Refused:
+        if type(name) is RejectedName:
             raise name.error
         raise CommandError(_unknown(name, args[1:]))
     if command.subcommands and len(args) > 1:

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from ironkv.state.rdb.corrupt import Corrupt, Truncated
-from ironkv.state.rdb.reader import Source
+from ironkv.state.rdb.reader import ByteSource
 
 _LINE_MAX: Final = 1024
 _ARGUMENTS_MAX: Final = 1 << 25
@@ -45,7 +45,7 @@ def parts(manifest: str) -> list[str]:
     return [name for _, name in sorted(found)]
 
 
-def commands(source: Source) -> Iterator[list[bytes]]:
+def commands(source: ByteSource) -> Iterator[list[bytes]]:
     """Yield the commands. Raises Truncated if the last one is incomplete, and Corrupt."""
     while not source.is_at_end():
         line = source.line(_LINE_MAX)
@@ -69,7 +69,7 @@ def _number(line: bytes, mark: bytes) -> int:
     return int(digits)
 
 
-def complete(source: Source) -> Iterator[tuple[int, list[list[bytes]]]]:
+def complete(source: ByteSource) -> Iterator[tuple[int, list[list[bytes]]]]:
     """Yield (offset of the end, commands) for each command or transaction that is complete.
 
     Raises Truncated if the last one is not, and Corrupt.

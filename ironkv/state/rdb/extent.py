@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from ironkv.state.rdb import streams, values
 from ironkv.state.rdb.corrupt import Corrupt
-from ironkv.state.rdb.reader import Source
+from ironkv.state.rdb.reader import ByteSource
 
 _LENGTH: Final = rb"(?:[\x00-\x3f]|[\x40-\x7f].|\x80.{4}|\x81.{8})"
 _compressed_strings: Final = re.compile(
@@ -40,20 +40,20 @@ def extent(payload: bytes) -> Extent:
     if payload[:1] == b"\0" and payload[1:2] != b"\xc3":
         return Extent(size, 1, 0)
     for match in _compressed_strings(payload):
-        header = Source(match[1])
+        header = ByteSource(match[1])
         packed = header.length()
         unpacked = header.length()
         if packed <= len(payload) - match.end() and unpacked <= 132 * packed:
             size = size + unpacked
             compressed = compressed + packed
     try:
-        elements = _elements(Source(payload), size, len(payload))
+        elements = _elements(ByteSource(payload), size, len(payload))
     except Corrupt:
         elements = size // 2
     return Extent(size, min(elements, 3 * size), min(compressed, len(payload)))
 
 
-def _elements(source: Source, size: int, payload_size: int) -> int:
+def _elements(source: ByteSource, size: int, payload_size: int) -> int:
     """Return the number of elements of a value whose strings have at most `size` bytes. Raises Corrupt."""
     kind = source.byte()
     if kind == values.STRING:
@@ -77,7 +77,7 @@ def _elements(source: Source, size: int, payload_size: int) -> int:
     return count + (payload_size - source.offset) // 2 if is_stream else count  # the rest are its groups
 
 
-def _listpack_elements(source: Source) -> int:
+def _listpack_elements(source: ByteSource) -> int:
     """Skip a string, and return the number of elements that reading it as a listpack may create."""
     head, size = source.skip_string(6)
     count = int.from_bytes(head[4:6], "little")

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, BinaryIO, Final, NamedTuple
 from ironkv.state.rdb.checksum import crc64
 from ironkv.state.rdb.corrupt import Corrupt, Empty, Unsupported
 from ironkv.state.rdb.payload import KEY_METADATA, LIBRARY, LIBRARY_BEFORE_7
-from ironkv.state.rdb.reader import CHUNK, Source
+from ironkv.state.rdb.reader import CHUNK, ByteSource
 from ironkv.state.rdb.values import VERSION, VERSION_VALKEY, encode, module_name
 from ironkv.state.rdb.versions import (
     READABLE,
@@ -55,7 +55,7 @@ _SELECT = 0xFE
 _END = 0xFF
 
 
-class Item(NamedTuple):
+class RdbKey(NamedTuple):
     """One key of a file."""
 
     db: int
@@ -73,7 +73,7 @@ class UnsupportedKey(NamedTuple):
     """Name of the type, such as `an array`."""
 
 
-class Reading:
+class RdbReader:
     """An RDB file that is being read. It can be iterated once. Raises Corrupt with offset and reason."""
 
     def __init__(
@@ -83,7 +83,7 @@ class Reading:
 
         Without it, such a key is an error.
         """
-        self._source = Source(more=stream.read)
+        self._source = ByteSource(more=stream.read)
         self._on_unsupported = on_unsupported
         self.version = 0
         """RDB version. This and the following attributes are valid from the first key on."""
@@ -109,7 +109,7 @@ class Reading:
         """Descriptions of the details of keys that IronKV cannot hold, so far."""
         return self._source.dropped
 
-    def __iter__(self) -> Iterator[Item]:
+    def __iter__(self) -> Iterator[RdbKey]:
         source = self._source
         try:
             self._read_head()
@@ -126,14 +126,14 @@ class Reading:
         except Corrupt as error:
             raise type(error)(f"at byte {source.offset}: {error}") from None
 
-    def _read_key(self, kind: int) -> Item | None:
+    def _read_key(self, kind: int) -> RdbKey | None:
         """Read a key and its value. Return None if it was skipped."""
         deadline_ms = self._deadline_ms
         self._deadline_ms = None
         self._source.unpacked = 0
         key = self._source.string()
         try:
-            return Item(self._db, key, self._values.read(kind, self._source), deadline_ms)
+            return RdbKey(self._db, key, self._values.read(kind, self._source), deadline_ms)
         except Empty:
             self.empty_keys += 1
         except Unsupported as error:
@@ -153,7 +153,7 @@ class Reading:
         self._values = ValueReader(self.version, clamps=True)
 
     @property
-    def source(self) -> Source:
+    def source(self) -> ByteSource:
         """The data after the end of the file: some append-only files begin with an RDB file."""
         return self._source
 
@@ -216,20 +216,20 @@ class Reading:
         self._values.read_template(self._source)
 
 
-_BETWEEN_KEYS: Final[dict[int, Callable[[Reading], None]]] = {
-    LIBRARY: Reading._library,
-    LIBRARY_BEFORE_7: Reading._library_before_7,
-    _MODULE: Reading._module,
-    _SLOT: Reading._slot,
-    KEY_METADATA: Reading._metadata,
-    _TEMPLATE: Reading._template,
-    _IDLE: Reading._idle,
-    _FREQUENCY: Reading._frequency,
-    _AUX: Reading._aux,
-    _RESIZE: Reading._resize,
-    _EXPIRE_MS: Reading._expire_ms,
-    _EXPIRE_S: Reading._expire_s,
-    _SELECT: Reading._select,
+_BETWEEN_KEYS: Final[dict[int, Callable[[RdbReader], None]]] = {
+    LIBRARY: RdbReader._library,
+    LIBRARY_BEFORE_7: RdbReader._library_before_7,
+    _MODULE: RdbReader._module,
+    _SLOT: RdbReader._slot,
+    KEY_METADATA: RdbReader._metadata,
+    _TEMPLATE: RdbReader._template,
+    _IDLE: RdbReader._idle,
+    _FREQUENCY: RdbReader._frequency,
+    _AUX: RdbReader._aux,
+    _RESIZE: RdbReader._resize,
+    _EXPIRE_MS: RdbReader._expire_ms,
+    _EXPIRE_S: RdbReader._expire_s,
+    _SELECT: RdbReader._select,
 }
 
 
@@ -242,9 +242,9 @@ def _version_of(head: bytes) -> int:
     return -1
 
 
-def read(stream: BinaryIO, on_unsupported: Callable[[UnsupportedKey], object] | None = None) -> Reading:
-    """Read a file. The result yields its keys as `Item`s. See `Reading`."""
-    return Reading(stream, on_unsupported)
+def read(stream: BinaryIO, on_unsupported: Callable[[UnsupportedKey], object] | None = None) -> RdbReader:
+    """Read a file. The result yields its keys as `RdbKey`s. See `RdbReader`."""
+    return RdbReader(stream, on_unsupported)
 
 
 def verify(stream: BinaryIO) -> None:
@@ -279,7 +279,7 @@ def write(
     libraries. `version` is 10 to 12, or 80. Redis 7.0 and Valkey can read 10, only Redis 7.4 and later 12,
     and only Valkey 9 and later 80.
     """
-    writer = Writer(stream.write, aux or {}, version)
+    writer = RdbWriter(stream.write, aux or {}, version)
     for library in libraries:
         writer.add_library(library)
     for item in items:
@@ -288,7 +288,7 @@ def write(
     return writer.keys
 
 
-class Writer:
+class RdbWriter:
     """An RDB file that is being written. It buffers up to `CHUNK` bytes and the newest key."""
 
     def __init__(

@@ -14,7 +14,7 @@ from typing import Final
 
 from ironkv.state.rdb.checksum import crc64
 from ironkv.state.rdb.corrupt import Corrupt
-from ironkv.state.rdb.reader import Source
+from ironkv.state.rdb.reader import ByteSource
 from ironkv.state.rdb.values import HASH_VALKEY, VERSION, encode, version_for
 from ironkv.state.rdb.versions import ValueReader, is_readable, skip_key_metadata
 from ironkv.state.rdb.writer import string
@@ -68,7 +68,7 @@ def load(payload: bytes, *, clamps: bool = False) -> Value:
 
     For `clamps`, see `values.hash_of_valkey`.
     """
-    source = Source(payload[:-_FOOTER])
+    source = ByteSource(payload[:-_FOOTER])
     values = ValueReader(_version_of(payload), clamps=clamps)
     kind = source.byte()
     if kind == KEY_METADATA and not values.is_valkey:
@@ -85,7 +85,7 @@ def load_libraries(payload: bytes) -> Iterator[bytes]:
 
     Raises Corrupt, in Redis's words.
     """
-    source = Source(payload[:-_FOOTER])
+    source = ByteSource(payload[:-_FOOTER])
     while not source.is_at_end():
         kind = source.byte()
         if kind == LIBRARY_BEFORE_7:

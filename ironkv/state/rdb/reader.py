@@ -39,7 +39,7 @@ _LZF_RATIO: Final = 132
 """Maximum size of a string per compressed byte: three bytes can produce 264."""
 
 
-class Source:
+class ByteSource:
     """Data that is read sequentially. All methods raise Corrupt if the data is truncated or invalid."""
 
     __slots__ = ("_at", "_data", "_more", "_passed", "_passed_crc", "dropped", "unpacked")

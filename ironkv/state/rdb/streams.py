@@ -16,10 +16,10 @@ from typing import Final
 
 from ironkv.state.rdb import listpack
 from ironkv.state.rdb.corrupt import Corrupt
-from ironkv.state.rdb.reader import Source
+from ironkv.state.rdb.reader import ByteSource
 from ironkv.state.rdb.writer import INT64, length, string
 from ironkv.state.types.stream_blocks import HALF_MAX, Block, Entries, Id, id_of, signed
-from ironkv.state.types.stream_groups import Group, Held
+from ironkv.state.types.stream_groups import ConsumerGroup, Held
 from ironkv.state.types.streams import Stream
 from ironkv.state.types.values import is_int64
 
@@ -84,7 +84,7 @@ def _listpack_of(block: Block) -> bytes:
     return listpack.framed(parts)
 
 
-def _group(group: Group, kind: int) -> Iterator[bytes]:
+def _group(group: ConsumerGroup, kind: int) -> Iterator[bytes]:
     yield _id(group.last_id)
     yield length(group.entries_read & HALF_MAX)
     yield length(len(group.pending))
@@ -102,7 +102,7 @@ def _group(group: Group, kind: int) -> Iterator[bytes]:
 # -- reading
 
 
-def read(source: Source, kind: int) -> Stream:
+def read(source: ByteSource, kind: int) -> Stream:
     """Read a stream of type `kind`. Raises Corrupt."""
     stream = Stream()
     stream.entries = Entries.of_blocks(_blocks(source))
@@ -117,7 +117,7 @@ def read(source: Source, kind: int) -> Stream:
         raise Corrupt("a stream has an entry after its last id")
     for _ in range(source.length()):
         name = source.string()
-        group = Group(_read_id(source), 0)
+        group = ConsumerGroup(_read_id(source), 0)
         group.entries_read = stream.count_up_to(group.last_id) if kind == PLAIN else signed(source.length())
         if name in stream.groups:
             raise Corrupt("a stream has two groups of the same name")
@@ -128,7 +128,7 @@ def read(source: Source, kind: int) -> Stream:
     return stream
 
 
-def _skip_producers(source: Source) -> None:
+def _skip_producers(source: ByteSource) -> None:
     """Skip what XADD IDMP needs, which IronKV does not have.
 
     These are a duration, a maximum, the producers and two counts. A producer has a name, and message ids with
@@ -144,12 +144,12 @@ def _skip_producers(source: Source) -> None:
     source.length(), source.length()
 
 
-def _read_id(source: Source) -> Id:
+def _read_id(source: ByteSource) -> Id:
     ms = source.length()
     return id_of(ms, source.length())
 
 
-def _blocks(source: Source) -> list[Block]:
+def _blocks(source: ByteSource) -> list[Block]:
     blocks: list[Block] = []
     top = -1
     for _ in range(source.length()):
@@ -218,7 +218,7 @@ def _words(items: Iterator[bytes], count: int) -> list[bytes]:
     return [next(items) for _ in range(count)]
 
 
-def _read_group(source: Source, kind: int, group: Group) -> None:
+def _read_group(source: ByteSource, kind: int, group: ConsumerGroup) -> None:
     pending: dict[Id, tuple[int, int]] = {}
     count = source.length()
     for _ in range(count):

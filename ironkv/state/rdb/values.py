@@ -12,7 +12,7 @@ from typing import Final, NoReturn
 
 from ironkv.state.rdb import intset, listpack, streams, ziplist
 from ironkv.state.rdb.corrupt import Corrupt, Empty
-from ironkv.state.rdb.reader import Source
+from ironkv.state.rdb.reader import ByteSource
 from ironkv.state.rdb.writer import DOUBLE, INT64, length, string
 from ironkv.state.tables import encoding_limits
 from ironkv.state.types.field_expiry import DEADLINE_MAX, Deadlines, ExpiringHash, LiveFields
@@ -195,7 +195,7 @@ _ENCODERS: Final[dict[type, Callable[..., bytes]]] = {
 # -- reading
 
 
-def decode(kind: int, source: Source) -> Value:
+def decode(kind: int, source: ByteSource) -> Value:
     """Read a value with the type number `kind`. Raises Corrupt."""
     decoder = DECODERS.get(kind)
     if decoder is None:
@@ -203,11 +203,11 @@ def decode(kind: int, source: Source) -> Value:
     return decoder(source)
 
 
-def _list_of(source: Source) -> List:
+def _list_of(source: ByteSource) -> List:
     return _list([source.string() for _ in range(source.count())])
 
 
-def _list_of_ziplist(source: Source) -> List:
+def _list_of_ziplist(source: ByteSource) -> List:
     return _list(_some(ziplist.read(source.string())))
 
 
@@ -218,7 +218,7 @@ def _list(items: Sequence[bytes], nodes: int = 1) -> List:
     return List.rebuilt(b"listpack" if is_small else b"quicklist", items)
 
 
-def _quicklist(source: Source) -> List:
+def _quicklist(source: ByteSource) -> List:
     items: list[bytes] = []
     nodes = 0
     for _ in range(source.count()):
@@ -228,7 +228,7 @@ def _quicklist(source: Source) -> List:
     return _list(_some(items), nodes)
 
 
-def _quicklist_2(source: Source) -> List:
+def _quicklist_2(source: ByteSource) -> List:
     items: list[bytes] = []
     nodes = 0
     for _ in range(source.count()):
@@ -248,7 +248,7 @@ def _quicklist_2(source: Source) -> List:
     return _list(_some(items), nodes)
 
 
-def _set_of(source: Source) -> Set:
+def _set_of(source: ByteSource) -> Set:
     count = source.count()
     members = [source.string() for _ in range(count)]
     _all_different(members)
@@ -260,32 +260,32 @@ def _set_of(source: Source) -> Set:
     return new
 
 
-def _set_of_intset(source: Source) -> Set:
+def _set_of_intset(source: ByteSource) -> Set:
     members = intset.read(source.string())
     return Set.rebuilt(INTSET if len(members) <= encoding_limits.active.set_integers else HASHTABLE, members)
 
 
-def _set_of_listpack(source: Source) -> Set:
+def _set_of_listpack(source: ByteSource) -> Set:
     members = _some(listpack.read(source.string()))
     _all_different(members)
     return Set.rebuilt(LISTPACK if len(members) <= encoding_limits.active.set_entries else HASHTABLE, members)
 
 
-def _hash_of(source: Source) -> Hash:
+def _hash_of(source: ByteSource) -> Hash:
     words = [source.string() for _ in range(2 * source.count())]
     return _hash(words, max(map(len, words)))
 
 
-def _hash_of_zipmap(source: Source) -> Hash:
+def _hash_of_zipmap(source: ByteSource) -> Hash:
     words = _some(ziplist.read_zipmap(source.string()))
     return _hash(words, max(map(len, words)))
 
 
-def _hash_of_ziplist(source: Source) -> Hash:
+def _hash_of_ziplist(source: ByteSource) -> Hash:
     return _hash(_some(ziplist.read(source.string())))
 
 
-def _hash_of_listpack(source: Source) -> Hash:
+def _hash_of_listpack(source: ByteSource) -> Hash:
     return _hash(_some(listpack.read(source.string())))
 
 
@@ -301,7 +301,7 @@ def _hash(words: list[bytes], longest: int = 0) -> Hash:
     return Hash.from_pieces(b"listpack" if is_small else b"hashtable", words)
 
 
-def _hash_of_fields(source: Source) -> Hash:
+def _hash_of_fields(source: ByteSource) -> Hash:
     first = source.milliseconds()
     words: list[bytes] = []
     deadlines: dict[bytes, int] = {}
@@ -315,7 +315,7 @@ def _hash_of_fields(source: Source) -> Hash:
     return _with_deadlines(_hash(words, max(map(len, words))), deadlines)
 
 
-def _hash_of_fields_listpack(source: Source) -> Hash:
+def _hash_of_fields_listpack(source: ByteSource) -> Hash:
     source.milliseconds()
     items = _some(listpack.read(source.string()))
     if len(items) % 3:
@@ -331,7 +331,7 @@ def _hash_of_fields_listpack(source: Source) -> Hash:
     )
 
 
-def hash_of_valkey(source: Source, *, clamps: bool = False) -> Hash:
+def hash_of_valkey(source: ByteSource, *, clamps: bool = False) -> Hash:
     """Read a hash of Valkey 9: each field with its value and its deadline, or -1 for none.
 
     Valkey allows later deadlines than Redis and IronKV. If `clamps`, they become `DEADLINE_MAX`, in the year
@@ -359,11 +359,11 @@ def _with_deadlines(hash_: Hash, deadlines: dict[bytes, int]) -> Hash:
     return new
 
 
-def _zset_of_texts(source: Source) -> SortedSet:
+def _zset_of_texts(source: ByteSource) -> SortedSet:
     return _zset([(source.string(), source.double_text()) for _ in range(source.count())])
 
 
-def _zset_of_doubles(source: Source) -> SortedSet:
+def _zset_of_doubles(source: ByteSource) -> SortedSet:
     return _zset([(source.string(), source.double()) for _ in range(source.count())])
 
 
@@ -372,11 +372,11 @@ def _zset(scored: list[Scored]) -> SortedSet:
     return SortedSet.of(scored)
 
 
-def _zset_of_ziplist(source: Source) -> SortedSet:
+def _zset_of_ziplist(source: ByteSource) -> SortedSet:
     return _zset_of_words(ziplist.read(source.string()))
 
 
-def _zset_of_listpack(source: Source) -> SortedSet:
+def _zset_of_listpack(source: ByteSource) -> SortedSet:
     return _zset_of_words(listpack.read(source.string()))
 
 
@@ -399,7 +399,7 @@ def _are_scored(scored: list[Scored]) -> None:
         raise Corrupt("a score is not a number")
 
 
-def _module(source: Source) -> NoReturn:
+def _module(source: ByteSource) -> NoReturn:
     raise Corrupt(f"a value of the module {module_name(source.length())} cannot be read")
 
 
@@ -413,7 +413,7 @@ def module_name(number: int) -> str:
     return "".join(_MODULE_LETTERS[number >> shift & 63] for shift in range(58, 9, -6))
 
 
-def _streams_of(kind: int) -> Callable[[Source], Stream]:
+def _streams_of(kind: int) -> Callable[[ByteSource], Stream]:
     return lambda source: streams.read(source, kind)
 
 
@@ -434,8 +434,8 @@ def _all_different(words: list[bytes]) -> None:
         raise Corrupt("a value has the same element twice")
 
 
-DECODERS: Final[dict[int, Callable[[Source], Value]]] = {
-    STRING: Source.string,
+DECODERS: Final[dict[int, Callable[[ByteSource], Value]]] = {
+    STRING: ByteSource.string,
     LIST: _list_of,
     SET: _set_of,
     ZSET: _zset_of_texts,

@@ -16,7 +16,7 @@ from typing import Final
 
 from ironkv.state.rdb import listpack
 from ironkv.state.rdb.corrupt import Corrupt, Unsupported
-from ironkv.state.rdb.reader import Source
+from ironkv.state.rdb.reader import ByteSource
 from ironkv.state.rdb.values import (
     DECODERS,
     HASH_VALKEY,
@@ -62,7 +62,7 @@ class ValueReader:
         self._templates: dict[int, list[bytes]] = {}
         """Field names by number of the template."""
 
-    def read(self, kind: int, source: Source) -> Value:
+    def read(self, kind: int, source: ByteSource) -> Value:
         """Read a value of type `kind`. Raises Empty, Unsupported, Corrupt."""
         if self.is_valkey and kind == HASH_VALKEY:
             return hash_of_valkey(source, clamps=self._clamps)
@@ -86,12 +86,12 @@ class ValueReader:
             return self._read_templated_hash(kind, source)
         return decode(kind, source)
 
-    def read_template(self, source: Source) -> None:
+    def read_template(self, source: ByteSource) -> None:
         """Read a template, which later hashes refer to."""
         number = source.length()
         self._templates[number] = [source.string() for _ in range(source.length())]
 
-    def _read_templated_hash(self, kind: int, source: Source) -> Value:
+    def _read_templated_hash(self, kind: int, source: ByteSource) -> Value:
         if kind == _TEMPLATE_ARRAY_REF:
             fields = self._template(source.length())
         elif kind != _TEMPLATE_LISTPACK_REF:
@@ -112,7 +112,7 @@ class ValueReader:
         return self._templates[number]
 
 
-def _read_fields(source: Source) -> list[bytes]:
+def _read_fields(source: ByteSource) -> list[bytes]:
     """Read the field names of a hash: as a listpack after 0, or one by one after 1."""
     form = source.length()
     if form == 0:
@@ -122,7 +122,7 @@ def _read_fields(source: Source) -> list[bytes]:
     raise Corrupt(f"{form} is not a format of field names")
 
 
-def skip_module_data(source: Source) -> None:
+def skip_module_data(source: ByteSource) -> None:
     """Skip data of a module: values, each after a code for its type, up to a 0."""
     while kind := source.length():
         if kind in (1, 2):
@@ -135,7 +135,7 @@ def skip_module_data(source: Source) -> None:
             raise Corrupt(f"{kind} is not an opcode of module data")
 
 
-def skip_key_metadata(source: Source) -> None:
+def skip_key_metadata(source: ByteSource) -> None:
     """Skip what modules have attached to the next key: for each of them 4 bytes, then its data."""
     for _ in range(source.length()):
         source.dropped.add("data that modules have attached to keys")
@@ -143,7 +143,7 @@ def skip_key_metadata(source: Source) -> None:
         skip_module_data(source)
 
 
-def _skip_array(source: Source) -> None:
+def _skip_array(source: ByteSource) -> None:
     """Skip an array: number of elements, position for the next one, then index, type and element."""
     count = source.length()
     if source.length():

@@ -44,7 +44,7 @@ _SPREADING: Final = (
 _GATHERING: Final = (*((width // 2, mask) for width, mask in _SPREADING[::-1]), (16, 0x00000000FFFFFFFF))
 
 
-class Point(NamedTuple):
+class GeoPoint(NamedTuple):
     """A position in degrees."""
 
     longitude: float
@@ -52,7 +52,7 @@ class Point(NamedTuple):
 
 
 Place: TypeAlias = tuple[float, float]
-"""A `Point`, or a plain pair of its numbers, which takes less time to make."""
+"""A `GeoPoint`, or a plain pair of its numbers, which takes less time to make."""
 
 
 class Area(NamedTuple):
@@ -127,9 +127,9 @@ def cell_of(point: Place, step: int = STEPS) -> Cell:
     return Cell(_spread(int(latitude)) | _spread(int(longitude)) << 1, step)
 
 
-def point_of(score: float) -> Point:
+def point_of(score: float) -> GeoPoint:
     """Return the center of a score's cell. Any score is valid, because other sorted sets may hold any."""
-    return Point(*places_of([unsigned(score)])[0])
+    return GeoPoint(*places_of([unsigned(score)])[0])
 
 
 def places_of(scores: Sequence[float]) -> list[Place]:
@@ -266,7 +266,7 @@ class Circle(NamedTuple):
         """The circle enlarged by more than any error of a distance."""
         return Circle(_wider(self.radius))
 
-    def within(self, center: Point, places: Sequence[Place], by: ModuleType = math) -> dict[int, float]:
+    def within(self, center: GeoPoint, places: Sequence[Place], by: ModuleType = math) -> dict[int, float]:
         """Return the distances in metres of the places that are inside, by their index."""
         radius = self.radius
         return {at: metres for at, metres in enumerate(distances(center, places, by)) if metres <= radius}
@@ -288,7 +288,7 @@ class Box(NamedTuple):
         """The box enlarged by more than any error of a distance."""
         return Box(_wider(self.half_width), _wider(self.half_height))
 
-    def within(self, center: Point, places: Sequence[Place], by: ModuleType = math) -> dict[int, float]:
+    def within(self, center: GeoPoint, places: Sequence[Place], by: ModuleType = math) -> dict[int, float]:
         """Return the distances in metres of the places that are inside, by their index."""
         half_width, half_height = self
         west = center[0] * _RADIAN
@@ -312,7 +312,7 @@ _AROUND: Final = ((0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-
 
 
 @recent(16)  # the estimate of a search needs them, and then the search
-def covering(shape: Shape, center: Point) -> Sequence[Cell]:
+def covering(shape: Shape, center: GeoPoint) -> Sequence[Cell]:
     """Return cells that together cover a shape: the center's own cell first, each cell once."""
     bounds = _bounds(shape, center)
     step = _step_for(shape.reach, center.latitude)
@@ -338,7 +338,7 @@ def covering(shape: Shape, center: Point) -> Sequence[Cell]:
     return cells
 
 
-def _bounds(shape: Shape, center: Point) -> Area:
+def _bounds(shape: Shape, center: GeoPoint) -> Area:
     """Return the area that contains a shape. Its width is that of the side nearer to the pole."""
     height = shape.half_height / EARTH_RADIUS_M / _RADIAN
     edge = center.latitude - height if center.latitude < 0 else center.latitude + height

@@ -83,7 +83,7 @@ _UP: Final = {shift: bytes(byte << shift & 255 for byte in range(256)) for shift
 _DOWN: Final = {shift: bytes(byte >> shift for byte in range(256)) for shift in (2, 4)}
 
 
-class Corrupt(CommandError):
+class CorruptHyperLogLog(CommandError):
     """A sparse HyperLogLog with runs that do not cover all registers."""
 
     def __init__(self) -> None:
@@ -163,7 +163,7 @@ class Sparse:
         """Raise a register to at least `value`, and return whether it was lower.
 
         Return None if the result needs the dense format: `value` does not fit into a run, or the runs do not
-        fit into `sparse_max` bytes. Raises Corrupt.
+        fit into `sparse_max` bytes. Raises CorruptHyperLogLog.
         """
         if value > _VALUE_MAX:
             return None
@@ -191,7 +191,7 @@ class Sparse:
 def _locate(body: bytes, index: int) -> tuple[int, int, int, int]:
     """Find the run with a register -> (its start, its stop, its registers before and after that one).
 
-    Registers are spread evenly, so a few leaps lead close to it. Raises Corrupt.
+    Registers are spread evenly, so a few leaps lead close to it. Raises CorruptHyperLogLog.
     """
     start = 0
     leap = len(body) * index // REGISTERS
@@ -214,7 +214,7 @@ def _locate(body: bytes, index: int) -> tuple[int, int, int, int]:
             start = stop
             index = index - length
     except IndexError:
-        raise Corrupt from None
+        raise CorruptHyperLogLog from None
 
 
 def _run_start(body: bytes, position: int) -> int:
@@ -287,7 +287,10 @@ class HyperLogLog:
         self._registers: Dense | Sparse = Dense(body) if value[4] == DENSE else Sparse(body)
 
     def raise_to(self, index: int, value: int) -> bool:
-        """Raise a register to at least `value`, and return whether it was lower. Raises Corrupt."""
+        """Raise a register to at least `value`, and return whether it was lower.
+
+        Raises CorruptHyperLogLog.
+        """
         if isinstance(self._registers, Sparse):
             done = self._registers.raise_to(index, value, self._sparse_max)
             if done is not None:
@@ -297,11 +300,14 @@ class HyperLogLog:
         return self._registers.raise_to(index, value)
 
     def add(self, element: bytes) -> bool:
-        """Add an element, and return whether a register changed. Raises Corrupt."""
+        """Add an element, and return whether a register changed. Raises CorruptHyperLogLog."""
         return self.raise_to(*register_of(element))
 
     def merge(self, values: bytes) -> None:
-        """Raise all registers to these values, none of which is lower than its register. Raises Corrupt."""
+        """Raise all registers to these values, none of which is lower than its register.
+
+        Raises CorruptHyperLogLog.
+        """
         if isinstance(self._registers, Sparse):
             present = _spread(self._registers.encoded())
             higher = (int.from_bytes(values) ^ int.from_bytes(present)).to_bytes(REGISTERS)
@@ -313,7 +319,7 @@ class HyperLogLog:
             self._registers = Dense(_packed(values))
 
     def become_dense(self) -> None:
-        """Convert to the dense format. Raises Corrupt."""
+        """Convert to the dense format. Raises CorruptHyperLogLog."""
         if isinstance(self._registers, Sparse):
             self._registers = Dense(_packed(_spread(self._registers.encoded())))
             self._header = self._header[:4] + bytes((DENSE,)) + self._header[5:]
@@ -328,7 +334,7 @@ class HyperLogLog:
 
 
 def registers(value: bytes) -> bytes:
-    """Return the registers of a HyperLogLog. Raises Corrupt."""
+    """Return the registers of a HyperLogLog. Raises CorruptHyperLogLog."""
     body = value[HEADER:]
     return _unpacked(body) if value[4] == DENSE else _spread(body)
 
@@ -358,7 +364,7 @@ def greater(one: bytes, other: bytes) -> bytes:
 def _spread(body: bytes) -> bytes:
     runs = _runs_of(body)
     if sum(map(_length, runs)) != REGISTERS:
-        raise Corrupt
+        raise CorruptHyperLogLog
     return b"".join([_SHORT_RUNS.get(run) or bytes(_length(run)) for run in runs])
 
 
@@ -393,7 +399,7 @@ def _either(one: bytes, other: bytes) -> bytes:
 
 
 def cardinality(value: bytes) -> int:
-    """Return the approximate number of elements that were added. Raises Corrupt."""
+    """Return the approximate number of elements that were added. Raises CorruptHyperLogLog."""
     if not value[HEADER - 1] & _STALE:
         return int.from_bytes(value[8:HEADER], "little")
     return _recent_cardinality(value) if len(value) <= DENSE_SIZE else estimate(registers(value))
@@ -411,7 +417,7 @@ def with_cardinality(value: bytes, count: int) -> bytes:
 
 
 def estimate(values: bytes) -> int:
-    """Estimate the number of elements from the registers. Raises Corrupt."""
+    """Estimate the number of elements from the registers. Raises CorruptHyperLogLog."""
     size = float(REGISTERS)
     counts = []
     for value in range(_RUN_MAX + 1):  # few registers are left after the first values
@@ -423,7 +429,7 @@ def estimate(values: bytes) -> int:
         total = (total + counts[value]) * 0.5
     total += size * _sigma(counts[0] / size)
     if not total:  # values that no hash produces
-        raise Corrupt
+        raise CorruptHyperLogLog
     return floor(_ALPHA * size * size / total + 0.5)
 
 

@@ -43,7 +43,7 @@ COPIES_MAX: Final = 256
 """Maximum copies that are kept for reads."""
 
 
-class _Form(NamedTuple):
+class _PackedForm(NamedTuple):
     """A type with one of its encodings."""
 
     number: int
@@ -54,7 +54,7 @@ class _Form(NamedTuple):
 
 
 _FORMS: Final = [
-    _Form(number, *each)
+    _PackedForm(number, *each)
     for number, each in enumerate(
         (
             (Hash, b"listpack", 2),

@@ -1,8 +1,8 @@
 """Consumer groups of a stream: which consumer received which entry and has not acknowledged it yet.
 
 Invariants between two commands
-    C1  an id is pending for exactly one consumer of the group: `Group.pending` names the consumer, and the
-        consumer's `ids` are exactly those that name it
+    C1  an id is pending for exactly one consumer of the group: `ConsumerGroup.pending` names the consumer,
+        and the consumer's `ids` are exactly those that name it
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ class Pending:
             self.deliveries = deliveries
 
 
-class Group:
+class ConsumerGroup:
     """A consumer group: its consumers share the entries of a stream."""
 
     __slots__ = ("consumers", "entries_read", "last_id", "pending")
@@ -154,9 +154,9 @@ class Group:
         pending.consumer.ids.remove(id_)
         return True
 
-    def fork(self) -> Group:
+    def fork(self) -> ConsumerGroup:
         """Return an equal group that may change while this one does not."""
-        new = Group(self.last_id, self.entries_read)
+        new = ConsumerGroup(self.last_id, self.entries_read)
         consumers = new.consumers = layered_by_key(self.consumers, Consumer.copy)
 
         def copied(pending: Pending) -> Pending:
@@ -165,8 +165,8 @@ class Group:
         new.pending = OverlaySortedDict(self.pending, copied)
         return new
 
-    def copy(self) -> Group:
-        new = Group(self.last_id, self.entries_read)
+    def copy(self) -> ConsumerGroup:
+        new = ConsumerGroup(self.last_id, self.entries_read)
         for name, consumer in self.consumers.items():
             new.add_consumer(name, consumer.seen_ms).active_ms = consumer.active_ms
         new.hold_all(self.all_held())

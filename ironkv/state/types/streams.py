@@ -29,7 +29,7 @@ from ironkv.state.types.stream_blocks import (
     id_of,
     signed,
 )
-from ironkv.state.types.stream_groups import UNKNOWN, Group, Held
+from ironkv.state.types.stream_groups import UNKNOWN, ConsumerGroup, Held
 
 _BLOCK, _GROUP, _CONSUMER, _PENDING = range(4)
 
@@ -43,7 +43,7 @@ class Stream:
 
     def __init__(self) -> None:
         self.entries = Entries()
-        self.groups: dict[bytes, Group] = {}
+        self.groups: dict[bytes, ConsumerGroup] = {}
         self.last_id: Id = 0
         """The highest id that an entry ever had, or that XSETID set."""
         self.max_deleted: Id = 0
@@ -61,9 +61,9 @@ class Stream:
         return self._with(self.entries.copy(), {name: group.copy() for name, group in self.groups.items()})
 
     def fork(self) -> Self:
-        return self._with(self.entries.fork(), layered_by_key(self.groups, Group.fork))
+        return self._with(self.entries.fork(), layered_by_key(self.groups, ConsumerGroup.fork))
 
-    def _with(self, entries: Entries, groups: dict[bytes, Group]) -> Self:
+    def _with(self, entries: Entries, groups: dict[bytes, ConsumerGroup]) -> Self:
         """Return an equal stream that holds these entries and groups."""
         new = self.__class__.__new__(self.__class__)
         new.entries = entries
@@ -73,7 +73,7 @@ class Stream:
         new.added = self.added
         return new
 
-    def groups_in_order(self) -> list[tuple[bytes, Group]]:
+    def groups_in_order(self) -> list[tuple[bytes, ConsumerGroup]]:
         """Return the groups by name, as Redis lists them."""
         return sorted(self.groups.items())
 
@@ -126,7 +126,7 @@ class Stream:
 
     # -- progress of a group (streamEstimateDistanceFromFirstEverEntry and related functions)
 
-    def pass_on(self, group: Group, id_: Id, level: int = AS_REDIS_8) -> None:
+    def pass_on(self, group: ConsumerGroup, id_: Id, level: int = AS_REDIS_8) -> None:
         """Record that a group received the entry after its last one. `level` is the feature level."""
         if level < AS_REDIS_8:
             is_next = not (self.max_deleted >= self.entries.first() and self._has_gaps_from(id_))
@@ -138,7 +138,7 @@ class Stream:
             group.entries_read = self.count_up_to(id_)
         group.last_id = id_
 
-    def lag(self, group: Group) -> int | None:
+    def lag(self, group: ConsumerGroup) -> int | None:
         """Return the number of entries that a group has not read yet, or None if it is unknown."""
         if not self.added or not self.entries:
             return 0
@@ -201,7 +201,7 @@ class Stream:
                 self.entries.add_block(Block.from_parts(*parts))
             elif kind == _GROUP:
                 name, ms, sequence, entries_read = parts
-                self.groups[name] = Group(id_of(ms, sequence), entries_read)
+                self.groups[name] = ConsumerGroup(id_of(ms, sequence), entries_read)
             elif kind == _CONSUMER:
                 name, consumer, seen_ms, active_ms = parts
                 self.groups[name].add_consumer(consumer, seen_ms).active_ms = active_ms
@@ -223,7 +223,7 @@ class _GroupImage(NamedTuple):
     held: Callable[[], Iterator[Held]]
 
     @classmethod
-    def of(cls, name: bytes, group: Group, held: Callable[[], Iterator[Held]]) -> _GroupImage:
+    def of(cls, name: bytes, group: ConsumerGroup, held: Callable[[], Iterator[Held]]) -> _GroupImage:
         rows: list[list[Any]] = [[_GROUP, name, *_halves(group.last_id), group.entries_read]]
         rows += ([_CONSUMER, name, each.name, each.seen_ms, each.active_ms] for each in group.in_order())
         return cls(name, rows, held)

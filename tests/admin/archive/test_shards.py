@@ -64,9 +64,9 @@ def assert_whole(into: Mapping[str, Path], before: Mapping[bytes, int], after: M
 
 
 def import_keys(node: Node, path: Path) -> None:
-    items = [file.Item(0, b"key:%d" % number, b"v", None) for number in range(KEYS)]
+    items = [file.RdbKey(0, b"key:%d" % number, b"v", None) for number in range(KEYS)]
     with path.open("wb") as out:
-        file.write(out, [*items, file.Item(0, b"large", bytes(range(100)), None)])
+        file.write(out, [*items, file.RdbKey(0, b"large", bytes(range(100)), None)])
     assert ironkv("import", path, "-p", node.port, "--json").json["written"] == KEYS + 1
 
 

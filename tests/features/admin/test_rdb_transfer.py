@@ -44,7 +44,7 @@ def _values(node: VirtualNode) -> dict[tuple[int, bytes], Any]:
     }
 
 
-def _file_of(client: Client) -> file.Reading:
+def _file_of(client: Client) -> file.RdbReader:
     """Return the file that a client has received completely."""
     sent = bytes(client.transport.sent)
     _, _, body = sent.partition(b"$EOF:")

@@ -17,8 +17,8 @@ from ironkv.state.types.geohash import (
     Box,
     Cell,
     Circle,
+    GeoPoint,
     Place,
-    Point,
     cell_of,
     covering,
     distance,
@@ -45,8 +45,8 @@ def test_random_commands_reply_as_in_redis(oracle: Oracle, sequence: list[Args],
     answers_agree(oracle, sequence, proto)
 
 
-def _anywhere(rng: Random) -> Point:
-    return Point(rng.uniform(-180, 180), rng.uniform(-85, 85))
+def _anywhere(rng: Random) -> GeoPoint:
+    return GeoPoint(rng.uniform(-180, 180), rng.uniform(-85, 85))
 
 
 @pytest.mark.parametrize("seed", range(5))
@@ -57,7 +57,7 @@ def test_searches_find_every_place_within_the_radius(seed: int) -> None:
     for number, place in enumerate(places):
         local.do(f"GEOADD a {place.longitude!r} {place.latitude!r} {number}")
     for _ in range(40):
-        center = Point(rng.uniform(-150, 150), rng.uniform(-60, 60))
+        center = GeoPoint(rng.uniform(-150, 150), rng.uniform(-60, 60))
         metres = 10 ** rng.uniform(4, 6)
         found = local.do(
             f"GEOSEARCH a FROMLONLAT {center.longitude!r} {center.latitude!r} BYRADIUS {metres!r} M"
@@ -68,8 +68,8 @@ def test_searches_find_every_place_within_the_radius(seed: int) -> None:
 
 
 def test_cells_continue_across_the_180th_meridian() -> None:
-    east = cell_of(Point(179.9, 10.0), 5)
-    west = cell_of(Point(-179.9, 10.0), 5)
+    east = cell_of(GeoPoint(179.9, 10.0), 5)
+    west = cell_of(GeoPoint(-179.9, 10.0), 5)
     assert east.neighbour(1, 0) == west
     assert west.neighbour(-1, 0) == east
     assert west.neighbour(-1, 0).neighbour(0, 1) == east.neighbour(0, 1)
@@ -77,7 +77,7 @@ def test_cells_continue_across_the_180th_meridian() -> None:
 
 @pytest.mark.parametrize("shape", [Circle(float("inf")), Circle(1e300), Box(float("inf"), float("inf"))])
 def test_infinite_areas_cover_the_whole_world(shape: Circle | Box) -> None:
-    ranges = sorted(cell.scores() for cell in covering(shape, Point(0.0, 0.0)))
+    ranges = sorted(cell.scores() for cell in covering(shape, GeoPoint(0.0, 0.0)))
     assert ranges[0][0] == 0
     assert ranges[-1][1] == 1 << 52
     assert all(before[1] == after[0] for before, after in pairwise(ranges))

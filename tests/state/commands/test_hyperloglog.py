@@ -69,7 +69,7 @@ def test_unpacking_reverses_packing() -> None:
 
 def test_impossible_register_values_are_rejected() -> None:
     dense = b"HYLL\0" + bytes(10) + b"\x80" + b"\xff" * (hyperloglog.DENSE_SIZE - 16)
-    with pytest.raises(hyperloglog.Corrupt):
+    with pytest.raises(hyperloglog.CorruptHyperLogLog):
         hyperloglog.cardinality(dense)
 
 
@@ -78,7 +78,7 @@ def test_truncated_runs_are_rejected_and_stay_unchanged() -> None:
     cut_off = b"HYLL\x01" + bytes(10) + b"\x80\x7f"
     local.reply([b"SET", b"a", cut_off])
     for args in ([b"PFADD", b"a", b"x"], [b"PFCOUNT", b"a"], [b"PFMERGE", b"b", b"a"]):
-        assert isinstance(local.reply(args), hyperloglog.Corrupt)
+        assert isinstance(local.reply(args), hyperloglog.CorruptHyperLogLog)
     assert local.do("PFADD a") == 0
     assert local.do("GET a") == cut_off
 

@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 from ironkv.cli.offline.append_only import AppendOnlyReading, is_append_only
 from ironkv.state.rdb import append_only, file
 from ironkv.state.rdb.corrupt import Corrupt
-from ironkv.state.rdb.reader import Source
+from ironkv.state.rdb.reader import ByteSource
 from tests.state.commands.local import Local
 from tests.state.commands.oracle import Oracle
 from tests.state.commands.wire import meaning
@@ -180,7 +180,7 @@ def test_invalid_file_is_refused_with_position_and_reason(tmp_path: Path, data: 
 )
 def test_random_commands_are_harmless(pieces: list[bytes]) -> None:
     with contextlib.suppress(Corrupt):
-        for _, commands in append_only.complete(Source(b"".join(pieces))):
+        for _, commands in append_only.complete(ByteSource(b"".join(pieces))):
             assert all(commands)
 
 

@@ -9,7 +9,7 @@ import pytest
 from ironkv.state.rdb import file
 from ironkv.state.rdb.checksum import crc64
 from ironkv.state.rdb.corrupt import Corrupt
-from ironkv.state.rdb.file import Item
+from ironkv.state.rdb.file import RdbKey
 
 KEY = b"\x00\x01k\x01v"
 
@@ -27,21 +27,21 @@ def test_checksum_equals_that_of_redis() -> None:
 @pytest.mark.parametrize(
     ("before", "expected"),
     [
-        (b"", Item(0, b"k", b"v", None)),
-        (b"\xfe\x03", Item(3, b"k", b"v", None)),
-        (b"\xfe\x03\xfb\x01\x00", Item(3, b"k", b"v", None)),
-        (b"\xfc" + (1_700_000_000_123).to_bytes(8, "little"), Item(0, b"k", b"v", 1_700_000_000_123)),
-        (b"\xfd" + (1_700_000_000).to_bytes(4, "little"), Item(0, b"k", b"v", 1_700_000_000_000)),
-        (b"\xf8\x40\xff", Item(0, b"k", b"v", None)),
-        (b"\xf9\xff", Item(0, b"k", b"v", None)),
-        (b"\xf5\x04code", Item(0, b"k", b"v", None)),
+        (b"", RdbKey(0, b"k", b"v", None)),
+        (b"\xfe\x03", RdbKey(3, b"k", b"v", None)),
+        (b"\xfe\x03\xfb\x01\x00", RdbKey(3, b"k", b"v", None)),
+        (b"\xfc" + (1_700_000_000_123).to_bytes(8, "little"), RdbKey(0, b"k", b"v", 1_700_000_000_123)),
+        (b"\xfd" + (1_700_000_000).to_bytes(4, "little"), RdbKey(0, b"k", b"v", 1_700_000_000_000)),
+        (b"\xf8\x40\xff", RdbKey(0, b"k", b"v", None)),
+        (b"\xf9\xff", RdbKey(0, b"k", b"v", None)),
+        (b"\xf5\x04code", RdbKey(0, b"k", b"v", None)),
         (
             b"\xf7\x01\x02\x05\x01\x07\x04" + bytes(8) + b"\x03" + bytes(4) + b"\x05\x01x\x00",
-            Item(0, b"k", b"v", None),
+            RdbKey(0, b"k", b"v", None),
         ),
     ],
 )
-def test_opcodes_before_a_key_are_read(before: bytes, expected: Item) -> None:
+def test_opcodes_before_a_key_are_read(before: bytes, expected: RdbKey) -> None:
     assert list(file.read(whole(before + KEY))) == [expected]
 
 

@@ -15,7 +15,7 @@ from ironkv.state.rdb import file, payload, reader
 from ironkv.state.rdb.checksum import crc64
 from ironkv.state.rdb.corrupt import Corrupt
 from ironkv.state.rdb.lzf import decompress
-from ironkv.state.rdb.reader import Source
+from ironkv.state.rdb.reader import ByteSource
 from ironkv.state.rdb.values import DECODERS, decode, encode
 from ironkv.state.rdb.writer import length
 from tests.state.commands.local import Local
@@ -100,7 +100,7 @@ def test_decompressed_strings_have_the_declared_size(data: bytes, size: int) -> 
 
 def test_huge_declared_size_is_refused_before_allocation() -> None:
     with pytest.raises(Corrupt, match="cannot be"):
-        Source(b"\xc3\x03\x81" + (2**60).to_bytes(8, "big") + b"\xe0\xff\x00").string()
+        ByteSource(b"\xc3\x03\x81" + (2**60).to_bytes(8, "big") + b"\xe0\xff\x00").string()
 
 
 def test_module_value_is_refused_with_the_module_s_name() -> None:
@@ -109,7 +109,7 @@ def test_module_value_is_refused_with_the_module_s_name() -> None:
     for letter in "ReJSON-RL":
         name = name << 6 | letters.index(letter)
     with pytest.raises(Corrupt, match="ReJSON-RL"):
-        decode(7, Source(b"\x81" + (name << 10 | 3).to_bytes(8, "big") + b"\0"))
+        decode(7, ByteSource(b"\x81" + (name << 10 | 3).to_bytes(8, "big") + b"\0"))
 
 
 @pytest.mark.parametrize(

@@ -16,7 +16,7 @@ from ironkv.cli.online import import_target
 from ironkv.cli.online.import_target import Cluster, Import, Refused
 from ironkv.errors import CommandError
 from ironkv.resp.replies import Status
-from ironkv.state.rdb.file import Item
+from ironkv.state.rdb.file import RdbKey
 from tests.state.commands.local import Local
 from tests.state.rdb.keys import making, seen
 
@@ -102,7 +102,7 @@ def _source(seed: int, count: int = 60) -> Local:
     return local
 
 
-def _import(nodes: Nodes, keys: list[Item], *, replace: bool = False) -> Import:
+def _import(nodes: Nodes, keys: list[RdbKey], *, replace: bool = False) -> Import:
     done = Import(Cluster(Way(nodes=nodes)), replace=replace)
     for item in keys:
         done.add(item)
@@ -156,7 +156,7 @@ def test_a_key_with_another_value_or_deadline_is_kept_or_replaced(
     nodes = Nodes()
     nodes.local.do("MSET a old c 3")
     nodes.local.do("SET b 2 PXAT 4102444800000")
-    keys = [Item(0, b"a", b"new", None), Item(0, b"b", b"2", None), Item(0, b"c", b"3", None)]
+    keys = [RdbKey(0, b"a", b"new", None), RdbKey(0, b"b", b"2", None), RdbKey(0, b"c", b"3", None)]
     done = _import(nodes, keys)
     assert (done.written, done.there_already, done.different) == (0, 1, 2)
     assert nodes.local.do("GET a") == b"old"

@@ -10,7 +10,7 @@ import pytest
 from ironkv.state.rdb import file, listpack
 from ironkv.state.rdb.checksum import crc64
 from ironkv.state.rdb.corrupt import Corrupt, Unsupported
-from ironkv.state.rdb.file import Item, UnsupportedKey
+from ironkv.state.rdb.file import RdbKey, UnsupportedKey
 from ironkv.state.rdb.writer import length, string
 from tests.state.commands.local import Local
 from tests.state.rdb.test_file import KEY, whole
@@ -51,7 +51,7 @@ def test_files_of_newer_versions_are_read(version: bytes) -> None:
     file.verify(data)
     data.seek(0)
     reading = file.read(data)
-    assert list(reading) == 2 * [Item(0, b"k", b"v", None)]
+    assert list(reading) == 2 * [RdbKey(0, b"k", b"v", None)]
     assert reading.version == int(version)
 
 
@@ -60,7 +60,7 @@ def test_files_of_valkey_9_are_read() -> None:
     file.verify(data)
     data.seek(0)
     reading = file.read(data)
-    assert list(reading) == [Item(0, b"k", b"v", None)]
+    assert list(reading) == [RdbKey(0, b"k", b"v", None)]
     assert reading.aux == {b"valkey-ver": b"9.0.0"}
 
 
@@ -85,7 +85,7 @@ def test_key_of_a_missing_type_is_refused_by_name_or_skipped(key: bytes, what: s
     ):
         list(file.read(whole(body, b"0015")))
     skipped: list[UnsupportedKey] = []
-    assert list(file.read(whole(body, b"0015"), skipped.append)) == 2 * [Item(2, b"k", b"v", None)]
+    assert list(file.read(whole(body, b"0015"), skipped.append)) == 2 * [RdbKey(2, b"k", b"v", None)]
     assert [(each.db, each.key) for each in skipped] == [(2, key[2:5])]
     assert what in skipped[0].what
 
@@ -105,7 +105,7 @@ def test_a_type_of_valkey_is_refused_in_a_file_of_redis() -> None:
 @pytest.mark.parametrize("name", EMPTY)
 def test_keys_without_elements_are_skipped(name: str) -> None:
     reading = file.read(whole(EMPTY[name] + KEY))
-    assert list(reading) == [Item(0, b"k", b"v", None)]
+    assert list(reading) == [RdbKey(0, b"k", b"v", None)]
     assert reading.empty_keys == 1
     body = EMPTY[name][:1] + EMPTY[name][3:]
     assert Local().ask([b"RESTORE", b"e", b"0", sealed(body)]) == b"-ERR Bad data format\r\n"

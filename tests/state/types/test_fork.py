@@ -27,7 +27,7 @@ from ironkv.state.types.overlay import OverlayDict, OverlayList, layered
 from ironkv.state.types.packing import readable
 from ironkv.state.types.sets import HASHTABLE, INTSET, LISTPACK, Set
 from ironkv.state.types.stream_blocks import ACKNOWLEDGED, DELETE_REFERENCES, Cut
-from ironkv.state.types.stream_groups import Group
+from ironkv.state.types.stream_groups import ConsumerGroup
 from ironkv.state.types.streams import Stream
 from ironkv.state.types.zsets import LexBound, SortedSet
 from tests.state.commands.compare import written_out
@@ -268,11 +268,11 @@ def _add(stream: Stream, number: int) -> None:
     stream.add(stream.last_id + 1 + number % 2, [b"f" if number % 5 else b"g", word(number)])
 
 
-def _group(stream: Stream, number: int) -> Group:
+def _group(stream: Stream, number: int) -> ConsumerGroup:
     """Return one of two groups, and create it if it is missing."""
     name = b"g%d" % (number % 2)
     if name not in stream.groups:
-        stream.groups[name] = Group(0, 0)
+        stream.groups[name] = ConsumerGroup(0, 0)
     group = stream.groups[name]
     for consumer in words(1, 2):
         if consumer not in group.consumers:
@@ -294,7 +294,7 @@ def _hold(stream: Stream, one: int, other: int) -> None:
     stream.pass_on(group, id_)
 
 
-def _consumers(group: Group) -> list[Any]:
+def _consumers(group: ConsumerGroup) -> list[Any]:
     return [(each.name, each.seen_ms, each.active_ms, [*each.ids]) for each in group.in_order()]
 
 

@@ -38,7 +38,7 @@ _has_password = re.compile(rb"[<>]").search
 _has_blank = re.compile(rb"[\t-\r \0]").search
 
 
-class Wrong(Exception):
+class InvalidRule(Exception):
     """Error for an invalid rule, with Redis's message."""
 
 
@@ -100,7 +100,7 @@ def changed(user: User, words: Iterable[bytes]) -> User:
     for word in words:
         try:
             user = _applied(user, word)
-        except Wrong as wrong:
+        except InvalidRule as wrong:
             raise CommandError(f"ERR Error in ACL SETUSER modifier '{decode_text(word)}': {wrong}") from None
     return user
 
@@ -129,7 +129,7 @@ def _applied(user: User, word: bytes) -> User:
         return _without_password(user, hashed(word[1:]) if word[:1] == b"<" else word[1:])
     if word[:1] == b"(":
         if word[-1:] != b")" or len(word) < 2:
-            raise Wrong(SYNTAX)
+            raise InvalidRule(SYNTAX)
         selector = Selector()
         for inner in split_words(word[1:-1]) or ():
             selector = _selected(selector, inner)
@@ -139,16 +139,16 @@ def _applied(user: User, word: bytes) -> User:
 
 def _with_password(user: User, password: bytes) -> User:
     if not _is_hash(password):
-        raise Wrong(NO_HASH)
+        raise InvalidRule(NO_HASH)
     known = user.passwords if password in user.passwords else (*user.passwords, password)
     return replace(user, nopass=False, passwords=known)
 
 
 def _without_password(user: User, password: bytes) -> User:
     if not _is_hash(password):
-        raise Wrong(NO_HASH)
+        raise InvalidRule(NO_HASH)
     if password not in user.passwords:
-        raise Wrong(NO_SUCH_PASSWORD)
+        raise InvalidRule(NO_SUCH_PASSWORD)
     return replace(user, passwords=tuple(known for known in user.passwords if known != password))
 
 
@@ -172,16 +172,16 @@ def _selected(selector: Selector, word: bytes) -> Selector:
         return _with_channel(selector, word[1:])
     if word[:1] in (b"+", b"-"):
         return replace(selector, commands=_with_command(selector.commands, word.lower()))
-    raise Wrong(SYNTAX)
+    raise InvalidRule(SYNTAX)
 
 
 def _with_keys(selector: Selector, word: bytes) -> Selector:
     if selector.all_keys:
-        raise Wrong(AFTER_ALL_KEYS)
+        raise InvalidRule(AFTER_ALL_KEYS)
     letters, tilde, pattern = word.partition(b"~")
     letters = letters.upper()
     if not tilde or letters not in (b"", b"%R", b"%W", b"%RW", b"%WR") or _has_blank(pattern):
-        raise Wrong(SYNTAX)
+        raise InvalidRule(SYNTAX)
     uses = READ * (b"R" in letters) | WRITE * (b"W" in letters) if letters else READ | WRITE
     keys = {known: flags for flags, known in selector.keys}
     keys[pattern] = keys.get(pattern, 0) | uses
@@ -190,9 +190,9 @@ def _with_keys(selector: Selector, word: bytes) -> Selector:
 
 def _with_channel(selector: Selector, pattern: bytes) -> Selector:
     if selector.all_channels:
-        raise Wrong(AFTER_ALL_CHANNELS)
+        raise InvalidRule(AFTER_ALL_CHANNELS)
     if _has_blank(pattern):
-        raise Wrong(SYNTAX)
+        raise InvalidRule(SYNTAX)
     return replace(selector, channels=tuple(dict.fromkeys((*selector.channels, pattern))))
 
 
@@ -201,7 +201,7 @@ def _with_command(commands: tuple[bytes, ...], word: bytes) -> tuple[bytes, ...]
     name = word[1:]
     if name[:1] == b"@":
         if decode_text(name[1:]) not in CATEGORIES:
-            raise Wrong(UNKNOWN)
+            raise InvalidRule(UNKNOWN)
     else:
         _check_name(word)
     kept = [known for known in commands if known[1:] != name and not known[1:].startswith(name + b"|")]
@@ -212,18 +212,20 @@ def _check_name(word: bytes) -> None:
     container, bar, rest = word[1:].partition(b"|")
     command = TABLE.get(container.upper())
     if command is None:
-        raise Wrong(UNKNOWN)
+        raise InvalidRule(UNKNOWN)
     if not bar:
         return
     if b"|" in rest:
-        raise Wrong(NO_SUBCOMMAND if rest.partition(b"|")[0].upper() in command.subcommands else UNKNOWN)
+        raise InvalidRule(
+            NO_SUBCOMMAND if rest.partition(b"|")[0].upper() in command.subcommands else UNKNOWN
+        )
     if command.subcommands:
         if rest and rest.upper() not in command.subcommands:
-            raise Wrong(UNKNOWN)
+            raise InvalidRule(UNKNOWN)
     elif word[:1] == b"-":  # rules can allow a single first argument, but not deny one
-        raise Wrong(UNKNOWN)
+        raise InvalidRule(UNKNOWN)
     if not rest:
-        raise Wrong(SYNTAX)
+        raise InvalidRule(SYNTAX)
 
 
 def matches(word: bytes, command: Command, args: list[bytes]) -> bool:

@@ -23,7 +23,7 @@ NAME_MAX: Final = 256
 
 
 @dataclass(slots=True)
-class Logged:
+class AclLogEntry:
     """Entry of ACL LOG."""
 
     id: int
@@ -43,7 +43,7 @@ class AclLog:
     """Recent denials on this node, newest first."""
 
     def __init__(self) -> None:
-        self.entries: list[Logged] = []
+        self.entries: list[AclLogEntry] = []
         self.maximum = 128
         """Maximum number of entries (acllog-max-len)."""
         self.denied = dict.fromkeys(Reason, 0)
@@ -63,7 +63,9 @@ class AclLog:
                 entry.client = client
                 self.entries.insert(0, self.entries.pop(index))
                 return
-        self.entries.insert(0, Logged(self._last_id, reason, context, what, user, client, now_ms, now_ms))
+        self.entries.insert(
+            0, AclLogEntry(self._last_id, reason, context, what, user, client, now_ms, now_ms)
+        )
         self._last_id += 1
         del self.entries[self.maximum :]
 

@@ -18,7 +18,7 @@ EVENTS: Final = {
 """Monitored events, with the cause and the next step for LATENCY DOCTOR."""
 
 
-class Event:
+class LatencyEvent:
     """Latency spikes of one event: the worst one of each second."""
 
     def __init__(self) -> None:
@@ -39,9 +39,9 @@ class Latencies:
     def __init__(self) -> None:
         self.min_ms = 0
         """Threshold in milliseconds; 0 records nothing (`latency.monitor_threshold_ms`)."""
-        self.events: dict[str, Event] = {}
+        self.events: dict[str, LatencyEvent] = {}
 
     def note(self, event: str, ms: float, at_s: float) -> None:
         """Record a duration if it reaches the threshold. `at_s` is the Unix time."""
         if self.min_ms and ms >= self.min_ms:
-            self.events.setdefault(event, Event()).note(int(at_s), int(ms))
+            self.events.setdefault(event, LatencyEvent()).note(int(at_s), int(ms))

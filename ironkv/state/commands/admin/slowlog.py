@@ -23,7 +23,7 @@ REDACTED: Final = b"(redacted)"
 _SECRET_SETTINGS: Final = frozenset({b"REQUIREPASS", b"MASTERAUTH", b"MASTERUSER"})
 
 
-class Logged(NamedTuple):
+class CommandLogEntry(NamedTuple):
     """An entry of a `CommandLog`."""
 
     number: int
@@ -42,7 +42,7 @@ class CommandLog:
     def __init__(self) -> None:
         self.minimum = NEVER
         """Minimum execution time in nanoseconds, or minimum size in bytes."""
-        self.entries: deque[Logged] = deque(maxlen=128)
+        self.entries: deque[CommandLogEntry] = deque(maxlen=128)
         """Newest first."""
         self._next = 0
 
@@ -54,7 +54,9 @@ class CommandLog:
 
     def note(self, args: Args, amount: int, at_s: float, address: str = "", name: bytes = b"") -> None:
         """Add a command. `at_s` is the Unix time."""
-        self.entries.appendleft(Logged(self._next, int(at_s), amount, shortened(args), address, name))
+        self.entries.appendleft(
+            CommandLogEntry(self._next, int(at_s), amount, shortened(args), address, name)
+        )
         self._next += 1
 
 

@@ -15,8 +15,8 @@ from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.types.geohash import (
     LATITUDE_MAX,
     LONGITUDE_MAX,
+    GeoPoint,
     Place,
-    Point,
     distance,
     places_of,
     scores_of,
@@ -35,9 +35,9 @@ def unit(word: bytes) -> float:
     return metres
 
 
-def point(longitude: bytes, latitude: bytes) -> Point:
+def point(longitude: bytes, latitude: bytes) -> GeoPoint:
     """Parse a place within the range of geohashes. Raises CommandError."""
-    place = Point(real(longitude), real(latitude))
+    place = GeoPoint(real(longitude), real(latitude))
     if abs(place.longitude) > LONGITUDE_MAX or abs(place.latitude) > LATITUDE_MAX:
         raise CommandError(f"ERR invalid longitude,latitude pair {place.longitude:f},{place.latitude:f}")
     return place

@@ -18,7 +18,7 @@ from ironkv.state.commands.sorted_sets.sorted_sets import zset_at
 from ironkv.state.commands.table import ONE_KEY, Args, Route, command
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.types import portable_math
-from ironkv.state.types.geohash import Box, Circle, Place, Point, Shape, covering, places_of, point_of
+from ironkv.state.types.geohash import Box, Circle, GeoPoint, Place, Shape, covering, places_of, point_of
 from ironkv.state.types.zsets import Scored, SortedSet
 
 SHOWING: Final = (b"WITHCOORD", b"WITHDIST", b"WITHHASH")
@@ -30,7 +30,7 @@ class Search:
     """The area of a search, and what to do with the result."""
 
     def __init__(self) -> None:
-        self.center: Point | bytes = b""
+        self.center: GeoPoint | bytes = b""
         """Coordinates, or a member that gives them."""
         self.shape: Shape | None = None
         self.unit_m = 1.0
@@ -164,7 +164,7 @@ def parse_georadiusbymember(args: Args) -> Search:
     return _parse_radius(args, args[2], 3)
 
 
-def _parse_radius(args: Args, center: Point | bytes, at: int) -> Search:
+def _parse_radius(args: Args, center: GeoPoint | bytes, at: int) -> Search:
     search = Search()
     search.center = center
     search.shape, search.unit_m = _circle(args[at], args[at + 1])
@@ -240,7 +240,7 @@ def _found(zset: SortedSet, search: Search, *, sure: bool) -> list[Found]:
     return found[: search.count] if search.count else found
 
 
-def _candidates(zset: SortedSet, shape: Shape, center: Point, portion: int) -> Iterator[list[Scored]]:
+def _candidates(zset: SortedSet, shape: Shape, center: GeoPoint, portion: int) -> Iterator[list[Scored]]:
     """Yield the members of the cells that cover the area, at most `portion` at a time."""
     for cell in covering(shape, center):
         low, high = map(zset.below_score, cell.scores())
@@ -249,7 +249,7 @@ def _candidates(zset: SortedSet, shape: Shape, center: Point, portion: int) -> I
 
 
 def _within(
-    scored: list[Scored], shape: Shape, center: Point, *, sure: bool
+    scored: list[Scored], shape: Shape, center: GeoPoint, *, sure: bool
 ) -> tuple[list[Scored], list[Place], dict[int, float]]:
     """Return members, their places, and by index the distances of those that are within the area."""
     places = places_of([score for _, score in scored])

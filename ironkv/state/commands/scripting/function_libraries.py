@@ -81,7 +81,7 @@ def _name_of(words: list[bytes]) -> bytes:
     return name
 
 
-class _Loading(NoCommands):
+class _LibraryLoad(NoCommands):
     """Caller of a library's code, which limits its duration."""
 
     def __init__(self, context: Context) -> None:
@@ -100,7 +100,9 @@ def _loaded(context: Context, db: Database, text: bytes, others: Libraries) -> L
     code = code_of(text)
     if code.name in others:
         raise library_exists(code.name)
-    found = run_watched(context, db, code.sha, eval.lua.functions, code.sha, code.source, _Loading(context))
+    found = run_watched(
+        context, db, code.sha, eval.lua.functions, code.sha, code.source, _LibraryLoad(context)
+    )
     if not found:
         raise CommandError("ERR No functions registered")
     return Library(code.name, text, tuple(map(Function.from_plain, found)))

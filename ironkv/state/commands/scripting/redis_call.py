@@ -73,12 +73,12 @@ class PassedOn(CommandError):
 
 
 STATE: Final = 0
-"""Index of the script's state in `ScriptActivity.memory`."""
+"""Index of the script's state in `ActivityRecorder.memory`."""
 IDLE, IN_LUA, IN_COMMAND = range(3)
 """States of the script. A command may take as long as it needs, but Lua must poll."""
 
 
-class ScriptActivity(Protocol):
+class ActivityRecorder(Protocol):
     """Observer of the running script, for the crash reporter (`features.scripts.script_activity`)."""
 
     memory: Any
@@ -92,7 +92,7 @@ class ScriptActivity(Protocol):
 
 
 class _NoActivity:
-    """Implements `ScriptActivity`."""
+    """Implements `ActivityRecorder`."""
 
     def __init__(self) -> None:
         self.memory = bytearray(1)
@@ -128,7 +128,7 @@ class ScriptEnv(Protocol):
 class Context(Struct):
     """Context of a run: its permissions and limits, and its effects, messages and counts."""
 
-    activity: ScriptActivity = NO_ACTIVITY
+    activity: ActivityRecorder = NO_ACTIVITY
     calls: CallStats = field(default_factory=CallStats)
     """Calls of this run and maybe of others, for INFO."""
     poll: Callable[[], None] = lambda: None

@@ -29,7 +29,7 @@ def _sum(total: float, score: float) -> float:
 
 
 def _count(total: float, score: float) -> float:
-    """Add like `_sum`. Each member scores 1 (see `Source.counts`)."""
+    """Add like `_sum`. Each member scores 1 (see `WeightedInput.counts`)."""
     return _sum(total, score)
 
 
@@ -41,7 +41,7 @@ AGGREGATES: Final[dict[bytes, Aggregate]] = {
 }
 
 
-class Options(NamedTuple):
+class CombineOptions(NamedTuple):
     """The options of all these commands. Each command allows some of them."""
 
     weights: list[float]
@@ -51,7 +51,7 @@ class Options(NamedTuple):
     """Maximum result of ZINTERCARD; 0 for no limit."""
 
 
-class Source(NamedTuple):
+class WeightedInput(NamedTuple):
     """A sorted set, a plain set or a missing key, and its weight."""
 
     value: SortedSet | Set | None
@@ -90,7 +90,7 @@ def _key_count(args: Args, index: int) -> int:
     return count
 
 
-def _parse_options(words: list[bytes], count: int, allowed: frozenset[bytes]) -> Options:
+def _parse_options(words: list[bytes], count: int, allowed: frozenset[bytes]) -> CombineOptions:
     """Parse the options that are `allowed`. Raises CommandError.
 
     [WEIGHTS weight ...] [AGGREGATE SUM | MIN | MAX | COUNT] [WITHSCORES] [LIMIT limit]
@@ -120,7 +120,7 @@ def _parse_options(words: list[bytes], count: int, allowed: frozenset[bytes]) ->
             aggregate = named
         else:
             limit = amount(rest[0], "ERR LIMIT can't be negative")
-    return Options(weights, aggregate, with_scores, limit)
+    return CombineOptions(weights, aggregate, with_scores, limit)
 
 
 def _weight(word: bytes) -> float:
@@ -148,7 +148,9 @@ def parse_zdiffstore(args: Args) -> None:
     _parse_options(args[3 + count :], count, NOTHING)
 
 
-def _gather(db: Database, args: Args, index: int, allowed: frozenset[bytes]) -> tuple[list[Source], Options]:
+def _gather(
+    db: Database, args: Args, index: int, allowed: frozenset[bytes]
+) -> tuple[list[WeightedInput], CombineOptions]:
     """Return the sources and the options. `index` is the index of `numkeys`.
 
     As in Redis, the keys are checked before the options.
@@ -157,7 +159,7 @@ def _gather(db: Database, args: Args, index: int, allowed: frozenset[bytes]) -> 
     values = [_set_at(db, key) for key in args[index + 1 : index + 1 + count]]
     options = _parse_options(args[index + 1 + count :], count, allowed)
     counts = options.aggregate is _count
-    return [Source(*pair, counts) for pair in zip(values, options.weights, strict=True)], options
+    return [WeightedInput(*pair, counts) for pair in zip(values, options.weights, strict=True)], options
 
 
 def _set_at(db: Database, key: bytes) -> Any:
@@ -175,7 +177,7 @@ def _weighted(score: float, weight: float) -> float:
     return product if product == product else 0.0  # infinity times 0
 
 
-def _union(sources: list[Source], aggregate: Aggregate) -> Scores:
+def _union(sources: list[WeightedInput], aggregate: Aggregate) -> Scores:
     # Redis starts with the smallest source. In another order, sums might be rounded differently.
     found: Scores = {}
     for source in sorted(sources, key=lambda source: source.size):
@@ -186,7 +188,7 @@ def _union(sources: list[Source], aggregate: Aggregate) -> Scores:
     return found
 
 
-def _inter(sources: list[Source], aggregate: Aggregate) -> Scores:
+def _inter(sources: list[WeightedInput], aggregate: Aggregate) -> Scores:
     smallest, *others = sorted(sources, key=lambda source: source.size)
     found: Scores = {}
     for member, score in smallest.scored():
@@ -201,7 +203,7 @@ def _inter(sources: list[Source], aggregate: Aggregate) -> Scores:
     return found
 
 
-def _diff(sources: list[Source], aggregate: Aggregate) -> Scores:
+def _diff(sources: list[WeightedInput], aggregate: Aggregate) -> Scores:
     first, *others = sources
     found: Scores = dict(first.scored())
     for other in others:
@@ -213,7 +215,7 @@ def _diff(sources: list[Source], aggregate: Aggregate) -> Scores:
     return found
 
 
-Combine = Callable[[list[Source], Aggregate], Scores]
+Combine = Callable[[list[WeightedInput], Aggregate], Scores]
 
 
 def _in_order(scores: Scores) -> list[tuple[bytes, float]]:

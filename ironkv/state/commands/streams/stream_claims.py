@@ -16,7 +16,7 @@ from ironkv.state.commands.streams.stream_reads import consumer_of
 from ironkv.state.commands.table import ONE_KEY, Args, Route, command
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.types.stream_blocks import Id
-from ironkv.state.types.stream_groups import Consumer, Group, Pending
+from ironkv.state.types.stream_groups import Consumer, ConsumerGroup, Pending
 from ironkv.state.types.streams import Stream
 
 ATTEMPTS: Final = 10
@@ -120,7 +120,7 @@ def xclaim(db: Database, args: Args, now_ms: int) -> Reply:
 
 
 def _claim(
-    stream: Stream, group: Group, consumer: Consumer, claim: Claim, id_: Id, now_ms: int, level: int
+    stream: Stream, group: ConsumerGroup, consumer: Consumer, claim: Claim, id_: Id, now_ms: int, level: int
 ) -> bool:
     """Transfer a pending entry to the consumer if the claim allows it, and tell whether it did.
 
@@ -225,7 +225,7 @@ def xautoclaim(db: Database, args: Args, now_ms: int) -> Reply:
     return [following, _claimed(stream, claimed, just_ids), list(map(id_text, deleted))]
 
 
-def _take(group: Group, consumer: Consumer, id_: Id, now_ms: int, level: int, *, again: bool) -> None:
+def _take(group: ConsumerGroup, consumer: Consumer, id_: Id, now_ms: int, level: int, *, again: bool) -> None:
     pending = group.pending[id_]
     group.hand_over(id_, pending, consumer)
     if again:

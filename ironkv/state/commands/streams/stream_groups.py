@@ -20,12 +20,12 @@ from ironkv.state.commands.streams.stream_ids import (
     parse_stop,
     stream_at,
 )
-from ironkv.state.commands.streams.streams import DELETED, KEPT, MISSING, Deletion, parse_deletion
+from ironkv.state.commands.streams.streams import DELETED, KEPT, MISSING, EntryDeletion, parse_deletion
 from ironkv.state.commands.table import ONE_KEY, SECOND, Args, Route, command
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.tables.feature_level import AS_REDIS_8
 from ironkv.state.types.stream_blocks import Id
-from ironkv.state.types.stream_groups import UNKNOWN, Group
+from ironkv.state.types.stream_groups import UNKNOWN, ConsumerGroup
 from ironkv.state.types.streams import Stream
 
 container(
@@ -61,12 +61,12 @@ def _stream_of(db: Database, key: bytes) -> Stream:
     return stream
 
 
-def _group_of(db: Database, key: bytes, name: bytes) -> tuple[Stream, Group]:
+def _group_of(db: Database, key: bytes, name: bytes) -> tuple[Stream, ConsumerGroup]:
     stream = _stream_of(db, key)
     return stream, named_group(stream, key, name)
 
 
-def named_group(stream: Stream, key: bytes, name: bytes) -> Group:
+def named_group(stream: Stream, key: bytes, name: bytes) -> ConsumerGroup:
     """Return a group of an existing stream. Raises CommandError."""
     group = stream.groups.get(name)
     if group is None:
@@ -134,7 +134,7 @@ def xgroup_create(db: Database, args: Args, now_ms: int) -> Reply:
     stream = _stream_of(db, key)
     if name in stream.groups:
         raise CommandError("BUSYGROUP Consumer Group name already exists")
-    stream.groups[name] = Group(
+    stream.groups[name] = ConsumerGroup(
         stream.last_id if last_id is None else last_id, _at_most_all(db, stream, entries_read)
     )
     db.notify(b"xgroup-create", key)
@@ -210,7 +210,7 @@ def xack(db: Database, args: Args, now_ms: int) -> Reply:
     return 0 if group is None else sum(map(group.release, ids))
 
 
-def parse_xackdel(args: Args) -> Deletion:
+def parse_xackdel(args: Args) -> EntryDeletion:
     """Parse the arguments of XACKDEL: `xackdel` shows them."""
     return parse_deletion(args[3:])
 
@@ -296,7 +296,7 @@ def xpending(db: Database, args: Args, now_ms: int) -> Reply:
     return _summary(group) if wanted is None else _listed(group, wanted, now_ms)
 
 
-def _summary(group: Group) -> Reply:
+def _summary(group: ConsumerGroup) -> Reply:
     """Return the number of pending entries, their lowest and highest id, and the number for each consumer."""
     ids = group.pending.keys()
     if not ids:
@@ -305,7 +305,7 @@ def _summary(group: Group) -> Reply:
     return [len(ids), id_text(ids[0]), id_text(ids[-1]), shares]
 
 
-def _listed(group: Group, wanted: Wanted, now_ms: int) -> Reply:
+def _listed(group: ConsumerGroup, wanted: Wanted, now_ms: int) -> Reply:
     """Return each entry's id, consumer, milliseconds since its delivery, and number of deliveries."""
     ids = group.pending
     if wanted.consumer is not None:

@@ -11,7 +11,7 @@ from ironkv.resp.replies import Reply
 from ironkv.state.commands.table import Args
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.types.stream_blocks import HALF_MAX, ID_MAX, Entry, Id, id_of
-from ironkv.state.types.stream_groups import Group
+from ironkv.state.types.stream_groups import ConsumerGroup
 from ironkv.state.types.streams import Stream
 
 TEXT_MAX: Final = 127
@@ -30,7 +30,7 @@ def stream_at(db: Database, key: bytes) -> Stream | None:
     raise WrongType
 
 
-def group_at(db: Database, key: bytes, name: bytes, where: str = "") -> tuple[Stream, Group]:
+def group_at(db: Database, key: bytes, name: bytes, where: str = "") -> tuple[Stream, ConsumerGroup]:
     """Return a stream and one of its groups. Raises CommandError if either is missing.
 
     `where` is appended to the error text.

@@ -15,7 +15,7 @@ from ironkv.state.commands.table import SECOND, Args, Route, command
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.types.rax_size import node_count
 from ironkv.state.types.stream_blocks import ID_MAX, signed
-from ironkv.state.types.stream_groups import NEVER, UNKNOWN, Consumer, Group
+from ironkv.state.types.stream_groups import NEVER, UNKNOWN, Consumer, ConsumerGroup
 from ironkv.state.types.streams import Stream
 
 FULL_COUNT: Final = 10
@@ -76,7 +76,7 @@ def xinfo_groups(db: Database, args: Args, now_ms: int) -> Reply:
     ]
 
 
-def _progress(stream: Stream, group: Group) -> dict[bytes, Any]:
+def _progress(stream: Stream, group: ConsumerGroup) -> dict[bytes, Any]:
     return {
         b"last-delivered-id": id_text(group.last_id),
         b"entries-read": None if group.entries_read == UNKNOWN else group.entries_read,
@@ -132,7 +132,7 @@ def _in_full(stream: Stream, count: int) -> dict[bytes, Any]:
     }
 
 
-def _consumer_in_full(group: Group, consumer: Consumer, maximum: int | None) -> dict[bytes, Any]:
+def _consumer_in_full(group: ConsumerGroup, consumer: Consumer, maximum: int | None) -> dict[bytes, Any]:
     found = ((id_, group.pending[id_]) for id_ in islice(consumer.ids, maximum))
     return {
         b"name": consumer.name,

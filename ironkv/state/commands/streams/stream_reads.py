@@ -26,7 +26,7 @@ from ironkv.state.commands.streams.stream_ids import (
 from ironkv.state.commands.table import ONE_KEY, Args, Route, command
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.types.stream_blocks import ID_MAX, Id
-from ironkv.state.types.stream_groups import Consumer, Group
+from ironkv.state.types.stream_groups import Consumer, ConsumerGroup
 from ironkv.state.types.streams import Stream
 
 NEW: Final = ID_MAX
@@ -323,7 +323,7 @@ def deliver(db: Database, request: ReadRequest, starts: list[Id], now_ms: int) -
     return found or None
 
 
-def consumer_of(db: Database, key: bytes, group: Group, name: bytes, now_ms: int) -> Consumer:
+def consumer_of(db: Database, key: bytes, group: ConsumerGroup, name: bytes, now_ms: int) -> Consumer:
     """Return the consumer with this name, and create it if it is new."""
     consumer = group.consumers.get(name)
     if consumer is None:
@@ -335,7 +335,7 @@ def consumer_of(db: Database, key: bytes, group: Group, name: bytes, now_ms: int
 
 def _claim_and_deliver(
     stream: Stream,
-    group: Group,
+    group: ConsumerGroup,
     consumer: Consumer,
     request: ReadRequest,
     idle_ms: int,
@@ -361,7 +361,7 @@ def _claim_and_deliver(
     ]
 
 
-def idle_entries(stream: Stream, group: Group, delivered_ms: int) -> Iterator[Id]:
+def idle_entries(stream: Stream, group: ConsumerGroup, delivered_ms: int) -> Iterator[Id]:
     """Yield pending entries that were delivered up to this time, the longest idle first.
 
     Entries that are no longer in the stream are left out.
@@ -372,7 +372,7 @@ def idle_entries(stream: Stream, group: Group, delivered_ms: int) -> Iterator[Id
 
 
 def _deliver_new(
-    stream: Stream, group: Group, consumer: Consumer, request: ReadRequest, now_ms: int, level: int
+    stream: Stream, group: ConsumerGroup, consumer: Consumer, request: ReadRequest, now_ms: int, level: int
 ) -> list[Reply]:
     entries = list(islice(stream.entries.between(group.last_id + 1, ID_MAX), request.maximum))
     for id_, _ in entries:
@@ -391,7 +391,13 @@ def _deliver_new(
 
 
 def _history(
-    stream: Stream, group: Group, consumer: Consumer, start: Id, maximum: int | None, now_ms: int, level: int
+    stream: Stream,
+    group: ConsumerGroup,
+    consumer: Consumer,
+    start: Id,
+    maximum: int | None,
+    now_ms: int,
+    level: int,
 ) -> Reply:
     """Return the consumer's pending entries. An entry that was deleted from the stream has no fields."""
     found = []

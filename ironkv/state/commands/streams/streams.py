@@ -242,7 +242,7 @@ KEPT: Final = 2
 """The entry stays, because a group has not read or acknowledged it (ACKED)."""
 
 
-class Deletion(NamedTuple):
+class EntryDeletion(NamedTuple):
     """The arguments that XDELEX and XACKDEL share."""
 
     references: bytes
@@ -251,7 +251,7 @@ class Deletion(NamedTuple):
     """Feature level that these arguments need."""
 
 
-def parse_deletion(words: Args) -> Deletion:
+def parse_deletion(words: Args) -> EntryDeletion:
     """Parse [KEEPREF | DELREF | ACKED] IDS numids id [id ...]. The last IDS counts. Raises CommandError."""
     references: bytes | None = None
     lists: list[Args] = []
@@ -273,13 +273,15 @@ def parse_deletion(words: Args) -> Deletion:
             raise SyntaxFault
     if not lists:
         raise CommandError("ERR IDS option is required")
-    return Deletion(references or KEEP_REFERENCES, parse_ids(lists[-1]), AS_REDIS_8 if len(lists) > 1 else 0)
+    return EntryDeletion(
+        references or KEEP_REFERENCES, parse_ids(lists[-1]), AS_REDIS_8 if len(lists) > 1 else 0
+    )
 
 
 _STATUS: Final = {True: DELETED, False: MISSING, None: KEPT}
 
 
-def parse_xdelex(args: Args) -> Deletion:
+def parse_xdelex(args: Args) -> EntryDeletion:
     """Parse the arguments of XDELEX: `xdelex` shows them."""
     return parse_deletion(args[2:])
 

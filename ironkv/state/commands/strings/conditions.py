@@ -52,23 +52,23 @@ def digest(db: Database, args: Args, now_ms: int) -> Reply:
     return None if value is None else digest_of(value)
 
 
-class Deletion(NamedTuple):
+class DeleteCondition(NamedTuple):
     """The condition of DELEX. Without one, `option` is empty."""
 
     option: bytes
     operand: bytes
 
 
-def parse_delex(args: Args) -> Deletion:
+def parse_delex(args: Args) -> DeleteCondition:
     """Parse DELEX key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]."""
     if len(args) == 2:
-        return Deletion(b"", b"")
+        return DeleteCondition(b"", b"")
     if len(args) != 4:
         raise CommandError("ERR wrong number of arguments for 'delex' command")
     option = args[2].upper()
     if option not in COMPARING:
         raise CommandError("ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE")
-    return Deletion(option, args[3])
+    return DeleteCondition(option, args[3])
 
 
 def _may_delete(db: Database, args: Args) -> bool:
