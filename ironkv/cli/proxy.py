@@ -28,7 +28,7 @@ MEMORY_MIN: Final = 32 << 20
 def _memory(text: str) -> int:
     try:
         size = parameters.parse_bytes(text)
-    except parameters.Refused:
+    except parameters.InvalidParameter:
         size = 0
     if size < MEMORY_MIN:
         raise argparse.ArgumentTypeError("must be a size of at least 32mb")

@@ -12,7 +12,14 @@ import os
 from collections.abc import Sequence
 from typing import Final
 
-from ironkv.config.parameters import ALIASES, DATABASES, PARAMETERS, MemoryShare, Refused, parse_integer
+from ironkv.config.parameters import (
+    ALIASES,
+    DATABASES,
+    PARAMETERS,
+    InvalidParameter,
+    MemoryShare,
+    parse_integer,
+)
 from ironkv.config.redis_conf import Directive, working_directory
 from ironkv.config.settings import Settings
 from ironkv.config.validation import Layer, keys, nest
@@ -149,7 +156,7 @@ class Translation:
         for directive in directives:
             try:
                 self.changes[directive] = self._translate(directive)
-            except Refused as refused:
+            except InvalidParameter as refused:
                 where = f"{directive.name} ({directive.source})" if directive.file else directive.source
                 self.problems.append(f"{where}: {refused}")
             else:
@@ -177,12 +184,12 @@ class Translation:
         return (*aof, rdb) if given("appendonly", "").lower() == "yes" else (rdb, *aof)
 
     def _translate(self, directive: Directive) -> dict[str, object]:
-        """Return the settings of a directive; none if it has no effect. Raises Refused."""
+        """Return the settings of a directive; none if it has no effect. Raises InvalidParameter."""
         name = canonical(directive.name)
         text = " ".join(directive.words)
         if not directive.file and name == "cluster":
             if directive.words:
-                raise Refused("takes no value; the settings file comes before all flags")
+                raise InvalidParameter("takes no value; the settings file comes before all flags")
             return {"cluster.enabled": True}
         if not directive.file and name in FLAGS:
             value = _one_value(directive)
@@ -193,19 +200,19 @@ class Translation:
             harmless, advice = UNSUPPORTED[name]
             if directive.words and text.lower() in harmless:
                 return {}
-            raise Refused(f"not supported; {advice}")
+            raise InvalidParameter(f"not supported; {advice}")
         if "." in name:
             return {name: _one_value(directive)}
         if name in PARAMETERS or name in ("requirepass", "databases", "tls-protocols", "tls-replication"):
             return self._settings_of(name, text if name in _SEVERAL_VALUES else _one_value(directive))
-        raise Refused(_unknown(directive))
+        raise InvalidParameter(_unknown(directive))
 
     def _settings_of(self, name: str, text: str) -> dict[str, object]:
         if name == "requirepass":
             return {"server.requirepass": text}
         if name == "databases":
             if not 1 <= parse_integer(text) <= DATABASES:
-                raise Refused(f"not supported; a node always has {DATABASES} databases")
+                raise InvalidParameter(f"not supported; a node always has {DATABASES} databases")
             return {}
         if name == "tls-replication":
             return {"tls.cluster": text} if text.lower() != "no" else {}
@@ -231,8 +238,8 @@ def _one_value(directive: Directive) -> str:
     if len(directive.words) == 1:
         return directive.words[0]
     if not directive.file and directive.words[-1:] and directive.words[-1].endswith((".conf", ".toml")):
-        raise Refused("takes one value; the settings file comes before all flags")
-    raise Refused("takes one value")
+        raise InvalidParameter("takes one value; the settings file comes before all flags")
+    raise InvalidParameter("takes one value")
 
 
 def _min_version(protocols: str) -> dict[str, object]:
@@ -240,7 +247,7 @@ def _min_version(protocols: str) -> dict[str, object]:
     named = protocols.lower().split()
     lowest = next((each for each in ("TLSv1.2", "TLSv1.3") if each.lower() in named), None)
     if named and lowest is None:
-        raise Refused("not supported; must include TLSv1.2 or TLSv1.3")
+        raise InvalidParameter("not supported; must include TLSv1.2 or TLSv1.3")
     return {"tls.min_version": lowest} if lowest else {}
 
 

@@ -25,7 +25,7 @@ DATABASES: Final = 16
 IMMUTABLE: Final = "can't set immutable config"
 
 
-class Refused(Exception):
+class InvalidParameter(Exception):
     """A value that a parameter cannot have. The message is Redis's."""
 
 
@@ -39,9 +39,9 @@ class Parameter:
         self.read = read
 
     def must_be(self, text: str, settings: Settings) -> None:
-        """Accept only the present value. Raises Refused."""
+        """Accept only the present value. Raises InvalidParameter."""
         if text.lower() != self.read(settings).lower():
-            raise Refused(IMMUTABLE)
+            raise InvalidParameter(IMMUTABLE)
 
 
 class Immutable(Parameter):
@@ -62,11 +62,11 @@ class Setting(Parameter):
         return ("yes" if value else "no") if isinstance(value, bool) else str(value)
 
     def changes(self, text: str, settings: Settings) -> dict[str, object]:
-        """Return the settings to change, with their new values. Raises Refused."""
+        """Return the settings to change, with their new values. Raises InvalidParameter."""
         return {self.key: self.parse(text, settings)}
 
     def parse(self, text: str, settings: Settings) -> object:
-        """Return the setting's new value. Raises Refused."""
+        """Return the setting's new value. Raises InvalidParameter."""
         return text
 
 
@@ -77,14 +77,14 @@ class Changeable(Setting):
         return bounded(parse_integer(text), *settings.bounds(self.key))
 
 
-class Memory(Changeable):
+class MemorySize(Changeable):
     """A number of bytes, with or without a unit."""
 
     def parse(self, text: str, settings: Settings) -> object:
         return bounded(parse_bytes(text), *settings.bounds(self.key))
 
 
-class MemoryShare(Memory):
+class MemoryShare(MemorySize):
     """A number of bytes, or a percentage of the present `maxmemory`."""
 
     def parse(self, text: str, settings: Settings) -> object:
@@ -92,29 +92,32 @@ class MemoryShare(Memory):
         if percent == text or not percent.isdecimal():
             return super().parse(text, settings)
         if int(percent) > 100:
-            raise Refused("percentage argument must be less or equal to 100")
+            raise InvalidParameter("percentage argument must be less or equal to 100")
         return settings.limits.maxmemory * int(percent) // 100
 
 
 def parse_integer(text: str) -> int:
-    """Parse a signed 64-bit integer without blanks, `+` or leading zeros, as Redis does. Raises Refused."""
+    """Parse a signed 64-bit integer without blanks, `+` or leading zeros, as Redis does.
+
+    Raises InvalidParameter.
+    """
     if not _is_integer(text) or not -(2**63) <= int(text) < 2**63:
-        raise Refused("argument couldn't be parsed into an integer")
+        raise InvalidParameter("argument couldn't be parsed into an integer")
     return int(text)
 
 
 def bounded(number: int, low: int, high: int) -> int:
-    """Return a number if it is within the bounds. Raises Refused."""
+    """Return a number if it is within the bounds. Raises InvalidParameter."""
     if not low <= number <= high:
-        raise Refused(f"argument must be between {low} and {high} inclusive")
+        raise InvalidParameter(f"argument must be between {low} and {high} inclusive")
     return number
 
 
 def parse_bytes(text: str) -> int:
-    """Parse a number of bytes with an optional unit. Raises Refused."""
+    """Parse a number of bytes with an optional unit. Raises InvalidParameter."""
     match = _memory_of(text.lower())
     if match is None or match[2] not in UNITS:
-        raise Refused("argument must be a memory value")
+        raise InvalidParameter("argument must be a memory value")
     return int(match[1]) * UNITS[match[2]]
 
 
@@ -136,11 +139,11 @@ class LogLevel(Changeable):
     def parse(self, text: str, settings: Settings) -> object:
         level = self.WORDS.get(text.lower())
         if level is None:
-            raise Refused(f"argument(s) must be one of the following: {', '.join(self.WORDS)}")
+            raise InvalidParameter(f"argument(s) must be one of the following: {', '.join(self.WORDS)}")
         return level
 
 
-class OutputLimit(Changeable):
+class OutputBufferLimits(Changeable):
     """Output buffer limits, as `class hard-limit soft-limit soft-seconds`.
 
     The class `normal` has no soft limit; `pubsub` has both. No node is a client of another, so the class
@@ -161,17 +164,17 @@ class OutputLimit(Changeable):
     def changes(self, text: str, settings: Settings) -> dict[str, object]:
         words = text.lower().split()
         if len(words) % 4:
-            raise Refused("Wrong number of arguments in buffer limit configuration.")
+            raise InvalidParameter("Wrong number of arguments in buffer limit configuration.")
         found: dict[str, object] = {}
         for place in range(0, len(words), 4):
             name, *numbers = words[place : place + 4]
             if name not in ("normal", "pubsub", "slave", "replica"):
-                raise Refused("Invalid client class specified in buffer limit configuration.")
+                raise InvalidParameter("Invalid client class specified in buffer limit configuration.")
             limits = self._limits(numbers)
             if name == "pubsub":
                 found |= zip(self.PUBSUB, limits, strict=True)
             elif name == "normal" and any(limits[1:]):
-                raise Refused("`normal` has no soft limit: its last two numbers must be 0")
+                raise InvalidParameter("`normal` has no soft limit: its last two numbers must be 0")
             elif name == "normal":
                 found[self.key] = limits[0]
         return found
@@ -179,11 +182,11 @@ class OutputLimit(Changeable):
     @staticmethod
     def _limits(numbers: list[str]) -> list[int]:
         """Parse a hard limit and a soft limit in bytes, and the soft limit's seconds."""
-        with contextlib.suppress(Refused):
+        with contextlib.suppress(InvalidParameter):
             limits = [parse_bytes(numbers[0]), parse_bytes(numbers[1]), parse_integer(numbers[2])]
             if max(limits[:2]) <= 1 << 40 and 0 <= limits[2] < 1 << 31:
                 return limits
-        raise Refused("Error in hard, soft or soft_seconds setting in buffer limit configuration.")
+        raise InvalidParameter("Error in hard, soft or soft_seconds setting in buffer limit configuration.")
 
 
 class YesNo(Changeable):
@@ -191,18 +194,18 @@ class YesNo(Changeable):
 
     def parse(self, text: str, settings: Settings) -> object:
         if text.lower() not in ("yes", "no"):
-            raise Refused("argument must be 'yes' or 'no'")
+            raise InvalidParameter("argument must be 'yes' or 'no'")
         return text.lower() == "yes"
 
 
-class File(Changeable):
+class FileName(Changeable):
     """The name of a file."""
 
     def parse(self, text: str, settings: Settings) -> object:
         return text
 
 
-class Choice(Changeable):
+class OneOf(Changeable):
     """A setting with a fixed set of words."""
 
     def parse(self, text: str, settings: Settings) -> object:
@@ -210,7 +213,7 @@ class Choice(Changeable):
         for word in words:
             if word.lower() == text.lower():
                 return word
-        raise Refused(f"argument(s) must be one of the following: {', '.join(words)}")
+        raise InvalidParameter(f"argument(s) must be one of the following: {', '.join(words)}")
 
 
 class DatabasePolicies(Changeable):
@@ -221,9 +224,11 @@ class DatabasePolicies(Changeable):
         policies = settings.choices("limits.maxmemory_policy")
         databases = words[::2]
         if len(words) % 2 or not set(databases) <= set(map(str, range(DATABASES))):
-            raise Refused(f"argument must be pairs of a database (0 to {DATABASES - 1}) and its policy")
+            raise InvalidParameter(
+                f"argument must be pairs of a database (0 to {DATABASES - 1}) and its policy"
+            )
         if not set(policies) >= set(words[1::2]):
-            raise Refused(f"each policy must be one of the following: {', '.join(policies)}")
+            raise InvalidParameter(f"each policy must be one of the following: {', '.join(policies)}")
         return " ".join(words)
 
 
@@ -239,7 +244,7 @@ class EventClasses(Changeable):
 
     def parse(self, text: str, settings: Settings) -> object:
         if not set(text) <= set(events.LETTERS):
-            raise Refused("Invalid event class character. Use 'Ag$lshzxeKEtmdnoca'.")
+            raise InvalidParameter("Invalid event class character. Use 'Ag$lshzxeKEtmdnoca'.")
         return text
 
 
@@ -279,15 +284,15 @@ READ_AT_START: Final = (
 
 PARAMETERS: Final[dict[str, Setting]] = {
     "bind": Setting("server.bind"),
-    "client-output-buffer-limit": OutputLimit(),
-    "client-query-buffer-limit": Memory("limits.client_query_buffer_limit"),
+    "client-output-buffer-limit": OutputBufferLimits(),
+    "client-query-buffer-limit": MemorySize("limits.client_query_buffer_limit"),
     "dir": Setting("node.data_dir", immutable=True),
     "enable-debug-command": Setting("server.enable_debug_command", immutable=True),
     "latency-monitor-threshold": Changeable("latency.monitor_threshold_ms"),
     "loglevel": LogLevel("log.level"),
     "maxclients": Changeable("limits.maxclients"),
-    "maxmemory": Memory("limits.maxmemory"),
-    "maxmemory-policy": Choice("limits.maxmemory_policy"),
+    "maxmemory": MemorySize("limits.maxmemory"),
+    "maxmemory-policy": OneOf("limits.maxmemory_policy"),
     "limits.maxmemory_policy_by_db": DatabasePolicies("limits.maxmemory_policy_by_db"),
     "maxmemory-clients": MemoryShare("limits.maxmemory_clients"),
     "maxmemory-samples": Changeable("limits.maxmemory_samples"),
@@ -295,12 +300,12 @@ PARAMETERS: Final[dict[str, Setting]] = {
     "lfu-decay-time": Changeable("limits.lfu_decay_time"),
     "notify-keyspace-events": EventClasses("server.notify_keyspace_events"),
     "port": Setting("server.port"),
-    "proto-max-bulk-len": Memory("limits.proto_max_bulk_len"),
+    "proto-max-bulk-len": MemorySize("limits.proto_max_bulk_len"),
     "protected-mode": YesNo("server.protected_mode"),
     "limits.rate_limit_address_commands": Changeable("limits.rate_limit_address_commands"),
-    "limits.rate_limit_address_bytes": Memory("limits.rate_limit_address_bytes"),
+    "limits.rate_limit_address_bytes": MemorySize("limits.rate_limit_address_bytes"),
     "limits.rate_limit_user_commands": Changeable("limits.rate_limit_user_commands"),
-    "limits.rate_limit_user_bytes": Memory("limits.rate_limit_user_bytes"),
+    "limits.rate_limit_user_bytes": MemorySize("limits.rate_limit_user_bytes"),
     "limits.rate_limit_burst": Changeable("limits.rate_limit_burst"),
     "acllog-max-len": Changeable("limits.acllog_max_len"),
     "slowlog-log-slower-than": Changeable("slowlog.log_slower_than"),
@@ -320,24 +325,24 @@ PARAMETERS: Final[dict[str, Setting]] = {
     "logfile": Setting("log.file", immutable=True),
     "pidfile": Setting("node.pidfile", immutable=True),
     "tls-port": Setting("tls.port"),
-    "tls-cert-file": File("tls.cert_file"),
-    "tls-key-file": File("tls.key_file"),
-    "tls-ca-cert-file": File("tls.ca_cert_file"),
-    "tls-auth-clients": Choice("tls.auth_clients"),
+    "tls-cert-file": FileName("tls.cert_file"),
+    "tls-key-file": FileName("tls.key_file"),
+    "tls-ca-cert-file": FileName("tls.ca_cert_file"),
+    "tls-auth-clients": OneOf("tls.auth_clients"),
     "tls-cluster": Setting("tls.cluster"),
-    "tls.min_version": Choice("tls.min_version"),
+    "tls.min_version": OneOf("tls.min_version"),
     "limits.max_write_work_ms": Changeable("limits.max_write_work_ms"),
     "limits.max_read_work_ms": Changeable("limits.max_read_work_ms"),
-    "limits.max_proposal_bytes": Memory("limits.max_proposal_bytes"),
+    "limits.max_proposal_bytes": MemorySize("limits.max_proposal_bytes"),
     "raft.priority": Changeable("raft.priority"),
-    "journal.max_archive_backlog": Memory("journal.max_archive_backlog"),
+    "journal.max_archive_backlog": MemorySize("journal.max_archive_backlog"),
     "snapshot.after_entries": Changeable("snapshot.after_entries"),
     "snapshot.after_work_ms": Changeable("snapshot.after_work_ms"),
     "snapshot.interval_s": Changeable("snapshot.interval_s"),
-    "snapshot.after_journal_bytes": Memory("snapshot.after_journal_bytes"),
-    "snapshot.trailing_log_bytes": Memory("snapshot.trailing_log_bytes"),
+    "snapshot.after_journal_bytes": MemorySize("snapshot.after_journal_bytes"),
+    "snapshot.trailing_log_bytes": MemorySize("snapshot.trailing_log_bytes"),
     "snapshot.trailing_log_entries": Changeable("snapshot.trailing_log_entries"),
-    "snapshot.rdb_format": Choice("snapshot.rdb_format"),
+    "snapshot.rdb_format": OneOf("snapshot.rdb_format"),
     **{name: Setting(name) for name in READ_AT_START},
 }
 

@@ -131,7 +131,7 @@ class ServerSection(Struct):
         return _accepted(self.requirepass, self.previous_requirepass)
 
 
-class Member(Struct, kw_only=True):
+class MemberSettings(Struct, kw_only=True):
     """An entry of cluster.nodes, which is the same on every node."""
 
     id: Name
@@ -155,7 +155,7 @@ class ClusterSection(Struct):
     previous_secret: Secret = ""
     allow_insecure: bool = False
     compare_every_s: Natural = 300
-    nodes: Annotated[list[Member], Meta(description="one [[cluster.nodes]] table per node")] = []
+    nodes: Annotated[list[MemberSettings], Meta(description="one [[cluster.nodes]] table per node")] = []
     join: Annotated[
         str,
         Meta(pattern=r"^(.+:[0-9]{1,5})?$", description="HOST:PORT, the client address of a cluster member"),

@@ -52,7 +52,7 @@ class WritesPaused(Gate):
         return "write" in command.flags
 
 
-class Transferring(WritesPaused):
+class PausedForTransfer(WritesPaused):
     """Gate of a leadership transfer: nothing may join the log until the next leader is known."""
 
     def _delays(self, command: Command, args: Args) -> bool:
@@ -65,7 +65,7 @@ class Pause(Feature):
     def __init__(self, server: Server) -> None:
         super().__init__(server)
         self._all, self._writes = AllPaused(), WritesPaused(self.group)
-        self._transferring = Transferring(self.group)
+        self._transferring = PausedForTransfer(self.group)
         self._ends_ms: dict[Gate, float] = {}
         """Time of the steady clock at which each closed gate opens."""
         self.group.events.transfer_changed.subscribe(self._on_transfer)

@@ -21,7 +21,7 @@ from collections import deque
 from typing import Final
 
 from ironkv.errors import NO_PROXY, CommandError, ReplyError
-from ironkv.features.acl.authorization import Authorizer, Denied, Guard
+from ironkv.features.acl.authorization import Authorizer, Guard, PermissionDenied
 from ironkv.features.audit.audit import Audit
 from ironkv.features.limits.rate_limits import LIMITED, Allowance, RateLimits
 from ironkv.features.transactions.parts import NOT_INSIDE
@@ -187,7 +187,7 @@ class Restoration(Feature):
         refusal = _refusal_of_guard(client, command, args)
         if refusal is None:
             self._call(client, command, args)
-        elif type(refusal) is not Denied:
+        elif type(refusal) is not PermissionDenied:
             raise refusal
         elif self._call_as_former_user(client, restoring, command, args):
             pass
@@ -246,7 +246,7 @@ class Restoration(Feature):
             return False
         if verdict is None:
             verdict = self._transactions.queue_again(client, queue, command, args)
-        elif type(verdict) is not Denied:
+        elif type(verdict) is not PermissionDenied:
             raise verdict
         if verdict is not None:
             self.server.clients.refused(client, command, args, verdict)

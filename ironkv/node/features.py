@@ -11,7 +11,7 @@ from ironkv.features.acl.protected_mode import ProtectedMode
 from ironkv.features.admin.archive import Archives
 from ironkv.features.admin.client_list import ClientList
 from ironkv.features.admin.config import ConfigCommands
-from ironkv.features.admin.connection import ConnectionCommands
+from ironkv.features.admin.connection_commands import ConnectionCommands
 from ironkv.features.admin.debug import Debug
 from ironkv.features.admin.info import Info
 from ironkv.features.admin.latency import LatencyMonitor
@@ -36,11 +36,11 @@ from ironkv.features.hot_keys import HotKeys
 from ironkv.features.limits.client_memory import ClientMemory
 from ironkv.features.limits.rate_limits import RateLimits
 from ironkv.features.limits.timeouts import Timeouts
-from ironkv.features.memory.memory import Memory
+from ironkv.features.memory.memory import NodeMemory
 from ironkv.features.migration.importer import RedisImporter
 from ironkv.features.monitor import Monitors
 from ironkv.features.notifications import Notifications
-from ironkv.features.pause import AllPaused, Pause, Transferring, WritesPaused
+from ironkv.features.pause import AllPaused, Pause, PausedForTransfer, WritesPaused
 from ironkv.features.pubsub.feeds import Feeds
 from ironkv.features.pubsub.pubsub import PubSub
 from ironkv.features.pubsub.subscriptions import Subscriptions
@@ -82,7 +82,7 @@ GATES: Final = (
     SlotGate,  # CROSSSLOT, MOVED; waits, then TRYAGAIN
     TransactionQueue,  # QUEUED
     WritesPaused,  # waits
-    Transferring,  # waits
+    PausedForTransfer,  # waits
     TrackedClient,  # records the keys of reads
     NoTouch,  # hides reads from eviction
 )
@@ -98,7 +98,7 @@ class Features:
         self.comparison = ReplicaComparison(server.group)
         self.priority = Priority(server.group)
         self.info = Info(server)
-        self.memory = Memory(server)
+        self.memory = NodeMemory(server)
         self.rate_limits = RateLimits(server)
         self.timeouts = Timeouts(server)
         self.client_memory = ClientMemory(server)

@@ -18,7 +18,7 @@ from ironkv.node.busy_signal import BusySignal
 from ironkv.node.features import GATES, Features
 from ironkv.node.hand_over import hand_over, wait_until
 from ironkv.node.join import first_configuration
-from ironkv.node.ports import Ports, cluster_secret
+from ironkv.node.ports import NodePorts, cluster_secret
 from ironkv.replication.group import Group
 from ironkv.replication.peers.probes import CpuTimer
 from ironkv.replication.recovery import recover
@@ -65,7 +65,7 @@ class Node:
         self.server = Server(self.group, statistics, GATES)
         self.features = Features(self.server, script_activity or ScriptActivity(), self.stop)
         self._listener = Listener(self.server)
-        self._ports = Ports(self.server)
+        self._ports = NodePorts(self.server)
         self.certificates = self._ports.certificates
         self.busy_signal = BusySignal(self.server, self.features.scripts.runner)
         self._cpu_timer = CpuTimer(self.busy_signal.handle)

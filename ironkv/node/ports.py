@@ -58,7 +58,7 @@ class HttpPort(Protocol):
     def stop(self) -> None: ...
 
 
-class Ports:
+class NodePorts:
     """Ports of a node. Changed files, SIGHUP and CONFIG SET reload their certificates."""
 
     def __init__(self, server: Server) -> None:

@@ -20,7 +20,7 @@ FRAME_BYTES: Final = 256 << 10
 """Bytes at which a frame is closed. A larger message is cut into pieces of this size."""
 
 
-class Transport(Protocol):
+class ChannelTransport(Protocol):
     """What the channel needs of the connections between nodes."""
 
     feature_levels: dict[str, int]
@@ -33,7 +33,7 @@ class Transport(Protocol):
 class Channel:
     """Messages that wait for each node, and incomplete ones that came from it."""
 
-    def __init__(self, transport: Transport, wake: Callable[[], None], me: str) -> None:
+    def __init__(self, transport: ChannelTransport, wake: Callable[[], None], me: str) -> None:
         """Create a channel. Messages to the node `me` come back to its own handlers."""
         self._me = me
         self._transport = transport

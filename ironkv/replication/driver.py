@@ -17,11 +17,11 @@ from ironkv.raft.config import NotLeader
 from ironkv.raft.configuration import Configuration
 from ironkv.raft.core import RaftCore
 from ironkv.raft.messages import BATCH, FOLLOWER, LEADER, Entry, Message, Persist, Role, WriteId
-from ironkv.replication.driver_env import DriverEnv, Transport
+from ironkv.replication.driver_env import DriverEnv, DriverTransport
 from ironkv.replication.peers.probes import LEADER_LIMIT_S
 from ironkv.replication.proposals import Proposals
 from ironkv.replication.read_index import ReadIndexQueue
-from ironkv.replication.transfer import Transfer
+from ironkv.replication.transfer import RequestedTransfer
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.tables.feature_level import SLOW_CLOCK
 from ironkv.system.clock import SLOW_RATE, ClusterClock, seconds_to_lose
@@ -54,7 +54,7 @@ class Driver:
     def __init__(
         self,
         env: DriverEnv,
-        transport: Transport,
+        transport: DriverTransport,
         core: RaftCore,
         machine: StateMachine,
         proposals: Proposals,
@@ -88,7 +88,7 @@ class Driver:
         self._tick_at = 0.0
         self._progress_at = -inf
         """Steady time in ms up to which this follower knows, or assumes, that its leader makes progress."""
-        self._transfer = Transfer(core, env.hold_writes)
+        self._transfer = RequestedTransfer(core, env.hold_writes)
         self.expires_actively = True
         """Whether the leader logs a tick for expired keys that no command has touched."""
         self.readable_until = -inf
@@ -331,7 +331,7 @@ class Driver:
             and proposals.stats.last_commit_ms < SLOW_COMMIT_MS
         )
 
-    # -- replication.proposals.Log
+    # -- replication.proposals.ProposalLog
 
     @property
     def next_index(self) -> int | None:

@@ -55,7 +55,7 @@ class DriverEnv(Protocol):
         """Schedule a call of `Driver.on_client_requests`."""
 
 
-class Transport(Protocol):
+class DriverTransport(Protocol):
     """What the driver needs of the connections between nodes."""
 
     def send(self, messages: Iterable[Message], cluster_ms: float) -> None:

@@ -63,7 +63,7 @@ class MembershipEnv(Protocol):
         """Report that this leader has accepted an operator's transfer."""
 
 
-class Transport(Protocol):
+class MembershipTransport(Protocol):
     """What membership changes need of the connections between nodes."""
 
     def send_frame(self, peer: str, frame: bytes) -> bool:
@@ -71,7 +71,7 @@ class Transport(Protocol):
 
 
 @dataclass(slots=True)
-class _Request:
+class _PendingChange:
     """Pending request: this node carries it out, or has forwarded it to the leader."""
 
     arguments: list[bytes]
@@ -100,12 +100,12 @@ class _StateCheck:
 
 
 class Membership:
-    def __init__(self, env: MembershipEnv, transport: Transport, driver: Driver) -> None:
+    def __init__(self, env: MembershipEnv, transport: MembershipTransport, driver: Driver) -> None:
         self._env = env
         self._transport = transport
         self._driver = driver
-        self._requests: list[_Request] = []
-        self._passed_on: dict[int, _Request] = {}
+        self._requests: list[_PendingChange] = []
+        self._passed_on: dict[int, _PendingChange] = {}
         # Random at each start: a reply to a request from before a restart must not match a new request.
         self._number = random.SystemRandom().getrandbits(62)
 
@@ -148,7 +148,9 @@ class Membership:
             return
         # The leader's own timeout ends before this one, so that the leader reports the outcome.
         deadline = self._env.steady_ms() + 1.2 * TIMEOUT_MS
-        self._passed_on[self._number] = _Request(arguments, respond, deadline, yielded=yielded, leader=leader)
+        self._passed_on[self._number] = _PendingChange(
+            arguments, respond, deadline, yielded=yielded, leader=leader
+        )
 
     def on_request(self, peer: str, request: wire.MembershipRequest) -> None:
         """Handle a request that another node has forwarded."""
@@ -190,7 +192,7 @@ class Membership:
         if _wants_standby(arguments) and self._driver.machine.keyspace.feature_level < feature_level.STANDBYS:
             respond(f"ERR a standby needs feature level {feature_level.STANDBYS}: upgrade all members first")
             return
-        self._requests.append(_Request(arguments, respond, self._env.steady_ms() + TIMEOUT_MS))
+        self._requests.append(_PendingChange(arguments, respond, self._env.steady_ms() + TIMEOUT_MS))
         self.poll()
 
     def _transfer(self, arguments: list[bytes], respond: Callable[[str], None]) -> None:
@@ -233,7 +235,7 @@ class Membership:
         while self._requests and self._advance(self._requests[0], now):
             self._requests.pop(0)
 
-    def _found(self, request: _Request) -> bool:
+    def _found(self, request: _PendingChange) -> bool:
         """Return whether a current state shows the requested change. If not, start another check."""
         poll = request.poll
         current = False
@@ -247,7 +249,7 @@ class Membership:
         self._driver.reads.waiting.append(request.poll.ended)
         return False
 
-    def _advance(self, request: _Request, now: float) -> bool:
+    def _advance(self, request: _PendingChange, now: float) -> bool:
         """Begin a request or check its progress. Return True if it has ended."""
         # Removing a node that is not a member is an error, not a success.
         sought = request.begun or request.arguments[0] != b"REMOVE"
@@ -270,7 +272,7 @@ class Membership:
             return not self._begun(request)
         return True
 
-    def _is_done(self, request: _Request) -> bool:
+    def _is_done(self, request: _PendingChange) -> bool:
         if request.arguments[0] == b"TRANSFER":
             return False
         _, done = _meaning(request.arguments, self._env.member_addresses())
@@ -278,14 +280,14 @@ class Membership:
         rules = self._driver.core.configuration
         return done(applied) and not applied.joint and rules == applied
 
-    def _left_to_the_next(self, request: _Request) -> bool:
+    def _left_to_the_next(self, request: _PendingChange) -> bool:
         """Forward this node's removal to the next leader. Return False while no leader is known."""
         if self._driver.core.leader is None:
             return False
         self._pass_on(request.arguments, request.respond, yielded=True)
         return True
 
-    def _hands_over(self, request: _Request) -> bool:
+    def _hands_over(self, request: _PendingChange) -> bool:
         """Return whether another node is about to lead, because this one is to be removed.
 
         This node tries the transfer once. If no follower can take over, it removes itself as leader.
@@ -298,7 +300,7 @@ class Membership:
                 self._driver.transfer()
         return self._driver.transferring
 
-    def _begun(self, request: _Request) -> bool:
+    def _begun(self, request: _PendingChange) -> bool:
         """Begin the change if that is possible now. Return False if it has failed."""
         if self._hands_over(request):
             return True

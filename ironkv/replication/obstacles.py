@@ -19,7 +19,7 @@ LOG_EVERY_S: Final = 10.0
 """Minimum seconds between two log records for the same work, which may fail ten times a second."""
 
 
-class _Failure(NamedTuple):
+class _LastFailure(NamedTuple):
     kind: str
     """Name of the exception's class. Its text stays out of INFO, because it may quote a key or a value."""
     failed_at_s: float
@@ -32,7 +32,7 @@ class Obstacles:
     def __init__(self) -> None:
         self.count = 0
         """Number of failures since the start of the node."""
-        self._newest: dict[str, _Failure] = {}
+        self._newest: dict[str, _LastFailure] = {}
 
     def add(self, work: str, error: Exception) -> None:
         """Count a failure, and log it with its traceback unless the same work has just been logged."""
@@ -40,9 +40,9 @@ class Obstacles:
         now_s = time.monotonic()
         before = self._newest.get(work)
         if before is not None and now_s - before.logged_at_s < LOG_EVERY_S:
-            self._newest[work] = _Failure(type(error).__name__, now_s, before.logged_at_s)
+            self._newest[work] = _LastFailure(type(error).__name__, now_s, before.logged_at_s)
             return
-        self._newest[work] = _Failure(type(error).__name__, now_s, now_s)
+        self._newest[work] = _LastFailure(type(error).__name__, now_s, now_s)
         log.error("%s failed; the data is intact, and the node continues", work, exc_info=error)
 
     def current(self) -> list[str]:

@@ -35,7 +35,7 @@ FORGIVEN_MS: Final = 600_000.0
 
 
 @dataclass(slots=True)
-class _Offer:
+class _OfferSeries:
     """Unbroken series of offers of one follower."""
 
     priority: int
@@ -53,7 +53,7 @@ class Priority:
         self._group = group
         self._me = group.settings.node.id
         self._gap_ms = 2.0 * group.settings.raft.election_timeout_ms
-        self._offers: dict[str, _Offer] = {}
+        self._offers: dict[str, _OfferSeries] = {}
         self._failures: dict[str, int] = {}
         self._reign: tuple[str, int, float] | None = None
         """Last known leader, its term, and the steady time in ms since which it is known."""
@@ -157,7 +157,7 @@ class Priority:
             due_ms = last.due_ms
         else:
             due_ms = now + STABLE_MS * 2 ** max(self._failures.get(peer, 0) - 1, 0)
-        self._offers[peer] = _Offer(priority, due_ms, now, core.commit)
+        self._offers[peer] = _OfferSeries(priority, due_ms, now, core.commit)
         if now >= due_ms and not self._is_outbid(priority, now) and self._may_hand_over():
             with contextlib.suppress(NotAvailable):
                 core.successor(peer, now)

@@ -61,7 +61,7 @@ ENTRY_COPIES: Final = 3
 """Further copies of an entry that exist at once: in frames for the followers, and for the journal."""
 
 
-class Log(Protocol):
+class ProposalLog(Protocol):
     """What proposals need of the log."""
 
     @property
@@ -263,7 +263,7 @@ class Proposals:
             self.open_batch.ticks = True
             self._seal()
 
-    def propose(self, stamp_ms: int, log: Log) -> None:
+    def propose(self, stamp_ms: int, log: ProposalLog) -> None:
         """Propose all waiting batches. If the log rejects one, its receivers get the error."""
         while self.waiting:
             batch = self.closed[0] if self.closed else self.open_batch
@@ -328,7 +328,7 @@ class Proposals:
         self._report(work, error)
         return NoRoom(str(reply_for(error)))
 
-    def _prepare(self, batch: Batch, stamp_ms: int, log: Log) -> bool:
+    def _prepare(self, batch: Batch, stamp_ms: int, log: ProposalLog) -> bool:
         """Advance the oldest waiting batch as far as possible. Return False if it has to wait."""
         if batch.state <= SEALED:
             if not batch.unprepared and batch.decision is None and batch.changes_something:
@@ -370,7 +370,7 @@ class Proposals:
         self.closed[1:1] = [rest] if self._ahead is None else [self._ahead, rest]
         self._ahead = None
 
-    def _confirm(self, batch: Batch, log: Log) -> None:
+    def _confirm(self, batch: Batch, log: ProposalLog) -> None:
         """Confirm that the state is current, for a batch that has nothing to log."""
 
         def confirmed(error: NotAvailable | None) -> None:

@@ -16,7 +16,7 @@ from ironkv.replication.group import Group
 from ironkv.state.expiry import BUCKET_MS
 
 
-class _Wait(NamedTuple):
+class _TickWait(NamedTuple):
     time_ms: int
     """Cluster time of the read."""
     gives_up_ms: float
@@ -30,7 +30,7 @@ class Ticks:
     def __init__(self, group: Group) -> None:
         self._group = group
         self._keyspace = group.keyspace
-        self.waiting: list[_Wait] = []
+        self.waiting: list[_TickWait] = []
         self._asked_ms = 0
         """Cluster time of the last request for a tick."""
         self._released_at = 0
@@ -45,7 +45,9 @@ class Ticks:
     def wait(self, time_ms: int, done: Callable[[bool], None]) -> None:
         """Call `done` with True once `is_logged(time_ms)` holds, or with False after a timeout."""
         group = self._group
-        self.waiting.append(_Wait(time_ms, group.scheduler.steady_ms() + group.patience_ms + BUCKET_MS, done))
+        self.waiting.append(
+            _TickWait(time_ms, group.scheduler.steady_ms() + group.patience_ms + BUCKET_MS, done)
+        )
         if time_ms != self._asked_ms:
             self.ask(time_ms)
 
@@ -55,7 +57,7 @@ class Ticks:
             self._released_at = self._keyspace.applied_index
             self._end(lambda wait: self.is_logged(wait.time_ms), is_logged=True)
 
-    def _end(self, is_over: Callable[[_Wait], bool], *, is_logged: bool) -> None:
+    def _end(self, is_over: Callable[[_TickWait], bool], *, is_logged: bool) -> None:
         waits = self.waiting
         self.waiting = []
         for wait in waits:

@@ -11,7 +11,7 @@ from ironkv.raft.core import RaftCore
 log = logging.getLogger(__name__)
 
 
-class Transfer:
+class RequestedTransfer:
     """Transfer that was requested on this node. `hold_writes` suspends or resumes clients' writes."""
 
     def __init__(self, core: RaftCore, hold_writes: Callable[[bool], None]) -> None:

@@ -48,7 +48,7 @@ class Server:
         self.clients = clients = Clients(group, statistics, gate_order)
         self.command_stats = clients.command_stats
         self.records: list[Callable[[], dict[Any, Any]]] = []
-        """Return what features have kept of old requests. An emptied node moves it (`memory.emptied`)."""
+        """Return what features have kept of old requests. `memory.defragmenter` reallocates these records."""
         self.ticks = Ticks(group)
         self.barriers = Barriers(group)
         self.catch_up = CatchUp(group)

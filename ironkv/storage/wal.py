@@ -21,8 +21,8 @@ from ironkv.storage.wal_format import (
     PAGE,
     PAYLOAD_MAX,
     START,
-    Contents,
     Pages,
+    WalContents,
     copy_bytes,
     read_unstamped,
 )
@@ -52,7 +52,7 @@ class WriteAheadLog:
         """Offset up to which blocks are written before the next checkpoint."""
         self._fd = -1
 
-    def recover(self, *, readonly: bool, is_unstamped: bool = False) -> Contents:
+    def recover(self, *, readonly: bool, is_unstamped: bool = False) -> WalContents:
         """Read the records that LMDB does not contain, and continue after them.
 
         A file that is damaged, or has the format before (`is_unstamped`), stays as it is until `create`.
@@ -60,7 +60,7 @@ class WriteAheadLog:
         try:
             data = self._read()
         except FileNotFoundError:
-            return Contents(damage="is missing")
+            return WalContents(damage="is missing")
         if is_unstamped:
             found = read_unstamped(data, self.identity, self._checkpoint)
         else:

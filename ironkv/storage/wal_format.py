@@ -52,7 +52,7 @@ BLOCK_MAX: Final = 2 * copy_bytes(PAYLOAD_MAX)
 
 
 @dataclass(slots=True)
-class Contents:
+class WalContents:
     """What a file holds beyond a checkpoint."""
 
     payloads: list[bytes] = field(default_factory=list)
@@ -97,9 +97,9 @@ class Pages:
         stamps = self._first, self._further
         return [at for at in range(begin, end, PAGE) if not data.startswith(stamps, at)]
 
-    def read(self, data: bytes, checkpoint: int) -> Contents:
+    def read(self, data: bytes, checkpoint: int) -> WalContents:
         """Return what the file `data` holds beyond the checkpoint at which LMDB is."""
-        found = Contents()
+        found = WalContents()
         end = START
         while (payload := self._find(data, end, checkpoint + len(found.payloads) + 1)) is not None:
             found.payloads.append(payload)
@@ -151,7 +151,7 @@ _OLD_HEAD: Final = Struct("<4sIQQI")
 _OLD_BYTES_MIN: Final = 1 << 20
 
 
-def read_unstamped(data: bytes, identity: int, checkpoint: int) -> Contents:
+def read_unstamped(data: bytes, identity: int, checkpoint: int) -> WalContents:
     """Return what a file of the previous format holds beyond a checkpoint.
 
     It has no header and no stamps. Its records are "KWAL" | crc u32 | id u64 | number u64 | length u32 |
@@ -164,7 +164,7 @@ def read_unstamped(data: bytes, identity: int, checkpoint: int) -> Contents:
             record = data[at : at + _OLD_HEAD.size + length]
             if crc32(record[8:]) == crc:
                 records[number] = record[_OLD_HEAD.size :]
-    found = Contents()
+    found = WalContents()
     while (number := checkpoint + len(found.payloads) + 1) in records:
         found.payloads.append(records.pop(number))
     if records:

@@ -94,9 +94,9 @@ PLANTS: Final = (
     Plant(
         "the logged form parses the options again, and fails after the change",
         "state/commands/scripting/redis_call.py",
-        "        run.changed(db.index, draft.logged_form or args)\n",
+        "        context.changed(db.index, draft.logged_form or args)\n",
         "        [integer(args[at + 1]) for at in range(3, len(args) - 1) if args[at] in (b'EX', b'PX')]\n"
-        "        run.changed(db.index, draft.logged_form or args)\n",
+        "        context.changed(db.index, draft.logged_form or args)\n",
         (WHOLE,),
     ),
     Plant(

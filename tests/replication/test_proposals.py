@@ -38,7 +38,7 @@ def overwritten() -> NotAvailable:
 
 
 class LogOf:
-    """Implementation of `replication.proposals.Log`: a list of entries, with a lease that always holds."""
+    """`ProposalLog` for tests: a list of entries, with a lease that always holds."""
 
     def __init__(self, machine: StateMachine, entries: list[Entry], append: Callable[[bytes], Entry]) -> None:
         self._machine = machine

@@ -20,7 +20,7 @@ from ironkv.raft.messages import Entry, EntryKind, Persist, WriteId
 from ironkv.storage import codec, wal
 from ironkv.storage.journal import DiskFull, Journal
 from ironkv.storage.wal import WriteAheadLog
-from ironkv.storage.wal_format import PAGE, PAYLOAD_MAX, START, Contents
+from ironkv.storage.wal_format import PAGE, PAYLOAD_MAX, START, WalContents
 
 MAP = 64 << 20
 
@@ -38,7 +38,7 @@ def created(path: Path) -> WriteAheadLog:
     return log
 
 
-def contents(path: Path, number: int = 1, identity: int = 7, *, readonly: bool = True) -> Contents:
+def contents(path: Path, number: int = 1, identity: int = 7, *, readonly: bool = True) -> WalContents:
     log = WriteAheadLog(path / "wal", identity, number)
     try:
         return log.recover(readonly=readonly)

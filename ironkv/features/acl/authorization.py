@@ -43,7 +43,7 @@ _WHY: Final = {
 }
 
 
-class Denied(CommandError):
+class PermissionDenied(CommandError):
     """Refusal of a request, with the details for ACL LOG."""
 
     def __init__(self, error: CommandError, denial: Denial) -> None:
@@ -76,7 +76,7 @@ class Guard(Gate):
         if client.origin_node and (refusal := refusal_from_node(permissions, command, args)) is None:
             return command
         error, denial = refusal
-        return error if denial is None else Denied(error, denial)
+        return error if denial is None else PermissionDenied(error, denial)
 
 
 def refusal_from_node(
@@ -216,7 +216,9 @@ class Authorizer(Feature):
         """Return the same for a command of a transaction."""
         error = self.refusal(client, command, args)
         return (
-            CommandError(_CHANGED_MEANWHILE + _WHY[error.denial.reason]) if type(error) is Denied else error
+            CommandError(_CHANGED_MEANWHILE + _WHY[error.denial.reason])
+            if type(error) is PermissionDenied
+            else error
         )
 
     def rights_of(self, client: Client) -> Permissions | None:
@@ -225,7 +227,7 @@ class Authorizer(Feature):
         return None if _is_unrestricted(client, user) else permissions_of(user or User(client.user))
 
     def _on_refusal(self, client: Client, command: Command | None, args: Args, error: ReplyError) -> None:
-        if type(error) is Denied:
+        if type(error) is PermissionDenied:
             self._log_denial(client, error.denial)
             if command is not None:
                 self.denied(client, command)

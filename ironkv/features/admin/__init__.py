@@ -2,7 +2,8 @@
 
 They work without a leader and are not logged. The exception is a CONFIG SET of a setting that all nodes
 share. Each module stands alone:
-    connection   HELLO, AUTH, SELECT, RESET, and CLIENT for the own connection (with `no_touch`)
+    connection_commands
+                 HELLO, AUTH, SELECT, RESET, and CLIENT for the caller's own connection (with `no_touch`)
     client_list  CLIENT LIST, KILL and UNBLOCK
     config       CONFIG (with `config_rewrite`)
     info         INFO (with `host_info`); other features add their fields

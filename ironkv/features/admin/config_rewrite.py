@@ -17,7 +17,7 @@ from tomlkit.exceptions import TOMLKitError
 
 from ironkv.config import redis_conf
 from ironkv.config.directives import PATHS, Translation, canonical
-from ironkv.config.parameters import PARAMETERS, OutputLimit
+from ironkv.config.parameters import PARAMETERS, OutputBufferLimits
 from ironkv.config.redis_conf import Directive
 from ironkv.config.settings import RENAMED, ConfigError, Settings
 from ironkv.errors import CommandError
@@ -92,8 +92,8 @@ def _line_for(key: str, settings: Settings, old: Directive | None) -> bytes:
     value = settings.value(key)
     if old is not None and old.name == key:
         return redis_conf.line_of(key, str(value))
-    if key in OutputLimit.PUBSUB:
-        limits = (str(settings.value(each)) for each in OutputLimit.PUBSUB)
+    if key in OutputBufferLimits.PUBSUB:
+        limits = (str(settings.value(each)) for each in OutputBufferLimits.PUBSUB)
         return redis_conf.line_of("client-output-buffer-limit", "pubsub", *limits)
     if key == "limits.client_output_buffer_limit":
         return redis_conf.line_of("client-output-buffer-limit", "normal", str(value), "0", "0")

@@ -22,8 +22,8 @@ from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports, serves
 from ironkv.server.server import Fields, Server
 from ironkv.state.commands.arguments import integer
-from ironkv.state.commands.client.connection import REDIS_VERSION
 from ironkv.state.commands.command_info import listed
+from ironkv.state.commands.redis_version import REDIS_VERSION
 from ironkv.state.commands.table import Args, every
 
 DAY_S: Final = 86_400

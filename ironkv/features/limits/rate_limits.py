@@ -68,7 +68,7 @@ class Rates(NamedTuple):
         return any(self[:4])
 
 
-class _Bucket:
+class _TokenBucket:
     """Remaining commands and bytes of a rate."""
 
     __slots__ = ("at_s", "bytes", "commands")
@@ -99,7 +99,7 @@ class RateLimits(Feature):
         self.limited = {"address": 0, "user": 0}
         """Number of rejected commands, by the kind of limit."""
         self.limited_bytes = 0
-        self._buckets: dict[Hashable, _Bucket] = {}
+        self._buckets: dict[Hashable, _TokenBucket] = {}
         server.live_settings.apply_and_watch(self._configure, *SETTINGS)
 
     @reports("stats")
@@ -190,7 +190,7 @@ class RateLimits(Feature):
             bucket.commands -= 1
             bucket.bytes -= size
 
-    def _buckets_for(self, client: Client, allowance: Allowance) -> list[tuple[str, _Bucket]]:
+    def _buckets_for(self, client: Client, allowance: Allowance) -> list[tuple[str, _TokenBucket]]:
         """Return the buckets that count for a client, each with the kind of its limit."""
         rates = self.rates
         limits: list[tuple[str, Hashable, int, int]] = [
@@ -244,14 +244,14 @@ class RateLimits(Feature):
             bucket.bytes -= taken
         return allowed
 
-    def _filled(self, source: Hashable, commands: int, size: int, now_s: float) -> _Bucket:
+    def _filled(self, source: Hashable, commands: int, size: int, now_s: float) -> _TokenBucket:
         """Return a bucket with the tokens that these rates have added since its last use."""
         burst = self.rates.burst_s
         bucket = self._buckets.get(source)
         if bucket is None:
             if len(self._buckets) >= KNOWN_MAX:
                 self._forget(now_s)
-            bucket = self._buckets[source] = _Bucket(commands * burst, size * burst, now_s)
+            bucket = self._buckets[source] = _TokenBucket(commands * burst, size * burst, now_s)
         passed = max(0.0, now_s - bucket.at_s)
         bucket.at_s = now_s
         bucket.commands = min(commands * burst, bucket.commands + commands * passed)

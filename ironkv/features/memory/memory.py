@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from ironkv.errors import MACHINE_IS_FULL, OUT_OF_MEMORY, NoRoom
 from ironkv.features.memory import buffers, machine_memory
 from ironkv.features.memory.counted_memory import CountedMemory
-from ironkv.features.memory.emptied import Emptied
+from ironkv.features.memory.defragmenter import Defragmenter
 from ironkv.features.memory.eviction import SETTINGS, Eviction
 from ironkv.features.memory.huge_pages import HugePages
 from ironkv.features.memory.lazy_free import LazyFree
@@ -30,7 +30,7 @@ DOCTOR_SHARE: Final = 0.8
 _UNITS: Final = ((1 << 40, "T"), (1 << 30, "G"), (1 << 20, "M"), (1 << 10, "K"))
 
 
-class Usage(NamedTuple):
+class MemoryUsage(NamedTuple):
     """Memory of the process in bytes."""
 
     used: int
@@ -42,7 +42,7 @@ class Usage(NamedTuple):
     peak: int
 
 
-class Memory(Feature):
+class NodeMemory(Feature):
     """Memory of this node. It is the `MemoryGauge` of admission, and keeps `Admission.no_room` current."""
 
     def __init__(self, server: Server) -> None:
@@ -68,7 +68,7 @@ class Memory(Feature):
         cron.every(STORAGE_INTERVAL_S, self.eviction.check)
         cron.every(STORAGE_INTERVAL_S, self.renew_refusal)
         cron.every(1.0, process_memory.return_unused)
-        cron.every(1.0, Emptied(server).check)
+        cron.every(1.0, Defragmenter(server).check)
         cron.every(1.0, self.check)
         cron.every(HUGE_PAGES_INTERVAL_S, HugePages().check)
 
@@ -119,13 +119,13 @@ class Memory(Feature):
 
     # -- reports
 
-    def usage(self) -> Usage:
+    def usage(self) -> MemoryUsage:
         used = self.counted.of_few_keys()
         of_buffers = 0
         if used is None:
             used = self.counted.without_buffers() + self.counted.buffers
             of_buffers = self.counted.buffers
-        return Usage(used, of_buffers, process_memory.resident_bytes(), max(used, process_memory.peak))
+        return MemoryUsage(used, of_buffers, process_memory.resident_bytes(), max(used, process_memory.peak))
 
     @reports("memory")
     def _info(self) -> Fields:

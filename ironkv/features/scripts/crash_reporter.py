@@ -34,7 +34,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
-from ironkv.features.scripts.script_activity import Run, ScriptActivity
+from ironkv.features.scripts.script_activity import RunningScript, ScriptActivity
 from ironkv.replication.peers import wire
 from ironkv.replication.peers.events import LinkEvents
 from ironkv.replication.peers.links import Links
@@ -103,7 +103,7 @@ class _Reporter:
         self._activity = activity
         self._node = node
         self._pipe = pipe
-        self._idle_since: tuple[Run, float, float] | None = None
+        self._idle_since: tuple[RunningScript, float, float] | None = None
         """Last sign of life of the run, when it was seen, and the thread's processor time then (seconds)."""
 
     def run(self) -> None:
@@ -117,7 +117,7 @@ class _Reporter:
         poll.register(self._pipe, select.POLLIN)
         while not poll.poll(1000 * CHECK_EVERY_S):
             if self._hangs():
-                self._report(self._activity.run(), f"no reaction for {HANG_S:.1f} s")
+                self._report(self._activity.running(), f"no reaction for {HANG_S:.1f} s")
                 self._kill()
                 return
         self._read_crash()
@@ -135,23 +135,23 @@ class _Reporter:
             text += piece
             if not reported and (found := _CRASHED_THREAD.match(text)):
                 reported = True
-                run = self._activity.run()
-                if run is not None and run.identity == int(found[2], 16):
-                    self._report(run, found[1].decode())
+                script = self._activity.running()
+                if script is not None and script.identity == int(found[2], 16):
+                    self._report(script, found[1].decode())
         if text:
             log.critical("the node crashed: %s", text.decode("utf-8", "replace").strip())
 
     # -- a script that hangs
 
     def _hangs(self) -> bool:
-        run = self._activity.run()
-        if run is None or run.in_command:
+        script = self._activity.running()
+        if script is None or script.in_command:
             self._idle_since = None
             return False
         now_s = time.monotonic()
-        used_s = _processor_time_s(self._node, run.thread)
-        if self._idle_since is None or self._idle_since[0] != run:
-            self._idle_since = run, now_s, used_s
+        used_s = _processor_time_s(self._node, script.thread)
+        if self._idle_since is None or self._idle_since[0] != script:
+            self._idle_since = script, now_s, used_s
         _, since_s, before_s = self._idle_since
         return now_s - since_s >= HANG_S and used_s - before_s >= HANG_CPU_S
 
@@ -164,22 +164,22 @@ class _Reporter:
 
     # -- reporting
 
-    def _report(self, run: Run | None, reason: str) -> None:
+    def _report(self, script: RunningScript | None, reason: str) -> None:
         """Report to the other members and to the disk that a script has ended this node."""
-        if run is None:
+        if script is None:
             return
         when = datetime.now(UTC).isoformat(timespec="milliseconds")
         report = f"{reason} on {self._node_id} at {when}"
-        log.critical("script %s ends this node and is refused from now on: %s", run.sha.decode(), report)
+        log.critical("script %s ends this node and is refused from now on: %s", script.sha.decode(), report)
         telling = [
-            threading.Thread(target=self._send, args=(links, peer, run.sha, report.encode()), daemon=True)
+            threading.Thread(target=self._send, args=(links, peer, script.sha, report.encode()), daemon=True)
             for links in self._links()
             for peer in links.peers
         ]
         until = time.monotonic() + REPORT_S
         for thread in telling:
             thread.start()
-        self._save(run.sha, report)
+        self._save(script.sha, report)
         for thread in telling:
             thread.join(max(until - time.monotonic(), 0))
 

@@ -35,8 +35,8 @@ from ironkv.state.commands.scripting.redis_call import (
     Abandoned,
     ActivityRecorder,
     Context,
-    EndOfRun,
     PassedOn,
+    ScriptInterrupt,
     carry_out_write,
 )
 from ironkv.state.commands.table import Args, Command, find
@@ -48,11 +48,11 @@ from ironkv.state.machine.shards import slot_fence
 from ironkv.state.tables import encoding_limits
 
 
-class TakesLong(EndOfRun):
+class TakesLong(ScriptInterrupt):
     """Signal that a run has used up its time on the event loop and must restart in a thread."""
 
 
-class Run(NeedsState):
+class ScriptCall(NeedsState):
     """Request of a client for the runner."""
 
     __slots__ = ("_runner", "client", "command", "is_script", "shortage", "spared", "takes_long")
@@ -86,17 +86,23 @@ class Run(NeedsState):
         )
 
 
-class Result(Prepared):
+class ScriptResult(Prepared):
     """Result of a run. Its client and its observers learn of it once the effects are committed."""
 
-    __slots__ = ("_runner", "context", "ns", "run", "value")
+    __slots__ = ("_runner", "call", "context", "ns", "value")
 
     def __init__(
-        self, runner: Runner, run: Run, value: Reply, context: Context, encoded: bytes | None, ns: int = 0
+        self,
+        runner: Runner,
+        call: ScriptCall,
+        value: Reply,
+        context: Context,
+        encoded: bytes | None,
+        ns: int = 0,
     ) -> None:
         super().__init__(encoded)
         self._runner = runner
-        self.run = run
+        self.call = call
         self.value = value
         """Reply of the script; `Later.NEXT_ENTRY` if it has lacked memory."""
         self.context = context
@@ -105,16 +111,16 @@ class Result(Prepared):
 
     @property
     def request(self) -> Args:
-        return self.run.request
+        return self.call.request
 
     @property
     def source(self) -> Args | Transaction:
-        return self.run.original
+        return self.call.original
 
     def known_reply(self) -> tuple[Reply]:
         reply = self.value
-        if type(self.run.original) is Transaction and type(reply) is list:
-            db = self.run.client.clients.group.keyspace.database(0)
+        if type(self.call.original) is Transaction and type(reply) is list:
+            db = self.call.client.clients.group.keyspace.database(0)
             reply = [each.early_answer(db) if isinstance(each, Unlogged) else each for each in reply]
         return (reply,)
 
@@ -154,9 +160,9 @@ class Runner:
         """Context of the current run, on the event loop or in a thread."""
         self.audited: Event[[Client, Command, Args, int, object]] = Event()
         """A script has called an audited or denied command in a database. Last comes its error, or None."""
-        self._calls = CallStats()
+        self._command_stats = CallStats()
         """Calls by scripts on the event loop that the statistics lack. They are added once for a batch."""
-        server.group.cron.every(1.0, self._calls.publish)  # those of batches that have failed
+        server.group.cron.every(1.0, self._command_stats.publish)  # those of batches that have failed
 
     @property
     def is_free(self) -> bool:
@@ -170,28 +176,28 @@ class Runner:
 
     # -- on a draft
 
-    def prepare(self, run: Run, draft: Draft, database: int) -> Outcome:
+    def prepare(self, call: ScriptCall, draft: Draft, database: int) -> Outcome:
         """Run a request of a batch on the event loop."""
-        if run.shortage is None:
+        if call.shortage is None:
             self._admission.before_run()
         else:
-            spared = {*named_keys(run.commands()), *(run.spared or ())}
-            is_open_ended = run.command.runs_lua or type(run.original) is Transaction
-            verdict = self._admission.before_rerun(run.shortage, spared, may_need_more=is_open_ended)
+            spared = {*named_keys(call.commands()), *(call.spared or ())}
+            is_open_ended = call.command.runs_lua or type(call.original) is Transaction
+            verdict = self._admission.before_rerun(call.shortage, spared, may_need_more=is_open_ended)
             if isinstance(verdict, ReplyError):
-                return Result(self, run, _refusal(run, verdict), Context(), None)
+                return ScriptResult(self, call, _refusal(call, verdict), Context(), None)
             if not verdict:
                 return Later.NEXT_ENTRY
-        if not run.takes_long:
+        if not call.takes_long:
             try:
                 return self.outcome_of(
-                    self.run_on_loop(run, draft.database(database), draft.now_ms, self.budget)
+                    self.run_on_loop(call, draft.database(database), draft.now_ms, self.budget)
                 )
             except TakesLong:
-                run.takes_long = True
+                call.takes_long = True
         return Later.IN_THREAD
 
-    def outcome_of(self, result: Result) -> Outcome:
+    def outcome_of(self, result: ScriptResult) -> Outcome:
         """Return what replaces a run in its batch, and charge the batch with its memory."""
         if result.value is Later.NEXT_ENTRY:
             return Later.NEXT_ENTRY
@@ -199,29 +205,31 @@ class Runner:
             self._admission.after_run(result.context.meter.memory)
         if result.context.has_logged_message:  # subscribers on the followers wait for the commit
             self._group.driver.core.announce_next_commit()
-        return result if result.is_void or result.run.is_script else result.run.original
+        return result if result.is_void or result.call.is_script else result.call.original
 
-    def run_in_thread(self, run: Run, draft: Draft, database: int, done: Callable[[Result], None]) -> None:
+    def run_in_thread(
+        self, call: ScriptCall, draft: Draft, database: int, done: Callable[[ScriptResult], None]
+    ) -> None:
         """Run a request in a thread, then call `done` on the event loop."""
         assert self.running is None, "one run at a time"
         clients = self._server.clients
         scheduler = self._group.scheduler
-        busy = self.running = BusyScript(run.command, run.request)
-        context = busy.context = self._context(run, busy.poll, busy.calls)
+        busy = self.running = BusyScript(call.command, call.request)
+        context = busy.context = self._context(call, busy.poll, busy.calls)
         db = draft.database(database)
         self._queued_reads.restart()
 
-        def work() -> Result:
+        def work() -> ScriptResult:
             try:
-                return self._result(run, db, draft.now_ms, context)
+                return self._result(call, db, draft.now_ms, context)
             except BaseException as error:  # the node applies nothing until the run reports its end
-                return Result(self, run, internal_error(run.command.lower_name, error), context, None)
+                return ScriptResult(self, call, internal_error(call.command.lower_name, error), context, None)
 
         def refuse() -> None:
             busy.refuses = True
             clients.release(busy)
 
-        def finished(result: Result) -> None:
+        def finished(result: ScriptResult) -> None:
             self.running = None
             busy.calls.publish()
             self._group.hold_state(None)
@@ -241,18 +249,18 @@ class Runner:
 
     # -- a run
 
-    def run_on_loop(self, run: Run, db: Database, now_ms: int, charged: Budget) -> Result:
+    def run_on_loop(self, call: ScriptCall, db: Database, now_ms: int, charged: Budget) -> ScriptResult:
         """Run a request on the event loop. Raises TakesLong and ExpiryNotLogged."""
-        calls = len(self._calls.commands)
-        failures = len(self._calls.failed)
-        context = self._context(run, self._poll_slice, self._calls)
+        calls = len(self._command_stats.commands)
+        failures = len(self._command_stats.failed)
+        context = self._context(call, self._poll_slice, self._command_stats)
         context.before_long_write = _leave_loop
         began_ns = self.clock_ns()
         self._slice_ends_ns = began_ns + budget.SLICE_NS
         try:
-            return self._result(run, db, now_ms, context)
+            return self._result(call, db, now_ms, context)
         except (TakesLong, ExpiryNotLogged):
-            self._calls.keep_first(calls, failures)  # the script will run again
+            self._command_stats.keep_first(calls, failures)  # the script will run again
             raise
         finally:
             charged.spend(self.clock_ns() - began_ns)
@@ -262,35 +270,35 @@ class Runner:
         if self.is_overdue:
             raise TakesLong
 
-    def _context(self, run: Run, poll: Callable[[], None], calls: CallStats) -> Context:
+    def _context(self, call: ScriptCall, poll: Callable[[], None], calls: CallStats) -> Context:
         admission = self._admission
         context = Context(self._activity, calls, poll, perf_counter() + redis_call.POLL_S)
         context.no_room = admission.confirmed_no_room()
         context.env = self
-        context.client = run.client
+        context.client = call.client
         context.meter = WriteMeter(
-            admission.limits, admission.fits, run.shortage.promised if run.shortage else 0
+            admission.limits, admission.fits, call.shortage.promised if call.shortage else 0
         )
-        context.is_script = run.is_script
-        context.logs_messages = run.client.recorder is not None
-        context.permissions = self._authorizer.rights_of(run.client)
+        context.is_script = call.is_script
+        context.logs_messages = call.client.recorder is not None
+        context.permissions = self._authorizer.rights_of(call.client)
         if self._monitors.clients:
             context.shown = []
-        if type(run.command) is CachedRead:
+        if type(call.command) is CachedRead:
             context.reads = {}
         return context
 
-    def _result(self, run: Run, db: Database, now_ms: int, context: Context) -> Result:
+    def _result(self, call: ScriptCall, db: Database, now_ms: int, context: Context) -> ScriptResult:
         """Run a request to its end. Raises TakesLong and ExpiryNotLogged."""
         began = perf_counter_ns()
-        original = run.original
+        original = call.original
         encoded = None
         if (sharding := db.keyspace.sharding) is not None:  # a new leader's gate may not have known a freeze
             refusal = slot_fence.refusal(
                 sharding, original.write if isinstance(original, Transaction) else original
             )
             if refusal is not None:
-                return Result(self, run, refusal, context, None)
+                return ScriptResult(self, call, refusal, context, None)
         value: Reply
         self.context = context
         encoding_limits.active = db.keyspace.encoding_limits
@@ -300,52 +308,52 @@ class Runner:
                     db, now_ms, original.expires_at_ms, original.parts, partial(_run_part, context)
                 )
             else:
-                value = _run_command(context, run.command, db, original, now_ms)
+                value = _run_command(context, call.command, db, original, now_ms)
             encoded = context.take_effects()
         except Abandoned as end:
-            value = _refusal(run, end.reply) if type(end.reply) is TooCostly else end.reply
+            value = _refusal(call, end.reply) if type(end.reply) is TooCostly else end.reply
         except LacksMemory as lack:
-            run.shortage = Shortage(lack.cost, run.shortage.promised if run.shortage else 0)
+            call.shortage = Shortage(lack.cost, call.shortage.promised if call.shortage else 0)
             value = Later.NEXT_ENTRY
         except ExpiryNotLogged:
             raise
         except Exception as error:
-            value = internal_error(run.command.lower_name, error)
+            value = internal_error(call.command.lower_name, error)
         finally:
             self.context = None
             encoding_limits.active = encoding_limits.DEFAULT
-        return Result(self, run, value, context, encoded, perf_counter_ns() - began)
+        return ScriptResult(self, call, value, context, encoded, perf_counter_ns() - began)
 
-    def deliver(self, result: Result) -> Reply:
+    def deliver(self, result: ScriptResult) -> Reply:
         """Return the reply of a run after its effects are committed.
 
         Also record its statistics, show its commands to MONITOR and publish its messages.
         """
         context = result.context
-        run = result.run
+        call = result.call
         reply = result.value
-        if self._calls.commands:
-            self._calls.publish()
-        if result.reply_bytes > NOTED_BYTES and (window := run.client.state(Window)) is not None:
+        if self._command_stats.commands:
+            self._command_stats.publish()
+        if result.reply_bytes > NOTED_BYTES and (window := call.client.state(Window)) is not None:
             window.note(result.reply_bytes)
-        usage = run.command.usage
+        usage = call.command.usage
         stats = self._server.command_stats
         usage.took(result.ns)
         usage.failed += isinstance(reply, ReplyError)
         if result.ns >= stats.slow_ns:
-            stats.note_slow(run.command, run.request, result.ns, run.client)
+            stats.note_slow(call.command, call.request, result.ns, call.client)
         for error in context.errors:
             self._server.statistics.count_error(error)
         if context.audited:
             is_discarded = result.is_void and isinstance(reply, ReplyError)
             for command, args, database, failure in context.audited.values():
                 self.audited(
-                    run.client, command, args, database, failure or (reply if is_discarded else None)
+                    call.client, command, args, database, failure or (reply if is_discarded else None)
                 )
         for database, args in context.shown or ():
             self._monitors.show_script(database, args)
-        if type(run.command) is CachedRead:
-            run.command.script_ended(context, run.request)
+        if type(call.command) is CachedRead:
+            call.command.script_ended(context, call.request)
         if (
             isinstance(reply, CommandError)
             and context.errors
@@ -355,8 +363,8 @@ class Runner:
         if result.is_void:
             return reply
         for sharded, channel, message in context.messages:
-            self._pubsub.publish(sharded, channel, message, run.client)
-        if type(run.original) is Transaction and type(reply) is list:
+            self._pubsub.publish(sharded, channel, message, call.client)
+        if type(call.original) is Transaction and type(reply) is list:
             db = self._group.keyspace.database(0)
             return [each.answer(db, 0) if isinstance(each, Unlogged) else each for each in reply]
         return reply
@@ -399,9 +407,9 @@ def _leave_loop() -> None:
     raise TakesLong
 
 
-def _refusal(run: Run, error: ReplyError) -> ReplyError:
+def _refusal(call: ScriptCall, error: ReplyError) -> ReplyError:
     """Return the reply to a request that is refused as a whole."""
-    return aborted(error) if type(run.original) is Transaction else error
+    return aborted(error) if type(call.original) is Transaction else error
 
 
 def _run_command(context: Context, command: Command, db: Database, args: Args, now_ms: int) -> Reply:

@@ -31,7 +31,7 @@ MEMORY_SIZE: Final = 1 << 20
 SIGNAL_STACK_SIZE: Final = 1 << 16
 
 
-class Run(NamedTuple):
+class RunningScript(NamedTuple):
     """Running script, as the crash reporter sees it."""
 
     sha: bytes
@@ -108,14 +108,14 @@ class ScriptActivity:
 
     # -- the crash reporter reads
 
-    def run(self) -> Run | None:
+    def running(self) -> RunningScript | None:
         """Return the script that runs now, or ran when the node crashed."""
         words = self._words
         state = self.memory[STATE]
         if state == IDLE:
             return None
         sha = self.memory[SHA_AT : SHA_AT + SHA_SIZE]
-        return Run(sha, words[ACTIVITY], state == IN_COMMAND, words[THREAD], words[IDENTITY])
+        return RunningScript(sha, words[ACTIVITY], state == IN_COMMAND, words[THREAD], words[IDENTITY])
 
     def cluster(self) -> ClusterAccess | None:
         """Return the last description from `describe_cluster`; None for a node without peers."""

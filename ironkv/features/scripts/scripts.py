@@ -1,7 +1,7 @@
 """Scripts: the way of EVAL and FCALL through the server, and the commands that concern a running script.
 
-A script that may write is admitted like any write. It joins a batch as a `Run`, and the leader runs it on a
-draft when that batch is prepared. A read-only script runs at once, on the state of any node.
+A script that may write is admitted like any write. It joins a batch as a `ScriptCall`, and the leader runs it
+on a draft when that batch is prepared. A read-only script runs at once, on the state of any node.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from ironkv.features.memory import machine_memory
 from ironkv.features.monitor import Monitors
 from ironkv.features.pubsub.pubsub import PubSub
 from ironkv.features.scripts.busy import BusyScript
-from ironkv.features.scripts.runner import Result, Run, Runner, TakesLong
+from ironkv.features.scripts.runner import Runner, ScriptCall, ScriptResult, TakesLong
 from ironkv.features.scripts.window import FIRST, Window
 from ironkv.resp.replies import OK, Reply
 from ironkv.server.client import Client
@@ -85,9 +85,9 @@ class Scripts(Feature):
         """Whether Lua may be entered now."""
         return self.runner.is_free
 
-    def on_draft(self, client: Client, command: Command, original: Args | Transaction) -> Run:
+    def on_draft(self, client: Client, command: Command, original: Args | Transaction) -> ScriptCall:
         """Return the item for a request that must run on a draft."""
-        return Run(self.runner, client, command, original)
+        return ScriptCall(self.runner, client, command, original)
 
     # -- steps
 
@@ -116,34 +116,34 @@ class Scripts(Feature):
 
         The state must be current for it, and on a follower its time must be logged.
         """
-        run = self.on_draft(client, command, original)
+        call = self.on_draft(client, command, original)
         keyspace = self.keyspace
         index = client.db_index
         if type(original) is Transaction:  # its replies need room, which a follower has not measured yet
             self.server.admission.before_run()
         try:
             result = self.runner.run_on_loop(
-                run, keyspace.database(index), keyspace.now_ms, self.server.reads.budget
+                call, keyspace.database(index), keyspace.now_ms, self.server.reads.budget
             )
         except (ExpiryNotLogged, TakesLong) as reason:
             if self.group.leading:  # if the script meets an expired key, an entry records that
-                run.takes_long = type(reason) is TakesLong
-                self.group.submit_item(client, run, FREE, index)
+                call.takes_long = type(reason) is TakesLong
+                self.group.submit_item(client, call, FREE, index)
             else:
-                self._read_in_thread(client, run)
+                self._read_in_thread(client, call)
         else:
             client.answer(_reply_to_read(result))
 
-    def _read_in_thread(self, client: Client, run: Run) -> None:
+    def _read_in_thread(self, client: Client, call: ScriptCall) -> None:
         draft = Draft(self.keyspace, self.keyspace.now_ms, self.keyspace.applied_index)
         future = ReplyFuture()
 
-        def done(result: Result) -> None:
+        def done(result: ScriptResult) -> None:
             draft.close()
             future.resolve(_reply_to_read(result))
 
         client.wait_for(future)
-        self.runner.run_in_thread(run, draft, client.db_index, done)
+        self.runner.run_in_thread(call, draft, client.db_index, done)
 
     # -- commands
 
@@ -166,11 +166,11 @@ class Scripts(Feature):
     @serves("FUNCTION|STATS")
     def function_stats(self, client: Client, args: Args) -> Reply:
         """Describe the functions and the running script of this node. That script does not delay this."""
-        run = self.running
+        busy = self.running
         libraries = self.keyspace.libraries
         shown: Reply = None
-        if run is not None:
-            shown = {b"name": run.name, b"command": list(run.args), b"duration_ms": run.took_ms}
+        if busy is not None:
+            shown = {b"name": busy.name, b"command": list(busy.args), b"duration_ms": busy.took_ms}
         counts = {b"libraries_count": len(libraries), b"functions_count": libraries.functions}
         return {b"running_script": shown, b"engines": {ENGINE: counts}}
 
@@ -194,6 +194,6 @@ class Scripts(Feature):
             client.enter(WantsDebugger())
 
 
-def _reply_to_read(result: Result) -> Reply:
+def _reply_to_read(result: ScriptResult) -> Reply:
     """Return the reply of a read-only run. Only the replies of a transaction can make it lack memory."""
     return CommandError(_NO_ROOM) if result.value is Later.NEXT_ENTRY else result.reply(None)

@@ -250,14 +250,14 @@ class Transactions(Feature):
                     return
                 decision = None
         if cost is None:
-            run = self._scripts.on_draft(
+            call = self._scripts.on_draft(
                 client, self._command_for(client, queue) if is_script else self._exec_command, item
             )
-            run.spared = watched
-            run.is_script = is_script
+            call.spared = watched
+            call.is_script = is_script
             owner = self._receiver(client, queue)
             group.submit_item(
-                owner, run, FREE if is_script else self._admission.cost_of_trial, index, decision
+                owner, call, FREE if is_script else self._admission.cost_of_trial, index, decision
             )
         else:
             owner = self._receiver(client, queue)

@@ -16,10 +16,10 @@ from msgspec import Meta, Struct, to_builtins
 
 from ironkv.node.http import command_line
 from ironkv.node.http.json_api import DatabaseIndex, body_of, json_response
-from ironkv.node.http.replies import Decoded, ErrorReply, decode
+from ironkv.node.http.replies import CommandFailed, Decoded, decode
 
 if TYPE_CHECKING:
-    from ironkv.node.http.node_api import Ask, NodeApi
+    from ironkv.node.http.node_api import AskNode, NodeApi
     from ironkv.node.http.peer_client import PeerClient
 
 PATH: Final = "/api/run"
@@ -39,7 +39,7 @@ class Call(Struct):
 class CommandRunner:
     """Runner of commands without restrictions. Its callers check whether the console may write."""
 
-    def __init__(self, source: NodeApi, ask: Ask, peers: PeerClient, *, may_write: bool) -> None:
+    def __init__(self, source: NodeApi, ask: AskNode, peers: PeerClient, *, may_write: bool) -> None:
         self._source = source
         self._ask = ask
         self._peers = peers
@@ -51,7 +51,7 @@ class CommandRunner:
         if wire.startswith(FOR_LEADER) and (answer := await self._ask_leader(call)) is not None:
             if "error" in answer:
                 reason = f"the leader's HTTP port did not answer ({answer['error']})"
-                return Decoded(ErrorReply(f"UNKNOWN {reason}: the command may have run"), True), database
+                return Decoded(CommandFailed(f"UNKNOWN {reason}: the command may have run"), True), database
             wire = base64.b64decode(str(answer["reply"]))
         return decode(wire), database
 

@@ -27,7 +27,7 @@ from ironkv.node.http.peer_client import PeerClient
 
 if TYPE_CHECKING:
     from ironkv.config.settings import HttpSection
-    from ironkv.node.http.node_api import Ask, NodeApi
+    from ironkv.node.http.node_api import AskNode, NodeApi
 
 CHANGE_TIMEOUT_S: Final = 45.0
 """Timeout for a membership change, in seconds. The node's own timeout is shorter."""
@@ -56,7 +56,7 @@ HEADERS: Final = {
 class Console:
     """Console: routes for the page and its data. `ask` runs a function on the node's loop."""
 
-    def __init__(self, settings: HttpSection, source: NodeApi, ask: Ask, peers: PeerClient) -> None:
+    def __init__(self, settings: HttpSection, source: NodeApi, ask: AskNode, peers: PeerClient) -> None:
         self._token = settings.token
         self._source = source
         self._ask = ask

@@ -15,7 +15,7 @@ from msgspec import Meta, Struct
 from ironkv.node.http import command_line, command_runner, key_browser, key_editor
 from ironkv.node.http.command_runner import Call, CommandRunner
 from ironkv.node.http.json_api import DatabaseIndex, body_of, json_response
-from ironkv.node.http.replies import Decoded, ErrorReply
+from ironkv.node.http.replies import CommandFailed, Decoded
 
 UNAVAILABLE: Final = ("BUSY", "CLUSTERDOWN", "LOADING", "NOTLEADER", "TRYAGAIN", "UNKNOWN")
 """Errors that get status 503, because the request itself was in order."""
@@ -95,6 +95,6 @@ class DataRoutes:
             return json_response(await work(run, asked))
         except key_browser.NoSuchKey:
             raise web.HTTPNotFound(text="the key does not exist\n") from None
-        except (key_editor.Conflict, ErrorReply) as error:
+        except (key_editor.Conflict, CommandFailed) as error:
             status = web.HTTPServiceUnavailable if str(error).startswith(UNAVAILABLE) else web.HTTPConflict
             raise status(text=f"{error}\n") from None

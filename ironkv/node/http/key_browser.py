@@ -13,7 +13,7 @@ from typing import Annotated, Final, TypeVar
 from msgspec import Meta, Struct
 
 from ironkv.node.http.json_api import DatabaseIndex
-from ironkv.node.http.replies import Decoded, ErrorReply, Fragment, Value
+from ironkv.node.http.replies import CommandFailed, Decoded, TruncatedString, Value
 from ironkv.state.types.value_types import VALUE_TYPES
 
 T = TypeVar("T")
@@ -36,7 +36,7 @@ SCANS: Final = {"hash": b"HSCAN", "set": b"SSCAN", "zset": b"ZSCAN"}
 
 Run = Callable[[list[bytes]], Awaitable[Decoded]]
 """Function that runs a command in the database of the request."""
-Cell = bytes | Fragment
+Cell = bytes | TruncatedString
 Row = list[Cell]
 
 
@@ -80,12 +80,15 @@ class NoSuchKey(Exception):
 
 
 async def call(run: Run, kind: type[T], *words: bytes) -> T:
-    """Return the reply to a command on an existing key. Raises ErrorReply, or NoSuchKey for a null reply."""
+    """Return the reply to a command on an existing key.
+
+    Raises CommandFailed, or NoSuchKey for a null reply.
+    """
     return _as(kind, (await run(list(words))).value)
 
 
 def _as(kind: type[T], value: Value) -> T:
-    if isinstance(value, ErrorReply):
+    if isinstance(value, CommandFailed):
         raise value
     if not isinstance(value, kind):
         raise NoSuchKey
@@ -97,7 +100,7 @@ def _items(value: Value) -> list[Value]:
 
 
 def _cells(value: Value) -> Row:
-    return [each for each in _items(value) if isinstance(each, bytes | Fragment)]
+    return [each for each in _items(value) if isinstance(each, bytes | TruncatedString)]
 
 
 async def _fitting(run: Run, count: int, *words: bytes) -> tuple[Decoded, int]:
@@ -136,7 +139,7 @@ async def _listed(run: Run, key: bytes) -> tuple[str, int]:
     """Return TYPE and PTTL of a key that a scan has found. One that has left this shard since is missing."""
     try:
         return await _type_and_ttl(run, key)
-    except ErrorReply as error:
+    except CommandFailed as error:
         if str(error).startswith("MOVED "):
             return "none", -2
         raise
@@ -150,7 +153,7 @@ async def _type_and_ttl(run: Run, key: bytes) -> tuple[str, int]:
 
 
 async def describe(run: Run, asked: ValueRequest) -> dict[str, object]:
-    """Return the properties of a key and one page of its value. Raises NoSuchKey, ErrorReply."""
+    """Return the properties of a key and one page of its value. Raises NoSuchKey, CommandFailed."""
     key = asked.key
     kind, ttl_ms = await _type_and_ttl(run, key)
     if kind not in LENGTHS:
@@ -243,7 +246,7 @@ def _grouped(value: Value, width: int) -> list[Row]:
 
 
 def _is_partial(row: Row, width: int) -> bool:
-    return len(row) < width or isinstance(row[-1], Fragment)
+    return len(row) < width or isinstance(row[-1], TruncatedString)
 
 
 def _size(rows: list[Row]) -> int:

@@ -14,7 +14,7 @@ class Busy(Exception):
     """Error: the node's loop did not answer in time."""
 
 
-class Ask(Protocol):
+class AskNode(Protocol):
     """Function that runs `work` on the node's loop and returns its result. It raises Busy."""
 
     def __call__(self, work: Callable[[], T]) -> Awaitable[T]: ...

@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import NamedTuple, TypeAlias
 
 
-class ErrorReply(Exception):
+class CommandFailed(Exception):
     """Error reply. Its text is the line without the leading `-`."""
 
 
-class Fragment(NamedTuple):
+class TruncatedString(NamedTuple):
     """Beginning of a bulk string that was cut off."""
 
     data: bytes
@@ -17,14 +17,17 @@ class Fragment(NamedTuple):
     """Bytes of the whole string."""
 
 
-Value: TypeAlias = "str | bytes | int | ErrorReply | Fragment | list[Value] | None"
+Value: TypeAlias = "str | bytes | int | CommandFailed | TruncatedString | list[Value] | None"
 """Reply. A simple string is a `str`, and a bulk string is `bytes`."""
 
 
 class Decoded(NamedTuple):
     value: Value
     complete: bool
-    """False if the reply was cut off. Its arrays then lack elements, and the last one may be a `Fragment`."""
+    """False if the reply was cut off.
+
+    Its arrays then lack elements, and the last element may be a `TruncatedString`.
+    """
 
 
 def decode(wire: bytes) -> Decoded:
@@ -44,7 +47,7 @@ def _decode(wire: bytes, at: int) -> tuple[Value, int]:
     if kind == b"+":
         return head.decode("utf-8", "replace"), at
     if kind == b"-":
-        return ErrorReply(head.decode("utf-8", "replace")), at
+        return CommandFailed(head.decode("utf-8", "replace")), at
     number = int(head)
     if kind == b":":
         return number, at
@@ -52,7 +55,7 @@ def _decode(wire: bytes, at: int) -> tuple[Value, int]:
         return None, at
     if kind == b"$":
         data = wire[at : at + number]
-        return data if len(data) == number else Fragment(data, number), at + number + 2
+        return data if len(data) == number else TruncatedString(data, number), at + number + 2
     items: list[Value] = []
     while len(items) < number and at <= len(wire):
         item, at = _decode(wire, at)

@@ -41,7 +41,7 @@ FRESH_S: Final = 0.05
 """Minimum age of the stats before they are collected again, in seconds."""
 
 
-class _Refused(asyncio.Protocol):
+class _CloseAtOnce(asyncio.Protocol):
     """Protocol that closes a connection above the limit."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -149,7 +149,7 @@ class HttpServer:
             connected = (each for each in server.connections if not _is_closing(each))
             excess = len(self._silent.union(connected)) + 1 - strangers_allowed(CONNECTIONS_MAX)
             if not all(self._made_room(server.connections) for _ in range(excess)):
-                return _Refused()
+                return _CloseAtOnce()
             handler = make()
             self._silent.add(handler)
             self._loop.call_later(FIRST_S, self._end_if_silent, handler)

@@ -25,7 +25,7 @@ from ironkv.raft.messages import Message
 from ironkv.replication.peers import wire
 from ironkv.replication.peers.certificates import check_certificate, receive_hello
 from ironkv.replication.peers.events import LinkEvents
-from ironkv.replication.peers.probes import Probe
+from ironkv.replication.peers.probes import PeerProber
 from ironkv.replication.peers.secret import (
     BINDING_LEVEL,
     Sides,
@@ -156,18 +156,19 @@ class Links:
         self.shards: OtherShards | None = None
         """None while the cluster is no shard."""
         self._port = Port(
-            lambda: _Accepted(self), PortLimits(PEER_PORT_LEAVES, lambda: strangers_allowed(UNIDENTIFIED_MAX))
+            lambda: _AcceptedLink(self),
+            PortLimits(PEER_PORT_LEAVES, lambda: strangers_allowed(UNIDENTIFIED_MAX)),
         )
         self._dialled: dict[str, _Dialled] = {}
         self._probing: dict[str, _Probing] = {}
-        self._inbound: dict[str, _Accepted] = {}
+        self._inbound: dict[str, _AcceptedLink] = {}
         """Identified nodes that this node does not dial.
 
         They are members that this node's log does not name yet, or removed nodes that do not know it (Raft
         §6).
         """
-        self._accepted: set[_Accepted] = set()
-        self._unidentified: dict[Link, None] = {}
+        self._accepted: set[_AcceptedLink] = set()
+        self._unidentified: dict[PeerLink, None] = {}
         """Accepted connections of unidentified peers, oldest first."""
         self._dialers: dict[tuple[type[_Dialled], str, str, int], asyncio.Task[None]] = {}
         self._dialling = False
@@ -420,18 +421,18 @@ class Links:
         """Whether no more unknown nodes are accepted."""
         return len(self._inbound) >= INBOUND_MAX or len(self._incarnations) >= NAMES_MAX
 
-    def joined(self, link: _Accepted) -> None:
+    def joined(self, link: _AcceptedLink) -> None:
         self._accepted.add(link)
         self._unidentified[link] = None
         for oldest in [*self._unidentified][: -strangers_allowed(UNIDENTIFIED_MAX)]:
             del self._unidentified[oldest]
             oldest.transport.abort()
 
-    def known(self, link: Link) -> None:
+    def known(self, link: PeerLink) -> None:
         """Remove a connection from the unidentified ones."""
         self._unidentified.pop(link, None)
 
-    def visited(self, link: _Accepted) -> None:
+    def visited(self, link: _AcceptedLink) -> None:
         """Handle a peer's first message on a connection.
 
         If this node does not dial the peer, it replies there.
@@ -447,7 +448,7 @@ class Links:
         self._links_made += 1
         return self._links_made
 
-    def on_published_frame(self, link: Link, published: wire.Published) -> None:
+    def on_published_frame(self, link: PeerLink, published: wire.Published) -> None:
         """Handle messages that a member's clients have published.
 
         Once the peer has sent some on a newer connection, those on an older one are ignored: they would be
@@ -457,12 +458,12 @@ class Links:
             self._published_on[link.peer] = link.number
             self.events.on_published(published)
 
-    def on_forwarded_frame(self, link: Link, frame: wire.Forwarded | wire.Fragment) -> None:
+    def on_forwarded_frame(self, link: PeerLink, frame: wire.Forwarded | wire.Fragment) -> None:
         if link.number >= self._forwarded_on.get(link.peer, 0):
             self._forwarded_on[link.peer] = link.number
             self.events.on_forwarded(link.peer, frame)
 
-    def left(self, link: _Accepted) -> None:
+    def left(self, link: _AcceptedLink) -> None:
         self._accepted.discard(link)
         self._unidentified.pop(link, None)
         if self._inbound.get(link.peer) is link:
@@ -513,7 +514,7 @@ def _notice_silence(sock: socket.socket) -> None:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 1)
 
 
-class Link(asyncio.Protocol):
+class PeerLink(asyncio.Protocol):
     """Connection that must begin with a hello, within a time limit.
 
     Members and nodes of other shards have the same handshake. They differ only in `_check_member` or
@@ -741,7 +742,7 @@ class Link(asyncio.Protocol):
             self._hello_timer = None
 
 
-class _Accepted(Link):
+class _AcceptedLink(PeerLink):
     """Connection that a peer dialled: the peer sends, and this node receives."""
 
     dialled = False
@@ -772,7 +773,7 @@ class _Accepted(Link):
         self.links.left(self)
 
 
-class _Dialled(Link):
+class _Dialled(PeerLink):
     """Connection that this node dialled. It sends once the peer has answered its hello."""
 
     dialled = True
@@ -808,7 +809,7 @@ class _Probing(_Dialled):
     """Second connection to a peer, only for probes. Behind a large frame they would be late."""
 
     def _ready(self) -> None:
-        self.probe = Probe(self.transport.get_extra_info("socket"), self._ask)
+        self.probe = PeerProber(self.transport.get_extra_info("socket"), self._ask)
         self.links.probes(self.peer, self)
         self._ask()  # so that the peer knows where to send busy heartbeats
 

@@ -77,7 +77,7 @@ class CpuTimer:
             self._busy(frame)
 
 
-class Probe:
+class PeerProber:
     """Probes of one peer. `ask` sends one."""
 
     def __init__(self, sock: socket.socket, ask: Callable[[], None]) -> None:

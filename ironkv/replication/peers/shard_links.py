@@ -20,9 +20,9 @@ from ironkv.replication.peers.links import (
     QUEUED_MAX,
     RETRY_FIRST_S,
     Address,
-    Link,
     Links,
     OtherShards,
+    PeerLink,
 )
 from ironkv.system.open_files import OWN_FILES, raise_open_files_limit, unreserved
 
@@ -100,7 +100,7 @@ class ShardLinks:
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
-class _ToShard(Link):
+class _ToShard(PeerLink):
     """Connection to a node of another shard. Messages wait here until the handshake has ended."""
 
     dialled = True

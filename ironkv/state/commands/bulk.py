@@ -35,7 +35,7 @@ from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.slots import BRACE, slot_of
 from ironkv.state.types.sets import Set
 
-RUN_MIN: Final = 4
+BULK_MIN: Final = 4
 """Minimum calls of a run. Shorter runs gain nothing."""
 PAIRS: Final = ()
 """Marks a command that takes pairs of keys and values, in place of the numbers of words."""
@@ -47,7 +47,7 @@ BulkHandler: TypeAlias = Callable[[Database, list[Args]], list[Reply]]
 """(Database, calls) -> their replies. Raises CommandError only before it has changed anything."""
 
 
-class Bulk(NamedTuple):
+class BulkCommand(NamedTuple):
     """How the runs of one command are applied."""
 
     handler: BulkHandler
@@ -57,7 +57,7 @@ class Bulk(NamedTuple):
     """Whether the calls of a run may have different keys."""
 
 
-def runs(items: list[Any]) -> Iterator[tuple[list[Any], BulkHandler | None]]:
+def split_into_bulks(items: list[Any]) -> Iterator[tuple[list[Any], BulkHandler | None]]:
     """Yield a batch's items in order, divided into (items, their bulk handler).
 
     The handler is None for items that must be applied one by one. A batch whose first command has no bulk
@@ -70,20 +70,20 @@ def runs(items: list[Any]) -> Iterator[tuple[list[Any], BulkHandler | None]]:
     if type(first) is not list or first[0] not in BULK_HANDLERS:
         yield items, None
         return
-    if _is_one(items):
+    if _is_one_bulk(items):
         yield items, BULK_HANDLERS[items[0][0]].handler
         return
     begin = 0
     at = 0
-    last = len(items) - RUN_MIN
+    last = len(items) - BULK_MIN
     while at <= last:
         first = items[at]
-        later = items[at + RUN_MIN - 1]
+        later = items[at + BULK_MIN - 1]
         if type(first) is not list or type(later) is not list or first[0] != later[0]:
             at += 1  # most places of a mixed batch
             continue
-        end = _end(items, at)
-        if end - at >= RUN_MIN:
+        end = _end_of_bulk(items, at)
+        if end - at >= BULK_MIN:
             if begin < at:
                 yield items[begin:at], None
             yield items[at:end], BULK_HANDLERS[items[at][0]].handler
@@ -93,13 +93,13 @@ def runs(items: list[Any]) -> Iterator[tuple[list[Any], BulkHandler | None]]:
         yield items[begin:], None
 
 
-def _is_one(items: list[Any]) -> bool:
+def _is_one_bulk(items: list[Any]) -> bool:
     """Return whether the whole batch is one run of a command whose calls may have different keys.
 
     Most batches of a busy store are. The search for the end of each run is then unnecessary.
     """
     first = items[0]
-    if len(items) < RUN_MIN or not BULK_HANDLERS[first[0]].any_key:
+    if len(items) < BULK_MIN or not BULK_HANDLERS[first[0]].any_key:
         return False
     size = len(first)
     if size not in BULK_HANDLERS[first[0]].sizes:
@@ -111,7 +111,7 @@ def _is_one(items: list[Any]) -> bool:
     return sizes.count(size) == names.count(first[0]) == len(items)
 
 
-def _end(items: list[Any], at: int) -> int:
+def _end_of_bulk(items: list[Any], at: int) -> int:
     """Return the end of the run that begins at `at`: calls with the same command, key and number of words."""
     first = items[at]
     if first[0] not in BULK_HANDLERS:
@@ -162,7 +162,7 @@ def _set_each(db: Database, calls: list[Args]) -> list[Reply]:
     all_deadlines = db.deadlines
     write_seen = db.write_seen
     accesses = db.accesses
-    if accesses is not None and accesses.skips_run(len(calls), others=db.keyspace.for_others):
+    if accesses is not None and accesses.skips_bulk(len(calls), others=db.keyspace.for_others):
         accesses = None
     uses, now_ms = (None, 0) if accesses is None else (accesses.direct(), accesses.now_ms)
     none_expires = not db.expiry_index.parts
@@ -276,16 +276,16 @@ def _score_members(db: Database, calls: list[Args]) -> list[Reply]:
     return [1 if each is None else 0 for each in before]
 
 
-BULK_HANDLERS: Final[dict[bytes, Bulk]] = {
-    b"LPUSH": Bulk(_push_left, (3,)),
-    b"RPUSH": Bulk(_push_right, (3,)),
-    b"LPOP": Bulk(_pop_left, (2,)),
-    b"RPOP": Bulk(_pop_right, (2,)),
-    b"SADD": Bulk(_add_members, (3,)),
-    b"HSET": Bulk(_set_fields, (4,)),
-    b"ZADD": Bulk(_score_members, (4,)),
-    b"SET": Bulk(_set_each, (3, 5), any_key=True),
-    b"SETEX": Bulk(_setex_each, (4,), any_key=True),
-    b"PSETEX": Bulk(_setex_each, (4,), any_key=True),
-    b"MSET": Bulk(_set_strings, PAIRS),
+BULK_HANDLERS: Final[dict[bytes, BulkCommand]] = {
+    b"LPUSH": BulkCommand(_push_left, (3,)),
+    b"RPUSH": BulkCommand(_push_right, (3,)),
+    b"LPOP": BulkCommand(_pop_left, (2,)),
+    b"RPOP": BulkCommand(_pop_right, (2,)),
+    b"SADD": BulkCommand(_add_members, (3,)),
+    b"HSET": BulkCommand(_set_fields, (4,)),
+    b"ZADD": BulkCommand(_score_members, (4,)),
+    b"SET": BulkCommand(_set_each, (3, 5), any_key=True),
+    b"SETEX": BulkCommand(_setex_each, (4,), any_key=True),
+    b"PSETEX": BulkCommand(_setex_each, (4,), any_key=True),
+    b"MSET": BulkCommand(_set_strings, PAIRS),
 }

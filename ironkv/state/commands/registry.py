@@ -7,10 +7,17 @@ from __future__ import annotations
 
 from typing import Final
 
-from ironkv.state.commands import blocking, command_info, hash_fields, hashes, local, transactions  # noqa: F401
+from ironkv.state.commands import (  # noqa: F401
+    blocking,
+    command_info,
+    echo,
+    hash_fields,
+    hashes,
+    local,
+    transactions,
+)
 from ironkv.state.commands.acl import acl  # noqa: F401
 from ironkv.state.commands.admin import encoding_limits, follow, memory, modules  # noqa: F401
-from ironkv.state.commands.client import connection  # noqa: F401
 from ironkv.state.commands.cluster import shards  # noqa: F401
 from ironkv.state.commands.geo import geo, geo_search  # noqa: F401
 from ironkv.state.commands.keys import dump_restore, expire, keys, object_info, scan, sort  # noqa: F401

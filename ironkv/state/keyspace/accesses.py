@@ -56,7 +56,7 @@ class _Records:
         self._gaps = 0
         """Number of slots, from `_slot` on, that may lack records because this node was busy."""
 
-    def skips_run(self, count: int, *, others: bool = False) -> bool:
+    def skips_bulk(self, count: int, *, others: bool = False) -> bool:
         """Return whether a run of `count` commands records no uses.
 
         On a busy node every other run does not, because a record costs as much as the command itself. A key

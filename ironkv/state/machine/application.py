@@ -16,7 +16,7 @@ from typing import Any, Final, cast
 from ironkv.errors import CommandError, Fault
 from ironkv.resp.replies import Reply
 from ironkv.state.commands.admin.follow import read_only
-from ironkv.state.commands.bulk import RUN_MIN, BulkHandler, runs
+from ironkv.state.commands.bulk import BULK_MIN, BulkHandler, split_into_bulks
 from ironkv.state.commands.scripting.effects import EffectsFailed
 from ironkv.state.commands.table import ONE_KEY, TABLE, Args, Handler, check_failed, logged_handler
 from ironkv.state.keyspace.keyspace import Database, Keyspace
@@ -65,8 +65,8 @@ class Application:
         keyspace.applying = True
         encoding_limits.active = keyspace.encoding_limits
         try:
-            for calls, together in runs(untyped) if len(items) >= RUN_MIN else [(untyped, None)]:
-                if together is not None and not is_checked and self._apply_run(together, database, calls):
+            for calls, together in split_into_bulks(untyped) if len(items) >= BULK_MIN else [(untyped, None)]:
+                if together is not None and not is_checked and self._apply_bulk(together, database, calls):
                     continue
                 for item in calls:
                     write = item
@@ -93,7 +93,7 @@ class Application:
             keyspace.applying = False
             encoding_limits.active = encoding_limits.DEFAULT
 
-    def _apply_run(self, together: BulkHandler, database: Database, calls: list[Args]) -> bool:
+    def _apply_bulk(self, together: BulkHandler, database: Database, calls: list[Args]) -> bool:
         """Apply calls of one command at once, without events. Return False if nothing was changed."""
         keyspace = self._keyspace
         listener = self._keyspace.listener

@@ -1,7 +1,7 @@
 """Caches of recent results, such as the parsed options that most requests repeat.
 
 Their small objects lie between those of the keys, and each holds an arena of the allocator after the keys are
-gone. So an emptied node clears all of them (`features.memory.emptied`).
+gone. So an emptied node clears all of them (`features.memory.defragmenter`).
 """
 
 from __future__ import annotations

@@ -70,7 +70,7 @@ class TransferEnv(Protocol):
 
 
 @dataclass(slots=True)
-class _Offer:
+class _SnapshotOffer:
     """Snapshot offered to a follower.
 
     It remains after a broken connection, until the follower has the snapshot or `stays` gives up. Until then,
@@ -101,7 +101,7 @@ class SnapshotSender:
     def __init__(self, env: TransferEnv, snapshots: SnapshotStore) -> None:
         self._env = env
         self._snapshots = snapshots
-        self._offered: dict[str, _Offer] = {}
+        self._offered: dict[str, _SnapshotOffer] = {}
         self._plan: tuple[int, list[tuple[Group, int]]] = (0, [])
         self._pinned: dict[int, tuple[Manifest, float]] = {}
         """Snapshots that are being backed up, by index, with the time of the last read in ms."""
@@ -143,7 +143,7 @@ class SnapshotSender:
         for peer in needs_snapshot:
             if newest is None:
                 break
-            offer = self._offered.setdefault(peer, _Offer(newest, now, now - OFFER_EVERY_MS))
+            offer = self._offered.setdefault(peer, _SnapshotOffer(newest, now, now - OFFER_EVERY_MS))
             if now - offer.offered_at >= OFFER_EVERY_MS:
                 offer.offered_at = now
                 self._env.send_snapshot_part(peer, [OFFER, offer.manifest.index, offer.manifest.packed()])
@@ -190,7 +190,7 @@ class SnapshotSender:
     def _send(
         self,
         peer: str,
-        offer: _Offer,
+        offer: _SnapshotOffer,
         after: bytes,
         found: list[Record],
         error: BaseException | None,

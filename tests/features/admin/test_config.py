@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from ironkv.config.parameters import ALIASES, OutputLimit, Setting
+from ironkv.config.parameters import ALIASES, OutputBufferLimits, Setting
 from ironkv.config.redis_conf import line_of
 from ironkv.config.settings import Settings
 from ironkv.config.sources import load
@@ -126,7 +126,9 @@ def test_redirect_mode_is_shown_as_an_enabled_cluster(session: Session) -> None:
 
 
 def test_config_get_shows_every_setting() -> None:
-    shown = {each.key for each in PARAMETERS.values() if isinstance(each, Setting)} | {*OutputLimit.PUBSUB}
+    shown = {each.key for each in PARAMETERS.values() if isinstance(each, Setting)} | {
+        *OutputBufferLimits.PUBSUB
+    }
     assert set(keys(Settings)) - shown == {"cluster.nodes", *SECRETS}
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ironkv.state.commands.client.connection import REDIS_VERSION
+from ironkv.state.commands.redis_version import REDIS_VERSION
 from tests.features.session import Session
 from tests.state.commands.oracle import Oracle
 

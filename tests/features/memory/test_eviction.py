@@ -13,7 +13,7 @@ from ironkv.admin.client.connection import encode
 from ironkv.features.memory import buffers, counted_memory
 from ironkv.features.memory.counted_memory import FLUCTUATION
 from ironkv.replication.item_keys import named_among
-from ironkv.state.commands.bulk import runs
+from ironkv.state.commands.bulk import split_into_bulks
 from ironkv.state.keyspace import slot_codec
 from ironkv.state.tables.migration import Migration
 from tests.node.virtual import Client, Cluster, VirtualNode
@@ -304,7 +304,7 @@ def test_eviction_leaves_the_run_of_commands_beside_it_whole(
     client.raw(b"".join(encode(["SET", f"k{n}", "1"]) for n in range(5)))
     leader.features.memory.eviction._evict()
     batch = leader.proposals.open_batch
-    ((calls, together), (effects, handler)) = runs(batch.items)
+    ((calls, together), (effects, handler)) = split_into_bulks(batch.items)
     assert (effects[0].write[0], handler, len(calls), together is None) == (b"EFFECTS", None, 5, False)
     cluster.settle()
     assert client.take() == [b"OK"] * 5

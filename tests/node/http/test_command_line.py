@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from ironkv.node.http import command_line
-from ironkv.node.http.replies import Fragment, decode
+from ironkv.node.http.replies import TruncatedString, decode
 from ironkv.testing import Cluster, Node
 from tests.node.http.conftest import TOKEN, get, post
 from tests.programs import ANY_REDIS
@@ -112,5 +112,5 @@ def test_long_replies_are_refused_and_not_cut() -> None:
     assert decode(wire) == ([b"abc", [12, None], "OK", b""], True)
     for size in range(len(wire)):
         assert "too long" in command_line.printed(decode(wire[:size])), size
-    assert decode(wire[:10]) == ([Fragment(b"ab", 3)], False)
+    assert decode(wire[:10]) == ([TruncatedString(b"ab", 3)], False)
     assert decode(wire[:19]) == ([b"abc", []], False), "the beginning of 12 is not 1"

@@ -12,7 +12,7 @@ import pytest
 from ironkv.raft.config import HardState, RaftConfig
 from ironkv.raft.core import RaftCore
 from ironkv.raft.messages import Append, Entry, PreVote
-from ironkv.replication.peers.probes import BUSY_LIMIT_S, CpuTimer, Probe
+from ironkv.replication.peers.probes import BUSY_LIMIT_S, CpuTimer, PeerProber
 from ironkv.testing import free_ports, wait_for
 from tests.replication.peers.test_links import End, run, until
 
@@ -33,7 +33,7 @@ def test_a_peer_that_reads_nothing_is_busy_until_the_limit(
     connection: tuple[socket.socket, socket.socket],
 ) -> None:
     mine, _ = connection
-    probe = Probe(mine, lambda: mine.sendall(b"?"))
+    probe = PeerProber(mine, lambda: mine.sendall(b"?"))
     began = time.monotonic()
     assert not probe.check(began), "nothing has been asked yet"
     assert not probe.check(began), "it had no time to answer"
@@ -54,7 +54,7 @@ def test_a_peer_without_tcp_acknowledgements_is_not_busy(
     mine.settimeout(0.2)
     with pytest.raises(TimeoutError):
         mine.sendall(bytes(64 << 20))  # more than the other side's kernel takes
-    probe = Probe(mine, lambda: None)
+    probe = PeerProber(mine, lambda: None)
     assert not any(probe.check(time.monotonic() + number) for number in range(4))
 
 

@@ -21,7 +21,7 @@ from ironkv.admin.client.access import Access
 from ironkv.admin.client.connection import info
 from ironkv.cli.__main__ import main
 from ironkv.cli.online.connection import tls_context
-from ironkv.config.settings import Member, Settings
+from ironkv.config.settings import MemberSettings, Settings
 from ironkv.errors import Fault
 from ironkv.node.http.peer_client import PeerClient
 from ironkv.node.join import join
@@ -274,7 +274,7 @@ async def by_joining_node(authority: Authority, port: int) -> None:
     settings.tls.cert_file, settings.tls.key_file, settings.tls.ca_cert_file, *_ = authority.files("node1")
     settings.tls.port = settings.server.port
     settings.server.requirepass = PASSWORD
-    settings.cluster.nodes = [Member(id="node1", port=1, cluster_port=2)]
+    settings.cluster.nodes = [MemberSettings(id="node1", port=1, cluster_port=2)]
     settings.cluster.join = f"{HOST}:{port}"
     with pytest.raises((OSError, Fault)):
         await asyncio.to_thread(join, settings)

@@ -45,7 +45,7 @@ CONSTANTS: Final[Table] = {
     "replication.priority.STABLE_MS": (200.0, 700.0),
     "replication.priority.FORGIVEN_MS": (300.0,),
     "replication.raft_core.APPLY_BYTES": (1, 200),
-    "state.commands.bulk.RUN_MIN": (2, 3),
+    "state.commands.bulk.BULK_MIN": (2, 3),
     "state.commands.bulk.WORDS_MAX": (3, 5),
     # costs
     "server.admission.ENTRY_WORK_NS": (1, 20_000),
@@ -256,6 +256,7 @@ class Knobs:
 
 
 FIRST_NAMES: Final = {
+    "state.commands.bulk.BULK_MIN": "commands.bulk.RUN_MIN",
     "features.shards.monitor.": "features.shards.watch.",
     "state.tables.sessions.GROUP_MAX": "keyspace.sessions.RUN_MAX",
     "features.forwarding.grouping.": "features.forwarding.runs.",

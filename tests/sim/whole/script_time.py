@@ -14,7 +14,7 @@ from unittest import mock
 from ironkv.features.scripts import runner
 from ironkv.resp.replies import Reply
 from ironkv.state.commands.scripting import redis_call
-from ironkv.state.commands.scripting.redis_call import IN_COMMAND, POLL_S, STATE, ScriptCalls
+from ironkv.state.commands.scripting.redis_call import IN_COMMAND, POLL_S, STATE, ScriptCommands
 from ironkv.state.commands.table import Args
 
 SLOW_CALLS_MS = (2, 4, 8, 30, 70)
@@ -50,21 +50,21 @@ class ScriptTime:
     @contextlib.contextmanager
     def applied(self) -> Iterator[None]:
         """Replace the clocks that scripts read during the block."""
-        call = ScriptCalls.call
-        poll = ScriptCalls.poll
+        call = ScriptCommands.call
+        poll = ScriptCommands.poll
 
-        def timed_call(calls: ScriptCalls, args: Args) -> Reply:
+        def timed_call(calls: ScriptCommands, args: Args) -> Reply:
             if self._chance.random() < self._slow_share:
                 self._now_ns += 1_000_000 * self._chance.choice(SLOW_CALLS_MS)
             return call(calls, args)
 
-        def poll_in_calls(calls: ScriptCalls) -> None:
+        def poll_in_calls(calls: ScriptCommands) -> None:
             if calls._memory[STATE] == IN_COMMAND:  # Lua polls by the real time, which no seed repeats
                 poll(calls)
 
         with (
-            mock.patch.object(ScriptCalls, "call", timed_call),
-            mock.patch.object(ScriptCalls, "poll", poll_in_calls),
+            mock.patch.object(ScriptCommands, "call", timed_call),
+            mock.patch.object(ScriptCommands, "poll", poll_in_calls),
             mock.patch.object(redis_call, "perf_counter", self.now_s),
             mock.patch.object(runner, "perf_counter", self.now_s),
         ):

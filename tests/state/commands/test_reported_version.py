@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ironkv.errors import CommandError
 from ironkv.state.commands import registry  # noqa: F401  (importing fills the table)
-from ironkv.state.commands.client.connection import REDIS_VERSION
+from ironkv.state.commands.redis_version import REDIS_VERSION
 from ironkv.state.commands.table import find
 
 NEEDED = {

@@ -11,7 +11,7 @@ import pytest
 
 from ironkv.resp.replies import Status, encode
 from ironkv.state.commands import registry  # noqa: F401  (fills the table)
-from ironkv.state.commands.client.connection import REDIS_VERSION
+from ironkv.state.commands.redis_version import REDIS_VERSION
 from ironkv.state.commands.scripting import eval, redis_call  # noqa: F401  (fills the table)
 from ironkv.state.commands.scripting.redis_call import Context
 from ironkv.state.commands.table import every, find

@@ -307,7 +307,7 @@ def several_strings(rng: random.Random) -> list[list[bytes]]:
 def test_bulk_and_single_execution_have_equal_results(seed: int) -> None:
     """Deferred replies between the commands make the leader apply them one by one.
 
-    The follower has no deferred replies, so it applies runs in bulk.
+    The follower has no deferred replies, so it applies equal writes as bulks.
     """
     rng = random.Random(seed)
     leader = StateMachine()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, TypeAlias
 
-from ironkv.config.parameters import ALIASES, Changeable, Parameter, Refused
+from ironkv.config.parameters import ALIASES, Changeable, InvalidParameter, Parameter
 from ironkv.errors import CommandError, SyntaxFault
 from ironkv.resp.quoting import decode_text
 from ironkv.state.commands.admin.config_parameters import PARAMETERS, Password, Threshold
@@ -71,7 +71,7 @@ def changes_of(settings: Settings, wanted: Wanted) -> dict[str, object]:
                 changes |= parameter.changes(text, settings)
             elif not isinstance(parameter, Threshold | Password):
                 parameter.must_be(text, settings)
-        except Refused as refused:
+        except InvalidParameter as refused:
             raise _failed(name, str(refused)) from None
     return changes
 
@@ -119,7 +119,7 @@ def _sizes(wanted: Wanted) -> Args:
         if isinstance(parameter, Threshold):
             try:
                 words += ALIASES.get(name, name).encode(), b"%d" % parameter.parse(text)
-            except Refused as refused:
+            except InvalidParameter as refused:
                 raise _failed(name, str(refused)) from None
     return [b"IRONKV", b"THRESHOLDS", *words] if words else []
 

@@ -13,8 +13,8 @@ from ironkv.config import parameters
 from ironkv.config.parameters import (
     IMMUTABLE,
     Immutable,
+    InvalidParameter,
     Parameter,
-    Refused,
     bounded,
     parse_bytes,
     parse_integer,
@@ -37,7 +37,7 @@ class Fixed(Parameter):
 
     def must_be(self, text: str, settings: Settings) -> None:
         if text.lower() not in self._spellings:
-            raise Refused(IMMUTABLE)
+            raise InvalidParameter(IMMUTABLE)
 
 
 class Threshold(Parameter):
@@ -51,7 +51,7 @@ class Threshold(Parameter):
         return str(getattr(keyspace.encoding_limits, self.size.field))
 
     def parse(self, text: str) -> int:
-        """Return the new value. Raises Refused."""
+        """Return the new value. Raises InvalidParameter."""
         number = parse_bytes(text) if self.size.in_bytes else parse_integer(text)
         return bounded(number, self.size.low, self.size.high)
 

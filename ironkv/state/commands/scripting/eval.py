@@ -19,10 +19,10 @@ from ironkv.resp.inline import split_words
 from ironkv.resp.quoting import decode_text
 from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands.arguments import SMALL_INTEGERS, integer
-from ironkv.state.commands.client.connection import REDIS_VERSION
 from ironkv.state.commands.containers import container
+from ironkv.state.commands.redis_version import REDIS_VERSION
 from ironkv.state.commands.scripting import effects
-from ironkv.state.commands.scripting.redis_call import Context, NoCommands, ScriptCalls
+from ironkv.state.commands.scripting.redis_call import Context, NoCommands, ScriptCommands
 from ironkv.state.commands.scripting.refused_scripts import check_refused
 from ironkv.state.commands.table import Args, Route, command
 from ironkv.state.keyspace.keyspace import Database
@@ -141,9 +141,9 @@ def keys_of_script(args: Args) -> Sequence[bytes]:
     return args[3 : 3 + parse_numkeys(args)]
 
 
-def calls_for(
-    run: Context, db: Database, flags: Collection[str] | None, now_ms: int, read_only: bool
-) -> ScriptCalls:
+def commands_for(
+    context: Context, db: Database, flags: Collection[str] | None, now_ms: int, read_only: bool
+) -> ScriptCommands:
     """Return the commands that a script or function with these flags may call.
 
     Raises CommandError if it must not run.
@@ -152,21 +152,21 @@ def calls_for(
         read_only = True
     elif flags is not None and read_only:
         raise CommandError("ERR Can not execute a script with write flag using *_ro command.")
-    may_add = run.no_room is None or (flags is not None and "allow-oom" in flags)
+    may_add = context.no_room is None or (flags is not None and "allow-oom" in flags)
     if not may_add and flags is not None and not read_only:
         raise CommandError(_MUST_NOT_RUN)
-    return ScriptCalls(run, db, now_ms, read_only, may_add)
+    return ScriptCommands(context, db, now_ms, read_only, may_add)
 
 
 def _run(context: Context, db: Database, script: Script, args: Args, now_ms: int, read_only: bool) -> Reply:
-    calls = calls_for(context, db, script.flags, now_ms, read_only)
+    commands = commands_for(context, db, script.flags, now_ms, read_only)
     end = 3 + parse_numkeys(args)
-    return run_watched(
-        context, db, script.sha, lua.run, script.sha, script.source, args[3:end], args[end:], calls
+    return enter_lua(
+        context, db, script.sha, lua.run, script.sha, script.source, args[3:end], args[end:], commands
     )
 
 
-def run_watched(context: Context, db: Database, sha: bytes, run: Callable[[*Given], T], *args: *Given) -> T:
+def enter_lua(context: Context, db: Database, sha: bytes, run: Callable[[*Given], T], *args: *Given) -> T:
     """Call `run`, which enters Lua, and record the script for the crash reporter.
 
     Raises CommandError for a script that has crashed a node before.
@@ -186,7 +186,7 @@ def run_watched(context: Context, db: Database, sha: bytes, run: Callable[[*Give
 def compile_script(context: Context, db: Database, text: bytes) -> Script:
     """Parse and compile a script. Raises CommandError."""
     script = script_of(text)
-    run_watched(context, db, script.sha, lua.compile, script.sha, script.source, NoCommands(context))
+    enter_lua(context, db, script.sha, lua.compile, script.sha, script.source, NoCommands(context))
     return script
 
 

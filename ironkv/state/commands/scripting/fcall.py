@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from ironkv.errors import CommandError, NotInteger
 from ironkv.resp.replies import Reply
 from ironkv.state.commands.scripting import eval
-from ironkv.state.commands.scripting.eval import calls_for, parse_numkeys, run_watched, script_of
+from ironkv.state.commands.scripting.eval import commands_for, enter_lua, parse_numkeys, script_of
 from ironkv.state.commands.scripting.function_libraries import code_of
 from ironkv.state.commands.scripting.redis_call import Context
 from ironkv.state.commands.table import Args, Command, Route, command
@@ -39,12 +39,12 @@ def _call(context: Context, db: Database, args: Args, now_ms: int, read_only: bo
         raise CommandError("ERR Function not found")
     library, function = found
     count = _numkeys(args)
-    calls = calls_for(context, db, function.flags, now_ms, read_only)
+    commands = commands_for(context, db, function.flags, now_ms, read_only)
     code = code_of(library.text)
     keys = args[3 : 3 + count]
     argv = args[3 + count :]
-    return run_watched(
-        context, db, code.sha, eval.lua.call, function.name, code.sha, code.source, keys, argv, calls
+    return enter_lua(
+        context, db, code.sha, eval.lua.call, function.name, code.sha, code.source, keys, argv, commands
     )
 
 

@@ -19,7 +19,7 @@ from ironkv.resp.replies import OK, Members, Reply, Status
 from ironkv.state.commands.containers import container, wrong_subcommand
 from ironkv.state.commands.patterns import matcher
 from ironkv.state.commands.scripting import effects, eval
-from ironkv.state.commands.scripting.eval import cached_by_text, run_watched
+from ironkv.state.commands.scripting.eval import cached_by_text, enter_lua
 from ironkv.state.commands.scripting.redis_call import Context, NoCommands
 from ironkv.state.commands.table import Args, Route, command
 from ironkv.state.keyspace.keyspace import Database
@@ -100,9 +100,7 @@ def _loaded(context: Context, db: Database, text: bytes, others: Libraries) -> L
     code = code_of(text)
     if code.name in others:
         raise library_exists(code.name)
-    found = run_watched(
-        context, db, code.sha, eval.lua.functions, code.sha, code.source, _LibraryLoad(context)
-    )
+    found = enter_lua(context, db, code.sha, eval.lua.functions, code.sha, code.source, _LibraryLoad(context))
     if not found:
         raise CommandError("ERR No functions registered")
     return Library(code.name, text, tuple(map(Function.from_plain, found)))

@@ -56,11 +56,11 @@ Item: TypeAlias = Any
 """A command, or the index of the database for the following commands."""
 
 
-class EndOfRun(BaseException):
+class ScriptInterrupt(BaseException):
     """Ends a run from outside. It is a BaseException, so that no handler takes it for an error."""
 
 
-class Abandoned(EndOfRun):
+class Abandoned(ScriptInterrupt):
     """Ends a run and discards its effects. `reply` is the reply to the client."""
 
     def __init__(self, reply: CommandError | NotAvailable) -> None:
@@ -82,7 +82,7 @@ class ActivityRecorder(Protocol):
     """Observer of the running script, for the crash reporter (`features.scripts.script_activity`)."""
 
     memory: Any
-    """Bytes that the crash reporter reads. `ScriptCalls.call` sets `STATE` itself, because that is faster."""
+    """Bytes that the crash reporter reads. `ScriptCommands.call` sets `STATE` directly, for speed."""
 
     def begin(self, sha: bytes) -> None: ...
 
@@ -144,7 +144,7 @@ class Context(Struct):
     meter: WriteMeter | None = None
     """Costs of the writes so far. None for a run without limits."""
     before_long_write: Callable[[], None] = lambda: None
-    """Called before a write that is estimated above `LONG_WRITE_NS`. It may raise `EndOfRun`."""
+    """Called before a write that is estimated above `LONG_WRITE_NS`. It may raise `ScriptInterrupt`."""
     is_script: bool = True
     """Whether `EFFECTS_BYTES` applies. Other writes are bounded by the limits of requests."""
     env: ScriptEnv | None = None
@@ -273,25 +273,25 @@ class NoCommands:
         self._context.poll()
 
 
-class ScriptCalls:
+class ScriptCommands:
     """Commands of one run. Implements `state.lua.interpreter.Caller`."""
 
     __slots__ = ("_context", "_is_checked", "_may_add", "_memory", "_read_only", "_stats", "db", "now_ms")
 
-    def __init__(self, run: Context, db: Database, now_ms: int, read_only: bool, may_add: bool) -> None:
+    def __init__(self, context: Context, db: Database, now_ms: int, read_only: bool, may_add: bool) -> None:
         self.db = db
         """Current database. SELECT changes it for this script only."""
         self.now_ms = now_ms
-        self._context = run
+        self._context = context
         self._read_only = read_only
         self._may_add = may_add
         """Whether commands may add data. They always may after the first write of the script."""
-        self._memory = run.activity.memory
-        self._stats = run.calls
+        self._memory = context.activity.memory
+        self._stats = context.calls
         is_restricted = (
-            read_only or not may_add or run.permissions is not None or db.keyspace.sharding is not None
+            read_only or not may_add or context.permissions is not None or db.keyspace.sharding is not None
         )
-        is_observed = run.shown is not None or run.reads is not None
+        is_observed = context.shown is not None or context.reads is not None
         self._is_checked = is_restricted or is_observed
         """Whether `_admit` must see every command."""
 
@@ -306,10 +306,10 @@ class ScriptCalls:
 
         Scripts mostly consist of such calls, so the common case needs few calls of functions.
         """
-        run = self._context
+        context = self._context
         self._memory[STATE] = IN_COMMAND
         began = perf_counter()
-        command = None if self._is_checked or began > run.polls_at_s else command_named(args[0])
+        command = None if self._is_checked or began > context.polls_at_s else command_named(args[0])
         try:
             if (
                 command is None
@@ -335,12 +335,12 @@ class ScriptCalls:
                 command.verify(args, self.db.keyspace)
             args[0] = command.wire_name
             self._may_add = True
-            return carry_out_write(run, command, self.db, args, self.now_ms)
+            return carry_out_write(context, command, self.db, args, self.now_ms)
         except CommandError as error:
             if command is not None:
                 self._stats.failed.append(command)
-            if len(run.errors) < ERRORS_MAX:
-                run.errors.append(error)
+            if len(context.errors) < ERRORS_MAX:
+                context.errors.append(error)
             raise
         finally:
             if command is not None:
@@ -368,22 +368,22 @@ class ScriptCalls:
 
     def _admit(self, args: Args, now_s: float) -> Command:
         """Poll if that is due, and return a command that may run. Raises CommandError."""
-        run = self._context
-        if now_s > run.polls_at_s:
-            run.polls_at_s = now_s + POLL_S
-            run.has_polled = True
+        context = self._context
+        if now_s > context.polls_at_s:
+            context.polls_at_s = now_s + POLL_S
+            context.has_polled = True
             self.poll()
-            run.check_size()
+            context.check_size()
         command = _command_of(args)
         try:
             self._check(command, args)
         except CommandError as error:
             command.usage.rejected += 1
             if command.audited or str(error).startswith("NOPERM"):
-                run.audit(command, args, self.db.index, error)
+                context.audit(command, args, self.db.index, error)
             raise
-        if run.shown is not None:
-            run.shown.append((self.db.index, list(args)))
+        if context.shown is not None:
+            context.shown.append((self.db.index, list(args)))
         return command
 
     def _check(self, command: Command, args: Args) -> None:
@@ -433,20 +433,20 @@ class ScriptCalls:
     @runs_reads
     def _read(self, command: Command, args: Args) -> Reply:
         """Check the cost of a read, run it, and record its keys if the client tracks them."""
-        run = self._context
-        work_ns = 0 if run.meter is None else check_read(run.meter.limits, command, self.db, args)
-        if run.reads is not None:  # an error such as WRONGTYPE also tells about the key
-            run.reads.update(dict.fromkeys(command.key_args(args), self.db.index))
+        context = self._context
+        work_ns = 0 if context.meter is None else check_read(context.meter.limits, command, self.db, args)
+        if context.reads is not None:  # an error such as WRONGTYPE also tells about the key
+            context.reads.update(dict.fromkeys(command.key_args(args), self.db.index))
         try:
-            if work_ns > LONG_READ_NS and run.env is not None:
+            if work_ns > LONG_READ_NS and context.env is not None:
                 handler = partial(command.handler, self.db, args, self.now_ms)
-                return run.env.long_read(run.client, command, handler)
+                return context.env.long_read(context.client, command, handler)
             return command.handler(self.db, args, self.now_ms)
         except WouldBlock:  # a script never waits
             return NULL_ARRAY
 
 
-def carry_out_write(run: Context, command: Command, db: Database, args: Args, now_ms: int) -> Reply:
+def carry_out_write(context: Context, command: Command, db: Database, args: Args, now_ms: int) -> Reply:
     """Run a write on a draft, and record it unless it changed nothing.
 
     Raises CommandError if the command has failed without a change. After any other exception the draft may
@@ -459,11 +459,11 @@ def carry_out_write(run: Context, command: Command, db: Database, args: Args, no
         raise CommandError(str(refusal))
     handler = command.handler
     before = draft.changes
-    meter = run.meter
+    meter = context.meter
     if meter is not None and len(args) >= command.estimated_from and command.has_estimate(args):
-        handler = partial(_metered, run, meter, command)
+        handler = partial(_metered, context, meter, command)
         meter = None
-    run.has_written = True
+    context.has_written = True
     draft.applying = True
     draft.logged_form = None
     try:
@@ -479,12 +479,12 @@ def carry_out_write(run: Context, command: Command, db: Database, args: Args, no
     if draft.packing_due:
         draft.pack_oldest()
     if draft.changes != before or not command.counts_changes:
-        run.changed(db.index, draft.logged_form or args)
+        context.changed(db.index, draft.logged_form or args)
     return reply
 
 
 def _metered(
-    run: Context, meter: WriteMeter, command: Command, db: Database, args: Args, now_ms: int
+    context: Context, meter: WriteMeter, command: Command, db: Database, args: Args, now_ms: int
 ) -> Reply:
     """Run a write that has an estimate. Raises Abandoned or LacksMemory first if it exceeds a limit."""
     cost = cost_of_state(command, Sizes(db, meter.limits.write_ns), args)
@@ -497,7 +497,7 @@ def _metered(
     except TooCostly as error:
         raise Abandoned(error) from None
     if cost.work > LONG_WRITE_NS:
-        run.before_long_write()
+        context.before_long_write()
     began = perf_counter()
     if cost.memory:
         reply = meter.store(command, db, args, now_ms, cost.memory)
@@ -527,37 +527,37 @@ def _not_allowed() -> CommandError:
 # -- LOCAL commands, which a connection would otherwise answer
 
 
-def _ping(calls: ScriptCalls, args: Args) -> Reply:
+def _ping(commands: ScriptCommands, args: Args) -> Reply:
     if len(args) > 2:
         raise CommandError("ERR wrong number of arguments for 'ping' command")
     return args[1] if len(args) == 2 else PONG
 
 
-def _echo(calls: ScriptCalls, args: Args) -> Reply:
+def _echo(commands: ScriptCommands, args: Args) -> Reply:
     return args[1]
 
 
-def _select(calls: ScriptCalls, args: Args) -> Reply:
+def _select(commands: ScriptCommands, args: Args) -> Reply:
     if index := database_index(args[1]):
-        refuse_with_shards(calls.db, "SELECT")
-    calls.db = calls.db.keyspace.database(index)
-    shown = calls._context.shown
+        refuse_with_shards(commands.db, "SELECT")
+    commands.db = commands.db.keyspace.database(index)
+    shown = commands._context.shown
     if shown is not None:  # Redis shows it with the new database
-        shown[-1] = calls.db.index, shown[-1][1]
+        shown[-1] = commands.db.index, shown[-1][1]
     return OK
 
 
-def _time(calls: ScriptCalls, args: Args) -> Reply:
+def _time(commands: ScriptCommands, args: Args) -> Reply:
     """Return the time of the run, which is constant during the run."""
-    seconds, milliseconds = divmod(calls.now_ms, 1000)
+    seconds, milliseconds = divmod(commands.now_ms, 1000)
     return [b"%d" % seconds, b"%d" % (milliseconds * 1000)]
 
 
-def _publish(calls: ScriptCalls, args: Args) -> Reply:
-    return calls._context.publish(calls.db.index, args)
+def _publish(commands: ScriptCommands, args: Args) -> Reply:
+    return commands._context.publish(commands.db.index, args)
 
 
-def _wait(calls: ScriptCalls, args: Args) -> Reply:
+def _wait(commands: ScriptCommands, args: Args) -> Reply:
     """Reply to WAIT and WAITAOF at once: no replica can have the script's writes yet."""
     numbers = list(map(integer, args[1:]))
     if numbers[-1] < 0:
@@ -565,7 +565,7 @@ def _wait(calls: ScriptCalls, args: Args) -> Reply:
     return 0 if len(numbers) == 2 else [0, 0]
 
 
-_OF_THE_CONNECTION: Final[dict[str, Callable[[ScriptCalls, Args], Reply]]] = {
+_OF_THE_CONNECTION: Final[dict[str, Callable[[ScriptCommands, Args], Reply]]] = {
     "PING": _ping,
     "ECHO": _echo,
     "SELECT": _select,

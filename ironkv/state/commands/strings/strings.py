@@ -604,7 +604,7 @@ def get_all(db: Database, keys: Sequence[bytes], proto: int) -> bytes | None:
         out += pieces
     db.keyspace.hits += len(keys) - missed
     db.keyspace.misses += missed
-    if db.accesses is not None and not db.accesses.skips_run(len(keys)):
+    if db.accesses is not None and not db.accesses.skips_bulk(len(keys)):
         _note_uses(db, [key for key, value in zip(keys, found, strict=True) if value is not None])
     return b"".join(out)
 

@@ -15,7 +15,7 @@ from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
 from ironkv.state.commands.arguments import database_index, integer
-from ironkv.state.commands.client.connection import REDIS_VERSION
+from ironkv.state.commands.redis_version import REDIS_VERSION
 from ironkv.state.commands.table import Args
 from ironkv.state.tables.users import DEFAULT_NAME
 

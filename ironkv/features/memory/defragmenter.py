@@ -59,7 +59,7 @@ def _clear_free_lists() -> None:
     gc.unfreeze()
 
 
-class Emptied:
+class Defragmenter:
     """Returns memory once the keys are gone and the writes have ended."""
 
     def __init__(self, server: Server) -> None:

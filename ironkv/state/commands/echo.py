@@ -1,0 +1,12 @@
+"""ECHO, the only connection command that needs no connection. `features.admin` has the others."""
+
+from __future__ import annotations
+
+from ironkv.resp.replies import Reply
+from ironkv.state.commands.table import Args, Route, command
+
+
+@command("ECHO", 2, Route.LOCAL, "loading stale fast @connection +any_node +harmless")
+def echo(client: object, args: Args) -> Reply:
+    """ECHO message."""
+    return args[1]
