@@ -11,18 +11,15 @@ The applications of `bench.workloads` are compared with the earlier commit only,
 
 from __future__ import annotations
 
-import io
-import subprocess
 import sys
 import tempfile
-import zipfile
 from contextlib import ExitStack
 from pathlib import Path
 from random import Random
 from statistics import median
 from typing import Final
 
-from bench import data_sets, workloads
+from bench import data_sets, history, workloads
 from bench.cost import CALIBRATION, FLOOR, IRONKV, Server, ironkv, run_measured, servers
 from bench.machine import disk_directory
 from bench.servers import benchmark_program
@@ -57,8 +54,10 @@ def check(parent: Path) -> bool:
     with ExitStack() as stack:
         running = stack.enter_context(servers(parent, with_redis=False))
         code = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=parent)))
-        if _has_reference(code):
+        if history.extract(REFERENCE, code):
             running[REFERENCE] = stack.enter_context(ironkv(parent, code))
+        else:
+            print(f"commit {REFERENCE} is not here: only the floor is compared")
         for workload, usual in RATIOS.items():
             first = run(program, running[FLOOR].port, workload, CALIBRATION * workload.pipeline)
             requests = max(CALIBRATION, int(first.per_second * SECONDS))
@@ -115,18 +114,6 @@ def _has_grown(found: dict[str, list[float]], usual: float) -> bool:
 def _ratio(found: dict[str, list[float]], other: str) -> float:
     """Return the median ratio of IronKV's processor time to that of another server."""
     return median(own / its for own, its in zip(found[IRONKV], found[other], strict=True))
-
-
-def _has_reference(directory: Path) -> bool:
-    """Extract the code of `REFERENCE`. Return False if this tree has no such history."""
-    command = ["git", "-C", str(Path(__file__).parents[1]), "archive", "--format=zip", REFERENCE, "ironkv"]
-    try:
-        archive = subprocess.run(command, capture_output=True, check=True).stdout
-    except (OSError, subprocess.CalledProcessError):
-        print(f"commit {REFERENCE} is not here: only the floor is compared")
-        return False
-    zipfile.ZipFile(io.BytesIO(archive)).extractall(directory)
-    return True
 
 
 if __name__ == "__main__":

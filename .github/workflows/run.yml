@@ -34,6 +34,8 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+          # Nightly tests run the code of earlier commits: they upgrade from it, and compare with its speed.
+          fetch-depth: 0
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba

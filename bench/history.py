@@ -1,0 +1,24 @@
+"""The package as it was at an earlier commit, for comparisons and for tests of upgrades."""
+
+from __future__ import annotations
+
+import io
+import subprocess
+import zipfile
+from pathlib import Path
+
+from bench.machine import ROOT
+
+
+def extract(commit: str, directory: Path) -> bool:
+    """Write the package `ironkv` of a commit into a directory, which can then be put into PYTHONPATH.
+
+    Returns False without git or without that commit, as in a shallow clone or a source distribution.
+    """
+    command = ["git", "-C", str(ROOT), "archive", "--format=zip", commit, "ironkv"]
+    try:
+        archive = subprocess.run(command, capture_output=True, check=True).stdout
+    except (OSError, subprocess.CalledProcessError):
+        return False
+    zipfile.ZipFile(io.BytesIO(archive)).extractall(directory)
+    return True

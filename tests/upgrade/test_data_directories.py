@@ -1,0 +1,90 @@
+"""Data directories that the previous version wrote give the digests that the previous version computed.
+
+In a rolling upgrade, old and new nodes apply the same entries. So the digest must be equal after each entry.
+"""
+
+from __future__ import annotations
+
+import shutil
+import tarfile
+from pathlib import Path
+
+import pytest
+
+from ironkv.cli.offline import verify
+from ironkv.cli.offline.data_dir import OfflineNode
+from ironkv.message_pack import unpack
+from ironkv.state.keyspace.slot_codec import digest_of_keyspace, encode_globals
+from ironkv.state.tables import feature_level
+from tests.node.virtual import Maker
+from tests.upgrade import PREVIOUS_LEVEL, RECORDING
+
+MEMBERS = ("node1", "node2", "node3")
+"""Directories of one cluster. The last node was killed, and the others were stopped."""
+SHARDS = ("shard1", "shard2")
+
+
+@pytest.fixture(scope="module")
+def recorded(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    path = tmp_path_factory.mktemp("recorded")
+    with tarfile.open(RECORDING) as archive:
+        archive.extraction_filter = lambda member, _: member  # newer Pythons warn without a filter
+        archive.extractall(path)
+    return path
+
+
+def digests_of(recorded: Path, name: str) -> list[str]:
+    """Return the digests of the previous version. The first one is that after entry 1."""
+    return (recorded / f"{name}.digests").read_text().split()
+
+
+@pytest.mark.parametrize("name", ["node1", *SHARDS])
+def test_each_entry_gives_the_same_digest(recorded: Path, name: str) -> None:
+    with OfflineNode(recorded / name) as node:
+        machine = node.state(0)
+        for entry, digest in zip(node.entries(1, node.committed), digests_of(recorded, name), strict=True):
+            machine.apply(entry)
+            assert digest_of_keyspace(machine.keyspace).hex() == digest, (entry.index, entry.data[:200])
+
+
+@pytest.mark.parametrize("name", [*MEMBERS, *SHARDS])
+def test_snapshot_and_later_entries_give_the_same_digest(recorded: Path, name: str) -> None:
+    found = verify.check(recorded / name, lambda *_: None)
+    assert found.problems == []
+    assert found.checked_snapshots > 0
+    assert found.digest == digests_of(recorded, name)[-1]
+
+
+def test_recording_has_all_tables_of_the_previous_version(recorded: Path) -> None:
+    """Otherwise the tests above could pass without having met one of them."""
+    tables: set[bytes] = set()
+    for name in ("node1", "shard1"):
+        with OfflineNode(recorded / name) as node:
+            machine = node.state(0)
+            for entry in node.entries(1, node.committed):
+                machine.apply(entry)
+                tables.update(unpack(encode_globals(machine.keyspace)))
+    assert tables >= {
+        b"scripts", b"evaluated", b"libraries", b"thresholds", b"users", b"refused scripts",
+        b"feature level", b"migration", b"sessions", b"sharding",
+    }  # fmt: skip
+
+
+def test_cluster_starts_from_the_directories_and_raises_its_level(
+    recorded: Path, make_cluster: Maker
+) -> None:
+    cluster = make_cluster()
+    for name in MEMBERS:
+        shutil.copytree(recorded / name, cluster.path / name)
+    for name, node in cluster.boot().nodes.items():
+        assert node.keyspace.feature_level == PREVIOUS_LEVEL
+        assert digest_of_keyspace(node.keyspace).hex() == digests_of(recorded, name)[-1]
+    client = cluster.elect().client()
+    cluster.advance(2_000)
+    assert {node.keyspace.feature_level for node in cluster.nodes.values()} == {feature_level.LEVEL}
+    types = client.ask(*(f"TYPE {key}" for key in ("text", "list", "names", "hash", "scores", "stream")))
+    assert types == [b"string", b"list", b"set", b"hash", b"zset", b"stream"]
+    assert client.ask("GET last", "EXISTS soon", "PEXPIRETIME far") == [b"1", 0, 4_000_000_000_000]
+    assert client.ask("FCALL count 1 last", "AUTH reader secret") == [2, b"OK"]
+    cluster.advance(500)
+    assert len({digest_of_keyspace(node.keyspace) for node in cluster.nodes.values()}) == 1
