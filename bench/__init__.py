@@ -8,18 +8,23 @@
     data_sets          memory for typical keys
     commands           processor time of every data command
     throughput         redis-benchmark against all of them, in turns
+    cost, floor        processor time of GET and SET, beside the least that these libraries need
+    cost_check         the nightly check that no request has become more expensive; history gives the old code
+    scripts            small EVALs, and BullMQ
     failover           pause in writes when the leader is killed, stopped or replaced
     join_under_load    write throughput while a node joins
     restart            time to restart with a long log
     connections        thousands of clients at once
-    storage            cost and benefit of snapshots
+    large_state        memory, restart and slowest write with millions of keys
     collections        lists, sets, sorted sets and hashes: throughput, access to a large one, memory
     overload           misbehaving and idle clients; cost of metrics, ACL, rate limits and TLS
     busy               elections and errors during heavy commands, with all cores busy
     proxy              processor time, memory and failover pause of `ironkv proxy`
     report, targets    targets, tables, JSON
-    plot               the SVGs
+    plot               the chart of the documentation
     summary            the figures in the README and in the documentation
+
+Each section fills a table of the documentation, which names its command, or is used by a check.
 
 A shared machine is noisy. So the servers take turns within seconds, and each result is the median of several
 rounds. A ratio is the median of the rounds' ratios, not the ratio of the medians.

@@ -22,10 +22,8 @@ from bench import (
     join_under_load,
     large_state,
     overload,
-    plot,
     restart,
     scripts,
-    storage,
     summary,
     throughput,
     workloads,
@@ -36,7 +34,7 @@ from ironkv.storage.disk_space import filesystem
 
 SECTIONS = (
     "workloads", "durable", "memory", "commands", "throughput", "cost", "scripts", "state", "failover",
-    "replay", "connections", "storage", "collections", "limits", "busy",
+    "replay", "connections", "collections", "limits", "busy",
 )  # fmt: skip
 
 
@@ -63,13 +61,11 @@ def main(arguments: Sequence[str]) -> int:
         log(f"== {section}")
         _measure(section, report, parent, options.only, log)
         report.write_json(out / "bench.json")
-        if report.throughput:
-            (out / "throughput.svg").write_text(plot.throughput(report.throughput, str(report.machine)))
     if "docs" in options.sections:
         log(f"renewed: {', '.join(summary.renew(report))}")
     text = report.text()
     (out / "bench.md").write_text(text + "\n")
-    print(f"\n{text}\n\nwritten: {out}/bench.json, bench.md{', throughput.svg' if report.throughput else ''}")
+    print(f"\n{text}\n\nwritten: {out}/bench.json, bench.md")
     return 0 if report.is_met() else 1
 
 
@@ -108,9 +104,6 @@ def _measure(section: str, report: Report, parent: Path, only: str, log: Callabl
             report.replay = restart.measure(parent, 100_000 if quick else 1_000_000, log)
         case "connections":
             report.connections = connections.measure(parent, [1_000] if quick else [1_000, 10_000], log)
-        case "storage":
-            size, overwrites = (100_000, 300_000) if quick else (1_000_000, 10_000_000)
-            report.storage = storage.measure(parent, size, overwrites, log)
         case "collections":
             size = 100_000 if quick else 1_000_000
             report.collections = collections.measure(parent, size, report.rounds, quick, log)

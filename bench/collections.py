@@ -13,11 +13,13 @@ from typing import Final
 
 from bench import throughput
 from bench.servers import REDIS_ALWAYS, REDIS_MEMORY, TITLES, redis
-from bench.storage import QUIET
 from bench.targets import Target
 from bench.throughput import Cell, Workload
 from ironkv.admin.client.connection import Argument, Client, Reply, encode, info
-from ironkv.testing import Cluster
+from ironkv.testing import Cluster, Sections
+
+QUIET: Sections = {"snapshot": {"after_journal_bytes": "1024gb", "after_entries": 1 << 40, "interval_s": 0}}
+"""Settings that disable automatic snapshots."""
 
 WORKLOADS: Final = [
     Workload(16, 50, operation)

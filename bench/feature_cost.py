@@ -1,4 +1,4 @@
-"""Cost of features such as ACL, eviction and TLS: runs redis-benchmark with and without them, in turns."""
+"""Cost of features such as ACL and TLS: runs redis-benchmark with and without them, in turns."""
 
 from __future__ import annotations
 
@@ -13,9 +13,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from bench.servers import KEYS, benchmark_program, preload, redis
+from bench.servers import benchmark_program, preload, redis
 from bench.throughput import Workload, run
-from ironkv.admin.client.connection import Client, info
 from ironkv.testing import Cluster, Node, free_ports
 
 WORKLOADS: Final = (
@@ -25,10 +24,6 @@ USER = "bench"
 PASSWORD = "a password of the bench"
 UNREACHED: Final = 1 << 30
 """Rate limit that is tracked but never reached."""
-KEPT: Final = 0.75
-"""Share of the keys for which the evicting cluster has memory. So every fourth SET adds a key."""
-ADJUSTMENTS: Final = 6
-"""Number of limits that are tried until this share is left."""
 TRIES: Final = 3
 
 
@@ -96,46 +91,6 @@ def guarded(parent: Path, rounds: int, quick: bool, say: Callable[[str], None]) 
         with _scraped(full.wait_for_leader()):
             within = ports[1], ["--user", USER, "-a", PASSWORD]
             return compare((ports[0], []), within, rounds, quick, say)
-
-
-def evicting(parent: Path, rounds: int, quick: bool, say: Callable[[str], None]) -> dict[str, Compared]:
-    """Compare a cluster that evicts keys all the time to one without a memory limit."""
-    say("with and without eviction")
-    on = {"limits": {"maxmemory_policy": "allkeys-lru"}}
-    with (
-        Cluster(3, parent=parent) as bare,
-        Cluster(3, parent=parent, settings=on) as full,
-    ):
-        ports = [each.wait_for_leader().port for each in (bare, full)]
-        for port in ports:
-            preload(port)
-        keys = _evict_some(full)
-        found = compare((ports[0], []), (ports[1], []), rounds, quick, say)
-        with full.connect_to_leader() as client:
-            evicted = info(client.call("INFO"))["evicted_keys"]
-            say(f"{evicted} keys were evicted, and {keys} to {_number(client, 'DBSIZE')} of {KEYS} were left")
-        return found
-
-
-def _evict_some(cluster: Cluster) -> int:
-    """Set limits until about `KEPT` of the keys stay, and return how many do."""
-    with cluster.connect_to_leader() as client:
-        client.call("MEMORY", "PURGE")  # this also measures the memory again
-        limit = int(info(client.call("INFO"))["used_memory"])
-        size = _number(client, "MEMORY", "USAGE", "key:000000000000")
-        for _ in range(ADJUSTMENTS):
-            limit -= int((_number(client, "DBSIZE") - KEPT * KEYS) * size)
-            for node in cluster.nodes:
-                with node.connect() as other:
-                    other.call("CONFIG", "SET", "maxmemory", limit)
-            _rate((cluster.wait_for_leader().port, []), Workload(16, 50, "SET"), 1.0)
-        return _number(client, "DBSIZE")
-
-
-def _number(client: Client, *words: str) -> int:
-    reply = client.call(*words)
-    assert isinstance(reply, int), reply
-    return reply
 
 
 @contextlib.contextmanager

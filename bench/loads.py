@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import random
 import subprocess
-import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Final, Self
+from typing import Final
 
 from bench.servers import benchmark_program
 from ironkv.admin.client.connection import Client, info
@@ -20,41 +19,17 @@ LOAD_MAX: Final = 20_000_000
 """Maximum requests of a load, in case it is never stopped."""
 
 
-class Pings:
-    """Client that sends PING repeatedly during a load. Its latency shows how long the loop is blocked."""
-
-    def __init__(self, port: int) -> None:
-        self._port = port
-        self._over = threading.Event()
-        self._thread = threading.Thread(target=self._run)
-        self._slowest = 0.0
-
-    def __enter__(self) -> Self:
-        self._thread.start()
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._over.set()
-        self._thread.join()
-
-    def slowest_ms(self) -> float:
-        """Return the slowest PING since the last call, in ms."""
-        slowest = self._slowest
-        self._slowest = 0.0
-        return slowest * 1000
-
-    def _run(self) -> None:
-        with Client("127.0.0.1", self._port, timeout=120) as client:
-            while not self._over.wait(0.002):
-                began = time.monotonic()
-                client.call("PING")
-                self._slowest = max(self._slowest, time.monotonic() - began)
-
-
 @contextmanager
 def load(port: int, keys: int) -> Iterator[None]:
     """Let redis-benchmark overwrite keys. It leaves most processor time to the server."""
-    words = _benchmarking(port, LOAD_MAX, keys, pipeline=16)
+    numbers = {"-p": port, "-n": LOAD_MAX, "-r": keys, "-d": VALUE_BYTES, "-P": 16}
+    words = [
+        benchmark_program(),
+        "-t",
+        "set",
+        "-q",
+        *(str(word) for pair in numbers.items() for word in pair),
+    ]
     process = subprocess.Popen(words, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
     try:
         yield
@@ -75,7 +50,8 @@ def rate(node: Node, seconds: float = 0.0, until: Callable[[], bool] | None = No
 
 
 def _processed(node: Node) -> int:
-    return int(facts(node)["total_commands_processed"])
+    with node.connect() as client:
+        return int(info(client.call("INFO", "stats"))["total_commands_processed"])
 
 
 def key(number: int) -> str:
@@ -91,31 +67,3 @@ def fill(port: int, keys: int) -> None:
             client.pipeline(
                 [("SET", key(n), rng.randbytes(VALUE_BYTES)) for n in range(start, min(keys, start + CHUNK))]
             )
-
-
-def overwrite(port: int, names: list[str]) -> None:
-    rng = random.Random(2)
-    with Client("127.0.0.1", port, timeout=120) as client:
-        for start in range(0, len(names), CHUNK):
-            client.pipeline(
-                [("SET", name, rng.randbytes(VALUE_BYTES)) for name in names[start : start + CHUNK]]
-            )
-
-
-def _benchmarking(port: int, requests: int, keys: int, pipeline: int) -> list[str]:
-    """Return the redis-benchmark command that overwrites keys."""
-    program = benchmark_program()
-    numbers = {"-p": port, "-n": requests, "-r": keys, "-d": VALUE_BYTES, "-P": pipeline}
-    return [program, "-t", "set", "-q", *(str(word) for pair in numbers.items() for word in pair)]
-
-
-def benchmark(port: int, requests: int, keys: int) -> None:
-    """Overwrite keys with `requests` SETs in total."""
-    words = _benchmarking(port, requests, keys, pipeline=64)
-    subprocess.run(words, stdout=subprocess.DEVNULL, timeout=900, check=True)
-
-
-def facts(node: Node) -> dict[str, str]:
-    """Return the node's INFO."""
-    with node.connect() as client:
-        return info(client.call("INFO"))

@@ -1,4 +1,4 @@
-"""Overload: misbehaving clients, idle connections, and the cost of ACL, eviction, TLS and others."""
+"""Overload: misbehaving clients, idle connections, and the cost of metrics, ACL, rate limits and TLS."""
 
 from __future__ import annotations
 
@@ -25,7 +25,6 @@ WAITING: Final = Target(
 GROWN: Final = Target("memory for {}", 256, 64, " MB", smaller_is_better=True)
 IDLE: Final = Target("an idle connection", 20, 10, " KB", smaller_is_better=True)
 GUARDED: Final = Target("throughput with metrics, ACL and rate limits, to without: {}", 0.9, 0.97)
-EVICTING: Final = Target("throughput with eviction, to without: {}", 0.85, 0.95)
 ENCRYPTED: Final = Target("throughput ratio of TLS to plain, to that of redis-server: {}", 0.5, 0.8)
 SECONDS: Final = 8.0
 SETTLE_S: Final = 1.5
@@ -52,7 +51,6 @@ class Limits:
     idle_count: int = 0
     idle_mb: float = 0.0
     guarded: dict[str, feature_cost.Compared] = field(default_factory=dict)
-    evicting: dict[str, feature_cost.Compared] = field(default_factory=dict)
     encrypted: dict[str, feature_cost.Compared] = field(default_factory=dict)
     encrypted_redis: dict[str, feature_cost.Compared] = field(default_factory=dict)
 
@@ -64,7 +62,6 @@ class Limits:
         if self.idle_count:
             found.append((IDLE, 1024 * self.idle_mb / self.idle_count))
         found += [(_named(GUARDED, name), compared.ratio) for name, compared in self.guarded.items()]
-        found += [(_named(EVICTING, name), compared.ratio) for name, compared in self.evicting.items()]
         for name, compared in self.encrypted.items():
             own = self.encrypted_redis.get(name)
             found.append((_named(ENCRYPTED, name), compared.ratio / (own.ratio if own else 1.0)))
@@ -83,7 +80,6 @@ class Limits:
             rows.append((f"{self.idle_count:,} idle connections", f"{self.idle_mb:.0f} MB"))
         for title, cells in (
             ("metrics, ACL, rate limits", self.guarded),
-            ("eviction", self.evicting),
             ("TLS", self.encrypted),
             ("redis-server with TLS", self.encrypted_redis),
         ):
@@ -118,7 +114,6 @@ def measure(parent: Path, rounds: int, quick: bool, log: Callable[[str], None]) 
         found.idle_count, found.idle_mb = _idle(cluster, 1_000 if quick else 10_000)
         log(f"{found.idle_count:,} idle connections take {found.idle_mb:.0f} MB")
     found.guarded = feature_cost.guarded(parent, rounds, quick, log)
-    found.evicting = feature_cost.evicting(parent, rounds, quick, log)
     found.encrypted, found.encrypted_redis = feature_cost.encrypted(parent, rounds, quick, log)
     return found
 

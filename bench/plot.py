@@ -1,4 +1,4 @@
-"""Charts as plain SVG: throughput by server and workload, and the speed of workloads."""
+"""The chart of the documentation as plain SVG: the speed of each workload."""
 
 from __future__ import annotations
 
@@ -6,49 +6,11 @@ from collections.abc import Mapping, Sequence
 from html import escape
 from statistics import median
 
-from bench.servers import IRONKV, REDIS_ALWAYS, REDIS_MEMORY, TITLES
-from bench.throughput import Cell
-
-SERIES = ((IRONKV, "#c2410c"), (REDIS_ALWAYS, "#64748b"), (REDIS_MEMORY, "#cbd5e1"))
 WIDTH = 860
-LEFT = 190
 RIGHT = 120
 TOP = 84
 BAR = 14
 GAP = 12
-
-
-def throughput(cells: Sequence[Cell], caption: str) -> str:
-    """Return an SVG with one group of bars per workload.
-
-    Each pipeline depth has its own scale, because the rates differ widely.
-    """
-    group = BAR * len(SERIES) + GAP
-    height = TOP + group * len(cells) + 16
-    best = {
-        depth: max(c.per_second(name) for c in cells if c.workload.pipeline == depth for name, _ in SERIES)
-        for depth in {cell.workload.pipeline for cell in cells}
-    }
-    parts = [
-        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {height}" font-family="sans-serif">',
-        f'<rect width="{WIDTH}" height="{height}" fill="white"/>',
-        _text(16, 26, "Commands per second", size=17),
-        _text(16, 46, caption, color="#64748b", size=11),
-        *_legend(),
-    ]
-    for i, cell in enumerate(cells):
-        top = TOP + i * group
-        workload = cell.workload
-        label = f"{workload.operation}  {workload.clients} conn.  pipeline {workload.pipeline}"
-        parts.append(_text(LEFT - 10, top + BAR * len(SERIES) / 2 + 4, label, anchor="end"))
-        for j, (name, color) in enumerate(SERIES):
-            rate = cell.per_second(name)
-            length = (WIDTH - LEFT - RIGHT) * rate / best[workload.pipeline]
-            y = top + j * BAR
-            note = f"{rate:,.0f}" + (f"  (×{cell.ratio(name):.2f})" if name != IRONKV else "")
-            parts.append(f'<rect x="{LEFT}" y="{y}" width="{length:.1f}" height="{BAR - 2}" fill="{color}"/>')
-            parts.append(_text(LEFT + length + 6, y + BAR - 4, note, size=10, color="#334155"))
-    return "\n".join([*parts, "</svg>"]) + "\n"
 
 
 def speeds(found: Mapping[str, Mapping[str, Sequence[float]]], caption: str) -> str:
@@ -82,17 +44,6 @@ def speeds(found: Mapping[str, Mapping[str, Sequence[float]]], caption: str) -> 
             parts.append(f'<path d="M{low:.1f} {y + BAR / 2}H{high:.1f}" stroke="#0f172a"/>')
             parts.append(_text(high + 6, y + BAR - 3, f"{middle:.2f}", size=10, color="#334155"))
     return "\n".join([*parts, "</svg>"]) + "\n"
-
-
-def _legend() -> list[str]:
-    parts = []
-    x = 16.0
-    for name, color in SERIES:
-        title = TITLES[name] + ("" if name == IRONKV else "  (×: IronKV to it)")
-        parts.append(f'<rect x="{x:.0f}" y="58" width="12" height="12" fill="{color}"/>')
-        parts.append(_text(x + 18, 68, title))
-        x += 40 + 6.4 * len(title)
-    return parts
 
 
 def _text(

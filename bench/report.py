@@ -20,7 +20,6 @@ from bench.machine import Machine
 from bench.overload import Limits
 from bench.restart import Replay
 from bench.servers import IRONKV, REDIS_ALWAYS, REDIS_MEMORY, TITLES
-from bench.storage import Storage
 from bench.targets import Target
 from bench.throughput import Cell, Workload
 
@@ -82,7 +81,6 @@ class Report:
     growth: list[Growth] = field(default_factory=list)
     replay: Replay | None = None
     connections: list[Crowd] = field(default_factory=list)
-    storage: Storage | None = None
     collections: Collections | None = None
     limits: Limits | None = None
     busy: dict[str, busy.Outcome] = field(default_factory=dict)
@@ -113,8 +111,6 @@ class Report:
             found.append((Target(named, REPLAYED.at_least, REPLAYED.aim, " s", True), self.replay.one_node_s))
         if self.connections:
             found.append((CONNECTED, max((c.asked for c in self.connections if c.is_clean), default=0)))
-        if self.storage is not None:
-            found += self.storage.stats
         if self.collections is not None:
             found += self.collections.stats()
         if self.limits is not None:
@@ -160,8 +156,6 @@ class Report:
             parts += ["", *_replay_table(self.replay)]
         if self.connections:
             parts += ["", *_connections_table(self.connections)]
-        if self.storage is not None:
-            parts += ["", *table(["storage", "found"], self.storage.answers)]
         if self.collections is not None:
             parts += ["", *table(["collections", "found"], self.collections.answers())]
         if self.limits is not None:
@@ -208,7 +202,6 @@ class Report:
             "growth": [each._asdict() for each in self.growth],
             "replay": asdict(self.replay) if self.replay else None,
             "connections": [asdict(crowd) for crowd in self.connections],
-            "storage": dict(self.storage.answers) if self.storage else None,
             "collections": dict(self.collections.answers()) if self.collections else None,
             "limits": dict(self.limits.answers()) if self.limits else None,
             "busy": {name: asdict(outcome) for name, outcome in self.busy.items()},

@@ -8,12 +8,11 @@ import signal
 import subprocess
 import sys
 from pathlib import Path
-from xml.etree import ElementTree
 
 import pytest
 
 import bench.__main__
-from bench import cost, failover, join_under_load, plot, restart, servers, throughput
+from bench import cost, failover, join_under_load, restart, servers, throughput
 from bench.connections import Crowd
 from bench.machine import describe
 from bench.report import Report
@@ -237,7 +236,6 @@ def test_report_marks_reached_and_missed_targets(tmp_path: Path) -> None:
     ]
     assert not report.is_met()
     report.write_json(tmp_path / "bench.json")
-    ElementTree.fromstring(plot.throughput(cells, "a <machine> & more"))
 
 
 RATES = {"ironkv": 40_000.0, "redis-always": 100_000.0, "redis-memory": 200_000.0}
