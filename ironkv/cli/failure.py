@@ -7,16 +7,14 @@ import os
 import re
 import sys
 from collections.abc import Callable, Iterator
-from typing import Final
 
 from ironkv import exit_status
 from ironkv.admin.client.access import Unreachable
 from ironkv.admin.client.connection import PASSWORDS, ErrorReply, ProtocolFault
+from ironkv.admin.client.outcomes import is_rejected_login
 from ironkv.cli.arguments import one_line
 from ironkv.errors import IronKVError
 
-_LOGIN: Final = re.compile(r"\b(NOAUTH|WRONGPASS|NOPERM)\b")
-"""Codes of the errors by which a node rejects a login."""
 _is_other_server = re.compile(r"unknown command .(RAFT|IRONKV)").search
 _is_closed = re.compile("closed the connection|reset by peer").search
 
@@ -111,10 +109,6 @@ def _causes(error: BaseException) -> Iterator[BaseException]:
     if error.__cause__ is not None:
         yield from _causes(error.__cause__)
     yield error
-
-
-def is_rejected_login(error: Exception) -> bool:
-    return _LOGIN.search(str(error)) is not None
 
 
 def _status_of(error: Exception) -> int:

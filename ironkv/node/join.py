@@ -1,7 +1,8 @@
 """Join: a node with an empty data directory asks a member of a running cluster to add it.
 
-It connects to that member as a client. Its data directory begins with the members and addresses that it gets
-in reply. Once the log arrives, its entries take precedence.
+The node connects to that member as a client, and the member passes the request on to the leader. The new data
+directory begins with the members and addresses from the reply. Once the log arrives, the configuration in the
+log takes precedence.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ironkv.admin.client.access import Access, Unreachable
 from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault, mapped, maps
+from ironkv.admin.client.outcomes import Outcome, outcome_of
 from ironkv.errors import Fault
 from ironkv.raft.configuration import Address, Configuration
 from ironkv.system import tls
@@ -25,8 +27,6 @@ log = logging.getLogger(__name__)
 
 ANSWER_S: Final = 40.0
 """Timeout of a reply in seconds. It must be longer than a membership change may take."""
-NOT_NOW: Final = frozenset({"NOTLEADER", "CLUSTERDOWN", "TRYAGAIN", "LOADING", "UNKNOWN"})
-"""Codes of errors after which a retry may succeed."""
 TIMEOUT_S: Final = 10.0
 """Maximum seconds of retries while the member is down or has no leader, as after a common start."""
 AGAIN_S: Final = 0.5
@@ -72,18 +72,13 @@ def join(settings: Settings) -> Configuration:
             client.call("RAFT", "ADD", me.id, me.host, me.port, me.cluster_port, *standby)
             members = maps(client.call("RAFT", "MEMBERS"))
     except (OSError, ErrorReply, ProtocolFault, tls.TlsError, KeyError, Fault) as error:
-        kind = OSError if _may_pass(error) else Fault
-        raise kind(f"--join {settings.cluster.join}: {error}") from error
+        message = f"--join {settings.cluster.join}: {error}"
+        # RAFT ADD is safe to repeat. A reply that is not RESP comes from a wrong address, and would recur.
+        if outcome_of(error) is Outcome.FINAL or isinstance(error, ProtocolFault):
+            raise Fault(message) from error
+        raise OSError(message) from error
     log.info("%s has joined the cluster through %s", me.id, settings.cluster.join)
     return parse_members(members)
-
-
-def _may_pass(error: Exception) -> bool:
-    """Return whether a retry may succeed."""
-    reply = error if isinstance(error, ErrorReply) else error.__context__  # for example the reply to AUTH
-    if isinstance(reply, ErrorReply):
-        return reply.code in NOT_NOW
-    return isinstance(error, OSError)
 
 
 def check_duplicate_id(me: str, mine: set[tuple[str, int]], members: list[dict[str, Any]]) -> None:
@@ -111,7 +106,8 @@ def _connect(settings: Settings) -> Client:
     try:
         return access.connect(timeout=ANSWER_S)
     except Unreachable as error:
-        if not (isinstance(error.__context__, ErrorReply) and (previous := settings.server.passwords[1:])):
+        previous = settings.server.passwords[1:]
+        if error.login_reply is None or not previous:
             raise
     return replace(access, password=previous[0]).connect(timeout=ANSWER_S)
 

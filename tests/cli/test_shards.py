@@ -15,8 +15,8 @@ import pytest
 import redis
 
 from ironkv import errors
+from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.admin.client.connection import Argument, Reply
-from ironkv.admin.client.leader import Leader
 from ironkv.admin.local.cluster import wait_for
 from ironkv.cli.__main__ import main
 from ironkv.cli.local.directory import ClusterDirectory
@@ -219,16 +219,16 @@ def test_an_obstacle_is_shown_and_its_moves_can_be_cancelled(
 def test_a_rebalance_survives_a_lost_reply_and_the_death_of_the_leader(
     ctl: Ctl, cluster: ShardedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    call = Leader.call
+    call = ClusterClient.call
     leader = cluster.first.wait_for_leader()
 
-    def lose_the_reply(self: Leader, *command: Argument) -> Reply:
+    def lose_the_reply(self: ClusterClient, *command: Argument) -> Reply:
         if command[:2] == ("SHARDS", "MOVE") and leader.process():
             call(self, *command)
             leader.kill()
         return call(self, *command)
 
-    monkeypatch.setattr(Leader, "call", lose_the_reply)
+    monkeypatch.setattr(ClusterClient, "call", lose_the_reply)
     assert ctl("shards", "rebalance", "-p", leader.port, "--yes")[0] == 0
     assert [each.slot_count for each in cluster.status().shards] == [8192, 8192]
 
@@ -243,8 +243,8 @@ def test_a_member_that_is_loading_is_passed_over(cluster: ShardedCluster) -> Non
     with socketserver.TCPServer(("127.0.0.1", 0), Loading) as server:
         serving = threading.Thread(target=server.handle_request)
         serving.start()
-        members = [("loading", "127.0.0.1", server.server_address[1]), (node.id, node.host, node.port)]
-        with Leader(node.access, members, patience_s=20) as leader:
+        members = [node.access.for_node("127.0.0.1", server.server_address[1], "loading"), node.access]
+        with ClusterClient(node.access, members, patience_s=20) as leader:
             assert leader.call("PING") == "PONG"
         serving.join()
 

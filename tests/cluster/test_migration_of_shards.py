@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 from ironkv.admin.client.access import Access
+from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.admin.client.connection import ErrorReply, info
-from ironkv.admin.client.leader import Leader
 from ironkv.state.slots import slot_of
 from ironkv.testing import ShardedCluster, free_ports, wait_for
 from tests.admin.archive.helpers import Ran, at_owner, ironkv
@@ -91,7 +91,9 @@ def end_move(source: SourceServer, target: SourceServer) -> None:
         call(server, "CLUSTER", "SETSLOT", B, "NODE", id_of(target))
 
 
-def unable_to_end_at_the_second_shard(leader: Leader, *words: Any, real: Any = Leader.call) -> Any:
+def unable_to_end_at_the_second_shard(
+    leader: ClusterClient, *words: Any, real: Any = ClusterClient.call
+) -> Any:
     if leader.name == "shard2" and words[2:] == ("NO", "ONE"):
         raise OSError("it is down")
     return real(leader, *words)
@@ -137,7 +139,7 @@ def test_each_primary_gets_a_shard(
             assert migrate(address).status == 0
             wait_for(lambda: counts.total() > 200, "clients write")
             with monkeypatch.context() as patch:
-                patch.setattr(Leader, "call", unable_to_end_at_the_second_shard)
+                patch.setattr(ClusterClient, "call", unable_to_end_at_the_second_shard)
                 assert "Some shards may accept writes already" in migrate("--finish").err
             assert "a switch may have been interrupted" in migrate("--abort").err
             finished = migrate("--finish")

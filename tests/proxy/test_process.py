@@ -18,7 +18,7 @@ import redis
 
 from ironkv import exit_status
 from ironkv.admin.client import shards
-from ironkv.admin.client.leader import Leader
+from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.cli.__main__ import main
 from ironkv.testing import TIMEOUT, Cluster, Sections, Server, free_ports, surroundings, wait_for
 from tests.server.test_tls import Authority, node
@@ -127,7 +127,7 @@ def test_wrong_usage(words: str, complaint: str, capsys: pytest.CaptureFixture[s
 def test_a_proxy_ends_when_its_cluster_gets_shards() -> None:
     [port] = free_ports(1)
     settings: Sections = {"server": {"on_follower_write": "redirect"}, "cluster": {"enabled": True}}
-    with Cluster(1, settings=settings) as cluster, Leader(cluster.nodes[0].access) as leader:
+    with Cluster(1, settings=settings) as cluster, ClusterClient(cluster.nodes[0].access) as leader:
         with proxy("--port", port, cluster.nodes[0].address) as (child, http):
             wait_for(lambda: get(f"{http}/readyz"), "the proxy is ready")
             shards.wait_for_level(leader)

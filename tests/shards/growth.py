@@ -22,7 +22,7 @@ from typing import Any, Final
 import hiredis
 
 from ironkv.admin.client import shards
-from ironkv.admin.client.leader import Leader
+from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.admin.local.cluster import Sections
 from ironkv.state.slots import slot_of
 from ironkv.testing import Cluster, Node, ShardedCluster
@@ -142,11 +142,8 @@ class Run:
     def _say(self, text: str) -> None:
         print(f"{time.monotonic() - self._began:7.1f}  {text}", flush=True)
 
-    def _leader(self) -> Leader:
-        nodes = self._first.nodes
-        return Leader(
-            nodes[0].access, [(each.id, each.host, each.port) for each in nodes], patience_s=LIMIT_S
-        )
+    def _leader(self) -> ClusterClient:
+        return self._first.follow_leader(LIMIT_S)
 
     def go(self, oracle: Any) -> None:
         self._fill(oracle)

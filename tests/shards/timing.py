@@ -16,7 +16,7 @@ from typing import Final
 from bench.cost import Server
 from bench.driver import Driver, chunk_of
 from ironkv.admin.client import shards
-from ironkv.admin.client.leader import Leader
+from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.state.slots import SLOTS, slot_of
 from ironkv.state.tables.shard_map import MOVE_SLOTS
 from ironkv.testing import Cluster, Node, ShardedCluster, wait_for
@@ -66,7 +66,7 @@ def _repeating(cluster: ShardedCluster, step: Callable[[Router], object], rest_s
 
 def _move(cluster: ShardedCluster, slots: range, target: str) -> float:
     """Move slots, and return the seconds until the map has no move left."""
-    with Leader(cluster.nodes[0].access) as first:
+    with ClusterClient(cluster.nodes[0].access) as first:
         first.call("PING")
         began = time.perf_counter()
         first.call("SHARDS", "MOVE", target, f"{slots[0]}-{slots[-1]}")

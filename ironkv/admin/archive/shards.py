@@ -27,6 +27,7 @@ from ironkv.admin.archive.source import NodeError, Source, WrongCluster
 from ironkv.admin.archive.upkeep import Policy
 from ironkv.admin.archive.uploader import COMPLAIN_EVERY_S, Uploader
 from ironkv.admin.client.access import Access
+from ironkv.admin.client.outcomes import is_rejected_login
 from ironkv.admin.client.shards import Status
 
 log = logging.getLogger(__name__)
@@ -118,7 +119,7 @@ def _from_any_node(source: Source, ask: Callable[[], T]) -> T:
             failures.append(error)
         source.switch()
         if source.address in tried:
-            raise max(failures, key=lambda error: error.is_rejected_login)
+            raise max(failures, key=is_rejected_login)
 
 
 class Uploaders:
@@ -256,7 +257,7 @@ class Uploaders:
         try:
             shards = self._finder.further_shards()
         except NodeError as error:
-            if error.is_rejected_login and self._first.source.is_shard:
+            if is_rejected_login(error) and self._first.source.is_shard:
                 raise
             return  # the first shard's uploader reports it
         for name in self._workers.keys() - shards.keys():
@@ -334,7 +335,7 @@ class _Worker:
             try:
                 return self._make_uploader(self._name, self._nodes)
             except (NodeError, BucketError) as error:
-                if isinstance(error, NodeError) and error.is_rejected_login:
+                if isinstance(error, NodeError) and is_rejected_login(error):
                     raise
                 if failures % round(COMPLAIN_EVERY_S / LOOK_EVERY_S) == 0:
                     log.warning("not uploading shard %s: %s", self._name, error)

@@ -42,10 +42,6 @@ SNAPSHOT_HEAD_START_S: Final = 2.0
 class NodeError(Unreachable):
     """Error: the current node cannot serve the uploader now. Another one may."""
 
-    @property
-    def is_rejected_login(self) -> bool:
-        return any(code in str(self) for code in ("NOAUTH", "WRONGPASS", "NOPERM"))
-
 
 class WrongCluster(OSError):
     """Error: the nodes and the archive do not belong together. An operator must decide what to do."""

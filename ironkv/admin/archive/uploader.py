@@ -18,6 +18,7 @@ from ironkv.admin.archive.objects import OBJECT_BYTES, Archive, stamp_of
 from ironkv.admin.archive.source import NodeError, Source, WrongCluster
 from ironkv.admin.archive.upkeep import Policy, Stopped, Upkeep, persistently
 from ironkv.admin.client.access import Access
+from ironkv.admin.client.outcomes import is_rejected_login
 from ironkv.raft.log import size_of
 from ironkv.raft.messages import Entry
 
@@ -63,7 +64,7 @@ class Uploader:
                 try:
                     is_complete = self.upload()
                 except (NodeError, BucketError) as error:
-                    if is_last or (isinstance(error, NodeError) and error.is_rejected_login):
+                    if is_last or (isinstance(error, NodeError) and is_rejected_login(error)):
                         raise
                     failing_since = failing_since or began
                     if began >= complain_at:
@@ -124,7 +125,7 @@ class Uploader:
                 failures.append(error)
             self.source.switch()
         if trimmed is None:
-            raise max(failures, key=lambda error: error.is_rejected_login)
+            raise max(failures, key=is_rejected_login)
         catalog = self.archive.catalog()
         if catalog.end != before:  # another node still had entries, or another uploader has gone on
             self._found = catalog

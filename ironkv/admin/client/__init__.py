@@ -1,6 +1,16 @@
-"""Small blocking Redis client for `--join` and the tools.
+"""A small blocking Redis client, for the tools and for `--join`.
 
-A connection never repeats a command by itself, so a caller always knows whether a write may have been sent.
-Read `connection` (requests and replies) first, then `access` (address, password and TLS). `leader` follows
-the leader with commands that are safe to repeat, as often as `repeated` allows, and `shards` builds on it.
+Guarantees
+    A connection never repeats a command, so its caller always knows whether a write may have been sent. The
+    client of a cluster repeats a command only if nothing was done, or if the caller says that this is safe.
+    It never sends a command to a third leader. All but `shards` work without installed packages.
+
+Reading order
+    connection       one connection: requests and replies
+    access           the address of a node, the password and TLS
+    outcomes         what an error says about its command: nothing done, unknown, or final
+    cluster_client   finds the leader, and continues after a failover
+    shards           the status of a sharded cluster, and the steps that make a cluster a shard
+
+docs/decisions/0047-one-client-of-a-cluster.md gives the reasons.
 """

@@ -6,7 +6,7 @@ import ssl
 from dataclasses import dataclass, replace
 from typing import Final
 
-from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault, mapped, maps
+from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault
 from ironkv.system import tls
 
 CONNECT_S: Final = 10.0
@@ -15,6 +15,11 @@ CONNECT_S: Final = 10.0
 
 class Unreachable(OSError):
     """A node that cannot be reached or rejects the login. The message gives its address and the reason."""
+
+    def __init__(self, message: str, login_reply: ErrorReply | None = None) -> None:
+        super().__init__(message)
+        self.login_reply = login_reply
+        """Error with which the node has answered AUTH; None if the failure was another one."""
 
 
 class StillLoading(Unreachable):
@@ -33,19 +38,12 @@ class Access:
     sni: str = ""
     name: str = ""
     """Id of the node, if known. Its certificate may be for the id instead of the host."""
+    checks_name: bool = True
+    """False to accept a trusted certificate for any name, as for the nodes of a directory on this machine."""
 
-    def to_leader(self) -> Access | None:
-        """Return access to the leader that this node reports; None without one.
-
-        Raises Unreachable, ErrorReply.
-        """
-        with self.connect() as client:
-            leader = mapped(client.call("RAFT", "STATUS"))["leader"]
-            members = maps(client.call("RAFT", "MEMBERS"))
-        for each in members:
-            if each["id"] == leader:
-                return replace(self, host=each["host"], port=each["port"], name=leader)
-        return None
+    def for_node(self, host: str, port: int, name: str = "") -> Access:
+        """Return the same login for another node. `name` is the id of that node, if known."""
+        return replace(self, host=host, port=port, name=name)
 
     def connect(self, host: str = "", port: int = 0, name: str = "", timeout: float = 10.0) -> Client:
         """Open an authenticated connection to this node, or to another node of its cluster.
@@ -62,17 +60,20 @@ class Access:
             self._check(client, host, name or self.name)
             if self.password is not None:
                 client.authenticate(self.password, self.user)
-            client.socket.settimeout(timeout)
+            client.set_timeout(timeout)
         except (OSError, ErrorReply, ProtocolFault) as error:
             if client is not None:
                 client.close()
-            loads = isinstance(error, ErrorReply) and error.code == "LOADING"
-            kind = StillLoading if loads else Unreachable
-            raise kind(f"{where}: {getattr(error, 'strerror', None) or error}") from None
+            message = f"{where}: {getattr(error, 'strerror', None) or error}"
+            if not isinstance(error, ErrorReply):
+                raise Unreachable(message) from None
+            if error.code == "LOADING":
+                raise StillLoading(message, error) from None
+            raise Unreachable(message, error) from None
         return client
 
     def _check(self, client: Client, host: str, name: str) -> None:
-        if self.context is None or self.context.verify_mode is ssl.CERT_NONE:
+        if self.context is None or self.context.verify_mode is ssl.CERT_NONE or not self.checks_name:
             return
         assert isinstance(client.socket, ssl.SSLSocket)
         wanted = [each for each in (self.sni or host, name) if each]

@@ -9,9 +9,10 @@ from __future__ import annotations
 import socket
 import ssl
 import time
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Sequence
 from types import TracebackType
-from typing import Any, Self
+from typing import Any, ClassVar, Self
 
 Argument = bytes | str | int | float
 
@@ -47,7 +48,86 @@ def encode(arguments: Iterable[Argument]) -> bytes:
     return b"*%d\r\n" % len(parts) + b"".join([b"$%d\r\n%b\r\n" % (len(p), p) for p in parts])
 
 
-class Client:
+class ReplyReader(ABC):
+    """Decoder of RESP2 and RESP3 replies. A subclass supplies the bytes.
+
+    It is written in Python, although hiredis is faster, because `ironkv cluster` must work without installed
+    packages, and because hiredis does not distinguish simple strings from bulk strings.
+    """
+
+    TEXT_ERRORS: ClassVar[str] = "surrogateescape"
+    """What becomes of bytes that are not UTF-8, in simple strings and errors."""
+
+    def __init__(self, received: bytes = b"") -> None:
+        self._buffer = received
+        self._at = 0
+        """Offset of the first byte in the buffer that has not been decoded."""
+
+    def read(self) -> Reply:
+        """Read one reply. Error replies are returned, not raised. Raises ProtocolFault, OSError."""
+        line = self._line()
+        try:
+            return self._reply(line)
+        except ValueError:
+            raise ProtocolFault(f"not a RESP reply: {line[:80]!r}") from None
+
+    def _reply(self, line: bytes) -> Reply:
+        kind = line[:1]
+        rest = line[1:]
+        match kind:
+            case b"+":
+                return rest.decode("utf-8", self.TEXT_ERRORS)
+            case b"-":
+                return ErrorReply(rest.decode("utf-8", self.TEXT_ERRORS))
+            case b":":
+                return int(rest)
+            case b"$" | b"=":
+                size = int(rest)
+                return None if size < 0 else self._bulk(size)
+            case b"*" | b"~":
+                count = int(rest)
+                return None if count < 0 else self._array(count)
+            case b">":
+                return Push(self.read() for _ in range(int(rest)))
+            case b"%":
+                return {_hashable(self.read()): self.read() for _ in range(int(rest))}
+            case b"_":
+                return None
+            case b"#":
+                return rest == b"t"
+            case b",":
+                return float(rest)
+            case b"(":
+                return int(rest)
+            case b"!":
+                return ErrorReply(self._bulk(int(rest)).decode("utf-8", self.TEXT_ERRORS))
+        raise ValueError(kind)
+
+    def _line(self) -> bytes:
+        while True:
+            end = self._buffer.find(b"\r\n", self._at)
+            if end >= 0:
+                line = self._buffer[self._at : end]
+                self._at = end + 2
+                return line
+            self._fill()
+
+    def _bulk(self, size: int) -> bytes:
+        if (missing := size + 2 - (len(self._buffer) - self._at)) > 0:
+            self._fill(missing)
+        data = self._buffer[self._at : self._at + size]
+        self._at += size + 2
+        return data
+
+    def _array(self, count: int) -> list[Reply]:
+        return [self.read() for _ in range(count)]
+
+    @abstractmethod
+    def _fill(self, missing: int = 1) -> None:
+        """Add at least `missing` bytes to the buffer, or raise an error."""
+
+
+class Client(ReplyReader):
     """One connection to a server, over TLS if a `context` is given."""
 
     def __init__(
@@ -58,12 +138,11 @@ class Client:
         context: ssl.SSLContext | None = None,
         server_name: str = "",
     ) -> None:
+        super().__init__()
         self.socket = socket.create_connection((host, port), timeout)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if context is not None:
             self.socket = context.wrap_socket(self.socket, server_hostname=server_name or host)
-        self._buffer = b""
-        self._at = 0
         self._keeps_waiting: Callable[[float], bool] | None = None
 
     def __enter__(self) -> Self:
@@ -76,6 +155,10 @@ class Client:
 
     def close(self) -> None:
         self.socket.close()
+
+    def set_timeout(self, seconds: float) -> None:
+        """Set the time after which a silent server makes a read or a write raise TimeoutError."""
+        self.socket.settimeout(seconds)
 
     def wait_while(self, keeps_waiting: Callable[[float], bool], interval_s: float) -> None:
         """Replace the timeout: while the server is silent, ask `keeps_waiting` at this interval.
@@ -115,46 +198,6 @@ class Client:
         except BrokenPipeError:  # a program takes that for a closed standard output, which is no failure
             raise ConnectionResetError("the server closed the connection") from None
 
-    def read(self) -> Reply:
-        """Read one reply. Error replies are returned, not raised. Raises ProtocolFault, OSError."""
-        line = self._line()
-        try:
-            return self._reply(line)
-        except ValueError:
-            raise ProtocolFault(f"not a RESP reply: {line[:80]!r}") from None
-
-    def _reply(self, line: bytes) -> Reply:
-        kind = line[:1]
-        rest = line[1:]
-        match kind:
-            case b"+":
-                return rest.decode("utf-8", "surrogateescape")
-            case b"-":
-                return ErrorReply(rest.decode("utf-8", "surrogateescape"))
-            case b":":
-                return int(rest)
-            case b"$" | b"=":
-                size = int(rest)
-                return None if size < 0 else self._exactly(size)
-            case b"*" | b"~":
-                count = int(rest)
-                return None if count < 0 else [self.read() for _ in range(count)]
-            case b">":
-                return Push(self.read() for _ in range(int(rest)))
-            case b"%":
-                return {_hashable(self.read()): self.read() for _ in range(int(rest))}
-            case b"_":
-                return None
-            case b"#":
-                return rest == b"t"
-            case b",":
-                return float(rest)
-            case b"(":
-                return int(rest)
-            case b"!":
-                return ErrorReply(self._exactly(int(rest)).decode("utf-8", "surrogateescape"))
-        raise ValueError(kind)
-
     def closed_by_server(self) -> bool:
         """Wait until the server closes the connection. Return False on received data or a timeout."""
         try:
@@ -163,22 +206,6 @@ class Client:
             return True
         except TimeoutError:
             return False
-
-    def _line(self) -> bytes:
-        while True:
-            end = self._buffer.find(b"\r\n", self._at)
-            if end >= 0:
-                line = self._buffer[self._at : end]
-                self._at = end + 2
-                return line
-            self._fill()
-
-    def _exactly(self, size: int) -> bytes:
-        if (missing := size + 2 - (len(self._buffer) - self._at)) > 0:
-            self._fill(missing)
-        data = self._buffer[self._at : self._at + size]
-        self._at += size + 2
-        return data
 
     def _fill(self, missing: int = 1) -> None:
         """Receive at least `missing` bytes. They are joined once, or a large value would take very long."""

@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from ironkv.admin.client.access import Access
+from ironkv.admin.client.cluster_client import PATIENCE_S, PAUSE_S, ClusterClient, NoLeader
 from ironkv.admin.client.connection import Client, ErrorReply, Reply, mapped, maps
-from ironkv.admin.client.leader import PATIENCE_S, PAUSE_S, Leader, NoLeader
 from ironkv.message_pack import unpacker_of
 from ironkv.state.tables.feature_level import SHARDS
 from ironkv.state.tables.shard_map import Ranges, ShardMap, parse_ranges
@@ -134,7 +134,7 @@ def _move(fields: dict[str, Any]) -> Move:
     return Move(fields["id"], fields["source"], fields["target"], _ranges(fields["slots"]), *rest)
 
 
-def status_of(node: Client | Leader) -> Status | None:
+def status_of(node: Client | ClusterClient) -> Status | None:
     """Return what a node knows of the shards; None if its cluster has none. Raises OSError, ErrorReply."""
     try:
         return Status.of(node.call("SHARDS", "STATUS"))
@@ -144,30 +144,30 @@ def status_of(node: Client | Leader) -> Status | None:
         raise
 
 
-def current_status(leader: Leader) -> Status | None:
+def current_status(leader: ClusterClient) -> Status | None:
     """Return a status with all that this shard has committed. At the first shard, its map is the newest."""
     leader.call("DBSIZE")  # a new leader answers a read once it has applied the earlier entries
     return status_of(leader)
 
 
-def leader_of(shard: Shard, access: Access, patience_s: float = PATIENCE_S) -> Leader:
+def leader_of(shard: Shard, access: Access, patience_s: float = PATIENCE_S) -> ClusterClient:
     """Return the leader of a shard, with the login of `access`. It connects at its first call."""
     if not shard.members:
         raise NoLeader(f"the nodes of {shard.name} are not known yet")
-    members = [(each.id, each.host, each.port) for each in shard.members]
-    return Leader(access, members, shard.name, patience_s)
+    members = [access.for_node(each.host, each.port, each.id) for each in shard.members]
+    return ClusterClient(access, members, shard.name, patience_s)
 
 
-def first_leader(access: Access, patience_s: float = PATIENCE_S) -> Leader:
+def first_leader(access: Access, patience_s: float = PATIENCE_S) -> ClusterClient:
     """Return the leader of the first shard, or of the cluster if it has no shards. Raises Unreachable."""
     with access.connect() as client:
         status = status_of(client)
     if status is None or status.shard == status.shards[0].name:
-        return Leader(access, patience_s=patience_s)
+        return ClusterClient(access, patience_s=patience_s)
     return leader_of(status.shards[0], access, patience_s)
 
 
-def wait_for_level(leader: Leader) -> None:
+def wait_for_level(leader: ClusterClient) -> None:
     """Wait until a cluster that has just started has the feature level of shards. Raises Unreachable."""
     deadline = time.monotonic() + leader.patience_s
     while mapped(leader.call("RAFT", "STATUS"))["feature_level"] < SHARDS:
@@ -176,12 +176,12 @@ def wait_for_level(leader: Leader) -> None:
         time.sleep(PAUSE_S)
 
 
-def found(first: Leader) -> Status:
+def found(first: ClusterClient) -> Status:
     """Make a cluster the first shard, unless it is a shard. Raises Unreachable, ErrorReply."""
     return _become_shard(first, "INIT")
 
 
-def join(first: Leader, new: Leader) -> Status:
+def join(first: ClusterClient, new: ClusterClient) -> Status:
     """Make an empty cluster a further shard, without slots. Return the status once the map has its nodes.
 
     Raises Unreachable, ErrorReply.
@@ -213,7 +213,7 @@ def join(first: Leader, new: Leader) -> Status:
         )
 
 
-def belong_together(one: Leader, other: Leader) -> bool:
+def belong_together(one: ClusterClient, other: ClusterClient) -> bool:
     """Return whether two shards have the map of the same cluster. Raises Unreachable, ErrorReply."""
     return _decoded(one.call("SHARDS", "MAP")).id == _decoded(other.call("SHARDS", "MAP")).id
 
@@ -246,7 +246,7 @@ def _names_members(reply: Reply) -> bool:
     return bool(_decoded(reply).shards[0].members)
 
 
-def _become_shard(leader: Leader, how: str, *more: bytes) -> Status:
+def _become_shard(leader: ClusterClient, how: str, *more: bytes) -> Status:
     if (status := current_status(leader)) is None:
         try:
             leader.call("SHARDS", how, leader.name, secrets.token_hex(16), *more)

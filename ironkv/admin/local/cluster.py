@@ -8,10 +8,11 @@ import signal
 import time
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from typing import TypeVar
 
+from ironkv.admin.client.cluster_client import ClusterClient, NoLeader
 from ironkv.admin.client.connection import Client, ErrorReply, Reply
-from ironkv.admin.client.leader import Leader
 from ironkv.admin.local.nodes import LEADER, Facts, Node
 
 T = TypeVar("T")
@@ -75,9 +76,10 @@ class NodeSet:
         leader = leader or self.wait_for_leader()
         return [node for node in self.nodes if node is not leader]
 
-    def follow_leader(self) -> Leader:
-        """Return a connection to whichever node leads, for commands that are safe to repeat."""
-        return Leader(self.nodes[0].access, [(node.id, node.host, node.port) for node in self.nodes])
+    def follow_leader(self, patience_s: float = TIMEOUT) -> ClusterClient:
+        """Return a client of whichever node leads. Each of its calls waits `patience_s` for a leader."""
+        members = [replace(node.access, checks_name=False) for node in self.nodes]  # as `Node.connect`
+        return ClusterClient(members[0], members, patience_s=patience_s)
 
     def wait_for_leader(self, timeout: float = TIMEOUT, other_than: Node | None = None) -> Node:
         """Wait for a leader that answers a read, and so has committed an entry of its own term.
@@ -114,23 +116,15 @@ class NodeSet:
         self._wait(level, "all nodes level with the leader", timeout)
 
     def write(self, *command: str | bytes | int, timeout: float = TIMEOUT) -> Reply:
-        """Run one command on the leader, with retries. It must be safe to run twice. Raises ErrorReply."""
+        """Run one command on the leader, and again after a failover. It must be safe to run twice.
 
-        def attempt() -> tuple[Reply] | None:
-            node = self.leader()
-            if node is None:
-                return None
-            try:
-                with node.connect() as client:
-                    return (client.call(*command),)
-            except ErrorReply as error:
-                if error.code in ("NOTLEADER", "CLUSTERDOWN", "TRYAGAIN"):
-                    return None
-                raise
-            except OSError:
-                return None
-
-        return self._wait(attempt, f"{command[0]!r} acknowledged", timeout)[0]
+        Raises ErrorReply, and NeverHappened if no leader has taken the command within `timeout` seconds.
+        """
+        try:
+            with self.follow_leader(timeout) as leader:
+                return leader.call(*command)
+        except NoLeader as error:
+            raise self._with_logs(f"{command[0]!r} was not acknowledged: {error}") from None
 
     def connect_to_leader(self) -> Client:
         return self.wait_for_leader().connect()
@@ -161,11 +155,15 @@ class NodeSet:
         try:
             return wait_for(condition, what, timeout)
         except NeverHappened as error:
-            lines = [str(error)]
-            for node_id, facts in self.facts().items():
-                shown = facts and (facts.role, facts.term, facts.commit, facts.applied)
-                lines += [f"--- {node_id}: {shown or 'does not answer'}", self[node_id].log_tail()]
-            raise NeverHappened("\n".join(lines)) from None
+            raise self._with_logs(str(error)) from None
+
+    def _with_logs(self, message: str) -> NeverHappened:
+        """Return an error that also shows the state of each node and the end of its log."""
+        lines = [message]
+        for node_id, facts in self.facts().items():
+            shown = facts and (facts.role, facts.term, facts.commit, facts.applied)
+            lines += [f"--- {node_id}: {shown or 'does not answer'}", self[node_id].log_tail()]
+        return NeverHappened("\n".join(lines))
 
 
 def node_file(

@@ -17,6 +17,7 @@ from urllib.parse import quote
 
 from ironkv.admin.client.access import Access
 from ironkv.admin.client.connection import PASSWORDS, Client, ErrorReply, ProtocolFault, info, info_of_loading
+from ironkv.admin.client.outcomes import is_rejected_login
 from ironkv.admin.local.processes import Process
 from ironkv.system.progress import progress_of
 
@@ -317,7 +318,7 @@ class Node:
         except ErrorReply as error:
             if error.code == "LOADING":
                 return self._loading_facts(timeout)
-            return Facts.locked() if error.code in ("NOAUTH", "WRONGPASS", "NOPERM") else None
+            return Facts.locked() if is_rejected_login(error) else None
         except (OSError, ProtocolFault):
             return None
 

@@ -12,7 +12,7 @@ from collections.abc import Collection
 from ironkv import exit_status
 from ironkv.admin.client import shards
 from ironkv.admin.client.access import Access
-from ironkv.admin.client.leader import Leader
+from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.admin.local.cluster import NeverHappened, NodeSet, wait_for
 from ironkv.cli.failure import Refused
 from ironkv.cli.local import lifecycle
@@ -64,7 +64,7 @@ def next_name(directory: ClusterDirectory, in_map: Collection[str]) -> str:
     return next(name for name in names if name not in in_map)
 
 
-def started(directory: ClusterDirectory, name: str) -> Leader:
+def started(directory: ClusterDirectory, name: str) -> ClusterClient:
     """Start the nodes of a further shard, which are created if they do not exist. Raises Refused."""
     with directory.locked():
         if name not in (node.settings.cluster_name for node in directory.open().nodes):

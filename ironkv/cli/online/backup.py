@@ -10,6 +10,7 @@ from ironkv import exit_status
 from ironkv.admin.archive import backup_file
 from ironkv.admin.archive.encryption import encrypting
 from ironkv.admin.client.access import Access
+from ironkv.admin.client.cluster_client import ClusterClient, NoLeader
 from ironkv.admin.client.connection import ErrorReply
 from ironkv.admin.client.shards import Status, status_of
 from ironkv.cli import arguments, backups, output
@@ -67,11 +68,12 @@ def _make(options: argparse.Namespace) -> int:
         return backup_shards.make(options, way, shards, keys)
     destination = Destination(options.file, force=options.force)
     if options.leader:
-        found = way.to_leader()
-        if found is None:
+        try:
+            with ClusterClient(way, patience_s=0) as cluster:
+                way = cluster.find_leader()
+        except NoLeader:
             why = f"{way.host}:{way.port} does not know a leader: retry, or omit --leader"
-            raise Refused(why, exit_status.UNAVAILABLE)
-        way = found
+            raise Refused(why, exit_status.UNAVAILABLE) from None
     with output.progress(options.quiet) as report:
         try:
             with (

@@ -13,7 +13,6 @@ import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import replace
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -21,6 +20,7 @@ from ironkv import exit_status
 from ironkv.admin.archive import backup_file, cuts
 from ironkv.admin.archive.encryption import Keys, encrypting
 from ironkv.admin.client.access import Access, Unreachable
+from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.admin.client.connection import Client, ErrorReply
 from ironkv.admin.client.shards import Shard, Status, status_of
 from ironkv.cli import backups, output
@@ -155,20 +155,17 @@ def _fetch_all(way: Access, status: Status, folder: Path, keys: Keys, *, only_le
 
 def _connect(way: Access, shard: Shard, *, only_leader: bool) -> Client:
     """Connect to a shard's leader, or else to any of its nodes. Raises Refused."""
-    nodes = [replace(way, host=each.host, port=each.port, name=each.id) for each in shard.members]
-    why = "none of its nodes knows a leader"
-    reached = None
-    for node in nodes:
-        try:
-            leader = node.to_leader()
-            reached = node
-            if leader is not None:
-                return leader.connect(timeout=backup_file.TIMEOUT_S)
-        except (Unreachable, ErrorReply) as error:
-            why = str(error)
-    if reached is None or only_leader:
-        raise Refused(f"{shard.name} cannot be backed up: {why}", exit_status.UNAVAILABLE)
-    return reached.connect(timeout=backup_file.TIMEOUT_S)
+    nodes = [way.for_node(each.host, each.port, each.id) for each in shard.members]
+    try:
+        with ClusterClient(way, nodes, patience_s=0) as cluster:
+            return cluster.find_leader().connect(timeout=backup_file.TIMEOUT_S)
+    except (Unreachable, ErrorReply) as error:
+        why = str(error)
+    if not only_leader:
+        for node in nodes:
+            with contextlib.suppress(Unreachable):
+                return node.connect(timeout=backup_file.TIMEOUT_S)
+    raise Refused(f"{shard.name} cannot be backed up: {why}", exit_status.UNAVAILABLE)
 
 
 def _print(options: argparse.Namespace, files: list[File], what: str) -> None:

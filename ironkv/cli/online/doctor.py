@@ -9,10 +9,11 @@ from typing import Final
 from rich.markup import escape
 
 from ironkv.admin.client.access import Unreachable
+from ironkv.admin.client.outcomes import is_rejected_login
 from ironkv.admin.diagnosis import cluster_checks, host_checks, shard_checks
 from ironkv.admin.diagnosis.findings import Finding, Level, trouble
 from ironkv.cli import arguments, output
-from ironkv.cli.failure import WrongUsage, is_rejected_login
+from ironkv.cli.failure import WrongUsage
 from ironkv.cli.files import must_exist
 from ironkv.cli.online import disk
 from ironkv.cli.online.connection import access, add_options

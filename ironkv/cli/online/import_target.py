@@ -1,4 +1,4 @@
-"""Cluster into which keys are imported: finds the leader, and sends a batch again if its outcome is unknown.
+"""The writing side of an import: sends keys to a cluster in batches, and counts the results.
 
 A key is in the cluster if it has the value and the deadline that the file has, no matter which attempt wrote
 it. So every batch can be repeated, and so can the whole import. As long as most keys are there already, the
@@ -10,16 +10,14 @@ from __future__ import annotations
 
 import contextlib
 import re
-import time
-from collections import deque
-from collections.abc import Iterable, Iterator
-from dataclasses import replace
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, count
 from typing import Final
 
-from ironkv.admin.client.access import Access, Unreachable
-from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault, mapped, maps
-from ironkv.admin.client.repeated import RepeatedCommands, is_final
+from ironkv.admin.client.access import Access
+from ironkv.admin.client.cluster_client import Attempts, ClusterClient
+from ironkv.admin.client.connection import ErrorReply, ProtocolFault, Reply
+from ironkv.admin.client.outcomes import Outcome, outcome_of
 from ironkv.cli.failure import Refused
 from ironkv.cli.offline.key_listing import field_deadlines
 from ironkv.state.rdb import file, payload
@@ -39,176 +37,53 @@ PART_ITEMS: Final = 2_000
 PART_BYTES: Final = 1 << 20
 TIMEOUT_S: Final = 120.0
 """Seconds to wait for a leader."""
-CLIENT_TIMEOUT_S: Final = 60.0
-RETRY_S: Final = 0.2
+ANSWER_S: Final = 60.0
+"""Seconds to wait for the replies to a batch."""
 
-NOTHING_DONE: Final = ("NOTLEADER", "MOVED", "READONLY", "CLUSTERDOWN", "TRYAGAIN", "LOADING")
-UNKNOWN: Final = "UNKNOWN"
-"""Code of the error for a write that may or may not have happened."""
 TEMPORARY: Final = b"ironkv-import:"
 """Prefix of a large key until all its parts are there."""
 _is_there = re.compile(r"Library '\w+' already exists").search
-_leader_in = re.compile(r"(?:the leader is (\S+) at|^MOVED \d+) (\S+):(\d+)(?: |$)").search
 
 Command = list[bytes]
 
 
 class Interrupted(Exception):
-    """Commands with an unknown outcome that cannot be repeated alone."""
+    """A command with an unknown outcome that cannot be repeated alone."""
 
 
-class Cluster:
-    """Connection to the current leader, with a selected database. It outlives the leader."""
+def client_for_import(access: Access) -> ClusterClient:
+    """Return a client that sends each key to whichever node or shard accepts it."""
+    return ClusterClient(access, patience_s=TIMEOUT_S, answer_s=ANSWER_S, any_node=True)
 
-    def __init__(self, way: Access) -> None:
-        self._way = way
-        self._nodes = deque([way])
-        """Nodes to ask for the leader, the next one first."""
-        self._client: Client | None = None
-        self._has_worked = False
-        """Whether a node has accepted the password and answered."""
-        self._db = 0
-        self._give_up = 0.0
-        self._term = 0
-        """Term of the connected node. If the user may not ask for it, each connection has a new one."""
-        self._interrupted: tuple[list[Command], RepeatedCommands] = ([], RepeatedCommands())
-        """Commands that have raised Interrupted last, and their attempts. The caller may send them again."""
 
-    def run(self, db: int, commands: list[Command], *, repeatable: bool = True) -> list[object]:
-        """Run commands and return the replies in order. Raises Refused.
+def run_batch(cluster: ClusterClient, db: int, commands: Sequence[Command]) -> list[Reply]:
+    """Run commands that are safe to repeat, and return their replies. Raises Refused."""
+    try:
+        return cluster.pipeline(commands, db=db)
+    except (OSError, ErrorReply, ProtocolFault) as error:
+        raise _refusal(db, error) from error
 
-        Commands that had no effect are sent again, to the leader. If the outcome is unknown, `repeatable`
-        commands are sent again, too. Otherwise, this raises Interrupted. It raises Refused once two
-        leaders were lost while they ran the commands.
-        """
-        earlier, repeated = self._interrupted
-        if commands != earlier:
-            repeated = RepeatedCommands()
-        try:
-            return self._run(db, commands, repeated, repeatable=repeatable)
-        except Interrupted:
-            self._interrupted = (commands, repeated)
-            raise
 
-    def _run(
-        self, db: int, commands: list[Command], repeated: RepeatedCommands, *, repeatable: bool
-    ) -> list[object]:
-        replies: list[object] = [None] * len(commands)
-        waiting = list(range(len(commands)))
-        self._give_up = time.monotonic() + TIMEOUT_S
-        while waiting:
-            try:
-                found = self._ask(db, [commands[place] for place in waiting], repeated)
-            except (OSError, ProtocolFault) as error:
-                self._lost(error)
-                if not repeatable:
-                    raise Interrupted from error
-                continue
-            again = []
-            for place, reply in zip(waiting, found, strict=True):
-                replies[place] = reply
-                if isinstance(reply, ErrorReply) and is_final(reply):
-                    raise Refused(f"database {db}: {reply}")
-                if isinstance(reply, ErrorReply) and reply.code in (*NOTHING_DONE, UNKNOWN):
-                    again.append(place)
-                    if reply.code == UNKNOWN:
-                        repeated.add(self._term)
-                        if not repeatable:
-                            raise Interrupted
-            if again:
-                self._find_leader(str(replies[again[0]]))
-            waiting = again
-        return replies
+def _run_once(cluster: ClusterClient, db: int, command: Command, attempts: Attempts) -> Reply:
+    """Run a command that must not run twice, and return its reply. Raises Interrupted, Refused."""
+    try:
+        return cluster.pipeline([command], db=db, repeatable=False, attempts=attempts)[0]
+    except (OSError, ErrorReply, ProtocolFault) as error:
+        if outcome_of(error) is Outcome.UNKNOWN:
+            raise Interrupted from error
+        raise _refusal(db, error) from error
 
-    def _ask(self, db: int, commands: list[Command], repeated: RepeatedCommands) -> list[object]:
-        try:
-            is_new = self._client is None
-            if self._client is None:
-                self._client = self._way.connect(timeout=CLIENT_TIMEOUT_S)
-                self._db = 0
-                self._learn_nodes(self._client)
-                self._has_worked = True
-            if is_new or repeated.tried_in:
-                leads = self._learn_term(self._client)
-                if repeated.tried_in and not leads:  # a follower would try two further leaders by itself
-                    return [ErrorReply("NOTLEADER this node does not lead")] * len(commands)
-            if db != self._db:
-                self._client.call("SELECT", db)
-                self._db = db
-            with repeated.attempt(self._term):
-                return list(self._client.pipeline(commands))
-        except ErrorReply as error:
-            if error.code in NOTHING_DONE:
-                return [error] * len(commands)
-            raise Refused(f"database {db}: {error}") from error
 
-    def _learn_term(self, client: Client) -> bool:
-        """Ask the node for its term. Return False if it says that it does not lead."""
-        try:
-            status = mapped(client.call("RAFT", "STATUS"))
-        except ErrorReply as error:
-            if error.code in NOTHING_DONE:
-                raise
-            self._term += 1
-            return True
-        self._term = status["term"]
-        return bool(status["role"] == "leader")
-
-    def _learn_nodes(self, client: Client) -> None:
-        """Add the other members of the cluster, as far as the user may see them."""
-        known = {(each.host, each.port) for each in self._nodes}
-        with contextlib.suppress(ErrorReply):
-            for member in maps(client.call("RAFT", "MEMBERS")):
-                if (member["host"], member["port"]) not in known:
-                    self._nodes.append(
-                        replace(self._way, host=member["host"], port=member["port"], name=member["id"])
-                    )
-
-    def _lost(self, error: OSError | ProtocolFault) -> None:
-        """Continue with another node after a broken connection. Raises Refused after the timeout."""
-        if not self._has_worked:
-            raise Refused(str(error)) from error
-        self._try_next(f"{self._way.host}:{self._way.port}: {error}")
-
-    def _try_next(self, why: str) -> None:
-        if time.monotonic() > self._give_up:
-            raise Refused(f"no leader for {TIMEOUT_S:.0f} s: {why}")
-        self.close()
-        time.sleep(RETRY_S)
-        self._way = self._nodes[0]
-        self._nodes.rotate(-1)
-
-    def _find_leader(self, refusal: str) -> None:
-        """Continue with the leader that a refusal names, or with another node."""
-        leader = self._leader(refusal)
-        if leader is None or (leader.host, leader.port) == (self._way.host, self._way.port):
-            self._try_next(refusal)
-        else:
-            self.close()
-            self._way = leader
-
-    def _leader(self, refusal: str) -> Access | None:
-        """Return access to the leader; None if it is unknown.
-
-        NOTLEADER and MOVED contain the leader's client address. READONLY does not, so the node is queried.
-        """
-        if found := _leader_in(refusal):
-            return replace(self._way, name=found[1] or "", host=found[2], port=int(found[3]))
-        if refusal.startswith("READONLY"):
-            with contextlib.suppress(Unreachable, ErrorReply):
-                return self._way.to_leader()
-        return None
-
-    def close(self) -> None:
-        if self._client is not None:
-            self._client.close()
-            self._client = None
+def _refusal(db: int, error: Exception) -> Refused:
+    if isinstance(error, ErrorReply):
+        return Refused(f"database {db}: {error}")
+    return Refused(str(error))
 
 
 class Import:
     """Import of one file: sends the keys in batches and counts the results."""
 
-    def __init__(self, cluster: Cluster, *, replace: bool) -> None:
+    def __init__(self, cluster: ClusterClient, *, replace: bool) -> None:
         self.written = 0
         self.there_already = 0
         """Keys and libraries that were in the cluster as they are in the file."""
@@ -254,7 +129,7 @@ class Import:
         """Load function libraries. Raises Refused."""
         head = [b"FUNCTION", b"LOAD", *([b"REPLACE"] if self._replace else [])]
         for text in libraries:
-            (reply,) = self._cluster.run(0, [[*head, text]])
+            (reply,) = run_batch(self._cluster, 0, [[*head, text]])
             if isinstance(reply, ErrorReply) and _is_there(str(reply)):
                 if self._has_library(text):
                     self.there_already += 1
@@ -266,7 +141,7 @@ class Import:
                 self.libraries += 1
 
     def _has_library(self, text: bytes) -> bool:
-        (reply,) = self._cluster.run(0, [[b"FUNCTION", b"DUMP"]])
+        (reply,) = run_batch(self._cluster, 0, [[b"FUNCTION", b"DUMP"]])
         return isinstance(reply, bytes) and text in payload.load_libraries(reply)
 
     def flush(self) -> None:
@@ -281,7 +156,7 @@ class Import:
             [b"RESTORE", item.key, b"%d" % (item.deadline_ms or 0), whole, *options] for item, whole in batch
         ]
         there = []
-        for each, reply in zip(batch, self._cluster.run(self._db, commands), strict=True):
+        for each, reply in zip(batch, run_batch(self._cluster, self._db, commands), strict=True):
             if isinstance(reply, ErrorReply) and reply.code == "BUSYKEY":
                 there.append(each)
             elif isinstance(reply, ErrorReply):
@@ -294,7 +169,7 @@ class Import:
     def _without_equal(self, batch: list[tuple[file.RdbKey, bytes]]) -> list[tuple[file.RdbKey, bytes]]:
         """Count the keys that are in the cluster as they are in the file, and return the others."""
         questions = [[name, item.key] for item, _ in batch for name in (b"DUMP", b"PEXPIRETIME")]
-        replies = self._cluster.run(self._db, questions)
+        replies = run_batch(self._cluster, self._db, questions)
         others = [
             each
             for each, held, deadline in zip(batch, replies[::2], replies[1::2], strict=True)
@@ -305,10 +180,14 @@ class Import:
         return others
 
     def _add_in_parts(self, item: file.RdbKey) -> None:
-        """Build a large key under a temporary name, then rename it, so that no part of it is seen alone."""
+        """Build a large key under a temporary name, then rename it, so that no part of it is seen alone.
+
+        A part must not be added twice. So if the outcome of one is unknown, the key begins again.
+        """
+        attempts = Attempts()
         while True:
-            held, deadline, there = self._cluster.run(
-                item.db, [[name, item.key] for name in (b"DUMP", b"PEXPIRETIME", b"EXISTS")]
+            held, deadline, there = run_batch(
+                self._cluster, item.db, [[name, item.key] for name in (b"DUMP", b"PEXPIRETIME", b"EXISTS")]
             )
             if _is_same(item, held, deadline):
                 self.there_already += 1
@@ -317,17 +196,17 @@ class Import:
                 self.different += 1
                 return
             with contextlib.suppress(Interrupted):
-                self._write_in_parts(item)
+                self._write_in_parts(item, attempts)
                 self.written += 1
                 return
 
-    def _write_in_parts(self, item: file.RdbKey) -> None:
+    def _write_in_parts(self, item: file.RdbKey, attempts: Attempts) -> None:
         name = temporary_name(item.key)
         end = [[b"RENAME" if self._replace else b"RENAMENX", name, item.key]]
         if item.deadline_ms is not None:
             end.insert(0, [b"PEXPIREAT", name, b"%d" % item.deadline_ms])
         for command in chain([[b"DEL", name]], parts(name, item.value), end):
-            (reply,) = self._cluster.run(item.db, [command], repeatable=False)
+            reply = _run_once(self._cluster, item.db, command, attempts)
             if isinstance(reply, ErrorReply):
                 raise Refused(f"key {item.key!r} in database {item.db}: {reply}")
 

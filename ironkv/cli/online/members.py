@@ -9,7 +9,8 @@ from typing import Any
 from rich.markup import escape
 
 from ironkv.admin.client.access import Access, Unreachable
-from ironkv.admin.client.connection import ErrorReply, maps
+from ironkv.admin.client.cluster_client import ClusterClient
+from ironkv.admin.client.connection import Argument, ErrorReply, mapped, maps
 from ironkv.admin.diagnosis.node_status import leader_of
 from ironkv.admin.local.cluster import NeverHappened, wait_for
 from ironkv.cli import arguments, output
@@ -17,11 +18,14 @@ from ironkv.cli.arguments import add_command
 from ironkv.cli.failure import Refused, confirm
 from ironkv.cli.online import connection
 from ironkv.cli.online.connection import access, add_options
-from ironkv.cli.online.node_status import call_leader, read_status
+from ironkv.cli.online.node_status import read_status
 from ironkv.cli.online.shard_status import shard_of
 from ironkv.system.progress import progress_of
 
 TIMEOUT_S = 30.0
+"""Seconds to wait for a leader that accepts a change, and for the end of a transfer."""
+ANSWER_S = 60.0
+"""Seconds to wait for a reply. The cluster itself gives up a change earlier, and then says how it stands."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -101,7 +105,7 @@ def add(options: argparse.Namespace) -> int:
         if shared and each["online"] and each["host"] == options.node_host and each["id"] != options.id:
             raise Refused(f"{each['host']}:{min(shared)} is the address of {each['id']}, which is running")
     words = [options.id, options.node_host, options.node_port, options.cluster_port]
-    call_leader(access(options), "RAFT", "ADD", *words, *["STANDBY"] * options.standby)
+    _change(access(options), "RAFT", "ADD", *words, *["STANDBY"] * options.standby)
     what = "a standby now" if options.standby else "a member now. A new member votes once it has caught up"
     text = f"{options.id} is {what}"
     output.result(options, text, added=options.id)
@@ -109,14 +113,14 @@ def add(options: argparse.Namespace) -> int:
 
 
 def promote(options: argparse.Namespace) -> int:
-    call_leader(access(options), "RAFT", "PROMOTE", options.id)
+    _change(access(options), "RAFT", "PROMOTE", options.id)
     output.result(options, f"{options.id} is a voter now", promoted=options.id)
     return 0
 
 
 def remove(options: argparse.Namespace) -> int:
     confirm(options, f"Remove {options.id} from the cluster? It loses its vote at once.")
-    call_leader(access(options), "RAFT", "REMOVE", options.id)
+    _change(access(options), "RAFT", "REMOVE", options.id)
     text = f"{options.id} is removed from the cluster. Stop it, and keep its data until you are sure"
     output.result(options, text, removed=options.id)
     return 0
@@ -129,7 +133,7 @@ def transfer(options: argparse.Namespace) -> int:
     if before is not None and before == options.id:
         output.result(options, f"{before} is already the leader", leader=before)
         return 0
-    call_leader(way, "RAFT", "TRANSFER", *([options.id] if options.id else []))
+    _change(way, "RAFT", "TRANSFER", *([options.id] if options.id else []))
 
     def led() -> str | None:
         leader = _leader(way)
@@ -143,10 +147,21 @@ def transfer(options: argparse.Namespace) -> int:
     return 0 if options.id in (None, now) else 1
 
 
+def _change(way: Access, *command: Argument) -> None:
+    """Send a change to a node, which passes it on to the leader. Raises ErrorReply, OSError.
+
+    A change with an unknown outcome is not sent again: a second REMOVE would report that there is no such
+    member, and a second TRANSFER would depose the new leader.
+    """
+    with ClusterClient(way, patience_s=TIMEOUT_S, answer_s=ANSWER_S, any_node=True) as cluster:
+        cluster.call(*command, repeatable=False)
+
+
 def _leader(way: Access) -> str | None:
     """Return the id of the leader that the node reports; None without one or without an answer."""
     try:
-        leader = way.to_leader()
+        with way.connect() as client:
+            leader: str | None = mapped(client.call("RAFT", "STATUS"))["leader"]
     except (Unreachable, ErrorReply):
         return None
-    return None if leader is None else leader.name
+    return leader

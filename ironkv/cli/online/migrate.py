@@ -17,23 +17,21 @@ import argparse
 import os
 import time
 from collections.abc import Mapping
-from dataclasses import replace
-from typing import Any, Final
+from typing import Final
 from urllib.parse import quote
 
-from ironkv.admin.client.access import Access, StillLoading, Unreachable
-from ironkv.admin.client.connection import Argument, Client, ErrorReply, info, mapped, maps
-from ironkv.admin.client.repeated import RepeatedCommands, is_final
+from ironkv.admin.client.access import Access
+from ironkv.admin.client.cluster_client import ClusterClient
+from ironkv.admin.client.connection import Client, info, maps
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.online import connection, migrate_shards, redis_cluster, scan_source
 from ironkv.cli.online.connection import access, add_options
-from ironkv.cli.online.import_target import Cluster
+from ironkv.cli.online.import_target import client_for_import
 from ironkv.cli.online.source_fence import CATCH_UP_S, NEAR_BYTES, SourceFence, offset_of, raised, release
 
 PASSWORD: Final = "IRONKV_SOURCE_PASSWORD"
 LEADER_S: Final = 30.0
-TRY_AGAIN: Final = ("NOTLEADER", "MOVED", "READONLY", "CLUSTERDOWN", "UNKNOWN", "LOADING", "TRYAGAIN")
 SHOW_EVERY_S: Final = 2.0
 
 EPILOG = """\
@@ -74,14 +72,14 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Run the step that the options name. Raises Refused, OSError, ErrorReply."""
-    with arguments.commentary(options):
-        state = _run_step(Target(access(options)), options)
+    with arguments.commentary(options), ClusterClient(access(options), patience_s=LEADER_S) as target:
+        state = _run_step(target, options)
     if options.json:
         output.as_json({"state": state})
     return 0
 
 
-def _run_step(target: Target, options: argparse.Namespace) -> str:
+def _run_step(target: ClusterClient, options: argparse.Namespace) -> str:
     """Run the step, and return the state in which it leaves the migration."""
     if options.release_source:
         _release(_source(options))
@@ -103,8 +101,8 @@ def _run_step(target: Target, options: argparse.Namespace) -> str:
     return "finished"
 
 
-def _run_for_shards(target: Target, options: argparse.Namespace) -> str:
-    way = target.leader()
+def _run_for_shards(target: ClusterClient, options: argparse.Namespace) -> str:
+    way = target.find_leader()
     if options.abort:
         migrate_shards.abort(way)
         return "aborted"
@@ -138,64 +136,8 @@ def _source(options: argparse.Namespace, status: Status | None = None) -> Access
     return Access(url.host, url.port, url.user, url.password or os.environ.get(PASSWORD), context)
 
 
-class Target:
-    """The cluster. It finds the leader through any member that it has seen."""
-
-    def __init__(self, way: Access) -> None:
-        self._ways = [way]
-
-    def leader(self) -> Access:
-        """Wait for a leader and return access to it. Raises OSError."""
-        give_up = time.monotonic() + LEADER_S
-        why = "there is no leader"
-        while time.monotonic() < give_up:
-            for way in self._ways:
-                leader = None
-                try:
-                    if leader := way.to_leader():
-                        self._learn(leader)
-                        return leader
-                except StillLoading as error:
-                    why = str(error)
-                except Unreachable as error:
-                    if leader is None and len(self._ways) == 1:
-                        raise  # the address or the password is wrong
-                    why = str(error)
-                except ErrorReply as error:
-                    if error.code not in TRY_AGAIN:
-                        raise
-                    why = str(error)
-            time.sleep(0.05)
-        raise OSError(f"no leader for {LEADER_S:.0f} s: {why}")
-
-    def _learn(self, leader: Access) -> None:
-        if len(self._ways) == 1:
-            with leader.connect() as client:
-                members = maps(client.call("RAFT", "MEMBERS"))
-            self._ways += [
-                replace(leader, host=each["host"], port=each["port"], name=each["id"]) for each in members
-            ]
-
-    def call(self, *command: Argument) -> Any:
-        """Run a command that is safe to repeat on the leader. Raises OSError, ErrorReply."""
-        give_up = time.monotonic() + LEADER_S
-        repeated = RepeatedCommands()
-        while True:
-            try:
-                with self.leader().connect() as client:
-                    term = mapped(client.call("RAFT", "STATUS"))["term"]
-                    with repeated.attempt(term):
-                        return client.call(*command)
-            except ErrorReply as error:
-                if error.code not in TRY_AGAIN or is_final(error) or time.monotonic() > give_up:
-                    raise
-            except OSError:
-                if len(self._ways) == 1 or time.monotonic() > give_up:
-                    raise  # no node has been reached at all, or none for a long time
-            time.sleep(0.05)
-
-    def status(self) -> Status:
-        return info(self.call("INFO", "migration"))
+def _status(target: ClusterClient) -> Status:
+    return info(target.call("INFO", "migration"))
 
 
 # -- begin
@@ -210,7 +152,7 @@ def _check_source(source: Access) -> None:
         raise migrate_shards.wrong_count(primaries, 1)
 
 
-def _prepare(target: Target, source: Access) -> Status:
+def _prepare(target: ClusterClient, source: Access) -> Status:
     """Return INFO of a source that can be followed. Raises OSError."""
     with source.connect() as client:
         fields = info(client.call("INFO"))
@@ -221,7 +163,7 @@ def _prepare(target: Target, source: Access) -> Status:
     return fields
 
 
-def _begin(target: Target, options: argparse.Namespace) -> None:
+def _begin(target: ClusterClient, options: argparse.Namespace) -> None:
     """Start the migration, and show it until the cluster follows the source."""
     source = _source(options)
     fields = _prepare(target, source)
@@ -230,7 +172,7 @@ def _begin(target: Target, options: argparse.Namespace) -> None:
     output.line(f"taking over {_product(fields)} at {source.host}:{source.port}")
     shown_at = 0.0
     while True:
-        status = target.status()
+        status = _status(target)
         state = status.get("migration_state")
         if state == "none":
             raise OSError("the migration was ended")
@@ -286,13 +228,13 @@ def _progress(status: Status) -> str:
     return f"{keys:,}{of} keys, {size}, {rate:,} keys/s" + (f", {left} s left" if left >= 0 else "")
 
 
-def _scan(target: Target, options: argparse.Namespace) -> None:
+def _scan(target: ClusterClient, options: argparse.Namespace) -> None:
     """Take over the data of a source that refuses PSYNC."""
     source = _source(options)
-    if target.status().get("migration_state") != "none":
+    if _status(target).get("migration_state") != "none":
         raise OSError("the cluster follows a server already: see --abort")
     _check_source(source)
-    cluster = Cluster(target.leader())
+    cluster = client_for_import(target.find_leader())
     try:
         fence = scan_source.take_over(source, cluster, at_once=options.finish, force=options.force)
     finally:
@@ -305,9 +247,9 @@ def _scan(target: Target, options: argparse.Namespace) -> None:
 # -- finish
 
 
-def _finish(target: Target, options: argparse.Namespace) -> None:
+def _finish(target: ClusterClient, options: argparse.Namespace) -> None:
     """Make the switch."""
-    status = target.status()
+    status = _status(target)
     if status.get("migration_state") != "following":
         raise OSError(f"nothing to finish: the state of the migration is {status.get('migration_state')!r}")
     with _source(options, status).connect() as source:
@@ -333,21 +275,21 @@ def _same_server(source: Client, status: Status) -> bool:
     return status.get("migration_replid") in (fields.get("master_replid"), fields.get("master_replid2"))
 
 
-def _wait_until_near(target: Target, source: Client) -> None:
+def _wait_until_near(target: ClusterClient, source: Client) -> None:
     """Wait until little of the stream is missing, so that the pause is short. Raises OSError."""
     give_up = time.monotonic() + CATCH_UP_S
-    while offset_of(source)[1] - int(target.status().get("migration_offset", 0)) > NEAR_BYTES:
+    while offset_of(source)[1] - int(_status(target).get("migration_offset", 0)) > NEAR_BYTES:
         if time.monotonic() > give_up:
             raise OSError("the cluster is too far behind the source. Try again later")
         time.sleep(0.1)
 
 
-def _wait_until_equal(target: Target, source: Client) -> None:
+def _wait_until_equal(target: ClusterClient, source: Client) -> None:
     """Wait until the cluster has everything that the source has accepted. Raises OSError."""
     wanted = offset_of(source)[1]
     give_up = time.monotonic() + CATCH_UP_S
     while time.monotonic() < give_up:
-        with target.leader().connect() as client:
+        with target.find_leader().connect() as client:
             while time.monotonic() < give_up:
                 status = info(client.call("INFO", "migration"))
                 if status.get("migration_state") != "following":
@@ -360,9 +302,9 @@ def _wait_until_equal(target: Target, source: Client) -> None:
     raise OSError(f"the cluster did not catch up within {CATCH_UP_S:.0f} s")
 
 
-def _explain(target: Target, source: str) -> None:
+def _explain(target: ClusterClient, source: str) -> None:
     """Print what to change in the clients."""
-    with target.leader().connect() as client:
+    with target.find_leader().connect() as client:
         members = maps(client.call("RAFT", "MEMBERS"))
     addresses = ", ".join(f"{each['host']}:{each['port']}" for each in members)
     output.line(f"clients: replace {source} by {addresses}")
@@ -372,9 +314,9 @@ def _explain(target: Target, source: str) -> None:
 # -- abort and release
 
 
-def _abort(target: Target) -> None:
+def _abort(target: ClusterClient) -> None:
     """Delete what has arrived, and stop following."""
-    if target.status().get("migration_state") != "none":
+    if _status(target).get("migration_state") != "none":
         target.call("IRONKV", "FOLLOW", "NO", "ONE", "DISCARD")
     elif target.call("EXISTS", scan_source.MARK):
         target.call("FLUSHALL")

@@ -17,8 +17,8 @@ from typing import Final, NamedTuple
 
 from ironkv.admin.client import shards
 from ironkv.admin.client.access import Access
+from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.admin.client.connection import Argument, Client, ErrorReply, info
-from ironkv.admin.client.leader import Leader
 from ironkv.cli import output
 from ironkv.cli.failure import Refused
 from ironkv.cli.online import redis_cluster
@@ -47,7 +47,7 @@ class Target(NamedTuple):
 
     name: str
     slots: Ranges
-    leader: Leader
+    leader: ClusterClient
 
     def status(self) -> Fields:
         return info(self.leader.call("INFO", "migration"))

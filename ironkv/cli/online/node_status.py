@@ -6,11 +6,10 @@ import time
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
-from typing import Any, Final
+from typing import Final
 
 from ironkv.admin.client.access import Access, StillLoading, Unreachable
 from ironkv.admin.client.connection import (
-    Argument,
     Client,
     ErrorReply,
     ProtocolFault,
@@ -87,21 +86,3 @@ def _config(client: Client, parameters: Sequence[str]) -> dict[str, str]:
 
 def _now_us() -> int:
     return time.time_ns() // 1000
-
-
-def call_leader(access: Access, *command: Argument, timeout: float = 60.0) -> Any:
-    """Run a command on this node, or on the leader if the node says NOTLEADER.
-
-    Raises ErrorReply, Unreachable.
-    """
-    try:
-        with access.connect(timeout=timeout) as client:
-            return client.call(*command)
-    except ErrorReply as error:
-        if error.code != "NOTLEADER":
-            raise
-        leader = access.to_leader()
-        if leader is None:
-            raise
-    with leader.connect(timeout=timeout) as client:
-        return client.call(*command)

@@ -20,9 +20,10 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 
 from ironkv.admin.client.access import Access, Unreachable
+from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.admin.client.connection import Client, ErrorReply, ProtocolFault, info, mapped
 from ironkv.cli import output
-from ironkv.cli.online.import_target import Cluster
+from ironkv.cli.online.import_target import run_batch
 from ironkv.cli.online.source_fence import SourceFence, raised
 from ironkv.state.keyspace.keyspace import DATABASES
 from ironkv.state.rdb import payload, streams
@@ -89,7 +90,7 @@ class Changes:
 class Copy:
     """One attempt to copy a source into a cluster."""
 
-    def __init__(self, source: Client, changes: Changes, cluster: Cluster) -> None:
+    def __init__(self, source: Client, changes: Changes, cluster: ClusterClient) -> None:
         self._source = source
         self._changes = changes
         self._cluster = cluster
@@ -196,7 +197,7 @@ def _has_groups(dumped: bytes) -> bool:
     return False
 
 
-def take_over(source: Access, cluster: Cluster, *, at_once: bool, force: bool) -> SourceFence:
+def take_over(source: Access, cluster: ClusterClient, *, at_once: bool, force: bool) -> SourceFence:
     """Take over the data, and make the switch at once, or when the user presses Enter. Raises OSError."""
     output.line("--mode scan is weaker than replication. Until the switch, the keys here are of different")
     output.line("moments, and nothing keeps other clients from writing to this cluster")
@@ -213,7 +214,7 @@ def take_over(source: Access, cluster: Cluster, *, at_once: bool, force: bool) -
         time.sleep(RETRY_S)
 
 
-def _attempt(access: Access, cluster: Cluster, *, at_once: bool, force: bool) -> SourceFence:
+def _attempt(access: Access, cluster: ClusterClient, *, at_once: bool, force: bool) -> SourceFence:
     with access.connect(timeout=TIMEOUT_S) as source, access.connect(timeout=TIMEOUT_S) as events:
         _check_dump(source)
         _claim(cluster, f"{access.host}:{access.port}".encode())
@@ -259,17 +260,17 @@ def _check_dump(source: Client) -> None:
         ) from None
 
 
-def _claim(cluster: Cluster, address: bytes) -> None:
+def _claim(cluster: ClusterClient, address: bytes) -> None:
     """Mark an empty cluster as the target, or continue. Raises OSError if it is in use."""
-    keyspace, mark = cluster.run(0, [[b"INFO", b"keyspace"], [b"GET", MARK]])
+    keyspace, mark = run_batch(cluster, 0, [[b"INFO", b"keyspace"], [b"GET", MARK]])
     if mark != address and _databases(keyspace):
         raise OSError("the cluster is in use: only an empty cluster can take over a Redis server")
     _write(cluster, 0, [[b"SET", MARK, address]])
 
 
-def _write(cluster: Cluster, database: int, commands: list[list[Any]]) -> list[Any]:
+def _write(cluster: ClusterClient, database: int, commands: list[list[Any]]) -> list[Any]:
     """Run commands and return their replies. Raises OSError if one fails."""
-    replies = cluster.run(database, commands)
+    replies = run_batch(cluster, database, commands)
     for command, reply in zip(commands, replies, strict=True):
         if isinstance(reply, ErrorReply):
             raise OSError(f"{command[0].decode()} {command[1]!r} in database {database}: {reply}")

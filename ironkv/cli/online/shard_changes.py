@@ -15,8 +15,8 @@ from typing import Final
 
 from ironkv.admin.client import shards
 from ironkv.admin.client.access import Access
+from ironkv.admin.client.cluster_client import ClusterClient, NoLeader
 from ironkv.admin.client.connection import Client, ErrorReply, info
-from ironkv.admin.client.leader import Leader, NoLeader
 from ironkv.admin.client.shards import Status
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, confirm
@@ -52,24 +52,24 @@ FOUNDING: Final = """\
   - applications need a client of Redis Cluster, and `ironkv proxy` refuses the cluster."""
 
 
-def current(first: Leader) -> Status:
+def current(first: ClusterClient) -> Status:
     """Return the newest status. Raises Refused if the cluster has no shards."""
     if (status := shards.current_status(first)) is None:
         raise Refused(UNJOINED if is_unjoined(first) else NO_SHARDS)
     return status
 
 
-def is_unjoined(node: Client | Leader) -> bool:
+def is_unjoined(node: Client | ClusterClient) -> bool:
     """Return whether a cluster has `cluster.sharded`, but is no shard and has no keys."""
     return info(node.call("INFO", "cluster")).get("shard_unjoined") == "1"
 
 
-def is_lost(leader: Leader) -> bool:
+def is_lost(leader: ClusterClient) -> bool:
     """Return whether the cluster at a shard's addresses is no shard, as after the loss of all its disks."""
     return shards.status_of(leader) is None and shards.current_status(leader) is None
 
 
-def check_not_lost(first: Leader, nodes: Iterable[Access]) -> None:
+def check_not_lost(first: ClusterClient, nodes: Iterable[Access]) -> None:
     """Raise Refused if `first` is no shard, though one of these nodes is. It must not be founded again."""
     if is_lost(first):
         for node in nodes:
@@ -78,7 +78,7 @@ def check_not_lost(first: Leader, nodes: Iterable[Access]) -> None:
                     raise Refused(LOST.format(name=first.name))
 
 
-def say_founding(options: argparse.Namespace, first: Leader) -> None:
+def say_founding(options: argparse.Namespace, first: ClusterClient) -> None:
     """Say what it means for a cluster to become the first shard."""
     say(options, FOUNDING.format(name=first.name))
     if is_unjoined(first):
@@ -98,12 +98,12 @@ def say(options: argparse.Namespace, text: str) -> None:
 # -- a further shard
 
 
-def check_first(first: Leader) -> None:
+def check_first(first: ClusterClient) -> None:
     """Raise Refused unless a cluster without shards can become the first one."""
     _require(first, [*shard_checks.steps_to_shard(first, shard_checks.nodes_of(first))])
 
 
-def check_new(first: Leader, new: Leader) -> None:
+def check_new(first: ClusterClient, new: ClusterClient) -> None:
     """Raise Refused unless a cluster can become a further shard."""
     status = shards.current_status(first)
     own = shards.current_status(new)
@@ -123,13 +123,13 @@ def check_new(first: Leader, new: Leader) -> None:
     _require(new, steps)
 
 
-def _is_at(shard: shards.Shard | None, cluster: Leader) -> bool:
+def _is_at(shard: shards.Shard | None, cluster: ClusterClient) -> bool:
     """Return whether the leader of a cluster has the address of a node of this shard."""
     address = (cluster.access.host, cluster.access.port)
     return shard is not None and any((each.host, each.port) == address for each in shard.members)
 
 
-def _require(cluster: Leader, steps: Sequence[str]) -> None:
+def _require(cluster: ClusterClient, steps: Sequence[str]) -> None:
     if steps:
         where = f"{cluster.name} at {cluster.access.host}:{cluster.access.port}"
         lines = [f"Before {where} can be a shard:", *(f"  {n}. {step}" for n, step in enumerate(steps, 1))]
@@ -143,7 +143,7 @@ def _require(cluster: Leader, steps: Sequence[str]) -> None:
 class Change:
     """Transfers of slots, which follow the moves that are under way."""
 
-    def __init__(self, options: argparse.Namespace, first: Leader) -> None:
+    def __init__(self, options: argparse.Namespace, first: ClusterClient) -> None:
         self._options = options
         self._first = first
         self.status = current(first)

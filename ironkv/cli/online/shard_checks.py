@@ -9,8 +9,8 @@ from itertools import product
 from typing import Any, Final, NamedTuple
 
 from ironkv.admin.client.access import Access
+from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.admin.client.connection import ErrorReply, mapped
-from ironkv.admin.client.leader import Leader
 from ironkv.admin.client.shards import wait_for_level
 from ironkv.admin.diagnosis.host_checks import FULL
 from ironkv.admin.diagnosis.node_status import NodeStatus, fields, leader_of
@@ -33,7 +33,7 @@ _PROXY: Final = re.compile(rb" addr=(\S+):\d+ .* cmd=ironkv\|leader ")
 """Line of CLIENT LIST for the connection on which a proxy asks a node for the leader."""
 
 
-def nodes_of(leader: Leader) -> list[NodeStatus]:
+def nodes_of(leader: ClusterClient) -> list[NodeStatus]:
     """Query all nodes of a cluster. Raises Unreachable."""
     leader.call("PING")
     sections = "server", "memory", "persistence", "raft", "cluster", "keyspace", "host"
@@ -45,7 +45,7 @@ def keys_by_database(node: NodeStatus) -> dict[int, int]:
     return {int(match[1]): int(fields(text)["keys"]) for match, text in found if match}
 
 
-def steps_to_shard(leader: Leader, nodes: Sequence[NodeStatus]) -> Iterator[str]:
+def steps_to_shard(leader: ClusterClient, nodes: Sequence[NodeStatus]) -> Iterator[str]:
     """Yield what must be done before a cluster without shards can become one."""
     there = [node for node in nodes if not node.why and not node.loading]
     if absent := [node.id for node in nodes if node not in there]:
@@ -89,7 +89,7 @@ class NodeAccess(NamedTuple):
     """Fingerprint of each user."""
 
 
-def steps_to_equal_access(first: Leader, new: Leader) -> Iterator[str]:
+def steps_to_equal_access(first: ClusterClient, new: ClusterClient) -> Iterator[str]:
     """Yield what must be done so that joining opens neither cluster. Raises Unreachable, ErrorReply."""
     try:
         ours = list(_access_of(first))
@@ -102,7 +102,7 @@ def steps_to_equal_access(first: Leader, new: Leader) -> Iterator[str]:
         yield from access_differences(ours, theirs)
 
 
-def _access_of(cluster: Leader) -> Iterator[NodeAccess]:
+def _access_of(cluster: ClusterClient) -> Iterator[NodeAccess]:
     for node in nodes_of(cluster):
         if not node.why and not node.loading:
             with cluster.access.connect(node.host, node.port, node.id) as client:
@@ -135,7 +135,7 @@ def access_differences(first: Sequence[NodeAccess], new: Sequence[NodeAccess]) -
         yield f"Give the user {name} the passwords and rules that ACL LIST shows at the first shard."
 
 
-def without_setting(leader: Leader) -> list[str]:
+def without_setting(leader: ClusterClient) -> list[str]:
     """Return the nodes of a cluster that run without `cluster.sharded`. Raises Unreachable."""
     return [node.id for node in nodes_of(leader) if node.config.get("cluster.sharded") == "no"]
 
@@ -146,8 +146,8 @@ def _secrets(node: NodeStatus) -> set[str]:
     return {node.info.get("host_cluster_secret", "none"), *{previous} - {"none"}}
 
 
-def _reaches_level(leader: Leader) -> bool:
-    with Leader(leader.access, patience_s=LEVEL_S) as impatient, contextlib.suppress(OSError):
+def _reaches_level(leader: ClusterClient) -> bool:
+    with ClusterClient(leader.access, patience_s=LEVEL_S) as impatient, contextlib.suppress(OSError):
         wait_for_level(impatient)
         return True
     return False
@@ -177,7 +177,7 @@ class Contents(NamedTuple):
     """Least room among the nodes that answer, because each of them holds all data of the shard."""
 
     @classmethod
-    def read(cls, leader: Leader) -> Contents:
+    def read(cls, leader: ClusterClient) -> Contents:
         """Query a shard. Raises Unreachable, ErrorReply."""
         keys_by_slot = [0] * SLOTS
         listed: Any = leader.call("CLUSTER", "SLOT-STATS", "SLOTSRANGE", 0, SLOTS - 1)
@@ -202,7 +202,7 @@ class Contents(NamedTuple):
         return round(sum(self.bytes_by_slot[slot] for slot in slots_in(ranges_of(slots))))
 
 
-def _sizes(leader: Leader, keys_by_slot: Sequence[int]) -> Sequence[int]:
+def _sizes(leader: ClusterClient, keys_by_slot: Sequence[int]) -> Sequence[int]:
     """Return the estimated bytes of each slot. For a node of 0.3, all keys count as equally large."""
     filled = [slot for slot in range(SLOTS) if keys_by_slot[slot]]
     step = max(1, min(SIZED_KEYS // max(*keys_by_slot, 1), SIZED_SLOTS))

@@ -14,8 +14,8 @@ from typing import Any, Final
 from ironkv import exit_status
 from ironkv.admin.client import shards
 from ironkv.admin.client.access import Access
+from ironkv.admin.client.cluster_client import ClusterClient, NoLeader
 from ironkv.admin.client.connection import ErrorReply, info
-from ironkv.admin.client.leader import Leader, NoLeader
 from ironkv.admin.client.shards import Shard, Status
 from ironkv.admin.diagnosis.node_status import NodeStatus
 from ironkv.cli import arguments, output
@@ -109,7 +109,7 @@ def _access(options: argparse.Namespace) -> Access:
 
 
 @contextlib.contextmanager
-def _first(options: argparse.Namespace) -> Iterator[Leader]:
+def _first(options: argparse.Namespace) -> Iterator[ClusterClient]:
     """Provide the leader of the first shard. Raises Refused if that shard is known to be lost."""
     way = _access(options)
     directory = _directory(options)
@@ -243,11 +243,11 @@ def add(options: argparse.Namespace) -> int:
             assert directory is not None
             return _add_local(options, first, directory)
         host, port = options.address
-        with Leader(replace(first.access, host=host, port=port, name="")) as new:
+        with ClusterClient(replace(first.access, host=host, port=port, name="")) as new:
             return _add_running(options, first, new)
 
 
-def _add_running(options: argparse.Namespace, first: Leader, new: Leader) -> int:
+def _add_running(options: argparse.Namespace, first: ClusterClient, new: ClusterClient) -> int:
     status = shards.current_status(first)
     own = shards.current_status(new)
     if status is None:
@@ -271,7 +271,7 @@ def _add_running(options: argparse.Namespace, first: Leader, new: Leader) -> int
     return _added(options, new.name)
 
 
-def _add_local(options: argparse.Namespace, first: Leader, directory: ClusterDirectory) -> int:
+def _add_local(options: argparse.Namespace, first: ClusterClient, directory: ClusterDirectory) -> int:
     if (status := shards.current_status(first)) is None:
         shard_changes.check_first(first)
         shard_changes.say_founding(options, first)

@@ -5,8 +5,9 @@ from __future__ import annotations
 from functools import cache
 from typing import Final
 
+from ironkv.admin.client.connection import ErrorReply
 from ironkv.errors import CommandError
-from ironkv.node.http.replies import CommandFailed, Decoded, Value
+from ironkv.node.http.replies import Decoded, Value
 from ironkv.resp.inline import split_words
 from ironkv.resp.quoting import quoted
 from ironkv.state.commands.command_info import documentation
@@ -85,7 +86,7 @@ def _printed(value: Value, indent: str) -> str:
     match value:
         case str():
             return value
-        case CommandFailed():
+        case ErrorReply():
             return f"(error) {value}"
         case int():
             return f"(integer) {value}"

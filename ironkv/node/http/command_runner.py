@@ -14,9 +14,11 @@ from typing import TYPE_CHECKING, Annotated, Final
 from aiohttp import web
 from msgspec import Meta, Struct, to_builtins
 
+from ironkv.admin.client.connection import ErrorReply
+from ironkv.admin.client.outcomes import is_redirect
 from ironkv.node.http import command_line
 from ironkv.node.http.json_api import DatabaseIndex, body_of, json_response
-from ironkv.node.http.replies import CommandFailed, Decoded, decode
+from ironkv.node.http.replies import Decoded, decode
 
 if TYPE_CHECKING:
     from ironkv.node.http.node_api import AskNode, NodeApi
@@ -25,8 +27,6 @@ if TYPE_CHECKING:
 PATH: Final = "/api/run"
 TIMEOUT_S: Final = 30.0
 """Seconds after which the console gives up a command, such as a blocking one."""
-FOR_LEADER: Final = (b"-NOTLEADER", b"-MOVED", b"-READONLY")
-"""Replies of a node that has not run the command, because only the leader can."""
 
 
 class Call(Struct):
@@ -48,12 +48,14 @@ class CommandRunner:
     async def run(self, call: Call, request: web.Request) -> tuple[Decoded, int]:
         """Return the reply to a command, and the database that is selected afterwards. Raises Busy."""
         wire, database = await self._run_here(call, request)
-        if wire.startswith(FOR_LEADER) and (answer := await self._ask_leader(call)) is not None:
+        reply = decode(wire)
+        is_for_leader = isinstance(reply.value, ErrorReply) and is_redirect(reply.value)
+        if is_for_leader and (answer := await self._ask_leader(call)) is not None:
             if "error" in answer:
                 reason = f"the leader's HTTP port did not answer ({answer['error']})"
-                return Decoded(CommandFailed(f"UNKNOWN {reason}: the command may have run"), True), database
-            wire = base64.b64decode(str(answer["reply"]))
-        return decode(wire), database
+                return Decoded(ErrorReply(f"UNKNOWN {reason}: the command may have run"), True), database
+            reply = decode(base64.b64decode(str(answer["reply"])))
+        return reply, database
 
     async def serve(self, request: web.Request) -> web.Response:
         """Run a command for the console of another node, and return its reply in RESP2."""

@@ -7,18 +7,17 @@ can make a browser send such a request.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Annotated, Final, Protocol, TypeVar
+from typing import Annotated, Protocol, TypeVar
 
 from aiohttp import web
 from msgspec import Meta, Struct
 
+from ironkv.admin.client.connection import ErrorReply
+from ironkv.admin.client.outcomes import Outcome, is_redirect, outcome_of
 from ironkv.node.http import command_line, command_runner, key_browser, key_editor
 from ironkv.node.http.command_runner import Call, CommandRunner
 from ironkv.node.http.json_api import DatabaseIndex, body_of, json_response
-from ironkv.node.http.replies import CommandFailed, Decoded
-
-UNAVAILABLE: Final = ("BUSY", "CLUSTERDOWN", "LOADING", "NOTLEADER", "TRYAGAIN", "UNKNOWN")
-"""Errors that get status 503, because the request itself was in order."""
+from ironkv.node.http.replies import Decoded
 
 
 class _InDatabase(Protocol):
@@ -95,6 +94,9 @@ class DataRoutes:
             return json_response(await work(run, asked))
         except key_browser.NoSuchKey:
             raise web.HTTPNotFound(text="the key does not exist\n") from None
-        except (key_editor.Conflict, CommandFailed) as error:
-            status = web.HTTPServiceUnavailable if str(error).startswith(UNAVAILABLE) else web.HTTPConflict
-            raise status(text=f"{error}\n") from None
+        except key_editor.Conflict as error:
+            raise web.HTTPConflict(text=f"{error}\n") from None
+        except ErrorReply as error:
+            if outcome_of(error) is Outcome.FINAL or is_redirect(error):
+                raise web.HTTPConflict(text=f"{error}\n") from None
+            raise web.HTTPServiceUnavailable(text=f"{error}\n") from None  # the same request may work later

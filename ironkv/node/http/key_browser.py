@@ -12,8 +12,9 @@ from typing import Annotated, Final, TypeVar
 
 from msgspec import Meta, Struct
 
+from ironkv.admin.client.connection import ErrorReply
 from ironkv.node.http.json_api import DatabaseIndex
-from ironkv.node.http.replies import CommandFailed, Decoded, TruncatedString, Value
+from ironkv.node.http.replies import Decoded, TruncatedString, Value
 from ironkv.state.types.value_types import VALUE_TYPES
 
 T = TypeVar("T")
@@ -82,13 +83,13 @@ class NoSuchKey(Exception):
 async def call(run: Run, kind: type[T], *words: bytes) -> T:
     """Return the reply to a command on an existing key.
 
-    Raises CommandFailed, or NoSuchKey for a null reply.
+    Raises ErrorReply, or NoSuchKey for a null reply.
     """
     return _as(kind, (await run(list(words))).value)
 
 
 def _as(kind: type[T], value: Value) -> T:
-    if isinstance(value, CommandFailed):
+    if isinstance(value, ErrorReply):
         raise value
     if not isinstance(value, kind):
         raise NoSuchKey
@@ -139,7 +140,7 @@ async def _listed(run: Run, key: bytes) -> tuple[str, int]:
     """Return TYPE and PTTL of a key that a scan has found. One that has left this shard since is missing."""
     try:
         return await _type_and_ttl(run, key)
-    except CommandFailed as error:
+    except ErrorReply as error:
         if str(error).startswith("MOVED "):
             return "none", -2
         raise
@@ -153,7 +154,7 @@ async def _type_and_ttl(run: Run, key: bytes) -> tuple[str, int]:
 
 
 async def describe(run: Run, asked: ValueRequest) -> dict[str, object]:
-    """Return the properties of a key and one page of its value. Raises NoSuchKey, CommandFailed."""
+    """Return the properties of a key and one page of its value. Raises NoSuchKey, ErrorReply."""
     key = asked.key
     kind, ttl_ms = await _type_and_ttl(run, key)
     if kind not in LENGTHS:

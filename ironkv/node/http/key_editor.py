@@ -12,9 +12,9 @@ from uuid import uuid4
 
 from msgspec import Meta, Struct
 
+from ironkv.admin.client.connection import ErrorReply
 from ironkv.node.http.json_api import DatabaseIndex
 from ironkv.node.http.key_browser import Run
-from ironkv.node.http.replies import CommandFailed
 
 CHANGED: Final = "the value has changed since it was loaded, so nothing was written"
 GONE: Final = "the key does not exist any more"
@@ -103,10 +103,10 @@ class Conflict(Exception):
 
 
 async def edit(run: Run, asked: EditRequest) -> None:
-    """Make an edit. Raises Conflict, CommandFailed."""
+    """Make an edit. Raises Conflict, ErrorReply."""
     plan = _plan(asked)
     reply = (await run(plan.words)).value
-    if isinstance(reply, CommandFailed):
+    if isinstance(reply, ErrorReply):
         raise reply
     if reason := plan.if_null if reply is None else plan.if_zero if reply == 0 else "":
         raise Conflict(reason)

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple, TypeAlias
+import contextlib
+from typing import Any, NamedTuple, TypeAlias
 
-
-class CommandFailed(Exception):
-    """Error reply. Its text is the line without the leading `-`."""
+from ironkv.admin.client.connection import ErrorReply, Reply, ReplyReader
 
 
 class TruncatedString(NamedTuple):
@@ -17,7 +16,7 @@ class TruncatedString(NamedTuple):
     """Bytes of the whole string."""
 
 
-Value: TypeAlias = "str | bytes | int | CommandFailed | TruncatedString | list[Value] | None"
+Value: TypeAlias = "str | bytes | int | ErrorReply | TruncatedString | list[Value] | None"
 """Reply. A simple string is a `str`, and a bulk string is `bytes`."""
 
 
@@ -32,33 +31,37 @@ class Decoded(NamedTuple):
 
 def decode(wire: bytes) -> Decoded:
     """Decode as much of one reply as there is."""
-    value, end = _decode(wire, 0)
-    return Decoded(value, end <= len(wire))
+    reader = _TruncatedReader(wire)
+    try:
+        value: Any = reader.read()
+    except EOFError:
+        value = None
+    return Decoded(value, reader.is_complete)
 
 
-def _decode(wire: bytes, at: int) -> tuple[Value, int]:
-    """Return the reply at an offset and the offset after it, which lies beyond the end if it was cut off."""
-    end = wire.find(b"\r\n", at)
-    if end < 0:
-        return None, len(wire) + 1
-    kind = wire[at : at + 1]
-    head = wire[at + 1 : end]
-    at = end + 2
-    if kind == b"+":
-        return head.decode("utf-8", "replace"), at
-    if kind == b"-":
-        return CommandFailed(head.decode("utf-8", "replace")), at
-    number = int(head)
-    if kind == b":":
-        return number, at
-    if number < 0:
-        return None, at
-    if kind == b"$":
-        data = wire[at : at + number]
-        return data if len(data) == number else TruncatedString(data, number), at + number + 2
-    items: list[Value] = []
-    while len(items) < number and at <= len(wire):
-        item, at = _decode(wire, at)
-        if item is not None or at <= len(wire):
-            items.append(item)
-    return items, at
+class _TruncatedReader(ReplyReader):
+    """The client's reader, for a reply that may end anywhere. It keeps what came before the end."""
+
+    TEXT_ERRORS = "replace"  # JSON cannot hold the escapes of invalid bytes
+
+    def __init__(self, wire: bytes) -> None:
+        super().__init__(wire)
+        self.is_complete = True
+
+    def _fill(self, missing: int = 1) -> None:
+        self.is_complete = False
+        raise EOFError
+
+    def _bulk(self, size: int) -> Any:
+        try:
+            return super()._bulk(size)
+        except EOFError:
+            data = self._buffer[self._at : self._at + size]
+            return data if len(data) == size else TruncatedString(data, size)
+
+    def _array(self, count: int) -> list[Reply]:
+        items: list[Reply] = []
+        with contextlib.suppress(EOFError):
+            while len(items) < count and self.is_complete:
+                items.append(self.read())
+        return items

@@ -9,11 +9,12 @@ from typing import Any
 
 import pytest
 
+from ironkv.admin.client import cluster_client
 from ironkv.admin.client.access import Access, Unreachable
 from ironkv.admin.client.connection import ErrorReply
 from ironkv.cli.offline.export_rdb import items
 from ironkv.cli.online import import_target
-from ironkv.cli.online.import_target import Cluster, Import, Refused
+from ironkv.cli.online.import_target import Import, Refused, client_for_import, run_batch
 from ironkv.errors import CommandError
 from ironkv.resp.replies import Status
 from ironkv.state.rdb.file import RdbKey
@@ -47,9 +48,11 @@ class Connection:
 
     def call(self, *words: Any) -> Any:
         if words == ("RAFT", "STATUS"):
-            return {b"role": b"leader", b"term": self._nodes.term}
-        if words[0] == "RAFT":
-            return [{b"id": b"n2", b"host": b"other", b"port": 2}]
+            members = [{b"id": b"n2", b"host": b"other", b"port": 2}]
+            return {
+                b"cluster": b"shop", b"role": b"leader", b"leader": b"n2", b"term": self._nodes.term,
+                b"members": members,
+            }  # fmt: skip
         self._nodes.local.index = words[1]
         return "OK"
 
@@ -59,6 +62,9 @@ class Connection:
             fault = self._nodes.faults()
             if fault == "lost before":
                 raise ConnectionResetError(fault)
+            if fault == "busy":
+                replies.append(ErrorReply("BUSY Redis is busy running a script."))
+                continue
             if fault == "not leader":
                 replies.append(ErrorReply("NOTLEADER the leader is n2 at other:2"))
                 continue
@@ -69,12 +75,15 @@ class Connection:
                 replies[-1] = ErrorReply("UNKNOWN leadership moved while this write was in flight")
         return replies
 
+    def set_timeout(self, seconds: float) -> None:
+        pass
+
     def close(self) -> None:
         pass
 
 
 @dataclass(frozen=True, slots=True)
-class Way(Access):
+class FakeAccess(Access):
     nodes: Any = None
 
     def connect(self, host: str = "", port: int = 0, name: str = "", timeout: float = 10.0) -> Any:
@@ -86,7 +95,7 @@ class Way(Access):
 
 @pytest.fixture(autouse=True)
 def _short_waits(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(import_target, "RETRY_S", 0.0)
+    monkeypatch.setattr(cluster_client, "PAUSE_S", 0.0)
     monkeypatch.setattr(import_target, "BATCH_KEYS", 7)
 
 
@@ -103,7 +112,7 @@ def _source(seed: int, count: int = 60) -> Local:
 
 
 def _import(nodes: Nodes, keys: list[RdbKey], *, replace: bool = False) -> Import:
-    done = Import(Cluster(Way(nodes=nodes)), replace=replace)
+    done = Import(client_for_import(FakeAccess(nodes=nodes)), replace=replace)
     for item in keys:
         done.add(item)
     done.flush()
@@ -129,7 +138,7 @@ def test_every_key_arrives_once_whatever_breaks(
     source = _source(seed)
     nodes = Nodes()
     chance = Random(seed)
-    faults = ["lost before", "lost after", "unknown", "not leader", "down"]
+    faults = ["lost before", "lost after", "unknown", "not leader", "busy", "down"]
     nodes.faults = lambda: chance.choice(faults) if nodes.connections and chance.random() < 0.01 else ""
     done = _import(nodes, list(items(source.keyspace)), replace=replace)
     expected = _all_of(source)
@@ -165,14 +174,14 @@ def test_a_key_with_another_value_or_deadline_is_kept_or_replaced(
     assert (nodes.local.do("GET a"), nodes.local.do("PTTL b")) == (b"new", -1)
 
 
-def test_without_a_leader_the_import_ends(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_without_a_leader_the_import_ends() -> None:
     nodes = Nodes()
     nodes.faults = lambda: "lost before" if nodes.writes else ""
-    cluster = Cluster(Way(nodes=nodes))
-    cluster.run(0, [[b"RESTORE", b"k", b"0", b"", b"x"]])
-    monkeypatch.setattr(import_target, "TIMEOUT_S", 0.05)
-    with pytest.raises(Refused, match="no leader for 0 s"):
-        cluster.run(0, [[b"GET", b"k"]])
+    cluster = client_for_import(FakeAccess(nodes=nodes))
+    run_batch(cluster, 0, [[b"RESTORE", b"k", b"0", b"", b"x"]])
+    cluster.patience_s = 0.05
+    with pytest.raises(Refused, match="shop was not available"):
+        run_batch(cluster, 0, [[b"GET", b"k"]])
 
 
 @pytest.mark.parametrize(("whole_max", "deadly"), [(8 << 20, b"RESTORE"), (0, b"APPEND")])
@@ -202,7 +211,7 @@ def test_a_node_that_never_answered_is_reported_at_once() -> None:
     nodes = Nodes()
     nodes.faults = lambda: "down"
     with pytest.raises(Refused, match="down"):
-        Cluster(Way(nodes=nodes)).run(0, [[b"GET", b"k"]])
+        run_batch(client_for_import(FakeAccess(nodes=nodes)), 0, [[b"GET", b"k"]])
     assert nodes.connections == 1
 
 

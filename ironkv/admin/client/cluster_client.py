@@ -1,0 +1,314 @@
+"""The client of a cluster: it finds the leader, and continues at the next leader after a failover.
+
+Every tool that needs a leader uses this client. A call goes through these steps until it has its replies:
+
+1. Connect to a node, and ask for RAFT STATUS. The reply names the node's role, the leader and the members.
+2. If the node will not do, go to the leader that it names, or else to the next known node. Pause when all
+   nodes have been asked, and give up there if the time is over.
+3. Send the commands. `outcomes` says for each error whether the command may be sent again. If so, go on
+   with step 2.
+
+A command may itself be the reason why a leader dies. Sending it to one leader after the other would take the
+whole cluster down, so `Attempts` stops at the second lost leader (`ironkv.repetition`).
+"""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Iterable, Sequence
+from typing import Final, Self, TypeAlias
+
+from ironkv.admin.client.access import Access, StillLoading, Unreachable
+from ironkv.admin.client.connection import Argument, Client, ErrorReply, ProtocolFault, Reply, mapped, maps
+from ironkv.admin.client.outcomes import GIVEN_UP, Outcome, has_cost_two_leaders, outcome_of
+from ironkv.repetition import NO_TERMS, is_exhausted
+
+PATIENCE_S: Final = 60.0
+"""Default seconds for which a call waits for a leader."""
+ANSWER_S: Final = 10.0
+"""Default seconds for which a command waits for its reply."""
+STATUS_S: Final = 3.0
+"""Seconds after which the search passes over a silent node. A frozen node still accepts connections."""
+PAUSE_S: Final = 0.05
+"""Seconds between two rounds of the search."""
+
+_NAMED_NODE: Final = re.compile(r"(?:the leader is (\S+) at|^MOVED \d+) (\S+):(\d+)(?: |$)")
+"""Id, host and port of the node that NOTLEADER names. MOVED has no id."""
+
+HostAndPort: TypeAlias = tuple[str, int]
+
+
+class NoLeader(Unreachable):
+    """A cluster that had no leader, or none that took the command, for the whole time of waiting."""
+
+
+class Attempts:
+    """The attempts of one command, or of several commands that are repeated together."""
+
+    def __init__(self) -> None:
+        self.tried_in = NO_TERMS
+        """Terms in which a leader had the commands, and was lost before their outcome was known."""
+
+    def check(self, term: int) -> None:
+        """Raise ErrorReply if the commands must not be sent to the leader of `term`."""
+        if is_exhausted(self.tried_in, term, ()):  # a leader that hands over answers, and is never counted
+            raise ErrorReply(GIVEN_UP)
+
+    def count_loss(self, term: int) -> None:
+        """Count an attempt at the leader of `term` that has ended without a known outcome."""
+        self.tried_in |= {term}
+
+
+class _Search:
+    """Progress of one call through the nodes."""
+
+    def __init__(self, patience_s: float) -> None:
+        self._deadline = time.monotonic() + patience_s
+        self.asked: set[HostAndPort] = set()
+        """Nodes that were asked in this round."""
+        self.obstacle = "no node leads it"
+        """Last reason why a node could not be used."""
+        self.refusal = ""
+        """Last error of the commands themselves. It says more than the failure of some other node."""
+
+    @property
+    def is_over(self) -> bool:
+        return time.monotonic() >= self._deadline
+
+
+class ClusterClient:
+    """A blocking client of one cluster, for one thread. It connects at its first call.
+
+    The search begins with `members`, or else with the node of `access`, and learns the other members from
+    each node that it asks. Without `members`, the first node must answer, so that a wrong address or password
+    fails at once. With a `name`, nodes of a cluster with another `cluster.name` are passed over.
+
+    By default, only the leader gets commands, because a follower would answer INFO or SHARDS STATUS with its
+    own view. With `any_node`, the client stays with any node that accepts the commands, and follows MOVED to
+    other shards. That also works through a proxy, if the leader's address cannot be reached from here, and
+    for a user who may not run RAFT STATUS.
+
+    `patience_s` limits the search of each call, and `answer_s` the wait for each reply. With a patience of 0,
+    a call asks each known node once, and sends its commands once.
+    """
+
+    def __init__(
+        self,
+        access: Access,
+        members: Iterable[Access] = (),
+        name: str = "",
+        patience_s: float = PATIENCE_S,
+        *,
+        answer_s: float = ANSWER_S,
+        any_node: bool = False,
+    ) -> None:
+        given = {(each.host, each.port): each for each in members}
+        self._nodes = given or {(access.host, access.port): access}
+        """All known nodes, in the order in which they are asked."""
+        self._is_address_confirmed = bool(given)
+        self.access = next(iter(self._nodes.values()))
+        """Node that is in use. After a successful call, it is the node that has answered."""
+        self.name = name
+        """The `cluster.name`, which is known after the first call."""
+        self.patience_s = patience_s
+        self._answer_s = answer_s
+        self._any_node = any_node
+        self._client: Client | None = None
+        self._db = 0
+        """Database that the connection has selected."""
+        self._term = 0
+        """Term of the connected node. If the node does not tell, each attempt counts as a new term."""
+        self._named_leader: Access | None = None
+        """Leader that the connected node has named."""
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Close the connection. A further call opens a new one."""
+        if self._client is not None:
+            self._client.close()
+        self._client = None
+        self._named_leader = None
+        self._db = 0
+
+    def find_leader(self) -> Access:
+        """Wait for a leader, and return its address and login. Raises as `pipeline` does."""
+        self._find_node(_Search(self.patience_s), self._db, needs_leader=True)
+        return self.access
+
+    def call(self, *command: Argument, repeatable: bool = True) -> Reply:
+        """Run one command as `pipeline` does, and return its reply. An error reply is raised."""
+        (reply,) = self.pipeline([command], repeatable=repeatable)
+        if isinstance(reply, ErrorReply):
+            raise reply
+        return reply
+
+    def pipeline(
+        self,
+        commands: Sequence[Sequence[Argument]],
+        *,
+        db: int = 0,
+        repeatable: bool = True,
+        attempts: Attempts | None = None,
+    ) -> list[Reply]:
+        """Run commands in a database, and return their replies. Final error replies are returned, not raised.
+
+        Only the commands that have failed are sent again, so no command may depend on an earlier one.
+        `repeatable` commands are also sent again if their outcome is unknown, and so may run twice. For other
+        commands that error is raised, and `outcome_of` recognizes it. A caller that then begins again passes
+        the same `attempts`, so that the lost leaders are still counted.
+
+        Raises NoLeader when the patience is over, and ErrorReply if two leaders were lost or a node refuses
+        RAFT STATUS or SELECT. Raises OSError or ProtocolFault if the first node of all cannot be used.
+        """
+        attempts = attempts or Attempts()
+        search = _Search(self.patience_s)
+        replies: list[Reply] = [None] * len(commands)
+        waiting = list(range(len(commands)))
+        while waiting:
+            # After a loss, only the leader will do: a follower would try two further leaders by itself.
+            client = self._find_node(search, db, needs_leader=not self._any_node or bool(attempts.tried_in))
+            attempts.check(self._term)
+            failures = _send(client, commands, waiting, replies)
+            if not failures:
+                break
+            errors = list(failures.values())
+            unknown = [error for error in errors if outcome_of(error) is Outcome.UNKNOWN]
+            search.refusal = self._describe(errors[0])
+            self._leave_node(search, self._node_named_in(errors[0]))
+            if unknown:
+                attempts.count_loss(self._term)
+                if not repeatable:
+                    raise unknown[0]
+            if search.is_over:
+                raise self._no_leader(search)
+            self._pause_after_round(search)
+            waiting = list(failures)
+        return replies
+
+    # -- the search
+
+    def _find_node(self, search: _Search, db: int, *, needs_leader: bool) -> Client:
+        """Return a connection to a node that may get commands, with the database selected."""
+        while True:
+            try:
+                if (client := self._try_node(db, needs_leader=needs_leader)) is not None:
+                    return client
+            except (OSError, ErrorReply, ProtocolFault) as error:
+                if not self._may_pass_over(error):
+                    self.close()
+                    raise
+                search.obstacle = self._describe(error)
+            self._leave_node(search, None)
+            self._pause_after_round(search)
+
+    def _try_node(self, db: int, *, needs_leader: bool) -> Client | None:
+        """Prepare the connection to the node in use. Return None if a leader is needed, and it is none."""
+        if self._client is None or needs_leader:
+            timeout_s = STATUS_S if len(self._nodes) > 1 else self._answer_s
+            if self._client is None:
+                self._client = self.access.connect(timeout=timeout_s)
+            self._client.set_timeout(timeout_s)
+            leads = self._read_status(self._client)
+            self._is_address_confirmed = True
+            if needs_leader and not leads:
+                return None
+            self._client.set_timeout(self._answer_s)
+        if db != self._db:
+            self._client.call("SELECT", db)
+            self._db = db
+        return self._client
+
+    def _read_status(self, client: Client) -> bool:
+        """Learn the term, the members and the leader from a node. Return False if it does not lead."""
+        try:
+            status = mapped(client.call("RAFT", "STATUS"))
+        except ErrorReply as error:
+            if not self._any_node or outcome_of(error) is not Outcome.FINAL:
+                raise
+            self._term += 1
+            return True
+        self.name = self.name or status["cluster"]
+        if status["cluster"] != self.name and not self._any_node:
+            raise Unreachable(f"{self.access.host}:{self.access.port} belongs to {status['cluster']}")
+        self._term = status["term"]
+        for member in maps(status["members"]):
+            address = (member["host"], member["port"])
+            self._nodes[address] = self._nodes.get(address, self.access).for_node(*address, member["id"])
+            if member["id"] == status["leader"]:
+                self._named_leader = self._nodes[address]
+        return bool(status["role"] == "leader")
+
+    def _may_pass_over(self, error: Exception) -> bool:
+        """Return whether the search goes on after this error of a node."""
+        if isinstance(error, ErrorReply):
+            return outcome_of(error) is not Outcome.FINAL
+        return self._is_address_confirmed or isinstance(error, StillLoading)
+
+    def _node_named_in(self, error: Exception) -> Access | None:
+        """Return the node to which an error redirects; None if it names none."""
+        found = _NAMED_NODE.search(str(error))
+        if found is None:
+            return None
+        address = (found[2], int(found[3]))
+        return self._nodes.get(address) or self.access.for_node(*address, found[1] or "")
+
+    def _leave_node(self, search: _Search, redirect: Access | None) -> None:
+        """Close the connection, and choose the next node: if possible one that this round has not asked."""
+        here = (self.access.host, self.access.port)
+        search.asked.add(here)
+        ring = list(self._nodes.values())
+        if here in self._nodes:
+            after = list(self._nodes).index(here) + 1
+            ring = ring[after:] + ring[:after]
+        candidates = [each for each in (redirect, self._named_leader, *ring) if each is not None]
+        self.close()
+        self.access = next(
+            (each for each in candidates if (each.host, each.port) not in search.asked), ring[0]
+        )
+
+    def _pause_after_round(self, search: _Search) -> None:
+        """Pause if all nodes have been asked. Raises NoLeader instead if the time is over."""
+        if (self.access.host, self.access.port) in search.asked:
+            if search.is_over:
+                raise self._no_leader(search)
+            time.sleep(PAUSE_S)
+            search.asked.clear()
+
+    def _describe(self, error: Exception) -> str:
+        if isinstance(error, ErrorReply | Unreachable):
+            return str(error)
+        return f"{self.access.host}:{self.access.port}: {error}"
+
+    def _no_leader(self, search: _Search) -> NoLeader:
+        what = self.name or f"the cluster at {self.access.host}:{self.access.port}"
+        reason = search.refusal or search.obstacle
+        return NoLeader(f"{what} was not available for {self.patience_s:g} s: {reason}")
+
+
+def _send(
+    client: Client, commands: Sequence[Sequence[Argument]], places: list[int], replies: list[Reply]
+) -> dict[int, Exception]:
+    """Send the commands at these places, and put their replies at the same places of `replies`.
+
+    Returns the errors that are not final, by their places. Raises ErrorReply if a node has given up a command
+    after two lost leaders, because the other commands of the pipeline may be the cause.
+    """
+    try:
+        answers = client.pipeline([commands[place] for place in places])
+    except (OSError, ProtocolFault) as error:
+        return dict.fromkeys(places, error)
+    failures: dict[int, Exception] = {}
+    for place, answer in zip(places, answers, strict=True):
+        replies[place] = answer
+        if isinstance(answer, ErrorReply):
+            if has_cost_two_leaders(answer):
+                raise answer
+            if outcome_of(answer) is not Outcome.FINAL:
+                failures[place] = answer
+    return failures
