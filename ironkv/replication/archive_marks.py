@@ -41,7 +41,7 @@ class Mark(msgspec.Struct):
     uploaded: int
     """Newest entry that the archive can restore; 0 before its first snapshot."""
     needed: int
-    """Oldest entry that the uploader may still read. It is above `uploaded` while the archive begins anew."""
+    """Oldest entry that the uploader may still read. It is above `uploaded` after a gap in the archive."""
     since_ms: int = 0
     """Timestamp of the first batch after `uploaded`; 0 if none is known."""
     gap_ms: int = 0
@@ -109,7 +109,7 @@ class ArchiveMarks:
         return name in self.marks or len(self.marks) < MARKS_MAX
 
     def _set(self, name: str, *progress: int) -> None:
-        """Raise TypeError or ValueError for a malformed message of a peer."""
+        """Set or remove a mark. Raises TypeError or ValueError if a peer's message is malformed."""
         if type(name) is not str or any(type(each) is not int or each < 0 for each in progress):
             raise TypeError("not an archive mark")
         count = len(self.marks)
@@ -143,16 +143,18 @@ class ArchiveMarks:
         last = min(self._group.machine.applied, first + READ_ENTRIES - 1)
         if not self.first_index <= first <= last:
             return ()
-        # Not from the journal itself: until a write ends, it may have another entry at a committed index.
+        # Read through the Raft log, not from the journal. Until a pending write ends, the journal may still
+        # hold an overwritten entry at a committed index.
         return self._group.driver.core.log.slice(first, last, max_bytes)
 
     def _may_trim_to(self) -> int:
-        """Return the last entry that the journal may drop. A full disk matters more than a gap."""
+        """Return the last entry that the journal may drop. If the disk is full, archives get a gap."""
         journal = self._group.persistence.journal
         disk = self._group.persistence.disk
         needed = sorted(mark.needed for mark in self.marks.values() if mark.needed >= journal.first_index - 1)
         kept = needed if disk.lacking is None and disk.keeps_for_followers else []
-        if kept and kept[0] <= journal.first_index and not journal.trimming:  # it holds only the backlog
+        # The journal's size is now exactly the archive's backlog.
+        if kept and kept[0] <= journal.first_index and not journal.trimming:
             sizes = journal.view()
             if sizes["bytes_used"] - sizes["bytes_free"] > self._group.settings.journal.max_archive_backlog:
                 kept = [index for index in needed if index > journal.first_index]

@@ -1,4 +1,4 @@
-"""Barriers: delay replies until nodes have applied the writes that these replies are about.
+"""Barriers: delay the reply to a write until certain nodes have applied that write.
 
 A follower applies an entry a few milliseconds after the leader. Yet a node answers much from its own state:
 AUTH, ACL LIST, INFO, whether a request is allowed, whether a new client needs a password.
@@ -6,8 +6,10 @@ AUTH, ACL LIST, INFO, whether a request is allowed, whether a new client needs a
     at, here    A node that forwarded a write returns the reply once it has applied the write itself.
     everywhere  A change of users is answered once all connected nodes have applied it.
 
-Unless the write's index is known, they use a ReadIndex round (`replication.read_index`). It ends when all
-entries that were committed at its start are applied.
+Without a barrier, a client could get OK for a new password, and then fail to log in with it.
+
+Unless the write's index is known, a barrier uses a ReadIndex round (`replication.read_index`). It ends when
+all entries that were committed at its start are applied.
 """
 
 from __future__ import annotations
@@ -89,7 +91,7 @@ class Barriers:
             return
         self._last_number = number = self._last_number + 1
         self._asked[number] = peers, work
-        for peer in sorted(peers):  # in a fixed order, so that a simulated run can be repeated
+        for peer in sorted(peers):  # in a fixed order, so that a simulation can be repeated
             group.channel.send(peer, [APPLY, number])
         group.scheduler.call_later(group.timeout_ms / 1000, lambda: self._end(number))
 

@@ -2,7 +2,7 @@
 
 A batch only moves forward through the states of `BatchState`. It takes writes only while it is open, and only
 at its end. Nothing is computed from it before it is sealed. So no write can join, overtake or leave a batch
-after a run, a decision or a timestamp has relied on its contents.
+after a script call, a decision or a timestamp has relied on its contents.
 
 Deferred replies are not logged and change nothing. They may join the end of a batch until it is resolved.
 """
@@ -52,7 +52,7 @@ class BatchState(IntEnum):
     CONFIRMING = 4
     """It has nothing to log, and waits for a ReadIndex round."""
     CONFIRMED = 5
-    """It has nothing to log, and the state that its runs have read is known to be current."""
+    """It has nothing to log, and the state that its script calls have read is known to be current."""
     PROPOSED = 6
     """It is an entry of the log."""
 
@@ -66,8 +66,10 @@ class ReplyReceiver:
     __slots__ = ("batch", "pending", "recorder")
 
     counts_bytes: ClassVar[bool] = False
-    """Whether the bytes of its items are counted for it, as the request loop does for a whole chunk of
-    requests at once. Otherwise `Proposals` measures each item."""
+    """Whether the receiver reports the bytes of its items itself (`Proposals.count_bytes`).
+
+    The request loop does so for a whole chunk of requests at once. Otherwise `Proposals` measures each item.
+    """
 
     def __init__(self) -> None:
         self.batch: Batch | None = None
@@ -141,7 +143,7 @@ class Batch:
         self.counts: list[int] = []
         """Number of consecutive replies for the receiver in `owners` with the same index.
 
-        A pipeline's writes come in runs.
+        A pipeline adds many writes in a row, which then need only one element in each list.
         """
         self.database = 0
         self.typed = 0
@@ -157,18 +159,24 @@ class Batch:
         """Whether to log the batch even if it has no write."""
         self.index = self.term = self.stamp_ms = 0
         self.is_late = False
-        """Whether an item has run in a thread since `stamp_ms`. That time is too old for another read."""
+        """Whether an item has run in a thread, so that `stamp_ms` is too old for reads that arrive now."""
         self.began_ms = 0.0
         """Steady time in ms of the proposal."""
         self.deadline = inf
-        """Steady time in ms at which the outcome counts as unknown, once its term is over."""
+        """Steady time in ms at which the outcome is reported as unknown.
+
+        It is set when this node steps down.
+        """
         self.replies: list[Reply] | None = None
         """Replies, or None while the outcome is not known."""
         self.error: ReplyError | None = None
-        """Reason why it was not applied. `replies` is empty then, until its turn comes."""
+        """Reason why the batch was not applied, or None.
+
+        With an error, `replies` stays empty until the replies of all earlier batches are delivered.
+        """
         self.receipts: Sequence[Receipt] = ()
         self.decision: Decision | None = None
-        """Decision about the first item."""
+        """Decides whether the first item is logged, once all earlier entries are applied; or None."""
         self.unprepared = 0
         """Number of `NeedsState` items."""
         self.state = OPEN
@@ -244,7 +252,10 @@ class Batch:
         if self.ticks or not self.typed:
             return True
         for item in self.items:
-            if item.encoded if isinstance(item, Prepared) else not isinstance(item, Deferred | int):
+            if isinstance(item, Prepared):
+                if item.encoded:
+                    return True
+            elif not isinstance(item, Deferred | int):
                 return True
         return False
 

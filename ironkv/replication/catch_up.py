@@ -67,7 +67,11 @@ class CatchUp:
             self._end()
 
     def _poll(self) -> None:
-        """Ask the leader, because a node stays `recovering` for as long as any other voter is away."""
+        """Ask the leader whether this state is current.
+
+        `_check` alone is not enough, because a node stays `recovering` for as long as any other voter is
+        down.
+        """
         self._check()
         group = self._group
         if self.is_behind and not (group.loading or self._is_confirming) and group.driver.core.leader:
@@ -88,7 +92,7 @@ class CatchUp:
 
 
 def _changes_default_user(item: entry_codec.Item) -> bool:
-    """Return whether an item of an entry does so. CONFIG SET requirepass is logged as ACL SETUSER, too."""
+    """Return whether an item changes the default user. CONFIG SET requirepass is logged as ACL SETUSER."""
     if isinstance(item, int):
         return False
     if item[0] == EXEC:

@@ -1,8 +1,9 @@
 """Channel: carries forwarded requests, their replies and the other `messages` on the links between nodes.
 
 All messages of a loop turn to one node share a frame. Large messages are cut into pieces, so that Raft's
-messages can go in between. What a link cannot take waits here. Its size is limited: it is at most the
-clients' requests, and the replies that sessions may send ahead of their clients.
+messages can go in between. Messages that a link cannot take yet wait here. This queue needs no limit of its
+own: it holds at most the clients' requests, and the replies that the leader may send before their clients
+have read earlier ones.
 """
 
 from __future__ import annotations
@@ -71,8 +72,8 @@ class Channel:
         if len(data) <= FRAME_BYTES or peer == self._me:
             outgoing.append(data)
             return
-        # The pieces are another copy of the message. If the memory does not suffice for it, the sender must
-        # learn that, and `flush` could not tell it.
+        # Cut the message now, not in `flush`. The pieces are another copy of it, and if the memory does not
+        # suffice for them, the exception must reach the sender.
         has_positions = self._transport.feature_levels.get(peer, 0) >= wire.POSITION_LEVEL
         pieces = _pieces(data, next(self._numbers) if has_positions else None)
         self._close_frames(peer)
@@ -134,8 +135,8 @@ class Channel:
         Two nodes have two connections. If one of them breaks, either side drops its part of a message,
         while the other connection still delivers.
         """
-        (number, offset), expected = fragment.position, self._expected.get(peer)
-        if fragment.position != expected:
+        number, offset = fragment.position
+        if fragment.position != self._expected.get(peer):
             self.forget_fragments(peer)
             if offset:
                 raise wire.FragmentsLost("the beginning of its forwarded message was lost with a connection")

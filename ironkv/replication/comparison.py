@@ -95,7 +95,7 @@ class ReplicaComparison(ReplyReceiver):
         self._compare()
 
     def _on_serving_changed(self) -> None:
-        """Look at the state once the entries that are being applied are complete."""
+        """Check the state later: this event may come in the middle of an entry."""
         self._group.events.applied.subscribe(self._on_applied)
 
     def _on_applied(self, size: int) -> None:
@@ -226,7 +226,7 @@ class ReplicaComparison(ReplyReceiver):
     # -- on the leader
 
     def _request_comparison(self) -> None:
-        """Log a request for a comparison if a member is suspect, and no digests can decide about it."""
+        """Log a request for a comparison if a member is suspect and the known digests cannot decide."""
         group = self._group
         now = group.scheduler.steady_ms()
         applied = group.machine.applied

@@ -67,7 +67,8 @@ class DiskMonitor:
         return int(sizes["bytes_used"] - sizes["bytes_free"]), int(sizes["bytes_free"])
 
     def _check(self) -> None:
-        (used, free), snapshots = self._journal_bytes(), self._snapshots.view()
+        used, free = self._journal_bytes()
+        snapshots = self._snapshots.view()
         lacking = self.space.shortage(
             used=used + snapshots["bytes_used"] - snapshots["bytes_free"],
             journal_used=used,

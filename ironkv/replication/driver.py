@@ -33,19 +33,19 @@ SLICE_MS: Final = 10.0
 APPLY_AT_ONCE: Final = 256
 """Maximum entries applied between two checks of the clock."""
 SLOW_COMMIT_MS: Final = 10.0
-"""Time in ms of a commit above which the next entry never waits for it. The nodes are far apart then."""
+"""Commit latency in ms above which a batch never waits for the previous entry (`_waits_for_commit`)."""
 WRITTEN_LATER_MAX: Final = 64
 WRITTEN_LATER_BYTES: Final = 1 << 20
-"""Entries that a leader's own disk lacks, and their bytes, above which it adds no further one.
+"""Number and bytes of entries that may be missing from the leader's own disk when it proposes another.
 
-The disk space that the leader knows (`DriverEnv.check_room`) does not include them.
+The disk space that the leader knows (`DriverEnv.check_room`) does not account for these entries yet.
 """
 TICK_EVERY_MS: Final = 100.0
 """Interval in ms at which a leader checks for expired keys."""
 TICK_LEEWAY_MS: Final = 5.0
 """Time in ms by which a tick may be early or late, so that it shares a wake-up with a heartbeat."""
 TICK_AGAIN_MS: Final = 25.0
-"""Interval in ms after a tick. A purge frees 1,000 keys, and a million may have expired at once."""
+"""Interval in ms while ticks are needed. Each frees only 1,000 keys, and a million may have expired."""
 
 
 class Driver:
@@ -77,9 +77,9 @@ class Driver:
         self._proposed = 0
         """Number of items in the last batch."""
         self._expected = 0
-        """Number of items that the next batch probably gets: those of the last one, and those behind it.
+        """Expected number of items in the next batch: the size of the last batch, plus what arrived since.
 
-        Clients that wait for their replies send as many requests again.
+        Most clients send their next request as soon as they get a reply.
         """
         self._gathered = 0
         """Number of items in the open batch at the last call of `on_client_requests`."""
@@ -87,7 +87,11 @@ class Driver:
         self._members_seen = (core.configuration, machine.membership)
         self._tick_at = 0.0
         self._progress_at = -inf
-        """Steady time in ms up to which this follower knows, or assumes, that its leader makes progress."""
+        """Steady time in ms up to which this follower knows, or assumes, that its leader was making progress.
+
+        A leader that is silent but still running keeps this follower's support for `LEADER_LIMIT_S` after
+        that.
+        """
         self._transfer = RequestedTransfer(core, env.hold_writes)
         self.expires_actively = True
         """Whether the leader logs a tick for expired keys that no command has touched."""
@@ -129,8 +133,8 @@ class Driver:
     def on_client_requests(self) -> None:
         """Propose what clients have sent.
 
-        If more is expected, do so after an iteration of the event loop that has brought nothing new. An entry
-        costs much more than the commands in it.
+        An entry costs much more than the commands in it. So while fewer items have arrived than expected,
+        wait for another iteration of the event loop, until one brings nothing new.
         """
         now = self._env.steady_ms()
         waiting = len(self.proposals.open_batch.items)
@@ -145,7 +149,10 @@ class Driver:
     def on_link_change(self, peer: str, up: bool) -> None:
         """Handle a broken or restored connection to a peer."""
         now = self._env.steady_ms()
-        (self.core.peer_back if up else self.core.peer_lost)(peer, now)
+        if up:
+            self.core.peer_back(peer, now)
+        else:
+            self.core.peer_lost(peer, now)
         self._process_ready(now)
 
     def peer_met(self, peer: str, incarnation: int) -> None:
@@ -164,7 +171,8 @@ class Driver:
     def announce_commit(self) -> None:
         """Send the commit index now, before a write that may take long, so that all nodes apply it at once.
 
-        A single call in C sends no busy heartbeats. Idle followers would elect another leader meanwhile.
+        During one long call into C, this node cannot send busy heartbeats. Followers that were idle meanwhile
+        would elect another leader. Followers that apply the same write are just as busy, and do not.
         """
         if messages := self.core.commit_notices():
             self._transport.send(messages, self.clock.now_ms(self._env.steady_ms()))
@@ -205,7 +213,8 @@ class Driver:
         if self.machine.is_within_entry:  # no script, read or further entry may see this state
             self._env.wake()
             return
-        # A command or a periodic job is the caller. It would survive an entry that is only half applied.
+        # The caller is a command or a periodic job, whose exceptions do not stop the node. But this work may
+        # apply entries, and a node must not continue with a half-applied entry. Hence the guard.
         self._env.guard(self._propose, now)
         self._env.guard(self._process_ready, now)
 
@@ -305,8 +314,8 @@ class Driver:
     def _needs_disk(self) -> bool:
         """Return whether the open batch waits for this node's own journal write.
 
-        It does not if the followers have committed the last entry without it. So a slow disk of the leader
-        does not slow down its clients (Raft thesis, section 10.2.1).
+        The batch need not wait if the followers have committed the last entry without the leader's disk. So a
+        slow disk on the leader does not slow down its clients (Raft thesis, section 10.2.1).
         """
         log = self.core.log
         return (
@@ -318,8 +327,9 @@ class Driver:
     def _waits_for_commit(self) -> bool:
         """Return whether the open batch waits for the commit of the last entry, because it is smaller.
 
-        The clients of that entry then join it. So one full entry follows, in place of two half-full ones that
-        are in flight by turns.
+        The clients of the last entry then get their replies, and add their next requests to the open batch.
+        Otherwise the clients would split into two halves that take turns, and twice as many entries would be
+        needed.
         """
         core = self.core
         proposals = self.proposals
@@ -344,7 +354,8 @@ class Driver:
         self._env.check_room(len(data))
         try:
             return self.core.propose(data)
-        except NotLeader:  # since this call: clients get the same error as a moment later
+        # Leadership was lost just now. Give clients the usual error, which names the leader.
+        except NotLeader:
             raise self._not_leader() from None
 
     def confirm(self, confirmed: Callable[[NotAvailable | None], None]) -> None:
@@ -381,7 +392,8 @@ class Driver:
                 if ready.committed:  # before any callback that may enter this function again
                     self._committed += ready.committed
                 leads = core.role is LEADER
-                if leads and ready.persist is not None:  # first: a woken follower may take over this core
+                # Start the write before sending: a follower on the same machine may take this processor.
+                if leads and ready.persist is not None:
                     self._persist(ready.persist, now)
                 if ready.messages:
                     self._transport.send(ready.messages, self.clock.now_ms(now) if leads else 0)
@@ -456,7 +468,8 @@ class Driver:
         ended = self._env.steady_ms()
         self._env.applied(entries[-1].index, size, ended - began)
         meter.applies.add(int(1000 * (ended - began)))
-        # The leader applies the same entries, and its machine may need twice as long.
+        # The leader applies the same entries, and is silent meanwhile. Allow it twice the time that this node
+        # has needed, because its machine may be slower.
         self._progress_at = max(self._progress_at, ended + (ended - began))
         if self.leading:
             # The clients of this entry get their replies now, and most send the next request at once.
@@ -479,7 +492,7 @@ class Driver:
         led = before[0] is LEADER
         leads = core.role is LEADER
         if led and (not leads or before[1] != core.term):
-            self.clock.note_shown(before[1], self.clock.now_ms(now))  # for reads that it has granted itself
+            self.clock.note_shown(before[1], self.clock.now_ms(now))  # its own reads have seen this time
             self.clock.step_down(now)
             self.proposals.in_flight.orphan(now + self._unknown_after_ms)
         if leads and (not led or before[1] != core.term):

@@ -113,7 +113,7 @@ class Environment:
     def has_persisted(self) -> bool:
         before = self._requests
         self._requests = self.requests_seen()
-        if before != self._requests:  # clients of this node need the event loop
+        if before != self._requests:  # clients are active, so do not block the event loop for the disk
             return False
         if not self._group.persistence.writer.has_written():
             return False
@@ -144,7 +144,9 @@ class Environment:
         before = self._led_term
         self._led_term = core.term if group.leading else 0
         if self._led_term != before:
-            self.end_hold()  # also that of a follower: a new leader could apply nothing until its end
+            # End a script in the thread, even a follower's read-only one. A new leader could apply nothing
+            # until the script ends.
+            self.end_hold()
             if before:
                 self._events.stepped_down()
         self._events.role_changed()
@@ -153,7 +155,9 @@ class Environment:
 
     def members_changed(self) -> None:
         group = self._group
-        book, core, (index, applied) = group.address_book, group.driver.core, group.machine.membership
+        book = group.address_book
+        core = group.driver.core
+        index, applied = group.machine.membership
         was_removed = book.is_removed
         book.set_members(core.configuration, applied)
         group.membership.poll()

@@ -55,18 +55,22 @@ class GroupEvents:
         self.database_replacing: Event[[Database, Database | None]] = Event()
         """A command is about to empty a database, or to replace its contents by those of the second one."""
         self.submitted: Event[[Sequence[Args | int], int]] = Event()
-        """Writes that begin in this database have joined a batch. What a callback submits follows them."""
-        self.copying_entry: Event[[int]] = Event()
-        """Copies of a large entry are about to take so many bytes. A callback may raise NoRoom."""
-        self.batch_applied: Event[[Batch, int, bool]] = Event()
-        """A batch of this node was applied in so many nanoseconds. True if one of its commands has failed."""
-        self.refused: Event[[list[Batch]]] = Event()
-        """The oldest batches were certainly not applied, but a leader could take their items.
+        """Writes have joined a batch: (the commands, the database of the first one).
 
-        Their errors are delivered next. A callback may put `TAKEN` in the place of receivers.
+        Whatever a callback submits goes directly behind these writes.
+        """
+        self.copying_entry: Event[[int]] = Event()
+        """A large entry is about to be copied: (bytes of the copies). A callback may raise NoRoom."""
+        self.batch_applied: Event[[Batch, int, bool]] = Event()
+        """A batch of this node was applied: (the batch, nanoseconds, whether a command has failed)."""
+        self.refused: Event[[list[Batch]]] = Event()
+        """The oldest batches were certainly not applied, so their requests may go to the next leader.
+
+        Their errors are delivered next. A callback that takes over a request replaces its receiver by
+        `TAKEN`.
         """
         self.applied: Event[[int]] = Event()
-        """Entries of so many bytes were applied."""
+        """Entries were applied: (their size in bytes)."""
         self.journal_written: Event[[]] = Event()
         """A write to the journal is durable."""
         self.disk_changed: Event[[]] = Event()

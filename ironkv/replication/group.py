@@ -100,11 +100,14 @@ class Group:
         self.patience_ms = (
             float(settings.server.failover_timeout_ms) if settings.forwards else self.timeout_ms
         )
-        """Milliseconds that a request waits for the next leader. With forwarding, a client knows no other."""
+        """Milliseconds that a request waits for the next leader.
+
+        With forwarding this has its own setting, because a client may know no other node to turn to.
+        """
         self.read_mode = mode_of(settings.raft.reads)
         self.time = ClusterClock(clock.boot_ms(), clock.wall_ms())
         self.abort_hold: Callable[[NotAvailable], None] | None = None
-        """Asks the thread that holds the state to end (`hold_state`); None if there is none."""
+        """While a thread reads the state (`hold_state`), the function that asks it to end; otherwise None."""
         self._wakes = False
         self.cron = Cron(scheduler, self._run_raft_timer, settings.raft.heartbeat_ms)
         self.environment = Environment(self, requests_seen)
@@ -174,7 +177,7 @@ class Group:
 
     @property
     def is_serving(self) -> bool:
-        """Whether the state may be used. It is neither being loaded nor `is_suspect`."""
+        """Whether the state may be used: it is neither being loaded nor `is_suspect`."""
         return not (self.loading or self.machine.suspect_index)
 
     @property
@@ -212,8 +215,8 @@ class Group:
     def confirm(self, done: Callable[[bool], None], *, patience_ms: float = 0.0) -> None:
         """Call `done` with True once the state has every write that was acknowledged before this call.
 
-        This is a ReadIndex round (Raft thesis, section 6.4). If no leader confirms it, it is repeated for
-        `patience_ms`, and then `done` gets False. A node that is not a member does not wait.
+        This is a ReadIndex round (Raft thesis, section 6.4). If no leader confirms the round, it is repeated
+        for `patience_ms`, and then `done` gets False. A node that is not a member does not wait.
         """
         until_ms = self.scheduler.steady_ms() + patience_ms
 
@@ -230,7 +233,7 @@ class Group:
         begin()
 
     def leader_time_ms(self) -> int:
-        """Return the cluster time in ms: that of now on the leader, else the last one that a leader sent."""
+        """Return the cluster time in ms: the current time on the leader, else the last time that one sent."""
         # A follower's own estimate only ever moves forward, so it gains on the leader if its clock is faster.
         return self.time.now_ms(clock.boot_ms()) if self.leading else int(self.time.last_shown[1])
 
@@ -263,10 +266,11 @@ class Group:
     # -- writing
 
     def submit(self, owner: ReplyReceiver, requests: list[Args], cost: Cost, database: int) -> None:
-        """Log writes of one command, each with its `Command.wire_name`. `owner` gets one reply for each.
+        """Log several requests of one write command. `owner` gets one reply for each.
 
-        It is an error if this node does not lead by the time they are proposed. The batch is charged with
-        `cost`, but nothing is refused here: `server.admission` must have allowed that cost.
+        The first word of each request must be its `Command.wire_name`. The replies are errors if this node
+        does not lead by the time the batch is proposed. The batch is charged with `cost`, but nothing is
+        refused here: `server.admission` must have allowed that cost.
         """
         if not self._wakes and not self.proposals.open_batch.items:
             self.wake()
@@ -287,7 +291,8 @@ class Group:
 
     def defer(self, owner: ReplyReceiver, item: Deferred, *, behind_all: bool = False) -> None:
         """Compute a reply once the writes of `owner` are applied, or those of all receivers."""
-        if behind_all or (owner.recorder is not None and owner.is_recorded):  # a receipt must hold it
+        # The entry's receipt must contain this reply.
+        if behind_all or (owner.recorder is not None and owner.is_recorded):
             owner.batch = self.proposals.open_batch
             self.wake()
         self.proposals.defer(owner, item)
@@ -313,7 +318,7 @@ class Group:
         return node in self.driver.core.configuration.everybody
 
     def reachable(self) -> list[str]:
-        """Return the connected peers, in a fixed order, so that a simulated run can be repeated."""
+        """Return the connected peers, in a fixed order, so that a simulation can be repeated."""
         return [peer for peer in sorted(self.links.peers) if self.links.online(peer)]
 
     # -- the event loop

@@ -56,9 +56,9 @@ class InFlight:
         self.batches: deque[Batch] = deque()
         """Oldest first."""
         self.bytes = 0
-        """Request bytes in all batches without delivered replies, also in those that are not here yet."""
+        """Request bytes in all batches without delivered replies, including those not yet proposed."""
         self._orphaned = False
-        """Whether there may be batches of a term that is over."""
+        """Whether there may be *orphans*: batches that this node proposed in a term that is over."""
         self._running: Batch | None = None
         """Batch that is being applied, or None."""
         self._delivering = Batch(), 0
@@ -89,7 +89,7 @@ class InFlight:
         return self._no_quorum() if item.reads else item.reply(None)
 
     def _fail(self, batch: Batch, error: ReplyError) -> None:
-        batch.decide()  # it also ends the watch
+        batch.decide()  # a transaction's decision also releases its watched keys
         batch.error = error
         batch.replies = []
 

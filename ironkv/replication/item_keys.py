@@ -16,7 +16,7 @@ from ironkv.state.machine import entry_codec
 from ironkv.state.machine.items import NeedsState, commands_of
 
 CHECKED_COMMANDS_MAX: Final = 2_000
-"""Maximum commands to search for one that touches a watched key. Among more, one is assumed to."""
+"""Maximum number of commands that are searched. With more, the keys are assumed to have changed."""
 
 
 def named_among(batches: Sequence[Batch], keys: set[bytes]) -> set[bytes]:
@@ -61,8 +61,12 @@ def may_have_touched(entries: Iterable[Entry], keys: set[bytes]) -> bool:
 
 def _logged_commands(items: list[Any]) -> Iterator[Args]:
     for item in items:
-        if type(item) is list:
-            yield from _logged_commands(item[-1]) if item[0] in (EXEC, EFFECTS) else (item,)
+        if type(item) is not list:
+            continue
+        if item[0] in (EXEC, EFFECTS):
+            yield from _logged_commands(item[-1])
+        else:
+            yield item
 
 
 def _may_touch(args: Args, keys: set[bytes]) -> bool:

@@ -34,7 +34,7 @@ log = logging.getLogger(__name__)
 TIMEOUT_MS: Final = 30_000.0
 """Timeout of a request in ms. It includes the time that a new voter needs to catch up."""
 CHECK_MS: Final = 5_000.0
-"""Maximum time in ms of the search for a lost reply's result: enough to elect another leader."""
+"""Time in ms for which a follower checks for the result after a lost reply. It allows for an election."""
 BUSY: Final = "TRYAGAIN nothing was changed: another change is still in progress"
 UNKNOWN: Final = "UNKNOWN the change has begun, and whether it will come to be is not known; see RAFT MEMBERS"
 Wanted = Callable[[Configuration], Configuration]
@@ -100,6 +100,8 @@ class _StateCheck:
 
 
 class Membership:
+    """Pending requests to change the members: those that this node carries out, and those it forwarded."""
+
     def __init__(self, env: MembershipEnv, transport: MembershipTransport, driver: Driver) -> None:
         self._env = env
         self._transport = transport
@@ -226,8 +228,9 @@ class Membership:
         """Continue with the oldest request. The node calls this often, and when the members have changed."""
         now = self._env.steady_ms()
         for number, request in list(self._passed_on.items()):
-            # If `yielded` is set, this node led when the request came, so its state was current. Its own
-            # removal, if it sees it, is then not older than the request.
+            # A node that passed on its own removal (`yielded`) was the leader when the request came, so its
+            # state was current then. If it sees the removal now, that is the result of this request, and no
+            # ReadIndex round is needed.
             found = (request.yielded and self._is_done(request)) or (request.is_lost and self._found(request))
             if found or now > request.deadline:
                 del self._passed_on[number]
@@ -256,11 +259,7 @@ class Membership:
         if sought and self._is_done(request):
             request.respond("")
         elif now > request.deadline:
-            request.respond(
-                UNKNOWN
-                if request.begun
-                else "TRYAGAIN nothing was changed: another change is still in progress"
-            )
+            request.respond(UNKNOWN if request.begun else BUSY)
         elif not self._driver.leading:
             if request.yielded and not request.begun:
                 return self._left_to_the_next(request)

@@ -3,9 +3,9 @@
 DIR.members/record   JSON: name of the cluster and its members. It exists while the cluster has members that
                      this node's settings do not name.
 
-A node with an empty directory founds a cluster with the nodes in its settings. If the cluster exists already
-and has other members, these have the data. The record survives a lost disk and a deleted directory. So the
-node waits for the members (docs/decisions/0007-a-lost-disk.md).
+A node with an empty directory founds a cluster with the nodes in its settings. That would be wrong if the
+cluster already exists and its data is on members that were added later. The record survives the loss of the
+data directory, and tells the node to wait for those members instead (docs/decisions/0007-a-lost-disk.md).
 
 The record has a directory of its own, because a service may not write to the parent of its data directory.
 """
@@ -26,6 +26,8 @@ log = logging.getLogger(__name__)
 
 
 class MembershipRecord:
+    """The record of this node: read at its start, and written whenever the members change."""
+
     def __init__(self, settings: Settings) -> None:
         self.path = Path(os.path.abspath(settings.node.data_dir) + ".members") / "record"
         self._cluster = settings.cluster.name
@@ -35,7 +37,7 @@ class MembershipRecord:
 
     @property
     def others(self) -> list[str]:
-        """Recorded members with which this node cannot found a cluster. If there are any, one exists."""
+        """Recorded members that the settings do not name. If there are any, the cluster already exists."""
         return sorted(self._members - self._founders)
 
     def warn_if_lost(self) -> None:

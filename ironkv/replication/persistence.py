@@ -55,7 +55,7 @@ log = logging.getLogger(__name__)
 BUSY_COMMANDS: Final = 20
 """Commands between two slices of a snapshot above which the event loop counts as busy."""
 BUSY_MS: Final = 200.0
-"""Time in ms for which it then counts as busy, because large pipelines may arrive far apart."""
+"""Time in ms for which the event loop stays marked as busy, because large pipelines may arrive far apart."""
 RECEIVING: Final = "ERR a snapshot is being received from the leader, so none is taken here"
 COMPARING: Final = "ERR the snapshot was aborted, because the replicas must compare their states"
 
@@ -177,8 +177,9 @@ class Persistence:
         """Whether this node is recovering: it has lost its votes and has not caught up since (`raft.voters`).
 
         A snapshot does not change that. Without its journal, the node has forgotten its votes, and the
-        entries after the snapshot that it has acknowledged. An only voter has no such promises to keep. But a
-        node that is empty may have been one of several voters, whatever its settings say.
+        entries after the snapshot that it has acknowledged. The only voter of a cluster has promised nothing
+        to others, so it need not recover. But a node with an empty directory may have been one of several
+        voters, whatever its settings say.
         """
         hard = self.journal.hard
         if hard is not None:
@@ -222,10 +223,12 @@ class Persistence:
     def begin(self, *, checked: bool = False) -> bool:
         """Begin a snapshot now. Return False if one is in progress or there are no new entries.
 
-        `checked` tells that the other replicas hash the same state.
+        `checked` means that the other replicas hash their states at this entry, so the snapshot's digest is
+        compared with theirs.
         """
         assert not self._machine.is_within_entry, "a restart would lose the rest of the entry"
-        if self._receiving.active or self._machine.suspect_index:  # a restart must meet the failure again
+        # A snapshot of a suspect state would hide the failed effect from the next start.
+        if self._receiving.active or self._machine.suspect_index:
             return False
         if not self._snapshotting.begin(self._env.driver.applied_term, checked=checked):
             return False
@@ -288,8 +291,11 @@ class Persistence:
 
         def saved(reply: Reply) -> None:
             newest = self.snapshots.newest
-            if reply is not OK or newest is None:
-                future.resolve(reply if reply is not OK else CommandError("ERR there is nothing to back up"))
+            if reply is not OK:
+                future.resolve(reply)
+                return
+            if newest is None:
+                future.resolve(CommandError("ERR there is nothing to back up"))
                 return
             self._sending.pin(newest)
             self._snapshotting.pinned = self._sending.pinned

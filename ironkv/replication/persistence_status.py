@@ -38,7 +38,7 @@ class PersistenceStatus(NamedTuple):
     saved_s: int
     """Unix time of the newest snapshot; 0 without one."""
     last_save_s: int
-    """The same, or else the time of the node's start, as LASTSAVE returns it."""
+    """Reply of LASTSAVE: `saved_s`, or the time of the node's start if there is no snapshot."""
     error: str | None
     """Reason why the last snapshot has failed."""
     changes_since: int

@@ -2,9 +2,10 @@
 
 The whole log is applied at this time, and no other entry with commands comes before this batch. The writes in
 front of such an item are applied to the draft by the rules with which every replica will apply them
-(`Application`). So a run sees exactly the state to which its effects are applied.
+(`Application`). So a script call sees exactly the state to which its effects are applied.
 
-Whenever the draft cannot show that state, the batch ends there, and its rest waits for the next entry.
+Sometimes the draft no longer matches that state, for example after an aborted script call, or after a write
+with a random choice. The batch then ends there, and its remaining items wait for the next entry.
 """
 
 from __future__ import annotations
@@ -23,14 +24,17 @@ from ironkv.state.machine.application import Application
 from ironkv.state.machine.items import Item, Later, NeedsState, Outcome, Prepared, Transaction, commands_of
 
 EFFECTS_PER_ENTRY: Final = 1 << 20
-"""Bytes of effects and replies after which the remaining runs of a batch wait for the next entry."""
+"""Bytes of effects and replies after which the remaining items of a batch wait for the next entry."""
 
 Followers: TypeAlias = Callable[[Callable[[], Sequence[Args | int]], int], Batch | None]
-"""(function that returns the commands of a run, their first database) -> items that must follow them."""
+"""Returns the items that must directly follow a script call, such as attempts of blocked clients.
+
+Its arguments are a function that returns the call's commands, and the database of the first command.
+"""
 
 
 class Preparation:
-    """Runs of the items of one batch."""
+    """Progress of running one batch's items on a draft."""
 
     __slots__ = ("_batch", "_database", "_followers", "_keyspace", "_position", "_postpone")
 
@@ -50,7 +54,7 @@ class Preparation:
     def run(self, stamp_ms: int, index: int) -> None:
         """Run the items for the entry with this timestamp and index.
 
-        The batch is PREPARED afterwards, or RUNNING until a run has ended in its thread.
+        The batch is PREPARED afterwards, or RUNNING until a script call has ended in its thread.
         """
         batch = self._batch
         batch.state = RUNNING
@@ -78,7 +82,8 @@ class Preparation:
                 if not (is_unchanged or item.may_run()):
                     break
                 outcome = item.prepare(draft, self._database)
-                if isinstance(outcome, Later):  # it begins again, and only a new draft lacks its changes
+                # The item must start again, on a new draft that lacks its partial changes.
+                if isinstance(outcome, Later):
                     return item if outcome is Later.IN_THREAD and is_unchanged else None
                 self._replace(outcome)
                 is_unchanged = False
@@ -101,7 +106,7 @@ class Preparation:
                         # Only the draft is in doubt. In the log, this write would stop every replica.
                         raise fault.__cause__ or fault from None
             if writes.failed_effects or draft.has_chosen:
-                break  # it is logged as a request, so the replicas may get another result
+                break  # the replicas apply the request again, and may get another result than the draft
         return None
 
     def _run_in_thread(self, item: NeedsState, draft: Draft) -> None:
@@ -113,7 +118,7 @@ class Preparation:
             if batch.replies is None:  # else this node no longer leads, and has said that nothing was done
                 if not isinstance(outcome, Later):
                     self._replace(outcome)
-                self._cut()  # the time of the run is too old for the other items
+                self._cut()  # the batch's timestamp is now too old for the remaining items
                 self._finish(draft)
 
         item.prepare_in_thread(draft, self._database, done)

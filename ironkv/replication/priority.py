@@ -4,7 +4,7 @@ Elections ignore priorities, so the cluster never waits for a preferred node. In
 priority *offers* to lead, once per election timeout. The leader accepts when the offers have come without a
 gap for `STABLE_MS`, each from a node that was up to date. A node that could not lead well makes no offer.
 
-A node that fails to take over, or soon loses its place again, must wait twice as long each time. Otherwise a
+A node that fails to take over, or soon loses leadership again, must wait twice as long each time. Otherwise a
 flapping node would interrupt the cluster again and again. Every node counts these failures for itself.
 
 An operator's choice comes first. After a transfer to a named node, that node leads until the next election.
@@ -166,7 +166,7 @@ class Priority:
                 group.scheduler.guard(group.driver.transfer, peer)
 
     def _is_outbid(self, priority: int, now: float) -> bool:
-        """Return whether a node with a higher priority is about to be due, too."""
+        """Return whether a node with an even higher priority will soon be ready to take over."""
         return any(
             each.priority > priority and each.due_ms - self._gap_ms <= now <= each.heard_ms + self._gap_ms
             for each in self._offers.values()

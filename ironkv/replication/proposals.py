@@ -98,7 +98,7 @@ class Proposals:
         self._ahead: Batch | None = None
         """Batch of `add_ahead`, until the rest of the batch in preparation is postponed."""
         self._spare = Batch()
-        """Empty batch for `_followers`, which mostly stays empty."""
+        """Empty batch that `_followers` reuses, because observers rarely add anything to it."""
         self.credit = 0
         """Bytes of memory that items may add before `server.admission` must measure the memory again."""
         self.has_recorders = False
@@ -276,7 +276,8 @@ class Proposals:
             if self.closed:
                 del self.closed[0]
             else:
-                batch.state, self.open_batch = SEALED, Batch()
+                self.open_batch = Batch()
+                batch.state = SEALED
             if refusal is not None:
                 _settle(batch.recorded(), is_logged=False)
                 self.in_flight.refuse([batch], refusal)
@@ -322,8 +323,8 @@ class Proposals:
     def _refusal_after(self, work: object, error: Exception) -> NoRoom:
         """Report an exception on a batch's way to the log, and return the error for its receivers.
 
-        Only a draft can have changed so far. The error is one after which no other node gets the requests,
-        because they would fail there, too.
+        Only a draft can have changed so far, so the node can continue. The error is a NoRoom, because
+        forwarding does not repeat such requests at another node, where they would fail in the same way.
         """
         self._report(work, error)
         return NoRoom(str(reply_for(error)))
@@ -386,7 +387,8 @@ class Proposals:
         """Reject all batches that are not proposed yet, because this node must not serve them."""
         if self.waiting:
             batches = [batch for batch in (*self.closed, self.open_batch) if batch.ticks or batch.items]
-            self.closed, self.open_batch = [], Batch()
+            self.open_batch = Batch()
+            self.closed = []
             self.in_flight.refuse(batches, error)
 
 

@@ -128,7 +128,8 @@ class Recovery:
         A node that ran alone and then joined would bring entries that no majority has seen. Only the log
         changes the members (RAFT ADD).
         """
-        configured, (index, active) = self._persistence.configured, self._persistence.members[-1]
+        configured = self._persistence.configured
+        index, active = self._persistence.members[-1]
         changed = index > 1  # entry 1 names the founders, as the settings do
         if configured.voters == active.voters or (changed and configured.voters):
             return

@@ -83,8 +83,10 @@ class StateRefetch:
 
         It must be later than this node's own snapshots, because these have the wrong state.
         """
+        if not self._difference:
+            return 0
         newest = self._snapshots.newest
-        return max(self._difference, newest.index + 1 if newest else 0) if self._difference else 0
+        return max(self._difference, newest.index + 1 if newest else 0)
 
     def begin(self, index: int) -> None:
         """Stop using the state, which differed at entry `index`."""

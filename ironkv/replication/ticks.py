@@ -1,4 +1,6 @@
-"""Ticks on request: a follower has the leader log its time, so that an expiry may be shown to a client.
+"""Ticks on request: a follower asks the leader to log the time before it shows a key as expired.
+
+A *tick* is an entry without commands, which only advances the time of the state.
 
 A follower reads at the time that the leader sent with the read index. If a deadline lies between the time of
 the state and that time, the key is no longer alive, but it may not be reported as expired either: the clock

@@ -14,7 +14,10 @@ EXACT_INTEGERS: Final = 2.0**62
 _as_json: Final = Encoder().encode
 """Writes the shortest digits of doubles, several times as fast as `repr`. Infinity and NaN become `null`."""
 _as_json_into: Final = Encoder().encode_into
-"""The same for many doubles. `_as_json` would end the process if its buffer could not grow."""
+"""Writes a list of doubles into a given buffer.
+
+`_as_json` is unsafe for long lists: msgspec crashes the process if its own buffer cannot grow.
+"""
 _EXPONENT, _NULL = b"en"
 _has_exponent_in_redis: Final = re.compile(rb"\.(?:(?<=\d{5}\.)\d{7}|(?<!\d0\.)(?<=0\.)000\d{4})").search
 """Finds a number from 10,000 on, or below 0.001, that has more than six decimals."""

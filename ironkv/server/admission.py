@@ -455,7 +455,7 @@ class Admission:
             self._measure()
 
     def before_rerun(self, shortage: Shortage, spared: set[bytes], *, may_need_more: bool) -> bool | NoRoom:
-        """Return whether a run that has lacked memory may begin again now, or its error.
+        """Return whether a script call that has lacked memory may begin again now, or its error.
 
         If not, an eviction of other keys than `spared` has gone ahead of it.
         """
@@ -472,7 +472,7 @@ class Admission:
         return needs.memory <= room or OUT_OF_MEMORY
 
     def after_run(self, memory: int) -> None:
-        """Charge the batch that is being prepared with the memory of a run."""
+        """Charge the batch that is being prepared with the memory of a script call."""
         for batch in self._proposals.closed[:1]:  # none if this node has lost leadership meanwhile
             self._proposals.charge(batch, Cost(0, memory))
 

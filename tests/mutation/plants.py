@@ -87,7 +87,7 @@ PLANTS: Final = (
     Plant(
         "a script behind a slow one runs on a draft without its writes",
         "replication/preparation.py",
-        "                self._cut()  # the time of the run is too old for the other items\n",
+        "                self._cut()  # the batch's timestamp is now too old for the remaining items\n",
         "                self._run_on(Draft(self._keyspace, draft.now_ms, draft.applied_index))\n",
         BATCH_ORDER,
     ),

@@ -1,16 +1,16 @@
 """Blocking: the queues of blocked clients, and the attempts of their commands.
 
-Only the leader has blocked clients. It logs a blocking command, which is applied without waiting. If the
-command finds nothing, the client joins a queue for each of its keys, in log order. While the client waits,
-the command is retried as another item of the log:
+Only the leader has blocked clients. Applying an entry can never wait, so the leader logs a blocking command
+as an *attempt*, which is applied like its non-blocking form. If the attempt finds nothing, the client joins a
+queue for each of its keys, in log order. While the client waits, the leader logs further attempts:
 
     at once      When a command that fills one of the keys joins a batch. The retry follows directly behind
                  it in the same batch, so that no other client comes between.
     afterwards   When the listener reports any other change of one of the keys.
 
-A client has at most one attempt in progress, so it can receive only one element. XREAD does not write. It is
-a deferred reply, or is answered from the state once the entries are there. Readers of a large stream entry
-are served in portions (`pacing`).
+A client has at most one attempt in progress. With two, it could pop two elements, and one of them would be
+lost. XREAD does not write, so its attempts are not logged: it is a deferred reply, or is answered from the
+state once the entries are there. Readers of a large stream entry are served in portions (`pacing`).
 """
 
 from __future__ import annotations
@@ -45,14 +45,17 @@ STEPPED_DOWN: Final = NotAvailable(
     "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)"
 )
 _SENT_BACK: Final = NotAvailable("TRYAGAIN")
-"""Mark for a waiter whose request runs again. No client gets it."""
+"""Internal reply that sends a waiter's request through the request loop again. No client sees it."""
 CHECK_MS_MIN: Final = 20
 """Minimum milliseconds between two checks of the pending entries for a waiting XREADGROUP with CLAIM."""
 CHECK_MS_MAX: Final = 3_600_000
 FOLLOWING_NS: Final = 100_000_000
-"""Estimated work of a batch from which costly attempts do not follow a write. Their replies need memory."""
+"""Estimated work of a batch, in nanoseconds, above which costly attempts wait for a later batch.
+
+Otherwise one write could add so many attempts that their replies exhaust the memory.
+"""
 KEY_BYTES: Final = 450
-"""Memory for a key that a client waits for, beside its name."""
+"""Bytes of memory for each key that a client waits for, in addition to the key's name."""
 ATTEMPTS_MAX: Final = 1_000
 """Maximum number of waiting clients tried per key at a time."""
 
@@ -69,7 +72,7 @@ class Blocking(Feature):
         self.ready: dict[Key, None] = {}
         """Changed keys that have waiters, in the order of the changes."""
         self._postponed: set[Key] = set()
-        """Those of them whose readers wait for the next portion."""
+        """Keys in `ready` whose readers wait for the next portion."""
         self.route(
             partial(server.writes.run, instead=self._begin), lambda each: each.blocks and each.route is WRITE
         )
@@ -127,8 +130,9 @@ class Blocking(Feature):
     def _attempt(self, waiter: Waiter, *, follows: bool = False) -> None:
         """Add an attempt of the command to the batch. As in Redis, it tries all its keys again.
 
-        One that `follows` a write is left out if it would have to run on a draft, or if it is costly and the
-        batch is full: `_serve` makes it later.
+        `follows` means that the attempt goes directly behind a write that may fill the key. Such an attempt
+        is skipped if it would have to run on a draft, or if it is costly and the batch is full. `_serve` then
+        makes the attempt once the write is applied.
         """
         group = self.group
         admission = self.server.admission
@@ -180,7 +184,7 @@ class Blocking(Feature):
     # -- replies of attempts
 
     def tried(self, waiter: Waiter, reply: Reply) -> None:
-        """Handle the reply of an attempt."""
+        """Handle the reply of an attempt: answer the client, or let it go on waiting."""
         nothing = reply is None or reply is NULL_ARRAY
         if reply is SLOT_IS_MOVING and waiter.queued:  # the attempt was logged behind the freeze of its slot
             reply = _SENT_BACK if waiter.overdue is None else waiter.overdue
@@ -193,7 +197,7 @@ class Blocking(Feature):
         if not nothing and reply is not NULL_ARRAY and (first := self._overtaken(waiter, reply)) is not None:
             first.client.note_write(waiter.batch)
             self.resolve(first, reply)
-            waiter.command.usage.unfinished -= 1  # the attempt was the call of `first`
+            waiter.command.usage.unfinished -= 1  # count the attempt as the completed call of `first`
             nothing = True
         if not nothing:
             self.resolve(waiter, reply)
@@ -213,13 +217,19 @@ class Blocking(Feature):
     def _overtaken(self, waiter: Waiter, reply: Reply) -> Waiter | None:
         """Return an earlier waiter that wants what `waiter` received, if there is one.
 
-        The earlier one was tried behind a command that might have filled the key, but did not. A reply that a
-        session keeps cannot change its owner.
+        Clients must be served in the order in which they began to wait. Suppose two writes each get an
+        attempt behind them, and the first write adds nothing after all. The second waiter would then receive
+        the element that the first waiter should have. So the reply is handed to the first waiter.
+
+        That is impossible if either client belongs to a session, because the log keeps the reply for the
+        client that made the attempt.
         """
         if waiter.type_name == b"stream" or isinstance(reply, ReplyError) or waiter.client.recorder:
             return None
-        moves = waiter.command.moves_element
-        key = waiter.keys[0] if moves or type(reply) is not list else reply[0]
+        if type(reply) is list and not waiter.command.moves_element:
+            key = reply[0]  # the reply of a pop begins with the key that had the element
+        else:
+            key = waiter.keys[0]
         for other in self.queues.get((waiter.database, key), ()):
             if other is waiter:
                 return None
@@ -240,7 +250,11 @@ class Blocking(Feature):
         return next((key for key in waiter.keys if self._available(waiter, key)), None)
 
     def resolve(self, waiter: Waiter, reply: Reply) -> None:
-        """End the waiting. If this node forwards, a refused client waits at the next leader instead."""
+        """End the waiting with a reply.
+
+        If the reply says that this node no longer leads, and the node forwards requests, the client does not
+        see it. The request runs again with the rest of its timeout, and so waits at the next leader.
+        """
         self.leave(waiter)
         client = waiter.client
         is_local = self.settings.forwards and client.id in self.server.clients.by_id
@@ -287,7 +301,8 @@ class Blocking(Feature):
     def _time_is_up(self, waiter: Waiter) -> None:
         if waiter.future.done:
             return
-        if any((waiter.database, key) in self._postponed for key in waiter.keys):  # its entry came in time
+        # The entry arrived before the timeout, and only pacing holds it back.
+        if any((waiter.database, key) in self._postponed for key in waiter.keys):
             waiter.timer = self.group.scheduler.call_later(
                 SHORT_PATIENCE_MS / 1000, lambda: self._time_is_up(waiter)
             )
@@ -326,7 +341,8 @@ class Blocking(Feature):
     def _watch_pending(self, waiter: Waiter, claim_ms: int) -> None:
         """Check the pending entries when the first one may be idle for long enough.
 
-        An entry that becomes pending later is not idle before the next check.
+        The timer waits at most `claim_ms`. So an entry that becomes pending after this call cannot be idle
+        for long enough before the next check.
         """
         if waiter.claim_timer is not None:
             waiter.claim_timer.cancel()
@@ -353,7 +369,9 @@ class Blocking(Feature):
             if type(stream) is Stream and (group := stream.groups.get(waiter.group_name)) is not None:
                 entries = stream.entries
                 delivered_ms += (each.delivered_ms for id_, each in group.pending.items() if id_ in entries)
-        return min(delivered_ms) + claim_ms - now_ms if delivered_ms else max(claim_ms, 1)
+        if not delivered_ms:
+            return max(claim_ms, 1)
+        return min(delivered_ms) + claim_ms - now_ms
 
     def _give_up(self) -> None:
         """End all waiting, because this node no longer leads. The log decides attempts in progress."""
@@ -362,7 +380,10 @@ class Blocking(Feature):
             waiter.interrupt(STEPPED_DOWN)
 
     def send_back(self, is_lost: Callable[[bytes], bool]) -> None:
-        """Make the requests that wait for such keys pass the gates again, with the rest of their time."""
+        """Run the blocked requests again that wait for a key for which `is_lost` returns True.
+
+        Shards call this when slots leave. The requests pass the gates again, with the rest of their timeout.
+        """
         waiters = {
             waiter: None for (_, key), queue in self.queues.items() if is_lost(key) for waiter in queue
         }
@@ -371,7 +392,7 @@ class Blocking(Feature):
 
     @reports("clients")
     def _keys(self) -> Fields:
-        """Count the keys with waiters, and those with an XREADGROUP, which also returns at their deletion."""
+        """Count the keys with waiters, and those with a waiter that also wakes if the key is deleted."""
         of_groups = sum(
             any(waiter.command.name == "XREADGROUP" for waiter in queue) for queue in self.queues.values()
         )
@@ -418,9 +439,11 @@ class Blocking(Feature):
                             )
                             self._attempt(waiter)
                     elif available := self._available(waiter, key):
-                        left = available if left is None else left
+                        if left is None:
+                            left = available
                         if left > 0 and not self._denied(waiter):
-                            left -= self._first_filled(waiter) == key
+                            if self._first_filled(waiter) == key:  # else it pops from an earlier key
+                                left -= 1
                             self._attempt(waiter)
                 except Exception as error:
                     self._fail(waiter, error)
@@ -434,7 +457,7 @@ class Blocking(Feature):
         return len(value)
 
     def _has_news(self, waiter: Waiter, key: bytes) -> bool:
-        """Return whether a group has new entries, or is gone. The reader gets an error in the latter case."""
+        """Return whether a consumer group has new entries, or is gone, so that its reader gets an error."""
         stream = self.keyspace.database(waiter.database).values[slot_of(key)].get(key)
         if type(stream) is not Stream:
             return True
@@ -444,7 +467,8 @@ class Blocking(Feature):
     def _read(self, waiter: Waiter) -> None:
         assert waiter.reading is not None
         keyspace = self.keyspace
-        keyspace.now_ms = keyspace.stamp_ms  # at the applied time no key can be due
+        # Read at the time of the last entry, up to which every expiry is logged.
+        keyspace.now_ms = keyspace.stamp_ms
         try:
             found = self._new_entries(waiter)
         except WrongType:
@@ -485,7 +509,7 @@ class Blocking(Feature):
                 if waiter.type_name != b"stream":
                     maximum -= 1
                 elif self._pacing.holds_back(waiter) or db_key in self._postponed:
-                    continue  # `_serve` tries it, and knows the size of all that is new
+                    continue  # `_serve` tries it later, when the size of all new entries is known
                 self._attempt(waiter, follows=True)
                 if waiter.command.name == "XREADGROUP" and not waiter.future.idle:
                     size = size or size_of(commands)
@@ -497,7 +521,7 @@ class Blocking(Feature):
 
 
 def _filled_by(commands: Sequence[Args | int], index: int, blocked: Collection[Key]) -> Filled:
-    """Return the awaited keys that commands may fill, in order, with the known number of elements."""
+    """Return the keys in `blocked` that the commands may fill, in order, with their numbers of elements."""
     filled: Filled = {}
     for args in commands:
         if isinstance(args, int):

@@ -12,15 +12,18 @@ from ironkv.features.blocking.waiter import Waiter
 from ironkv.features.limits.client_memory import ClientMemory
 
 SMALL: Final = 4 << 10
-"""Bytes up to which a reply is not counted."""
+"""Size in bytes up to which a reply is too small to need pacing."""
 PORTION_MAX: Final = 64 << 20
 PORTIONS: Final = 4
 """Number of portions that fit into `maxmemory-clients`."""
 CHECK_MS: Final = 5
 PATIENCE_MS: Final = 3_000
-"""Time after which the next portion follows, although the readers of this one have not finished."""
+"""Milliseconds after which the next portion is served, even if earlier readers have not finished."""
 SHORT_PATIENCE_MS: Final = 250
-"""The same, once that has happened, until a reader finishes. Many readers may have stopped together."""
+"""Replaces `PATIENCE_MS` after such a timeout, until a reader finishes again.
+
+Many readers may have stalled together, and a full wait for each portion would hold up the healthy ones.
+"""
 
 
 class Pacing:
@@ -32,9 +35,9 @@ class Pacing:
         self._unread: dict[Waiter, int] = {}
         """Approximate bytes of the reply, by reader."""
         self._bytes = 0
-        """Their sum."""
+        """Sum of the sizes in `_unread`."""
         self._keys: set[bytes] = set()
-        """Streams of these readers. Readers of other streams need not wait."""
+        """Keys that the readers in `_unread` wait for. Readers of other streams need not wait."""
         self._added_ms = 0.0
         """Steady time of the newest reply."""
         self._patience_ms = PATIENCE_MS
@@ -67,7 +70,9 @@ class Pacing:
                 self._patience_ms = PATIENCE_MS
         if self._unread and now_ms >= self._added_ms + self._patience_ms:
             self._unread.clear()
-            if was_full:  # later, the largest buffers would be those of clients that have only begun to read
+            # Close the stalled readers now. After the next portion, the largest buffers would belong to
+            # healthy clients that have only begun to read.
+            if was_full:
                 self._memory.reduce_to(self._memory.maximum // 2)
                 self._patience_ms = SHORT_PATIENCE_MS
         self._bytes = sum(self._unread.values())

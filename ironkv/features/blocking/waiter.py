@@ -48,7 +48,11 @@ class Waiter(ReplyReceiver):
         """Current attempt, as it was added to the batch."""
         self.queued = False
         self.overdue: Reply | None = None
-        """Reply if the current attempt finds nothing, because of a timeout or CLIENT UNBLOCK."""
+        """Reply to send if the current attempt finds nothing, or None.
+
+        It is set when a timeout or CLIENT UNBLOCK comes during an attempt. The client must wait for that
+        attempt, because it may already have removed an element.
+        """
         self.began_ms = 0.0
         self.until_ms: float | None = None
         """Time of the timeout, in milliseconds of the steady clock."""
@@ -75,13 +79,14 @@ class Waiter(ReplyReceiver):
     def read(self, keyspace: Keyspace, limits: Limits) -> Reply:
         """Return the new entries for XREAD, or None. Raises WrongType and TooCostly."""
         assert self.reading is not None
-        (request, starts), db = self.reading, keyspace.database(self.database)
+        request, starts = self.reading
+        db = keyspace.database(self.database)
         check_read(limits, self.command, db, self.resolved_args)
         return new_entries(db, request, starts)
 
     @property
     def resolved_args(self) -> Args:
-        """Its request, with the IDs that `$` and `+` of an XREAD meant when it arrived."""
+        """The request, with the IDs that `$` and `+` of an XREAD meant when it arrived."""
         if self.reading is None:
             return self.args
         starts = self.reading[1]
@@ -94,7 +99,8 @@ class Waiter(ReplyReceiver):
     def interrupt(self, reply: Reply) -> None:
         """End the waiting with this reply, unless the current attempt finds something."""
         if self.pending:
-            self.overdue = reply if self.overdue is None else self.overdue
+            if self.overdue is None:
+                self.overdue = reply
         else:
             if self.reading is None:
                 self.command.usage.unfinished -= 1

@@ -12,7 +12,7 @@ from ironkv.replication.group import Group
 from ironkv.server.clients import Clients
 
 TAIL_MAX: Final = 1 << 20
-"""Bytes of the journal's tail that are not worth a transaction of their own."""
+"""Size in bytes up to which the journal's tail stays in memory: freeing it costs an LMDB transaction."""
 
 
 def log_bytes(group: Group) -> int:

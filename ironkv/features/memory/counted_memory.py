@@ -1,9 +1,12 @@
 """Counted memory: the memory that `limits.maxmemory` limits. It is that of the process without its buffers.
 
-A measurement of the whole process (`state.commands.admin.process_memory`) takes long, and contains small
-buffers that come and go with some 100 kB. So a limit could not be close to the memory in use. If there are
-few keys, their estimated sizes count instead, which follow each write as in Redis. What the process needs
-besides them counts as constant, until a measurement differs by `FLUCTUATION`.
+Measuring the whole process (`state.commands.admin.process_memory`) is slow, and the result varies by some 100
+kB as small buffers come and go. That does not matter for a large data set. But a limit just above the memory
+in use, as tests of applications set it, would be exceeded at random.
+
+So while there are few keys, their estimated sizes are added up instead. This figure follows each write, as it
+does in Redis. The rest of the process counts as constant, until a measurement differs from that constant by
+`FLUCTUATION`.
 """
 
 from __future__ import annotations
@@ -22,7 +25,7 @@ if TYPE_CHECKING:
 KEYS_MAX: Final = 2_000
 """Maximum number of keys that are counted. That takes about 1 ms."""
 FLUCTUATION: Final = 4 << 20
-"""Maximum change in bytes of what the process needs besides its keys that counts as none."""
+"""Bytes by which the memory outside the keys may change before the estimate follows."""
 
 
 class CountedMemory:
@@ -43,7 +46,7 @@ class CountedMemory:
         self._rest = self.empty
         """Bytes that the process needs besides its keys and its buffers."""
         self._tolerance = 0
-        """Maximum difference to a measurement that does not change `_rest`. A starting node still grows."""
+        """Bytes by which a measurement may differ without changing `_rest`; 0 before the first one."""
         self._clears = 0
         """Value of `Keyspace.clears` when a measurement was last forced."""
 
@@ -84,7 +87,7 @@ class CountedMemory:
         keyspace = self._keyspace
         before = self.measurements
         rest = self.without_buffers(share) - keys
-        if self.measurements != before:  # else deleted keys may still count
+        if self.measurements != before:  # an older measurement may still include deleted keys
             # A snapshot in progress may hold deleted keys, and so do databases that were cleared just now.
             is_exact = (keyspace.before_write is None or not self._tolerance) and not keyspace.cleared_share()
             if is_exact and abs(rest - self._rest) >= self._tolerance:

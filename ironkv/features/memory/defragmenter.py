@@ -1,8 +1,9 @@
-"""An emptied node: returns the memory that deleted keys have left behind.
+"""Defragmenter: returns memory to the system after nearly all keys were deleted.
 
 Python returns an arena of 1 MB to the system only when the last object in it is gone. A key name in the slow
-log, a small log entry, a cached option or the table of a slot without keys is enough to hold one. So these
-are freed or moved.
+log, a small log entry, a cached option or the table of an empty slot is enough to hold a whole arena. Without
+this module, a node would keep much of its former size after FLUSHALL. So these small objects are freed, and
+allocated again next to each other.
 """
 
 from __future__ import annotations
@@ -25,13 +26,16 @@ if TYPE_CHECKING:
     from ironkv.server.server import Server
 
 KEYS_LEFT: Final = 2_000
-"""Maximum keys of a node that counts as emptied."""
+"""Number of keys up to which a node counts as nearly empty."""
 QUIET: Final = 100
-"""Maximum changes between two checks. A busy node would soon need the memory again."""
+"""Number of changes between two checks up to which a node counts as idle.
+
+A busy node would soon need the memory again.
+"""
 GROWTH_MIN: Final = 24 << 20
-"""Minimum bytes that the process holds beyond those of its start."""
+"""Bytes by which the process must have grown since its start for an attempt to be worthwhile."""
 PAUSE_S: Final = 10.0
-"""Minimum time between two attempts. A few large collections also count as few keys."""
+"""Minimum seconds between two attempts. They may be futile, because a few large keys can hold the memory."""
 
 
 def _held() -> int:
@@ -46,7 +50,10 @@ def _set_aside(held: deque[Any] | dict[Any, Any]) -> Iterator[None]:
     try:
         yield
     finally:
-        (held.update if isinstance(held, dict) else held.extend)(pickle.loads(saved))
+        if isinstance(held, dict):
+            held.update(pickle.loads(saved))
+        else:
+            held.extend(pickle.loads(saved))
 
 
 def _clear_free_lists() -> None:
@@ -54,7 +61,8 @@ def _clear_free_lists() -> None:
     # The cache of attribute lookups keeps the names that C code has made for them.
     getattr(sys, "_clear_internal_caches", sys._clear_type_cache)()
     gc.collect(1)
-    gc.freeze()  # so that it visits nothing: a few keys may hold millions of elements
+    # Hide all objects from the full collection, which would otherwise visit millions of elements.
+    gc.freeze()
     gc.collect()
     gc.unfreeze()
 
@@ -69,7 +77,7 @@ class Defragmenter:
         self._changes = self._changes_when_returned = 0
         """Changes of the keyspace up to the last check, and up to the last attempt."""
         self._changes_when_asked = 0
-        """The same up to the last time that the caches of the log were dropped."""
+        """Changes of the keyspace up to the last time that the caches of the log were dropped."""
         self._next_s = 0.0
 
     def check(self) -> None:
@@ -108,7 +116,8 @@ class Defragmenter:
         scattered += [log.entries for log in server.command_stats.logs.values()]
         scattered += [record() for record in server.records]
         forget_recent()
-        # All of them are freed before any is made again, because a new object goes next to an old one.
+        # Free all of them before allocating any again. Otherwise Python would put the new objects into the
+        # gaps of the arenas that should become empty.
         with ExitStack() as aside:
             for database in self._keyspace.used():
                 aside.enter_context(database.empty_slots_set_aside())

@@ -3,7 +3,8 @@
 The leader chooses the keys and logs their deletion, so all replicas delete the same keys at the same entry.
 Followers never evict by themselves.
 
-Few keys are counted after each batch that may exceed the limit (`features.memory.counted_memory`).
+While there are few keys, their sizes are added up after each batch that may exceed the limit
+(`features.memory.counted_memory`).
 
 With more keys, measuring the memory in use takes too long to do it for each batch. Between two measurements
 (`state.commands.admin.process_memory`), the leader estimates it: each logged byte adds `_growth` bytes, and
@@ -53,14 +54,14 @@ AHEAD_KEYS_MAX: Final = 20_000
 NAMES_BYTES: Final = 4 << 20
 """Bytes of key names at which a deletion ends. A thousand long names could exceed the size of an entry."""
 DELAY_S: Final = 0.002
-"""Seconds between a batch and the deletion after it. So the deletion shares an entry with the next writes."""
+"""Seconds by which a deletion is delayed, so that it shares an entry with the next writes."""
 SIZED: Final = 16
-"""Number of chosen keys of a database whose sizes stand for those of all."""
+"""Number of victims per database that are measured to estimate the average size of all victims."""
 GROWTH_FIRST: Final = 1.5
 """Bytes in memory for each logged byte, before any were measured. Strings of 300 bytes need that much."""
 GROWTH_MAX: Final = 8.0
 GROWTH_INERTIA: Final = 16 << 20
-"""Number of logged bytes whose growth counts as much as what was learned before.
+"""Weight of the old growth factor against a new measurement, in logged bytes.
 
 Buffers of clients come and go with some MB. A factor learned from few bytes would evict far too much.
 """
@@ -75,7 +76,11 @@ SOON: Final = 0.05
 
 
 class Eviction(ReplyReceiver):
-    """Eviction of this node, if it leads. A deletion waits for the `pending` ones, unless a write does."""
+    """Eviction on this node while it leads.
+
+    A deletion normally waits until the previous one is applied. Only `make_room` does not wait, because a
+    write is waiting for it.
+    """
 
     def __init__(self, group: Group, memory: CountedMemory, on_exhausted: Callable[[], None]) -> None:
         """`on_exhausted` is called when the policies allow no further key, and when they do again."""
@@ -89,7 +94,7 @@ class Eviction(ReplyReceiver):
         self._used = 0.0
         """Estimate of the memory in use, in bytes."""
         self._is_counted = False
-        """Whether there are so few keys that they are counted."""
+        """Whether the last measurement added up the sizes of the keys, because there were few."""
         self._measured: int | None = None
         """Memory in use at the last measurement, in bytes."""
         self._clears = 0
@@ -128,7 +133,7 @@ class Eviction(ReplyReceiver):
         self.check()
 
     def _make_accesses(self, index: int) -> AccessTimes | AccessFrequencies | None:
-        """Return new records of uses for a database if its policy needs them, else None."""
+        """Return empty access records (LRU, LRM or LFU) for a database, or None if its policy needs none."""
         policy = self._chooser.policies[index]
         now_ms = int(clock.boot_ms())
         if policy is None or policy.order not in ("lru", "lrm", "lfu"):
@@ -166,7 +171,7 @@ class Eviction(ReplyReceiver):
         return self.is_active and self._memory.measurements > 0 and not self._exhausted
 
     def look_again(self) -> None:
-        """Notice keys that can be evicted since the last attempt has found none."""
+        """Check whether there are keys to evict again, after the last attempt has found none."""
         self._exhausted = self._exhausted and not self._chooser.has_candidates()
 
     def check(self) -> None:
@@ -217,7 +222,9 @@ class Eviction(ReplyReceiver):
         if self.is_active:
             self._logged += size
             self._used += self._growth * size
-            most = (self._measured or 0) + GROWTH_MAX * self._logged if self._is_counted else self._used
+            most = self._used
+            if self._is_counted:  # counting few keys is cheap, so count whenever the limit may be exceeded
+                most = (self._measured or 0) + GROWTH_MAX * self._logged
             if most > self._limits.maxmemory and not (self._scheduled or self.pending):
                 self._group.scheduler.call_later(DELAY_S, self._evict_now)
                 self._scheduled = True
@@ -232,7 +239,7 @@ class Eviction(ReplyReceiver):
     # -- evicting
 
     def _evict(self) -> None:
-        """Log the deletion of as many keys as exceed the limit, unless one is in flight."""
+        """Log the deletion of enough keys to get below the limit, unless a deletion is already in flight."""
         excess = self._used - self._limits.maxmemory
         if self.pending or excess <= 0 or not self._memory.measurements:
             return
@@ -241,7 +248,7 @@ class Eviction(ReplyReceiver):
         if self._group.driver.transferring:
             return  # the next leader continues
         if self._group.abort_hold is not None:
-            return  # a script changes the records of uses in another thread
+            return  # a script's thread is changing the access records
         victims = self._choose(excess)
         was_exhausted = self._exhausted
         self._exhausted = not victims

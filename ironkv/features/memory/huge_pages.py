@@ -28,9 +28,10 @@ MADV_COLLAPSE: Final = 25
 GROWTH_MIN: Final = 16 << 20
 """Minimum growth in bytes after which the memory is moved again."""
 STEP: Final = 8 * HUGE
-"""Bytes per system call, about 40 ms. A process that is killed ends only after its current call.
+"""Bytes per system call, which then takes about 40 ms.
 
-Until then, its connections stay open, and the other nodes take it for busy.
+A killed process ends only after its current system call. Until then its connections stay open, and the other
+nodes take it for busy. So a longer call would delay a failover.
 """
 RESIDENT_MIN: Final = 0.9
 """Minimum resident share of a range that is moved.

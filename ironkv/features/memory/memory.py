@@ -58,7 +58,8 @@ class NodeMemory(Feature):
         self.eviction = Eviction(group, self.counted, self.check)
         group.events.disk_changed.subscribe(self.renew_refusal)
         group.events.copying_entry.subscribe(_check_copies)
-        # The driver reports the event under its guard, and each new leader measures its memory.
+        # A new leader must measure its memory at once. The driver raises this event as guarded work, where an
+        # exception would end the process, so the check is contained.
         group.events.role_changed.subscribe(partial(group.scheduler.contain, self.check))
         server.live_settings.apply_and_watch(self._configure, *SETTINGS)
         cron.every(0.0, LazyFree(self.keyspace, group.scheduler).check)
@@ -74,7 +75,10 @@ class NodeMemory(Feature):
 
     def _configure(self) -> None:
         applied = self.group.events.applied
-        (applied.subscribe if self.settings.limits.maxmemory else applied.unsubscribe)(self.eviction.applied)
+        if self.settings.limits.maxmemory:
+            applied.subscribe(self.eviction.applied)
+        else:
+            applied.unsubscribe(self.eviction.applied)
         self.eviction.configure()
         self.check()
 

@@ -18,7 +18,8 @@ MARGIN_MIN: Final = 48 << 20
 MARGIN_SHARE: Final = 0.075
 """Margin by which writes may exceed `limits.maxmemory`: the larger of these bytes and of this share of it.
 
-It is three quarters of what docs/reference/guarantees.md promises. The rest is for errors of the estimates.
+The margin is three quarters of what docs/reference/guarantees.md promises. The rest is for errors of the
+estimates.
 """
 UNNOTICED_MIN: Final = 4 << 20
 """Bytes of writes after which a leader near its limit checks the memory again."""
@@ -37,7 +38,8 @@ class RoomForWrites:
         self._limit = self._base = 0
         """`limits.maxmemory`, and the bytes at which the margin begins.
 
-        These are more if the limit was set below the memory in use: Redis lets some writes pass then.
+        The margin normally begins at the limit. If the limit was set below the memory in use, it begins at
+        that memory instead, because Redis lets some writes pass in this case, too.
         """
         self._measurement = self._unmeasured = 0
         """Value of `CountedMemory.measurements` at the last call of `room`, and the bytes admitted since."""
@@ -54,7 +56,7 @@ class RoomForWrites:
         self._memory_full = limit > 0 and self._memory.bytes(share) > limit
 
     def room(self, admitted: int, *, evicts: bool) -> MemoryRoom:
-        """Return the room for writes, after writes of `admitted` bytes. It also does `check_memory`."""
+        """Return the room for writes, after writes of `admitted` bytes. This includes `check_memory`."""
         limit = self._settings.limits.maxmemory
         memory = self._memory
         machine = machine_memory.available_bytes(process_memory.unused)
@@ -63,12 +65,18 @@ class RoomForWrites:
             self._memory_full = False
             return MemoryRoom(machine_memory.UNLIMITED, machine, machine_memory.UNLIMITED, 0)
         margin = max(MARGIN_MIN, int(limit * MARGIN_SHARE))
-        self._unmeasured = admitted + (self._unmeasured if self._measurement == memory.measurements else 0)
+        if self._measurement != memory.measurements:
+            self._unmeasured = 0
+        self._unmeasured += admitted
         self._measurement = memory.measurements
         memory.notice_clears()
         # Only a measurement notices the writes that reuse free pages.
-        used = memory.bytes(URGENT if self._unmeasured > 4 * margin or admitted > margin // 4 * 3 else USUAL)
-        self._base = max(limit, used if limit != self._limit else min(used, self._base))
+        is_urgent = self._unmeasured > 4 * margin or admitted > margin // 4 * 3
+        used = memory.bytes(URGENT if is_urgent else USUAL)
+        if limit != self._limit:
+            self._base = max(limit, used)
+        else:  # under the same limit, the base only falls
+            self._base = max(limit, min(used, self._base))
         self._limit = limit
         self._memory_full = used > limit
         data = self._base + margin - used
@@ -79,8 +87,9 @@ class RoomForWrites:
     def room_for_import(self, *, is_frozen: bool, transient: int = 0) -> int:
         """Return the bytes that the keys of a move may add, which may be negative. Nothing is evicted for it.
 
-        Clients wait for frozen slots, so the last keys of these may also take half of the margin. The process
-        may hold `transient` bytes only until a snapshot ends.
+        Once the moving slots are frozen, their clients wait for the move to end. So the last keys may also
+        take half of the margin. `transient` bytes of the process do not count, because they are freed when
+        the snapshot in progress ends.
         """
         limit = self._settings.limits.maxmemory
         memory = self._memory
@@ -96,12 +105,16 @@ class RoomForWrites:
     def refusal(self, lacking: str | None, *, may_be_full: bool) -> NotAvailable | None:
         """Return the error for commands that add data, or None. `lacking` says why the disk is full.
 
-        Only the memory of a leader that cannot evict keys counts (`may_be_full`). A follower applies the log
-        whatever its own limit is.
+        Full memory is a reason only on a leader that cannot evict keys (`may_be_full`). A follower applies
+        the log whatever its own limit is.
         """
         if lacking is None:
             self._on_disk = None
         elif self._on_disk is None:
             refusal = f"MISCONF {lacking}. Commands that add data are refused until there is room"
             self._on_disk = NoRoom(refusal)
-        return self._on_disk or (OUT_OF_MEMORY if self._memory_full and may_be_full else None)
+        if self._on_disk is not None:
+            return self._on_disk
+        if self._memory_full and may_be_full:
+            return OUT_OF_MEMORY
+        return None

@@ -1,7 +1,9 @@
 """Scripts: runs EVAL and FCALL, and every other request that needs a draft of the state.
 
-A script runs once, on the node that answers, and the log holds only its effects. However long it runs, and
-even if it ends its process, it harms no other node.
+A *script call* is one execution of a script for a client. It happens on one node, and the log holds only its
+effects, never the script. So a script that runs for too long, or even crashes its process, harms no other
+node.
 
-Read `scripts` (the way of a request), `runner` (one run), `busy` (a run in a thread), then `crash_reports`.
+Read `scripts` (the path of a request), `runner` (one script call), `busy` (a call that has moved to a
+thread), then `crash_reports`.
 """

@@ -18,7 +18,7 @@ from ironkv.state.commands.table import Args, Command
 
 
 class BusyScript(Gate):
-    """Run in a thread. It is the gate in front of all clients until it ends."""
+    """Script call that runs in a thread, and the gate that holds back all clients until the call ends."""
 
     def __init__(self, command: Command, args: Args) -> None:
         self.command = command
@@ -28,9 +28,9 @@ class BusyScript(Gate):
         self.calls = CallStats()
         self.context: Context | None = None
         self.end: Abandoned | None = None
-        """Exception that ends the run at its next poll."""
+        """Exception that the next `poll` raises in the script's thread to end the call, or None."""
         self.refuses = False
-        """Whether the threshold has passed."""
+        """Whether `busy-reply-threshold` has passed, so that clients get BUSY instead of waiting."""
 
     def admit(self, client: Client, command: Command, args: Args) -> Verdict:
         if "allow_busy" in command.flags or command.name == "INFO":
@@ -39,7 +39,7 @@ class BusyScript(Gate):
 
     @property
     def is_function(self) -> bool:
-        """Whether FUNCTION KILL ends the run. If not, SCRIPT KILL does."""
+        """Whether FUNCTION KILL ends the call. Otherwise SCRIPT KILL ends it."""
         return self.command.name.startswith("F")
 
     @property
@@ -64,7 +64,7 @@ class BusyScript(Gate):
         return (perf_counter_ns() - self.began_ns) // 1_000_000
 
     def poll(self) -> None:
-        """Raise `end` if it is set."""
+        """Raise `end` if somebody has asked the call to end. The script's thread calls this regularly."""
         self.calls.compact()
         if self.end is not None:
             raise self.end

@@ -5,12 +5,12 @@ on SIGKILL. The pipe holds one write at a time, so the dying node waits in its s
 reporter has done its work. Otherwise an election, a service manager or the end of a container could come
 first.
 
-The reporter also ends a node whose script shows no sign of life for `HANG_S` although it uses the processor:
-it is in a C function of Lua, which nothing else can interrupt.
+The reporter also ends a node whose script uses the processor but has not polled for `HANG_S`. Such a script
+is stuck in one of Lua's C functions, which nothing else can interrupt.
 
-A report goes to the other members over their cluster ports. It also goes to a file in the data directory,
-in case no other node is up. `features.scripts.crash_reports` brings it into the log.
-docs/decisions/0024-crashed-scripts.md tells why.
+A report goes to the other members over their cluster ports. It also goes to a file in the data directory, in
+case no other node is up. `features.scripts.crash_reports` brings the report into the log. See
+docs/decisions/0024-crashed-scripts.md.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ log = logging.getLogger(__name__)
 HANG_S: Final = LEADER_LIMIT_S - 0.3
 """Maximum seconds in a C function. The other members must get the report before they elect a new leader."""
 HANG_CPU_S: Final = 0.5
-"""Minimum processor time in seconds that a hanging script has used. It excludes processes that only wait."""
+"""Processor seconds that a silent script must have used to count as hanging, and not merely as suspended."""
 CHECK_EVERY_S: Final = 0.1
 CONNECT_S: Final = 0.5
 """Maximum seconds for each step of the connection to another member."""
@@ -76,7 +76,8 @@ def start_reporter(data_dir: Path, node_id: str) -> ScriptActivity:
     node = os.getpid()
     reading, writing = os.pipe()
     if sys.platform == "linux":
-        # Without it the reporter only has to be faster than an election.
+        # If the pipe cannot be limited to one write, the dying node does not wait. The report then still
+        # arrives in time, provided that the reporter is faster than an election.
         with contextlib.suppress(OSError, AttributeError):
             fcntl.fcntl(writing, fcntl.F_SETFL, os.O_DIRECT)  # each write takes a page of its own
             fcntl.fcntl(writing, fcntl.F_SETPIPE_SZ, PIPE_BYTES)
@@ -104,7 +105,10 @@ class _Reporter:
         self._node = node
         self._pipe = pipe
         self._idle_since: tuple[RunningScript, float, float] | None = None
-        """Last sign of life of the run, when it was seen, and the thread's processor time then (seconds)."""
+        """Script's last recorded activity, when it was first seen, and the thread's processor time then.
+
+        Both times are in seconds.
+        """
 
     def run(self) -> None:
         """Wait for the end of the node, or for a script to hang."""
@@ -157,7 +161,8 @@ class _Reporter:
 
     def _kill(self) -> None:
         if self._node == 1 and sys.platform == "linux":
-            # The first process of a container ignores signals from within, but not the kernel's own.
+            # Process 1 of a container ignores signals from inside the container, even SIGKILL. So give it a
+            # CPU limit that it has already exceeded, and the kernel kills it.
             resource.prlimit(self._node, resource.RLIMIT_CPU, (1, 1))
         elif os.getppid() == self._node:
             os.kill(self._node, signal.SIGKILL)

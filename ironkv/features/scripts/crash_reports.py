@@ -1,4 +1,4 @@
-"""Crash reports: scripts that ended a process, until the log has them as refused.
+"""Crash reports: refuses a script that has crashed a node, and brings the report into the log.
 
 Reports come from the crash reporters of other members, and from this node's own file if it has crashed
 itself. This node refuses the script at once (`Keyspace.reported_scripts`). The leader logs the report,
@@ -44,7 +44,7 @@ class CrashReports(Feature):
         self.keyspace.reported_scripts.update(_load(self._file))
         self._described: ClusterAccess | None = None
         self._receiver = ReplyReceiver()
-        """Receiver that only counts the replies: `check` looks at the state, and tries again."""
+        """Receiver that ignores the replies. `check` submits a report again until the state has it."""
         self.group.events.script_crash.subscribe(self.receive)
         self.group.cron.every(STORAGE_INTERVAL_S, self.check)
 
@@ -69,7 +69,7 @@ class CrashReports(Feature):
             self.check()
 
     def check(self) -> None:
-        """Log the reports if this node leads, else send them to the leader. Forget logged ones."""
+        """Forget the reports that are in the log. Log the others, or send them to the leader."""
         keyspace = self.keyspace
         group = self.group
         self._describe_cluster()
@@ -82,7 +82,8 @@ class CrashReports(Feature):
                 self._saved = False
         elif group.leading:
             if not self._receiver.pending:
-                # A report is never refused, because the script would end the next node, too.
+                # Reports bypass admission. If one were refused for lack of room, the script could crash the
+                # next node, too.
                 for sha, report in [*keyspace.reported_scripts.items()][:REPORTS_MAX]:
                     request = [b"IRONKV", b"REFUSE-SCRIPT", sha, report]
                     group.submit(self._receiver, [request], cost_of_size(len(report)), 0)

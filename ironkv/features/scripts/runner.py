@@ -1,9 +1,12 @@
 """Runner: runs a script, a transaction with one, or a write whose cost only a draft can show.
 
-A run begins on the event loop, and most finish there within microseconds. After 10 ms the run is abandoned
-without effects and begins again in a thread. Meanwhile the node still takes part in the cluster, but it
-applies no commands and its clients wait (`busy`). All runs share one Lua state, so one runs at a time.
-https://redis.io/docs/latest/develop/interact/programmability/
+All three are a `ScriptCall`. A call begins on the event loop, and most calls finish there within
+microseconds. A longer one would delay heartbeats and cost the node its leadership. So after 10 ms the runner
+discards the call's work and starts it again in a thread. That is safe, because the call has changed only a
+draft.
+
+While the thread runs, the node still takes part in the cluster, but it applies no commands and its clients
+wait (`busy`). All calls share one Lua state, so only one runs at a time.
 """
 
 from __future__ import annotations
@@ -49,11 +52,11 @@ from ironkv.state.tables import encoding_limits
 
 
 class TakesLong(ScriptInterrupt):
-    """Signal that a run has used up its time on the event loop and must restart in a thread."""
+    """Signal that a script call has used up its time on the event loop and must restart in a thread."""
 
 
 class ScriptCall(NeedsState):
-    """Request of a client for the runner."""
+    """One execution of a script, or of another request that must run on a draft before it is logged."""
 
     __slots__ = ("_runner", "client", "command", "is_script", "shortage", "spared", "takes_long")
 
@@ -67,12 +70,18 @@ class ScriptCall(NeedsState):
         self.is_script = (
             command.runs_lua or command.runs_on_leader or command.publishes or type(original) is Transaction
         )
-        """Whether its effects are logged. Otherwise the run only tries it, and it is logged as it is."""
+        """Whether the log gets the call's effects.
+
+        Otherwise the call is only a trial that measures the request's cost, and the log gets the request.
+        """
         self.takes_long = False
-        """Whether it has taken too long on the event loop before, and so must run in a thread."""
+        """Whether an earlier attempt has taken too long on the event loop, so that it needs a thread."""
         self.shortage: Shortage | None = None
         self.spared: set[bytes] | None = None
-        """Keys that it has watched. No eviction that goes ahead of it may take them, or those it names."""
+        """Keys that the transaction has watched.
+
+        An eviction that makes room for the call must spare these keys, and those that the request names.
+        """
 
     def may_run(self) -> bool:
         return self._runner.is_free
@@ -87,7 +96,7 @@ class ScriptCall(NeedsState):
 
 
 class ScriptResult(Prepared):
-    """Result of a run. Its client and its observers learn of it once the effects are committed."""
+    """Result of a script call. Nobody sees it before the effects are committed (`Runner.deliver`)."""
 
     __slots__ = ("_runner", "call", "context", "ns", "value")
 
@@ -104,7 +113,7 @@ class ScriptResult(Prepared):
         self._runner = runner
         self.call = call
         self.value = value
-        """Reply of the script; `Later.NEXT_ENTRY` if it has lacked memory."""
+        """Reply of the script; `Later.NEXT_ENTRY` if it ran out of memory and must run again."""
         self.context = context
         self.ns = ns
         self.reply_bytes = 0 if type(value) is int else size_of(value)
@@ -149,35 +158,39 @@ class Runner:
         self.clock_ns: Callable[[], int] = perf_counter_ns
         """Clock that measures how long a script holds the event loop, in nanoseconds."""
         self._slice_ends_ns = 0
-        """Time at which the current run on the event loop must end."""
+        """Time of `clock_ns` at which the current call must leave the event loop."""
         self.budget = Budget(server.group)
-        """Budget of the runs in batches. If they shared that of the reads, either could starve."""
+        """Time budget of the calls in batches. Reads have their own, so that neither starves the other."""
         self.running: BusyScript | None = None
-        """Current run in a thread, or None."""
+        """Call that is running in the thread, or None."""
         self._queued_reads = ReadTimer(server.group)
-        """Time of the reads of the transaction in the thread."""
+        """Time that the transaction in the thread has spent on reads."""
         self.context: Context | None = None
-        """Context of the current run, on the event loop or in a thread."""
+        """Context of the current call, on the event loop or in a thread."""
         self.audited: Event[[Client, Command, Args, int, object]] = Event()
-        """A script has called an audited or denied command in a database. Last comes its error, or None."""
+        """A script has called an audited or denied command: (client, command, request, database, error).
+
+        The error is None if the command has succeeded.
+        """
         self._command_stats = CallStats()
-        """Calls by scripts on the event loop that the statistics lack. They are added once for a batch."""
-        server.group.cron.every(1.0, self._command_stats.publish)  # those of batches that have failed
+        """Commands of scripts on the event loop that INFO does not count yet. They are added per batch."""
+        # A batch that fails never reaches `deliver`.
+        server.group.cron.every(1.0, self._command_stats.publish)
 
     @property
     def is_free(self) -> bool:
-        """Whether a run of a batch may begin now."""
+        """Whether a script call of a batch may begin now."""
         return self.running is None and not self.budget.is_spent
 
     @property
     def is_overdue(self) -> bool:
-        """Whether the run on the event loop has used up its time there."""
+        """Whether the call on the event loop has used up its time there."""
         return self.clock_ns() > self._slice_ends_ns
 
     # -- on a draft
 
     def prepare(self, call: ScriptCall, draft: Draft, database: int) -> Outcome:
-        """Run a request of a batch on the event loop."""
+        """Run a call of a batch on the event loop. Return its outcome, or why it must run later."""
         if call.shortage is None:
             self._admission.before_run()
         else:
@@ -198,14 +211,16 @@ class Runner:
         return Later.IN_THREAD
 
     def outcome_of(self, result: ScriptResult) -> Outcome:
-        """Return what replaces a run in its batch, and charge the batch with its memory."""
+        """Return what replaces a call in its batch, and charge the batch with its memory."""
         if result.value is Later.NEXT_ENTRY:
             return Later.NEXT_ENTRY
         if result.encoded and result.context.meter is not None:
             self._admission.after_run(result.context.meter.memory)
         if result.context.has_logged_message:  # subscribers on the followers wait for the commit
             self._group.driver.core.announce_next_commit()
-        return result if result.is_void or result.call.is_script else result.call.original
+        if result.is_void or result.call.is_script:
+            return result
+        return result.call.original  # the trial has shown that the request fits, so it is logged as it is
 
     def run_in_thread(
         self, call: ScriptCall, draft: Draft, database: int, done: Callable[[ScriptResult], None]
@@ -222,7 +237,7 @@ class Runner:
         def work() -> ScriptResult:
             try:
                 return self._result(call, db, draft.now_ms, context)
-            except BaseException as error:  # the node applies nothing until the run reports its end
+            except BaseException as error:  # always return a result: the node applies nothing until then
                 return ScriptResult(self, call, internal_error(call.command.lower_name, error), context, None)
 
         def refuse() -> None:
@@ -243,11 +258,11 @@ class Runner:
         scheduler.run_in_thread(work, finished)
 
     def cancel(self, reply: CommandError | NotAvailable) -> None:
-        """End the run in the thread, if there is one, and discard its effects."""
+        """End the call in the thread, if there is one, and discard its effects."""
         if self.running is not None:
             self.running.end = Abandoned(reply)
 
-    # -- a run
+    # -- one script call
 
     def run_on_loop(self, call: ScriptCall, db: Database, now_ms: int, charged: Budget) -> ScriptResult:
         """Run a request on the event loop. Raises TakesLong and ExpiryNotLogged."""
@@ -266,7 +281,7 @@ class Runner:
             charged.spend(self.clock_ns() - began_ns)
 
     def _poll_slice(self) -> None:
-        """Raise TakesLong if the run has used up its time on the event loop."""
+        """Raise TakesLong if the call has used up its time on the event loop."""
         if self.is_overdue:
             raise TakesLong
 
@@ -293,7 +308,8 @@ class Runner:
         began = perf_counter_ns()
         original = call.original
         encoded = None
-        if (sharding := db.keyspace.sharding) is not None:  # a new leader's gate may not have known a freeze
+        # A new leader may have admitted the request before it applied the freeze of the slot.
+        if (sharding := db.keyspace.sharding) is not None:
             refusal = slot_fence.refusal(
                 sharding, original.write if isinstance(original, Transaction) else original
             )
@@ -325,7 +341,7 @@ class Runner:
         return ScriptResult(self, call, value, context, encoded, perf_counter_ns() - began)
 
     def deliver(self, result: ScriptResult) -> Reply:
-        """Return the reply of a run after its effects are committed.
+        """Return the reply of a script call after its effects are committed.
 
         Also record its statistics, show its commands to MONITOR and publish its messages.
         """
@@ -347,9 +363,10 @@ class Runner:
         if context.audited:
             is_discarded = result.is_void and isinstance(reply, ReplyError)
             for command, args, database, failure in context.audited.values():
-                self.audited(
-                    call.client, command, args, database, failure or (reply if is_discarded else None)
-                )
+                outcome: object = failure
+                if failure is None and is_discarded:  # the command succeeded, but its effect was dropped
+                    outcome = reply
+                self.audited(call.client, command, args, database, outcome)
         for database, args in context.shown or ():
             self._monitors.show_script(database, args)
         if type(call.command) is CachedRead:
@@ -379,8 +396,9 @@ class Runner:
         read = partial(self._server.reads.call_limited, client, command, handler)
         return self._group.scheduler.run_on_loop(read)
 
-    # A read in the thread blocks no heartbeat, but all clients wait for it, and only the event loop's thread
-    # receives the signal that could end it. So a leader lets the event loop run the long ones.
+    # A read in the script's thread delays no heartbeat, but all clients wait for it. A timer signal can end a
+    # read that takes too long, and only the event loop's thread receives signals. So on a leader, the
+    # script's thread hands long reads to the event loop.
 
     def long_read(self, client: Client, command: Command, handler: Callable[[], Reply]) -> Reply:
         reads = self._server.reads
@@ -413,14 +431,14 @@ def _refusal(call: ScriptCall, error: ReplyError) -> ReplyError:
 
 
 def _run_command(context: Context, command: Command, db: Database, args: Args, now_ms: int) -> Reply:
-    """Return the reply to a script or a write. The writes before an error stay, as in Redis."""
+    """Run a script or a write, and return its reply. As in Redis, the writes before an error remain."""
     try:
         if command.runs_lua or command.runs_on_leader:
             return command.handler(db, args, now_ms, context)
         if command.publishes:
             return context.publish(db.index, args)
         return carry_out_write(context, command, db, args, now_ms)
-    except CommandError as error:  # any other exception voids the run
+    except CommandError as error:  # any other exception discards all effects of the call
         return error.with_traceback(None)
 
 

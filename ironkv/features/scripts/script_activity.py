@@ -36,9 +36,9 @@ class RunningScript(NamedTuple):
 
     sha: bytes
     activity: int
-    """Number that changes with every sign of life."""
+    """Counter that increases whenever a script starts or polls. If it stands still, the script may hang."""
     in_command: bool
-    """Whether one of IronKV's own handlers runs."""
+    """Whether the script is inside `redis.call`. A command may take long without polling."""
     thread: int
     """Kernel's id of the script's thread."""
     identity: int
@@ -68,7 +68,7 @@ class ScriptActivity:
         self._words = memoryview(memory)[:SHA_AT].cast("Q")
         self._threads = threading.local()
         self._ids, self._sha = (0, 0), b""
-        """Thread and script that the memory names. Comparing them costs less than writing them again."""
+        """Thread ids and SHA-1 last written to the memory. Comparing costs less than writing again."""
 
     # -- the node writes
 
@@ -91,7 +91,7 @@ class ScriptActivity:
         self.memory[STATE] = IDLE
 
     def alive(self) -> None:
-        """Note that the script reacts: the instruction hook calls this at least every few milliseconds."""
+        """Record that the script makes progress. The instruction hook calls this every few milliseconds."""
         self._words[ACTIVITY] += 1
 
     def describe_cluster(self, description: ClusterAccess) -> None:

@@ -1,4 +1,4 @@
-"""Scripts: the way of EVAL and FCALL through the server, and the commands that concern a running script.
+"""Scripts: the path of EVAL and FCALL through the server, and the commands that concern a running script.
 
 A script that may write is admitted like any write. It joins a batch as a `ScriptCall`, and the leader runs it
 on a draft when that batch is prepared. A read-only script runs at once, on the state of any node.
@@ -77,7 +77,7 @@ class Scripts(Feature):
 
     @property
     def running(self) -> BusyScript | None:
-        """The run in a thread, or None."""
+        """Script call that is running in the thread, or None."""
         return self.runner.running
 
     @property
@@ -92,12 +92,14 @@ class Scripts(Feature):
     # -- steps
 
     def _run_writing(self, client: Client, command: Command, args: Args) -> bool:
-        """Run EVAL, EVALSHA or FCALL. One that is declared read-only needs no entry."""
+        """Run EVAL, EVALSHA or FCALL. A script with the flag `no-writes` runs as a read if it can."""
         if not client.pending and needs_no_log(self.keyspace, command, args) and self.group.has_lease():
             client.is_current = True
             return self._run_read_only(client, command, args)
         if client.pending:
-            window = client.state(Window) or (client.enter(Window()) if client.pending >= FIRST else None)
+            window = client.state(Window)
+            if window is None and client.pending >= FIRST:
+                window = client.enter(Window())
             if window is not None and not window.admits():
                 return False
         return self.server.writes.run(client, command, args)
@@ -112,14 +114,16 @@ class Scripts(Feature):
         return True
 
     def read(self, client: Client, command: Command, original: Args | Transaction) -> None:
-        """Answer a read-only script, or a transaction with one. The client must be owed no reply.
+        """Answer a read-only script, or a transaction with one.
 
-        The state must be current for it, and on a follower its time must be logged.
+        The caller ensures that the client is owed no earlier reply, and that the state is current. On a
+        follower, the log must also have every expiry up to the time of the read (`replication.ticks`).
         """
         call = self.on_draft(client, command, original)
         keyspace = self.keyspace
         index = client.db_index
-        if type(original) is Transaction:  # its replies need room, which a follower has not measured yet
+        # Its replies need memory, and a follower has no recent measurement of that.
+        if type(original) is Transaction:
             self.server.admission.before_run()
         try:
             result = self.runner.run_on_loop(
@@ -149,7 +153,7 @@ class Scripts(Feature):
 
     @serves("SCRIPT|KILL", "FUNCTION|KILL")
     def kill(self, client: Client, args: Args) -> Reply:
-        """End the run in the thread, if it has not written yet."""
+        """End the script call in the thread, if it has not written yet."""
         running = self.running
         kind = args[0].upper().decode()
         if running is None or running.end is not None:
@@ -165,7 +169,7 @@ class Scripts(Feature):
 
     @serves("FUNCTION|STATS")
     def function_stats(self, client: Client, args: Args) -> Reply:
-        """Describe the functions and the running script of this node. That script does not delay this."""
+        """Describe the functions and the running script of this node. It answers even while one runs."""
         busy = self.running
         libraries = self.keyspace.libraries
         shown: Reply = None
@@ -178,8 +182,8 @@ class Scripts(Feature):
     def script_debug(self, client: Client, args: Args) -> Reply:
         """SCRIPT DEBUG (YES | SYNC | NO): only NO is supported, because a debugger would stop the whole node.
 
-        redis-cli ignores the refusal and sends the script, for what its user takes for a dry run. So the
-        client runs no scripts from then on, until SCRIPT DEBUG NO or RESET.
+        redis-cli ignores the refusal and sends the script, and its user expects a dry run. The script would
+        change real data. So this client may run no scripts until SCRIPT DEBUG NO or RESET.
         """
         if args[2].upper() == b"NO":
             client.leave(WantsDebugger)
@@ -195,5 +199,5 @@ class Scripts(Feature):
 
 
 def _reply_to_read(result: ScriptResult) -> Reply:
-    """Return the reply of a read-only run. Only the replies of a transaction can make it lack memory."""
+    """Return the reply of a read-only call. It lacks memory only if a transaction has large replies."""
     return CommandError(_NO_ROOM) if result.value is Later.NEXT_ENTRY else result.reply(None)

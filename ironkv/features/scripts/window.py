@@ -1,8 +1,10 @@
 """Window: limits how many scripts of a pipeline are in batches at once, by the size of their replies.
 
-A script in a batch runs whether or not its client reads, and the size of its reply is unknown before. So a
-pipeline begins with few scripts, and goes on with more as long as their replies are small. Between two
-rounds, the client must have read most of its replies.
+A script in a batch runs whether or not its client reads the replies, and nobody knows in advance how large
+its reply will be. Without a limit, a pipeline of short requests could fill the memory with replies.
+
+So a pipeline is admitted in *rounds*. The first round has few scripts, and each further round is larger as
+long as the replies are small. Between two rounds, the client must have read most of its replies.
 """
 
 from __future__ import annotations
@@ -13,12 +15,13 @@ from ironkv.server.client import PENDING_MAX
 from ironkv.server.states import State
 
 FIRST: Final = 16
-"""Number of owed replies behind which a script may always join a batch, unless the client has a window."""
+"""Size of the first round. A client gets a window once it is owed this many replies."""
 GROWTH: Final = 16
+"""Maximum factor by which a round is larger than the one before."""
 WINDOW_BYTES: Final = 8 << 20
 """Bytes of replies at which a round should end."""
 NOTED_BYTES: Final = WINDOW_BYTES // PENDING_MAX
-"""Bytes up to which a reply cannot narrow a window."""
+"""Size in bytes up to which replies are ignored: even the longest pipeline of them fits into a round."""
 
 
 class Window(State):
@@ -36,12 +39,18 @@ class Window(State):
         """Number of replies like the largest of this round that fit into `WINDOW_BYTES`."""
 
     def admits(self) -> bool:
-        """Count a script behind owed replies. With False the round ends: the client must wait for them."""
+        """Count one more script of the pipeline.
+
+        Return False if the round is full. The client must then wait for the replies that it is owed.
+        """
         if self._left is None:
             self._left = self._size = max(1, min(GROWTH * self._size, self._fitting))
             self._fitting = PENDING_MAX
-        self._left = self._left - 1 if self._left else None
-        return self._left is not None
+        if self._left == 0:
+            self._left = None
+            return False
+        self._left -= 1
+        return True
 
     def note(self, reply_bytes: int) -> None:
         """Narrow the window for a reply of more than `NOTED_BYTES`."""

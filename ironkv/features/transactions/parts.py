@@ -1,4 +1,4 @@
-"""Parts of a transaction that change nothing. They are not logged, and the client's node answers them."""
+"""Parts of a transaction that do not change the state. Only the client's node runs them, without the log."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ LONG_READ_WORDS: Final = 1_000
 
 
 class Refusal(Unlogged):
-    """Command that does not run."""
+    """Command that EXEC refuses, for example for a lack of permission. Its reply is the error."""
 
     __slots__ = ("_error",)
 
@@ -49,7 +49,10 @@ class LocalCommand(Unlogged):
         self._command = command
         self._args = args
         self._reply: tuple[Reply] | None = None
-        """Its reply. It must not run twice when a read makes the transaction begin again."""
+        """The reply, once the command has run.
+
+        A read that meets an expired key restarts the transaction, and this command must not run twice.
+        """
         if command.name == "SSUBSCRIBE":  # Redis allows SUBSCRIBE here, but not SSUBSCRIBE
             self._reply = (CommandError("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client"),)
 
@@ -61,7 +64,8 @@ class LocalCommand(Unlogged):
         if self._command.any_node or self._command.name == "UNWATCH":
             before = self._client.db_index
             reply = self.answer(db, 0)
-            if self._command.name == "SELECT":  # it runs again, because the log may refuse the transaction
+            # Undo SELECT for now: the transaction may still fail. It runs again after the commit.
+            if self._command.name == "SELECT":
                 self._client.db_index = before
                 self._reply = None
             return reply
@@ -83,7 +87,10 @@ class LocalCommand(Unlogged):
 
 
 class Read(Unlogged):
-    """Read. `meter` adds up the work and the replies of all reads of its transaction."""
+    """Read command in a transaction.
+
+    `meter` adds up the work and the replies of all reads of its transaction.
+    """
 
     __slots__ = ("_client", "_meter", "_server", "args", "command")
 
@@ -102,7 +109,8 @@ class Read(Unlogged):
         command = self.command
         reads = self._server.reads
         sharding = db.keyspace.sharding
-        # The reply to any other read is short, or a part of the data.
+        # Only these reads can build a large reply. The reply of any other read is short, or refers to stored
+        # data without copying it.
         is_metered = len(self.args) >= command.estimated_from or command.runs_lua
         work_ns = 0
         try:

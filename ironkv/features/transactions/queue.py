@@ -30,12 +30,15 @@ class TransactionQueue(Gate):
     def __init__(self, enqueue: Step, checked_by: Gate | None = None) -> None:
         self._enqueue = enqueue
         self.checked_by = checked_by
-        """Guard that its client had at MULTI. While it stays the same, it has allowed every command."""
+        """The client's ACL guard at MULTI.
+
+        If the client still has this guard at EXEC, no permission has changed, and EXEC need not check again.
+        """
         self.commands: list[tuple[Command, Args]] = []
         self.bytes = 0
         self.routes: set[Route] = set()
         self.has_script = False
-        """Whether a part of it runs only once, on the leader."""
+        """Whether a queued command, such as EVAL, must run on the leader and be logged as its effects."""
         self.changes_users = False
         self.flawed = False
         """Whether a request was refused, so that EXEC must refuse the transaction."""

@@ -1,8 +1,8 @@
 """Transactions: queues the requests after MULTI, and logs them as one item at EXEC.
 
-Reads and commands of this node are answered when the item is applied, on the node that has the client. A
-transaction without writes is not logged at all; it is a single read. docs/decisions/0006-transactions.md
-explains why WATCH is exact.
+The log holds only the writes. The client's node runs the reads and local commands between them while it
+applies the item. A transaction without writes is not logged at all; it is a single read.
+docs/decisions/0006-transactions.md explains why WATCH misses no change.
 """
 
 from __future__ import annotations
@@ -42,7 +42,10 @@ from ironkv.state.machine.items import Transaction
 QUEUED: Final = Status(b"QUEUED")
 
 LONG_TRANSACTION: Final = 1 << 20
-"""Bytes of a transaction from which its length is judged before the arguments of its writes are checked."""
+"""Size in bytes above which EXEC first checks that a transaction is not too long.
+
+Checking the arguments of its writes would already block the event loop for a long time.
+"""
 
 
 class Transactions(Feature):
@@ -103,7 +106,8 @@ class Transactions(Feature):
     ) -> ReplyError | None:
         """Queue a request that was queued on an earlier connection, or return why it cannot be queued.
 
-        A lack of room or of leadership is no reason, because it may pass before EXEC, which checks both.
+        Unlike a new request, it is not refused because the memory is full or this node does not lead. Either
+        may change before EXEC, which checks both.
         """
         if (tracked := client.state(TrackedClient)) is not None:
             command = tracked.in_transaction(command, args)
@@ -122,7 +126,7 @@ class Transactions(Feature):
             if self._admission.no_room is not None:
                 no_room = self._admission.refusal_for_room(command)
                 if no_room is not None and (self.group.leading or no_room is OUT_OF_MEMORY):
-                    return no_room  # else the leader's disk counts
+                    return no_room  # a follower's full disk is no reason: the leader checks its own
         queue.add(command, args)
         if queue.bytes > self.settings.limits.client_query_buffer_limit:
             queue.commands.clear()
@@ -135,11 +139,12 @@ class Transactions(Feature):
         elif (queue := client.state(TransactionQueue)) is not None:
             queue.flawed |= not _is_of_proxy(args)
         elif args[0].upper() == b"MULTI" and len(args) == 1 and not _is_refusal_of_redis(client, error):
-            # The client may have sent the commands of the transaction already. They would run one by one.
+            # The client may already have sent the commands of the transaction. Without MULTI they would run
+            # one by one, so close the connection.
             client.close_after_replies()
 
     def queue_of(self, commands: list[tuple[Command, Args]]) -> TransactionQueue:
-        """Return the queue of a transaction again, which has passed all checks before."""
+        """Rebuild the queue of a transaction whose commands have already passed all checks."""
         queue = TransactionQueue(self._enqueue)
         for command, args in commands:
             queue.add(command, args)
@@ -227,8 +232,10 @@ class Transactions(Feature):
         group = self.group
         index = client.db_index
         item = Transaction(self._parts(client, queue), queue.commands)
-        # The entry of a session must hold the replies that only this node can compute, as those of a script.
-        # An empty transaction goes the same way, on which nothing is logged without an effect.
+        # For a client in a session, the entry must contain all replies, so that another leader can repeat
+        # them. Only this node can compute the replies of reads and local commands, so such a transaction runs
+        # on a draft, like a script. So does an empty transaction, because a script call without effects is
+        # not logged.
         is_script = queue.has_script
         if client.recorder is not None:
             is_script |= not item.parts or any(isinstance(part, Unlogged) for part in item.parts)
@@ -240,7 +247,8 @@ class Transactions(Feature):
         watched: set[bytes] = set()
         if (watching := client.state(Watching)) is not None:
             watched = {name for _, name in watching.watch.keys}
-            # This asks the rows of other clients' commands. If one raises, the client still has the watch.
+            # `may_touch` parses other clients' commands, and may raise an exception. So it comes before
+            # `hand_over`, while the client still owns the watch.
             is_contended = may_touch(group.proposals.unresolved(), watched)
             item.queued = None
             decision = partial(self._decide, watching.hand_over(client), item)
@@ -249,16 +257,18 @@ class Transactions(Feature):
                     client.reply(refusal)
                     return
                 decision = None
-        if cost is None:
-            call = self._scripts.on_draft(
-                client, self._command_for(client, queue) if is_script else self._exec_command, item
-            )
+        if cost is None:  # it runs on a draft first: as a script, or as a trial that shows its cost
+            if is_script:
+                command = self._command_for(client, queue)
+                charge = FREE
+            else:
+                command = self._exec_command
+                charge = self._admission.cost_of_trial
+            call = self._scripts.on_draft(client, command, item)
             call.spared = watched
             call.is_script = is_script
             owner = self._receiver(client, queue)
-            group.submit_item(
-                owner, call, FREE if is_script else self._admission.cost_of_trial, index, decision
-            )
+            group.submit_item(owner, call, charge, index, decision)
         else:
             owner = self._receiver(client, queue)
             group.submit_item(owner, item, cost, index, decision)
@@ -270,7 +280,10 @@ class Transactions(Feature):
             self._admission.close_if_full()
 
     def _receiver(self, client: Client, queue: TransactionQueue) -> ReplyReceiver:
-        """Return the receiver of a later reply to EXEC. Suspend the client if its state may change."""
+        """Return the receiver for the reply to EXEC.
+
+        If the transaction may change the connection state, suspend the client until the reply is there.
+        """
         if not _changes_connection_state(queue):
             return client
         if queue.changes_users:
@@ -389,7 +402,10 @@ class Transactions(Feature):
 
 
 def _is_of_proxy(args: Args) -> bool:
-    """Return whether a proxy sends this request by itself amid a transaction. Its client sees no refusal."""
+    """Return whether a proxy has inserted this request between MULTI and EXEC.
+
+    Its refusal must not abort the transaction, because the application has not sent it.
+    """
     try:
         command = find(args)
     except CommandError:
@@ -404,7 +420,7 @@ def _is_refusal_of_redis(client: Client, error: ReplyError) -> bool:
 
 
 def _changes_connection_state(queue: TransactionQueue) -> bool:
-    """Return whether a transaction may change how later requests are handled, so that these must wait."""
+    """Return whether a transaction may change the connection state, on which later requests depend."""
     return LOCAL in queue.routes or queue.changes_users
 
 

@@ -15,7 +15,7 @@ from ironkv.state.slots import slot_of
 from ironkv.state.types.field_expiry import NEVER, ExpiringHash
 
 KEY_BYTES: Final = 300
-"""Memory for a watched key, beside its name."""
+"""Bytes of memory for each watched key, in addition to the key's name."""
 
 
 class Watch:
@@ -29,7 +29,10 @@ class Watch:
         self.memory = 0
         """Approximate bytes for its keys."""
         self.fields_expire_at_ms = NEVER
-        """Earliest deadline of a field that was alive at WATCH. Its event comes only with a later purge."""
+        """Earliest deadline of a hash field that was alive at WATCH.
+
+        EXEC must compare it with the time, because no change is reported until the expired field is purged.
+        """
         self.dirty = False
         """True if a key has changed, or may have. EXEC must not run the transaction."""
 
@@ -70,10 +73,11 @@ class WatchedKeys:
             self._listeners.remove(self._on_event)
 
     def invalidate(self, is_lost: Callable[[bytes], bool]) -> None:
-        """Mark the watches of keys as changed whose changes this node will not see."""
+        """Mark the keys for which `is_lost` returns True as changed: this node will miss their changes."""
         for (_, name), watching in self._by_key.items():
-            for watch in watching if is_lost(name) else ():
-                watch.dirty = True
+            if is_lost(name):
+                for watch in watching:
+                    watch.dirty = True
 
     def _invalidate_all(self) -> None:
         """Mark all watches as changed: a node that no longer leads may miss changes."""
@@ -136,7 +140,10 @@ class Watching(State):
         return self.watch.memory
 
     def hand_over(self, client: Client) -> Watch:
-        """End the state, but not the watch. The caller must pass it to `WatchedKeys.forget`."""
+        """Detach the watch from its client, but keep it recording changes.
+
+        The caller must pass it to `WatchedKeys.forget` later.
+        """
         watch = self.watch
         self.watch = Watch()
         client.leave(Watching)

@@ -1,8 +1,12 @@
-"""Bulk execution: applies a run of the same command on one collection, or of SET and MSET, at once.
+"""Bulks: applies consecutive calls of the same write command in one step.
 
-Many clients fill one queue or one set, and so do pipelines. A run costs one lookup of the key and one change
-of the collection. Replies, state and number of changes are the same as one by one. Calls run one by one where
-that is hard to ensure: a list that may have to become a quicklist, or an option among the arguments.
+A *bulk* is a sequence of calls in an entry with the same command, and either the same collection or, for SET
+and MSET, any keys. Bulks are common, because many clients fill one queue or one set, and so do pipelines. A
+bulk costs one lookup of the key and one change of the collection.
+
+The replies, the state and the number of changes must be the same as if the calls ran one by one. Where that
+is hard to ensure, they do run one by one: for a list that may have to become a quicklist, or with an option
+among the arguments.
 
 Each handler here has a measured gain. Nanoseconds to apply one call in a batch of 200, one by one and in
 bulk:
@@ -10,8 +14,8 @@ bulk:
     LPUSH 2,200 → 280    RPOP  2,700 → 350      SADD  1,600 → 620      HSET 1,800 → 820
     ZADD  3,200 → 2,300  SET   490 → 300        SETEX 2,100 → 1,100    MSET of 10 keys 4,900 → 3,800
 
-The division of a batch into runs is not part of the semantics, and differs between nodes. On the leader,
-deferred replies stand between the writes, and on followers they do not.
+Nothing may depend on how a batch is divided into bulks, because that differs between nodes: the leader has
+deferred replies between the writes, and followers do not.
 """
 
 from __future__ import annotations
@@ -36,9 +40,9 @@ from ironkv.state.slots import BRACE, slot_of
 from ironkv.state.types.sets import Set
 
 BULK_MIN: Final = 4
-"""Minimum calls of a run. Shorter runs gain nothing."""
+"""Minimum number of calls in a bulk. Shorter bulks gain nothing."""
 PAIRS: Final = ()
-"""Marks a command that takes pairs of keys and values, in place of the numbers of words."""
+"""Value of `BulkCommand.sizes` for a command that takes any number of pairs of keys and values."""
 NAME: Final = itemgetter(0)
 WORDS_MAX: Final = 65
 """Maximum words of a call with pairs. A larger call is applied and timed on its own."""
@@ -48,20 +52,20 @@ BulkHandler: TypeAlias = Callable[[Database, list[Args]], list[Reply]]
 
 
 class BulkCommand(NamedTuple):
-    """How the runs of one command are applied."""
+    """How the bulks of one command are applied."""
 
     handler: BulkHandler
     sizes: tuple[int, ...]
     """Possible numbers of words, or `PAIRS`."""
     any_key: bool = False
-    """Whether the calls of a run may have different keys."""
+    """Whether the calls of a bulk may have different keys."""
 
 
 def split_into_bulks(items: list[Any]) -> Iterator[tuple[list[Any], BulkHandler | None]]:
     """Yield a batch's items in order, divided into (items, their bulk handler).
 
     The handler is None for items that must be applied one by one. A batch whose first command has no bulk
-    handler is not searched for runs.
+    handler is not searched for bulks.
     """
     if items and type(items[0]) is int:
         yield items[:1], None
@@ -94,9 +98,9 @@ def split_into_bulks(items: list[Any]) -> Iterator[tuple[list[Any], BulkHandler 
 
 
 def _is_one_bulk(items: list[Any]) -> bool:
-    """Return whether the whole batch is one run of a command whose calls may have different keys.
+    """Return whether the whole batch is one bulk of a command whose calls may have different keys.
 
-    Most batches of a busy store are. The search for the end of each run is then unnecessary.
+    That is true of most batches under heavy load, and this test is faster than the search for each end.
     """
     first = items[0]
     if len(items) < BULK_MIN or not BULK_HANDLERS[first[0]].any_key:
@@ -112,7 +116,7 @@ def _is_one_bulk(items: list[Any]) -> bool:
 
 
 def _end_of_bulk(items: list[Any], at: int) -> int:
-    """Return the end of the run that begins at `at`: calls with the same command, key and number of words."""
+    """Return the end of the bulk that begins at `at`: calls with the same command, key and length."""
     first = items[at]
     if first[0] not in BULK_HANDLERS:
         return at + 1
@@ -132,7 +136,7 @@ def _end_of_bulk(items: list[Any], at: int) -> int:
 
 
 def _end_of_pairs(items: list[Any], at: int) -> int:
-    """Return the end of a run of calls with few pairs, of any keys."""
+    """Return the end of a bulk of MSET calls. Their keys may differ, but none may exceed `WORDS_MAX`."""
     name = items[at][0]
     for end in range(at, len(items)):
         item = items[end]
@@ -164,7 +168,11 @@ def _set_each(db: Database, calls: list[Args]) -> list[Reply]:
     accesses = db.accesses
     if accesses is not None and accesses.skips_bulk(len(calls), others=db.keyspace.for_others):
         accesses = None
-    uses, now_ms = (None, 0) if accesses is None else (accesses.direct(), accesses.now_ms)
+    uses = None
+    now_ms = 0
+    if accesses is not None:
+        uses = accesses.direct()
+        now_ms = accesses.now_ms
     none_expires = not db.expiry_index.parts
     for _, key, value in calls:
         slot = slot_of(key) if BRACE in key else crc_hqx(key, 0) & 0x3FFF

@@ -57,12 +57,12 @@ class _Records:
         """Number of slots, from `_slot` on, that may lack records because this node was busy."""
 
     def skips_bulk(self, count: int, *, others: bool = False) -> bool:
-        """Return whether a run of `count` commands records no uses.
+        """Return whether a bulk of `count` commands records no uses.
 
-        On a busy node every other run does not, because a record costs as much as the command itself. A key
-        in use has another chance soon. The choice is random, so no client's runs are always skipped.
+        On a busy node every other bulk does not, because a record costs as much as the command itself. A key
+        in use has another chance soon. The choice is random, so no client's bulks are always skipped.
 
-        `others` means that the log has brought the run from another node. This node does not know the reads
+        `others` means that the log has brought the bulk from another node. This node does not know the reads
         there, so a busy one records none of these writes.
         """
         self._in_runs += count

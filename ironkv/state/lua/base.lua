@@ -1,5 +1,5 @@
 -- Lua's own functions as scripts see them. Most are C functions. The others replace unsafe ones. With those, a script
--- could change what other scripts use, or catch the end of its run. It could also work for long inside C, where no hook
+-- could change what other scripts use, or catch the error that ends it. It could also work for long inside C, where no hook
 -- runs.
 
 local S = ...
@@ -134,7 +134,7 @@ function globals.next(...)
   return checked("next", pcall(next, ...))
 end
 
--- -- errors: a script must not catch the end of its run
+-- -- errors: a script must not catch the error that ends it
 
 local function outcome(ok, ...)
   if ok then return true, ... end

@@ -305,7 +305,7 @@ local function option(name, place, given, least, most)
   error(format("bad argument #%d to '%s' (%s)", place, name, problem), 0)
 end
 
-local shared = {} -- in Redis, these settings last until the restart; here, for one run
+local shared = {} -- in Redis, these settings last until the restart; here, for one script call
 
 local function module(config)
   reset(config)

@@ -1,10 +1,11 @@
 """Interpreter: runs scripts and library functions in one Lua state.
 
-An exception of the caller ends a run at any instruction, and the run may be repeated from the start. The
-changes of a run to the Lua state are undone, except for a library's local variables.
+An exception of the `Caller` ends a script at any instruction, and the script may then be started again.
+Whatever a script has changed in the Lua state is undone before the next one, except for a library's local
+variables.
 
 Python functions are only reachable as upvalues of the sandbox. They must not raise exceptions, because a
-script could catch them. Instead they store the exception in `_problem`, and Lua ends the run.
+script could catch them. Instead they store the exception in `_problem`, and Lua ends the script.
 """
 
 from __future__ import annotations
@@ -31,11 +32,11 @@ from ironkv.state.lua.conversion import ToLua, error_of, read_written, room_for,
 log = logging.getLogger(__name__)
 
 ARGUMENT_BYTES: Final = 64 << 20
-"""Maximum bytes of the keys and arguments of a run, for which Lua must have memory."""
+"""Maximum bytes of the keys and arguments of a script call, for which Lua must have memory."""
 SCRIPT_BYTES: Final = 4 << 20
 """Maximum bytes of a script or library. The caller checks it."""
 MEMORY_BYTES: Final = 512 << 20
-"""Memory of the Lua state in bytes, garbage included, above which a run cannot continue."""
+"""Memory of the Lua state in bytes, garbage included, above which a script cannot continue."""
 MEMORY_MIN: Final = 24 << 20
 """Lowest limit that `Interpreter.fit_into` sets in place of `MEMORY_BYTES`."""
 SPARE_BYTES: Final = 128 << 20
@@ -47,7 +48,7 @@ VALUE_BYTES: Final = 80
 CACHED: Final = 2_000
 """Maximum number of scripts, and of libraries, that stay compiled."""
 LOG_LINES: Final = 1_000
-"""Maximum number of log lines of one run."""
+"""Maximum number of log lines of one script call."""
 SHORT: Final = 64
 """Maximum number of keys and arguments that are passed one by one, which is faster than two tables."""
 PIECE: Final = 4_096
@@ -78,16 +79,16 @@ _returned_call = re.compile(rb"\breturn\s+[\w.:]+\s*\(.{0,100}")
 
 
 class Caller(Protocol):
-    """The node's side of a run."""
+    """What a running script needs of the node."""
 
     def call(self, args: list[bytes]) -> Reply:
-        """Run one command. A CommandError becomes the script's error. Any other exception ends the run."""
+        """Run one command. A CommandError becomes the script's error. Other exceptions end the script."""
 
     def may(self, args: list[bytes]) -> bool | None:
         """Return whether the user may run a command, or None if the command does not exist."""
 
     def poll(self) -> None:
-        """Check whether the run may continue. An exception ends it.
+        """Check whether the script may continue. An exception ends it.
 
         This is called about every millisecond, also while a long text is compiled.
         """
@@ -98,11 +99,11 @@ class Interpreter:
 
     def __init__(self, version: str) -> None:
         self._caller: Any = None
-        """Caller of the current run, else None."""
+        """Caller of the running script, else None."""
         self._problem: BaseException | None = None
-        """The exception that ended the run, which the script must not see."""
+        """The exception that ended the script. Lua code must not see it."""
         self._source, self._chunk = b"", b""
-        """Text of the current run, and its name in Lua."""
+        """Text of the running script, and its name in Lua."""
         self._failed = b""
         """Name of the last command that failed."""
         self._proto = 2
@@ -112,7 +113,7 @@ class Interpreter:
         self._libraries: dict[bytes, dict[bytes, Any]] = {}
         """Functions of loaded libraries, by digest and name."""
         self._limit = MEMORY_BYTES
-        """Present limit in bytes. If runs leave more than half of it behind, the state drops all scripts."""
+        """Present limit in bytes. If more than half stays in use, all compiled scripts are dropped."""
         self._lua = lua51.LuaRuntime(
             encoding=None,
             source_encoding="latin-1",
@@ -130,9 +131,9 @@ class Interpreter:
         self._to_lua = ToLua(self._table, self._sandbox[b"keyed"]).value
 
     def fit_into(self, free: int) -> None:
-        """Limit the memory of the next runs, because the process can get only `free` further bytes.
+        """Limit the memory of the next scripts, because the process can get only `free` further bytes.
 
-        No run may be in progress. Half of the bytes are left for lupa and for the allocator.
+        No script may be running. Half of the bytes are left for lupa and for the allocator.
         """
         limit = max(MEMORY_MIN, min(MEMORY_BYTES, (self._used() + free) // 2))
         if limit != self._limit:
@@ -256,7 +257,7 @@ class Interpreter:
     def _enter(self, function: Any, args: tuple[Any, ...]) -> Any:
         try:
             return function(*args)
-        except lua51.LuaError:  # the hook ended the run while sandbox code was running
+        except lua51.LuaError:  # the hook ended the script while sandbox code was running
             if self._problem is None and self._used() < self._limit // 2:
                 raise
             return b"", _STOPPED
@@ -271,10 +272,10 @@ class Interpreter:
             self._caller = caller
 
     def _tidy(self) -> None:
-        """Write the log lines of a finished run, and collect garbage if there is much."""
-        self._caller = None  # nothing is left that it could end
+        """Write the log lines of a finished script, and collect garbage if there is much."""
+        self._caller = None  # the script is over, so the hook must not poll any more
         if self._problem is not None:
-            self._log.clear()  # the run may be repeated
+            self._log.clear()  # the script may start again, and would log them twice
         for level, text in self._log:
             log.log(level, "script: %s", text.decode("utf-8", "backslashreplace"))
         self._log.clear()
@@ -395,7 +396,7 @@ class Interpreter:
             return _ABORTED
 
     def _poll(self) -> bool:
-        """Return whether the run must end."""
+        """Return whether the script must end."""
         try:
             if self._caller is not None:
                 self._caller.poll()
@@ -472,7 +473,13 @@ def _bits(name: bytes, *numbers: float) -> int | bytes:
 
 def _integer_bytes(number: float, size: int, is_little: bool) -> bytes:
     """Return the lowest bytes of C's 64-bit integer. Bytes above its 64 bits are 0."""
-    whole = int(number) if -(2**63) <= number < 2**64 else 0 if number > 0 else 2**63  # as on x86
+    # C leaves the conversion of other numbers undefined. These are the results on x86.
+    if -(2**63) <= number < 2**64:
+        whole = int(number)
+    elif number > 0:
+        whole = 0
+    else:
+        whole = 2**63
     data = (whole % 2**64).to_bytes(max(size, 8), "little")[:size]
     return data if is_little else data[::-1]
 

@@ -1,4 +1,4 @@
--- Limits of a run: time, memory, and how the host ends it.
+-- Limits of a script call: time, memory, and how the host ends it.
 --
 -- Lua calls `look` every `step` instructions, and `look` polls the host every millisecond. No hook can interrupt a
 -- single instruction or a C function. The most expensive ones (`a .. b`, `a < b`, `text + 1`) take time in proportion
@@ -22,7 +22,7 @@ local WORK_KB = 1024 * 1024
 local STOP = "script stopped" -- the error that scripts cannot catch
 local OUT_OF_MEMORY = "not enough memory"
 
-local stopped = false -- whether the run must end
+local stopped = false -- whether the script must end
 local step, armed = STEP, STEP -- instructions between two looks: as they should be, and as the hook is set
 local looks, next_poll = 0, 0
 local used_kb, largest_kb, allowance_kb = 0, 0, 0
@@ -150,7 +150,7 @@ function S.stopped() return stopped end
 
 local changed, has_changed = {}, false
 
--- Call `restore(argument)` before the next run, because a setting lasts for one run.
+-- Call `restore(argument)` before the next script call, because a setting lasts for one call.
 function S.undo(restore, argument)
   changed[argument], has_changed = restore, true
 end

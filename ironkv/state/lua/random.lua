@@ -33,7 +33,7 @@ function numbers.random(...)
   return floor(share * (most - least + 1)) + least
 end
 
--- A seed that a script sets is valid for this run only. Otherwise the random tokens of the next script would be
+-- A seed that a script sets is valid for this call only. Otherwise the random tokens of the next script would be
 -- predictable.
 local function seed_at_random() seed(S.host.seed()) end
 

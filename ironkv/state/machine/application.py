@@ -1,7 +1,7 @@
 """Application: the one set of rules by which the items of an entry change a keyspace.
 
 The leader, the followers, the replay after a restart and the offline tools use it through `StateMachine`. The
-leader also uses it on a draft, for the writes in front of a run (`replication.preparation`).
+leader also uses it on a draft, for the writes in front of a script call (`replication.preparation`).
 
 A result depends only on the keyspace and on the entry, never on the settings of a node.
 """

@@ -206,17 +206,17 @@ class KnownReply(Deferred):
 
 
 class Prepared(Effects):
-    """Result of a run on a draft: its effects. A subclass has its reply."""
+    """Result of a script call on a draft: its effects. A subclass has its reply."""
 
     __slots__ = ("encoded", "is_void", "reply_bytes")
 
     def __init__(self, encoded: bytes | None) -> None:
-        """Create the result. `encoded` is None if the run was aborted."""
+        """Create the result. `encoded` is None if the call was aborted."""
         self._effects = ()
         self.encoded = encoded or b""
         """The effects as an item of the log; empty without any."""
         self.is_void = encoded is None
-        """Whether the run was aborted. The draft may then hold changes that no replica will get."""
+        """Whether the call was aborted. The draft may then hold changes that no replica will get."""
         self.reply_bytes = 0
         """Approximate size of its reply, which stays in memory until the entry is applied."""
 
@@ -242,7 +242,7 @@ class Prepared(Effects):
 
 
 class Later(Enum):
-    """Reason why a run has no result yet. Its draft must not be used any more."""
+    """Reason why a script call has no result yet. Its draft must not be used any more."""
 
     NEXT_ENTRY = "next entry"
     """It must begin again in a later batch."""
@@ -251,7 +251,7 @@ class Later(Enum):
 
 
 Outcome: TypeAlias = Prepared | Args | Transaction | Later
-"""Result of a run. A write or a transaction was only tried, and is logged like any other."""
+"""Result of a script call. A write or a transaction was only a trial, and is logged like any other."""
 
 
 class NeedsState(Item):

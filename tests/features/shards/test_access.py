@@ -1,4 +1,4 @@
-"""Who may change the users, functions and encoding limits of all shards."""
+"""Permissions for changing the state that all shards share: users, functions and encoding limits."""
 
 from __future__ import annotations
 

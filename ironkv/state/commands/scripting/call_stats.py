@@ -20,7 +20,7 @@ class _Total:
 
 
 class CallStats:
-    """Calls that the node's statistics lack. One thread at a time may use them.
+    """Command calls that INFO does not count yet. Only one thread at a time may use an instance.
 
     A call only appends to lists. Adding up many records together costs much less for each of them.
     """

@@ -63,9 +63,9 @@ def apply_effects(db: Database, item: list[Any], now_ms: int) -> Reply:
             continue
         command = command_named(each[0])
         try:
-            (handler_of(each) if command is None or command.subcommands else command.handler)(
-                db, each, now_ms
-            )
+            # This repeats the first case of `handler_of`, to save a call for each effect.
+            handler = handler_of(each) if command is None or command.subcommands else command.handler
+            handler(db, each, now_ms)
         except (Fault, MemoryError, RecursionError):
             raise
         except Exception as error:

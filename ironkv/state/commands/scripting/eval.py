@@ -59,8 +59,9 @@ class Script(NamedTuple):
 def cached_by_text(parse: Callable[[*Given], T]) -> Callable[[*Given], T]:
     """Keep the results of a function whose last argument is the text of a script or a library.
 
-    The cache holds texts that the state has refused or dropped, too. So it begins anew after `KNOWN_BYTES`:
-    `KNOWN_SCRIPTS` of the longest texts would take gigabytes. Only a miss runs Python code.
+    The cache also holds texts that the state has refused or dropped, so the state's limits do not bound it,
+    and `KNOWN_SCRIPTS` of the longest texts would take gigabytes. So the cache is cleared whenever
+    `KNOWN_BYTES` have been added. A hit stays inside `lru_cache`, and runs no Python code.
     """
     added = 0
 

@@ -89,7 +89,7 @@ class _LibraryLoad(NoCommands):
         self._deadline = monotonic() + LOADING_S
 
     def poll(self) -> None:
-        """Raise CommandError if the code takes too long, or another exception that ends the run."""
+        """Raise CommandError if the code takes too long, or another exception that ends the script call."""
         super().poll()
         if monotonic() > self._deadline:
             raise CommandError("ERR Error registering functions: ERR FUNCTION LOAD timeout")

@@ -46,7 +46,10 @@ LONG_READ_NS: Final = 10_000_000
 """Estimated work of a read above which it runs where a leader can end it (`ScriptEnv.long_read`)."""
 SMALL_BYTES: Final = 4_096
 MEMORY_PER_BYTE: Final = 100
-"""Effects of up to `SMALL_BYTES` are first charged with this bound of their memory, which needs no loop."""
+"""Upper bound of the memory that one byte of effects may add.
+
+Effects of up to `SMALL_BYTES` are charged with this bound if it fits, which saves estimating each command.
+"""
 
 POLL_S: Final = 0.001
 """Seconds from one `Context.poll` to the next. The interpreter also polls, while Lua runs."""
@@ -57,11 +60,11 @@ Item: TypeAlias = Any
 
 
 class ScriptInterrupt(BaseException):
-    """Ends a run from outside. It is a BaseException, so that no handler takes it for an error."""
+    """Ends a script call from outside. As a BaseException, it passes the handlers' `except Exception`."""
 
 
 class Abandoned(ScriptInterrupt):
-    """Ends a run and discards its effects. `reply` is the reply to the client."""
+    """Ends a script call and discards its effects. `reply` is the reply to the client."""
 
     def __init__(self, reply: CommandError | NotAvailable) -> None:
         super().__init__(str(reply))
@@ -126,13 +129,13 @@ class ScriptEnv(Protocol):
 
 
 class Context(Struct):
-    """Context of a run: its permissions and limits, and its effects, messages and counts."""
+    """Context of a script call: its permissions and limits, and its effects, messages and counts."""
 
     activity: ActivityRecorder = NO_ACTIVITY
     calls: CallStats = field(default_factory=CallStats)
-    """Calls of this run and maybe of others, for INFO."""
+    """Statistics of the commands that the script calls, for INFO. Several script calls may share them."""
     poll: Callable[[], None] = lambda: None
-    """Called every few milliseconds of a run. It raises an exception to end the run."""
+    """Called every few milliseconds while the script runs. It raises an exception to end the script."""
     polls_at_s: float = 0.0
     """Time of the next poll, by `perf_counter`."""
     has_polled: bool = False
@@ -142,13 +145,13 @@ class Context(Struct):
     no_room: NotAvailable | None = None
     """Error for commands that add data while the memory or the disk is full, else None."""
     meter: WriteMeter | None = None
-    """Costs of the writes so far. None for a run without limits."""
+    """Costs of the writes so far. None if no limits apply."""
     before_long_write: Callable[[], None] = lambda: None
     """Called before a write that is estimated above `LONG_WRITE_NS`. It may raise `ScriptInterrupt`."""
     is_script: bool = True
     """Whether `EFFECTS_BYTES` applies. Other writes are bounded by the limits of requests."""
     env: ScriptEnv | None = None
-    """None for a run without a node."""
+    """Access to the node; None if the script runs without one, as in tests."""
     client: Any = None
     """Connection that has sent the script, for `env`."""
     shown: list[tuple[int, Args]] | None = None
@@ -161,7 +164,7 @@ class Context(Struct):
     measured: int = 0
     """Number of the first effects that `check_size` has seen."""
     size: int = 0
-    """Estimated bytes of these in the log, and of `messages`."""
+    """Estimated bytes of the `measured` effects in the log, and of `messages`."""
     database: int = -1
     """Index of the database of the last effect."""
     logs_messages: bool = False
@@ -205,7 +208,7 @@ class Context(Struct):
     def check_size(self) -> None:
         """Raise Abandoned if the effects are too large.
 
-        A run checks this once in `POLL_S`. Within that time, it cannot copy much.
+        This is called only once per `POLL_S`, because a script cannot produce much data in that time.
         """
         new = self.effects[self.measured :]
         self.measured = len(self.effects)
@@ -232,7 +235,8 @@ class Context(Struct):
         """
         if not self.effects:
             return b""
-        # Only such a run can have copied much.
+        # A script that ends before its first poll cannot have produced large effects, so it gets a cheaper
+        # check.
         is_large = self.has_polled or not self.is_script or perf_counter() > self.polls_at_s
         if is_large:
             self.check_size()
@@ -268,13 +272,13 @@ class NoCommands:
         raise AssertionError("there is no redis.acl_check_cmd")
 
     def poll(self) -> None:
-        """Raise an exception if the run must end."""
+        """Raise an exception if the script must end."""
         self._context.activity.alive()
         self._context.poll()
 
 
 class ScriptCommands:
-    """Commands of one run. Implements `state.lua.interpreter.Caller`."""
+    """Executor of the commands that one script calls. Implements `state.lua.interpreter.Caller`."""
 
     __slots__ = ("_context", "_is_checked", "_may_add", "_memory", "_read_only", "_stats", "db", "now_ms")
 
@@ -296,13 +300,13 @@ class ScriptCommands:
         """Whether `_admit` must see every command."""
 
     def poll(self) -> None:
-        """Raise an exception if the run must end."""
+        """Raise an exception if the script must end."""
         self._context.activity.alive()
         self._context.poll()
 
     @runs_reads
     def call(self, args: Args) -> Reply:
-        """Run a command and return its reply. Raises CommandError, or an exception that ends the run.
+        """Run a command and return its reply. Raises CommandError, or an exception that ends the script.
 
         Scripts mostly consist of such calls, so the common case needs few calls of functions.
         """
@@ -318,12 +322,10 @@ class ScriptCommands:
             ):
                 command = None  # a rejected command does not count as a call
                 command = self._admit(args, began)
+                if command.route is READ:
+                    return self._read(command, args)
                 if command.route is not WRITE:
-                    return (
-                        self._read(command, args)
-                        if command.route is READ
-                        else self._answer_local(command, args)
-                    )
+                    return self._answer_local(command, args)
                 if command.audited:
                     return self._write_audited(command, args)
             if command.route is READ:
@@ -359,8 +361,10 @@ class ScriptCommands:
         if command is not None and not command.minimum <= len(args) <= command.maximum:
             raise CommandError("Wrong number of args for redis.acl_check_cmd()")
         permissions = self._context.permissions
-        if command is None or permissions is None:
-            return None if command is None else True
+        if command is None:
+            return None
+        if permissions is None:
+            return True
         try:
             return permissions.denial(command, args) is None
         except (CommandError, IndexError):
@@ -414,7 +418,8 @@ class ScriptCommands:
         try:
             if command.is_checked:
                 command.verify(args, self.db.keyspace)
-            args[0], self._may_add = command.wire_name, True
+            args[0] = command.wire_name
+            self._may_add = True
             reply = carry_out_write(self._context, command, self.db, args, self.now_ms)
         except CommandError as error:
             self._context.audit(command, args, self.db.index, error)
@@ -450,7 +455,7 @@ def carry_out_write(context: Context, command: Command, db: Database, args: Args
     """Run a write on a draft, and record it unless it changed nothing.
 
     Raises CommandError if the command has failed without a change. After any other exception the draft may
-    hold changes that the effects lack, so the caller must discard the whole run.
+    hold changes that the effects lack, so the caller must discard the whole script call.
     """
     draft = db.keyspace
     if draft.migration is not None:
@@ -548,7 +553,7 @@ def _select(commands: ScriptCommands, args: Args) -> Reply:
 
 
 def _time(commands: ScriptCommands, args: Args) -> Reply:
-    """Return the time of the run, which is constant during the run."""
+    """Reply to TIME with the entry's timestamp, which does not advance while the script runs."""
     seconds, milliseconds = divmod(commands.now_ms, 1000)
     return [b"%d" % seconds, b"%d" % (milliseconds * 1000)]
 
