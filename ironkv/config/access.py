@@ -3,8 +3,8 @@
 An administrator of any shard can change the users of all shards, and slots move between them. So a cluster is
 only as closed as its most open shard, and `ironkv shards add` demands equal access settings.
 
-Every setting is one, unless this module names it. So a setting that is added later cannot be forgotten: at
-worst, it is compared without need.
+Every setting counts as an access setting unless this module lists it as an exception. So a setting that is
+added later cannot be forgotten: at worst, it is compared without need.
 """
 
 from __future__ import annotations

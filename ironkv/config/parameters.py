@@ -59,7 +59,9 @@ class Setting(Parameter):
         self.immutable = immutable
 
     def shown(self, value: Any) -> str:
-        return ("yes" if value else "no") if isinstance(value, bool) else str(value)
+        if isinstance(value, bool):
+            return "yes" if value else "no"
+        return str(value)
 
     def changes(self, text: str, settings: Settings) -> dict[str, object]:
         """Return the settings to change, with their new values. Raises InvalidParameter."""

@@ -82,7 +82,10 @@ _DATABASE_POLICY: Final = r"([0-9]|1[0-5]) +((allkeys|volatile)-(lru|lrm|lfu|ran
 
 
 def _accepted(current: str, previous: str) -> tuple[str, ...]:
-    """Return the values of a secret that are valid. The previous one counts only beside a current one."""
+    """Return the values of a secret that are valid.
+
+    The previous one is ignored if there is no current one.
+    """
     return tuple(dict.fromkeys(filter(None, (current, previous)))) if current else ()
 
 

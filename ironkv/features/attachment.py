@@ -1,11 +1,12 @@
-"""IRONKV ATTACH: makes a connection from `ironkv proxy` the same client at whichever node it is made.
+"""IRONKV ATTACH: lets a client of `ironkv proxy` keep its identity when the proxy moves it to another node.
 
 The proxy gives each of its clients a secret token. The client's id is derived from the token, so CLIENT ID
 stays the same through a failover, and CLIENT UNBLOCK or a REDIRECT of invalidations still finds the client.
 
-A watch moves with the client. WATCH answers it `+OK term index expires_at_ms`: up to that entry the keys are
-unchanged, and none expires before that time (0: never). At the next leader, the proxy repeats the WATCH and
-passes these numbers to IRONKV WATCHED-SINCE, which searches the later entries for the keys.
+A watch moves with the client. An attached client's WATCH gets the reply `+OK term index expires_at_ms`: the
+keys are unchanged up to that entry, and none expires before that time (0: never). At the next leader, the
+proxy repeats the WATCH and passes these numbers to IRONKV WATCHED-SINCE, which searches the later entries for
+the keys.
 
 A proxy sends these commands within IRONKV RESTORE (`restoration`). One of version 0.3 sends them in a plain
 pipeline, with MULTI and the queued commands at its end. The node closes such a connection when it refuses the
@@ -36,11 +37,14 @@ from ironkv.state.commands.arguments import integer
 from ironkv.state.commands.table import Args, Command
 
 FIRST_ID: Final = 1 << 52
-"""Lowest id of an attached client. No counter reaches it, and a float still holds twice as much exactly."""
+"""Lowest id of an attached client.
+
+Ordinary ids never get this high, and all attached ids are still exact as doubles.
+"""
 SEARCHED_BYTES: Final = 1 << 20
-"""Maximum bytes of entries to search for watched keys. Among more, the keys count as changed."""
+"""Maximum bytes of entries to search for watched keys. If there are more, the keys count as changed."""
 WATCHED_MAX: Final = 256
-"""Number of keys above which a watch does not move. Each reply to WATCH needs a look at all of them."""
+"""Number of keys above which a watch does not move. Each reply to WATCH must examine all of them."""
 
 
 class Attached(State):
@@ -152,8 +156,13 @@ class Attachment(Feature):
 
 
 def _tell_blocked(client: Client) -> None:
-    """Tell the proxy that its client only waits, so that the loss of this leader does not count for it."""
+    """Tell the proxy that its client's command is blocked.
+
+    A command that only waits cannot be what crashes a leader. So if this leader is lost, the proxy does not
+    count that against the request (`ironkv.repetition`).
+    """
     attached = client.state(Attached)
     if attached is not None and attached.hears_blocked:
         client.push(BLOCKED_NOTICE)
-        client.push_own()  # behind the reply, the proxy would take the notice for that of the next request
+        # Send the notice now. If it came after the reply, the proxy would attribute it to the next request.
+        client.push_own()

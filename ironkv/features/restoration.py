@@ -50,7 +50,10 @@ class Restoring(State):
     def __init__(self, args: Args, parser: Exact) -> None:
         self.args = args
         self.parser = parser
-        """Not the fast parser, which allocates what a header announces: the client may not be logged in."""
+        """Parser of the pieces.
+
+        The fast parser would allocate whatever size a header announces, and the client may not be logged in.
+        """
         self.next_piece = 2
         """Position of the first argument that is not parsed yet."""
         self.requests: deque[Args] = deque()
@@ -88,7 +91,7 @@ class Restoration(Feature):
             return False
         restoring = client.state(Restoring)
         if restoring is None or restoring.args is not args:
-            if client.state(TransactionQueue) is not None:  # its commands would pass by the rate limits
+            if client.state(TransactionQueue) is not None:  # its commands would bypass the rate limits
                 client.refuse(command, args, CommandError(NOT_INSIDE))
                 return True
             limits = self.settings.limits
@@ -161,14 +164,15 @@ class Restoration(Feature):
 
     def _set_up(self, client: Client, restoring: Restoring, command: Command, args: Args) -> bool:
         """Run a request that is not queued. Return False if the client is suspended. Raises ReplyError."""
-        verdict = _obstacle(client, command, args)
+        verdict = _ask_other_gates(client, command, args)
         if isinstance(verdict, Gate):
             client.suspend(verdict)
             return False
         if len(args) >= command.estimated_from and self.server.loop.waits_for_budget(client):
             return False
         if command.name == "CLIENT|CACHING":
-            # The proxy sends this in case the client has. A client that may not send it has not.
+            # The proxy sends CLIENT CACHING in case the client had sent it. If the user may not send it, the
+            # client cannot have, so a refusal is no error.
             if verdict is None and _refusal_of_guard(client, command, args) is None:
                 self._call(client, command, args)
             return True
@@ -240,7 +244,7 @@ class Restoration(Feature):
             return True
         if command.not_queued:
             raise CommandError(_INVALID)
-        verdict = _refusal_of_guard(client, command, args) or _obstacle(client, command, args)
+        verdict = _refusal_of_guard(client, command, args) or _ask_other_gates(client, command, args)
         if isinstance(verdict, Gate):
             client.suspend(verdict)
             return False
@@ -267,7 +271,7 @@ def _refusal_of_guard(client: Client, command: Command, args: Args) -> CommandEr
     return None if isinstance(verdict, Command) else verdict
 
 
-def _obstacle(client: Client, command: Command, args: Args) -> ReplyError | Gate | None:
+def _ask_other_gates(client: Client, command: Command, args: Args) -> ReplyError | Gate | None:
     """Ask the gates other than the guard. Return an error, the gate at which to wait, or None to go on."""
     for gate in client.gates:
         if type(gate) is Guard:

@@ -1,7 +1,7 @@
 """Busy signal: what a node does while its event loop is blocked.
 
 `replication.peers.probes.CpuTimer` interrupts the loop's thread about ten times a second of processor time.
-The node then tells its peers that it lives, and a leader ends the reads that have held it for too long.
+The node then sends its peers a busy heartbeat, and a leader ends any read that has blocked it for too long.
 """
 
 from __future__ import annotations
@@ -59,7 +59,11 @@ class BusySignal:
             interrupt(frame, TakesLong)  # the script begins again in its thread
 
     def _on_read(self, frame: FrameType, reader: FrameType, elapsed_s: float) -> None:
-        """Count the time of a read outside of a script. Each such reader has these two arguments."""
+        """Count the time of a read outside of a script.
+
+        `reader` is the frame that runs the read. Every such function has the arguments `client` and
+        `command`.
+        """
         timer = self._reads.timer
         timer.count(reader.f_locals["client"].id, reader.f_locals["command"], elapsed_s)
         self._reads.budget.hold()

@@ -116,7 +116,8 @@ class Features:
         self.scripts = scripts = Scripts(server, activity, authorizer, pubsub, self.monitors)
         self.crash_reports = CrashReports(server, activity)
         self.transactions = transactions = Transactions(server, authorizer, scripts)
-        # It comes before Blocking, so that a run is interrupted before its blocked command gets an error.
+        # This comes before Blocking, so that a request group is interrupted before its blocked command gets
+        # an error.
         self.sessions = SessionManager(server)
         self.session_commands = SessionCommands(server, self.sessions)
         self.blocking = Blocking(server, authorizer, self.client_memory)

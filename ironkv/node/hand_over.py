@@ -24,7 +24,7 @@ REDIRECT_S: Final = 0.1
 
 
 async def hand_over(group: Group, features: Features) -> None:
-    """Hand over. The node accepts no new clients any more."""
+    """Transfer leadership and answer the requests in flight. The client ports must already be closed."""
     features.priority.leave()
     group.end_hold(group.redirects.not_leader())
     driver = group.driver

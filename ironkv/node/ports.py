@@ -178,7 +178,7 @@ class NodePorts:
 
     def _on_hangup(self) -> None:
         if self._settings.uses_tls:
-            self.certificates.error = ""  # so that the log answers each signal
+            self.certificates.error = ""  # so that each signal logs its result, even a repeated error
             self.certificates.try_reload()
 
     def _report(self) -> Fields:

@@ -21,7 +21,7 @@ FRAME_BYTES: Final = 256 << 10
 """Bytes at which a frame is closed. A larger message is cut into pieces of this size."""
 
 
-class ChannelTransport(Protocol):
+class FrameTransport(Protocol):
     """What the channel needs of the connections between nodes."""
 
     feature_levels: dict[str, int]
@@ -34,7 +34,7 @@ class ChannelTransport(Protocol):
 class Channel:
     """Messages that wait for each node, and incomplete ones that came from it."""
 
-    def __init__(self, transport: ChannelTransport, wake: Callable[[], None], me: str) -> None:
+    def __init__(self, transport: FrameTransport, wake: Callable[[], None], me: str) -> None:
         """Create a channel. Messages to the node `me` come back to its own handlers."""
         self._me = me
         self._transport = transport

@@ -34,7 +34,7 @@ _PWRITE: Final = 1
 _TIME: Final = Struct("<qq")
 """struct timespec: seconds, nanoseconds."""
 WAIT_MS: Final = 2
-"""Maximum time in ms that `has_ended` waits. It ends sooner on a disk that is worth the wait."""
+"""Maximum time in ms that `has_ended` waits. A fast disk finishes a write well within it."""
 _SIGNAL: Final = 1
 """IOCB_FLAG_RESFD: signal the eventfd."""
 

@@ -69,7 +69,7 @@ class DataDirectory:
         self.incarnation = secrets.randbits(62)
         """Incarnation: random number drawn when the directory is created.
 
-        A node that lost it gets another.
+        A new directory has a new one.
         """
         try:
             found = json.loads(file.read_bytes())
@@ -129,8 +129,9 @@ def _warn_if_readable(path: Path) -> None:
 def locked(path: Path, *, make: bool) -> list[int]:
     """Lock a data directory against other processes until `release`.
 
-    Raises BlockingIOError if it is in use, or OSError. It locks LOCK, which `make` creates, and the directory
-    itself. LOCK can be deleted while it is locked, and a copy of the directory may lack it.
+    Raises BlockingIOError if it is in use, or OSError. This locks both the file LOCK, which is created if
+    `make` is set, and the directory itself. The file alone is not enough: somebody may delete it while it is
+    locked, and a copy of the directory may lack it.
     """
     held: list[int] = []
     try:

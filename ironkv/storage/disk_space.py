@@ -151,7 +151,8 @@ class DiskSpace:
         """Return why no data can be added now, or None.
 
         `used` is the bytes of pages in use, journal and snapshots together. `refusing` says whether data is
-        rejected at present. It then takes a little more space to accept data again.
+        rejected at present. In that case a little more free space is required, so that the node does not
+        switch back and forth.
         """
         if self._quota and used >= (self._quota / AGAIN if refusing else self._quota):
             return f"the quota of {_mib(self._quota)} is used up"

@@ -41,7 +41,8 @@ def sync_directory(path: Path) -> None:
 def sync_own_name(directory: Path) -> None:
     """Make the name of a directory durable, which this process may have created. Raises OSError.
 
-    It has created nothing in a parent that it cannot change, such as that of a mount point in a container.
+    A parent that this process cannot write to is skipped, because the process cannot have created the
+    directory there. An example is the parent of a mount point in a container.
     """
     parent = directory.absolute().parent
     if os.access(parent, os.W_OK, effective_ids=True):

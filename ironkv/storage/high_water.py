@@ -38,7 +38,9 @@ class HighWaterMark:
             if self._fd < 0:
                 self._fd = os.open(self.path, os.O_WRONLY | os.O_CREAT, 0o600)
             os.pwrite(self._fd, codec.encode_wal(identity, number), 0)
-        except OSError:  # such as a full disk: the write is durable all the same, and an older mark is true
+        # For example a full disk. The journal's write is durable anyway, and an older mark is still a valid
+        # lower bound.
+        except OSError:
             pass
 
     def close(self) -> None:

@@ -75,8 +75,8 @@ def _damage(file: Path) -> str:
 def _of_metas(file: Path) -> str:
     """Return what is wrong with the two meta pages of a file, or an empty string.
 
-    They describe the file in turn. If the number of one were damaged, LMDB would use the older one, and the
-    newest transaction would be lost unnoticed.
+    LMDB writes the two pages alternately, and uses the one with the higher transaction number. If that number
+    were damaged, LMDB would use the older page, and the newest transaction would be lost unnoticed.
     """
     with file.open("rb") as opened:
         head = opened.read(HEADER + _META.size)

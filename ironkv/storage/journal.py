@@ -60,7 +60,7 @@ _BASE = b"base"
 _WAL = b"wal"
 WAL_FILE: Final = "wal"
 TRIM_ALONG: Final = 64
-"""Old entries removed with each write, without a commit of their own, in addition to the number written."""
+"""Number of trimmed entries that a write removes in its own transaction, beyond as many as it adds."""
 TRIM_ALONE: Final = 1_000
 """Old entries removed in one separate transaction while there are no writes: about a millisecond."""
 RECORD_BYTES: Final = 32
@@ -70,7 +70,7 @@ HARD_BYTES: Final = 256
 HINT_EVERY: Final = 32
 """Writes between two updates of the commit hint. Each update dirties one more page, for a mere hint."""
 LOST_WRITES_MAX: Final = 1 << 32
-"""Numbers that are skipped after a loss, so that nothing that remains of the lost writes looks newer."""
+"""Write numbers that are skipped after a loss, so that no remnant of a lost write looks newer."""
 AFTER_A_LOSS: Final = (
     "This node may have lost acknowledged writes and its vote. Nothing was changed. While the other nodes "
     "are up and healthy, move its data directory away and start it empty: it fetches everything from them. "
@@ -97,7 +97,8 @@ class Journal:
         """With `write_ahead`, small writes go to the write-ahead log. Its records are always read.
 
         With `accept_loss`, a journal that has lost its last writes opens with what is left, and sets `loss`.
-        So does one that has lost everything, because without `hard` it cannot pass for complete.
+        A journal that has lost everything always opens: it has no `hard`, so no caller can mistake it for a
+        complete one.
         """
         self.path = path
         self._readonly = readonly
@@ -132,7 +133,7 @@ class Journal:
         self._promise: tuple[int, str | None, bool] | None = None
         self._hint_age = 0
         self._early_hint: int | None = None
-        """Commit index that was stored with the promise, until a higher one is stored."""
+        """Commit index that was stored with the last change of term or vote; None once a higher one is."""
         self._unwritten: tuple[bytes, int, list[bytes], int] = b"", 0, [], 0
         """Hard state, first index, records and new crc of the write to the write-ahead log in progress."""
         self._started, self._starting = 0.0, 0
@@ -198,7 +199,7 @@ class Journal:
             raise Fault(f"{self.loss}. {AFTER_A_LOSS}")
 
     def _give_up_wal(self) -> None:
-        """Let the next commit release LMDB from the write-ahead log. The commit after it makes a new one."""
+        """Stop using the write-ahead log with the next commit. The commit after that creates a new one."""
         if self.hard is not None:
             self._tail_hard = codec.encode_hard(self.hard)
 
@@ -208,7 +209,10 @@ class Journal:
         return self._wal.identity, self._wal.number
 
     def continue_after(self, identity: int, number: int) -> None:
-        """Take the place of the journal that had this `position`. Call it before the first write."""
+        """Continue the numbering of a journal that ended at this `position`.
+
+        Call it before the first write.
+        """
         self._wal.close()
         self._wal = WriteAheadLog(self.path / WAL_FILE, identity, number)
 
@@ -470,8 +474,9 @@ class Journal:
     def _hard_of(self, persist: Persist, version: int) -> bytes:
         """Return the record of the hard state. It is empty if at most the commit hint has changed."""
         promise = (persist.term, persist.voted_for, persist.recovering)
-        # The first commit of a term may be that of the cluster's id. A node that restarted without its id
-        # would pass for a member of any cluster with this name, such as a shard that has replaced its own.
+        # Store the first commit of a term at once, because it may commit the entry with the cluster's id. A
+        # node that restarted without knowing its id would pass for a member of any cluster with this name,
+        # such as a shard that has replaced its own.
         is_first_commit = self._early_hint is not None and persist.commit > self._early_hint
         is_hint_due = is_first_commit or self._hint_age >= HINT_EVERY
         if promise == self._promise and not is_hint_due and persist.reset is None:

@@ -35,7 +35,7 @@ class JournalWriter:
     RETRY_S: Final = 0.25
 
     UNWAITED: Final = 8
-    """Writes for which `has_written` does not wait after the disk was slow."""
+    """Number of writes for which `has_written` stops waiting for the disk, after a wait was too long."""
 
     def __init__(self, journal: Journal, failed: Callable[[BaseException], None]) -> None:
         """Start the thread, which calls `failed` if old entries cannot be removed."""
@@ -59,7 +59,7 @@ class JournalWriter:
         self._started: tuple[Persist, Done] | None = None
         """Asynchronous write in progress, and its `done`."""
         self._orders: queue.SimpleQueue[tuple[Persist, Done] | bool] = queue.SimpleQueue()
-        """Writes; True: there may be entries to remove or to move; False: end the thread."""
+        """Queue of the thread: a write, True to look for entries to remove or move, or False to end."""
         self._thread = threading.Thread(target=self._work, name="journal", daemon=True)
         self._thread.start()
 

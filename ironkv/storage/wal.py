@@ -55,7 +55,7 @@ class WriteAheadLog:
     def recover(self, *, readonly: bool, is_unstamped: bool = False) -> WalContents:
         """Read the records that LMDB does not contain, and continue after them.
 
-        A file that is damaged, or has the format before (`is_unstamped`), stays as it is until `create`.
+        A file that is damaged, or has the previous format (`is_unstamped`), stays as it is until `create`.
         """
         try:
             data = self._read()
@@ -110,8 +110,9 @@ class WriteAheadLog:
         """Start again from the beginning of the file, now that LMDB contains all records."""
         self._checkpoint = self.number = self.number + 1
         self._at = START
-        # The largest block fits before this end. With a fixed one, all nodes would move the same records to
-        # LMDB at the same time. Then no majority could write.
+        # Choose the point of the next checkpoint at random, always leaving room for the largest block. With a
+        # fixed point, all nodes would move their records to LMDB at the same moment, and no majority could
+        # acknowledge writes meanwhile.
         self._end = int(self.size * uniform(0.6, 1))
 
     def has_space(self, length: int) -> bool:

@@ -1,4 +1,4 @@
-"""Format of the write-ahead log: encodes its pages, and tells the end of the log from its loss.
+"""Format of the write-ahead log: encodes its pages, and distinguishes a torn last write from damage.
 
     file    = header, block, block …, free pages      pages of 4 KiB
     page    = magic u32 | id u64 | body               the stamp; "KWA1" on a record's first page, else "KWA+"
@@ -29,7 +29,7 @@ from typing import Final
 from isal.isal_zlib import crc32
 
 PAGE: Final = 4096
-"""Bytes. No disk has larger sectors, so damage to one copy does not reach the other."""
+"""Size of a page in bytes. No disk has larger sectors, so damage to one copy does not reach the other."""
 START: Final = 2 * PAGE
 """Offset of the first block after the header."""
 PAYLOAD_MAX: Final = 256 << 10

@@ -57,7 +57,9 @@ class Certificates:
         try:
             self.validity = _validity(files())
             """Validity of the `certificate` in use, and of its `authority` if the files contain that."""
-            if names and peer_rejection(files(), *names):  # so its peers have other authorities or names
+            # If even the first files fail this check, the peers must use other authorities or names. Skip the
+            # check then, or no reload could ever succeed.
+            if names and peer_rejection(files(), *names):
                 self._names = ()
         except TlsError:  # building the first contexts reports this
             self.validity = {}

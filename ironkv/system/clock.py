@@ -21,11 +21,11 @@ SLOW_RATE: Final = 0.9
 """Rate of a cluster clock that is ahead of most of its machines."""
 AHEAD_MIN_MS: Final = 500.0
 AHEAD_FOR_MS: Final = 1_000.0
-"""The clock slows down once it has been ahead by more than the first time for as long as the second."""
+"""The clock slows down once it has been more than `AHEAD_MIN_MS` ahead for `AHEAD_FOR_MS`."""
 PAUSE_MS: Final = 300.0
 """Time between two comparisons of the clocks above which the second one is not trusted."""
 _ROUNDING_MS: Final = 0.001
-"""More than the rounding error of a change of the rate, which must not set the clock back."""
+"""Added when the rate changes, so that a rounding error cannot set the clock back."""
 
 _BOOTTIME: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 
@@ -104,8 +104,9 @@ class ClusterClock:
                 self.offset_ms += behind_ms
             return
         if cluster_ms > self._newest_ms:
-            # A late message looks like a slow leader. So the floor gives way by as much as the leader can
-            # have lost since its last message. Otherwise the next election would undo all that it has lost.
+            # The leader's clock may be running slowly, and this node cannot tell that from a delayed message.
+            # So lower the floor by the most that a slow clock can have lost since the last message. Otherwise
+            # the next election would put the cluster's time ahead again.
             self._floor -= (cluster_ms - self._newest_ms) * (1 / SLOW_RATE - 1)
             self._newest_ms = cluster_ms
         if cluster_ms - now > self._floor:

@@ -51,7 +51,7 @@ def clients_within(limit: int) -> int:
 
 
 def descriptor_ceiling(leaves: int) -> int:
-    """Return the lowest descriptor that a port must not use if it leaves so many for others."""
+    """Return the lowest descriptor that a port must not use if it must leave `leaves` for others."""
     soft = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     return 1 << 31 if soft == resource.RLIM_INFINITY else _without(leaves, soft)
 
@@ -62,7 +62,7 @@ def _without(reserved: int, limit: int) -> int:
 
 
 def unreserved() -> int:
-    """Return the distance from the lowest free descriptor to the reserves. At most so many are free there."""
+    """Return an upper bound of the number of free descriptors below the reserves."""
     with contextlib.suppress(OSError):
         lowest_free = os.open(os.devnull, os.O_RDONLY)
         os.close(lowest_free)

@@ -160,8 +160,9 @@ class _Acceptor:
     """Acceptor of new connections, which performs the TLS handshake if there is a context.
 
     A connection uses a file descriptor as soon as it is accepted, but its protocol object learns of it later,
-    with TLS only after the handshake. So this class limits the connections in between. Among too many
-    handshakes it ends the oldest one. That one is silent, because others need only milliseconds.
+    with TLS only after the handshake. So this class limits the connections in between. If there are too many
+    handshakes, it ends the oldest one. That peer has almost certainly gone silent, because a handshake
+    normally takes milliseconds.
     """
 
     def __init__(

@@ -1130,8 +1130,8 @@ PLANTS: Final = (
     Plant(
         "new permissions do not reach existing clients",
         "features/acl/authorization.py",
-        "disconnects it\n                self.renew_guard(client)\n",
-        "disconnects it\n                pass\n",
+        "not here\n                self.renew_guard(client)\n",
+        "not here\n                pass\n",
         SHORTCUT,
     ),
     Plant(

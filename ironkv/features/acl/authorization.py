@@ -130,7 +130,7 @@ class Authorizer(Feature):
     # -- users
 
     def _reset_user(self, client: Client) -> None:
-        """Make a new or reset client the default user's, if that needs no password."""
+        """Log a new or reset client in as the default user, if that user needs no password."""
         self._become(client, DEFAULT_NAME, self.accounts.open)
 
     def authenticate(self, client: Client, name: bytes, password: bytes) -> bool:
@@ -170,7 +170,7 @@ class Authorizer(Feature):
             user = self.accounts.user(client.user)
             if client.id in clients.by_id and (user is None or not _may_listen(client, user)):
                 self._disconnect(client)
-            else:  # the node that has a forwarded client disconnects it
+            else:  # a forwarded client is disconnected by its own node, not here
                 self.renew_guard(client)
 
     def _on_serving_changed(self) -> None:
@@ -188,7 +188,7 @@ class Authorizer(Feature):
             self._users_changed()
 
     def _disconnect(self, client: Client) -> None:
-        """Close a connection, after the reply that it is owed. This may be that to its user's deletion."""
+        """Close a connection after the reply that it is owed: the client may have deleted its own user."""
         log.info(
             "closing %s: user %s was deleted or may no longer use its subscriptions",
             client.address,
@@ -213,13 +213,11 @@ class Authorizer(Feature):
         return verdict
 
     def refusal_at_exec(self, client: Client, command: Command, args: Args) -> CommandError | None:
-        """Return the same for a command of a transaction."""
+        """Return why a queued command is no longer allowed at EXEC, or None. A denial is logged."""
         error = self.refusal(client, command, args)
-        return (
-            CommandError(_CHANGED_MEANWHILE + _WHY[error.denial.reason])
-            if type(error) is PermissionDenied
-            else error
-        )
+        if type(error) is PermissionDenied:
+            return CommandError(_CHANGED_MEANWHILE + _WHY[error.denial.reason])
+        return error
 
     def rights_of(self, client: Client) -> Permissions | None:
         """Return the current permissions for a client's scripts; None if everything is allowed."""

@@ -1,4 +1,4 @@
-"""Stale logins: a node that catches up closes the connections that its old users may have let in.
+"""Stale logins: closes the connections that a node may have accepted while its users were out of date.
 
 As in Redis, a connection outlives a change of its user's password. That is only safe if the node sees each
 change in time. A node with old users accepts a revoked password, or none at all. And if it gets the current
@@ -33,7 +33,7 @@ class StaleLogins:
         self._group.events.state_replaced.subscribe(self._close)
 
     def add_doubt(self, is_late: Callable[[], bool]) -> None:
-        """Call `is_late` at each change of users. It returns whether this node may have been out of date."""
+        """Register a function that tells, at each change of users, whether this node may have been late."""
         self._doubts.append(is_late)
 
     def on_change(self) -> None:

@@ -142,7 +142,8 @@ class ClientList(Feature):
         other = self.server.clients.by_id.get(integer(args[2]))
         if other is None:
             return 0
-        return 1 if other.unblock(CommandError(UNBLOCKED) if reason == b"ERROR" else NULL_ARRAY) else 0
+        reply = CommandError(UNBLOCKED) if reason == b"ERROR" else NULL_ARRAY
+        return 1 if other.unblock(reply) else 0
 
 
 def _type_of(client: Client) -> str:

@@ -107,7 +107,7 @@ class ConfigCommands(Feature):
 
 
 def _check_open_files(maxclients: object) -> None:
-    """Raise the limit of open files for so many clients. Raises CommandError if the system refuses."""
+    """Raise the limit of open files for `maxclients` clients. Raises CommandError if the system refuses."""
     if isinstance(maxclients, int) and (allowed := raise_open_files_limit(maxclients)) < maxclients:
         raise CommandError(
             "ERR CONFIG SET failed (possibly related to argument 'maxclients') - The operating system is "

@@ -31,7 +31,7 @@ _NAME_REFUSED: Final = "cannot contain spaces, newlines or special characters."
 
 
 class ConnectionCommands(Feature):
-    """Commands by which a client reads and changes its own client."""
+    """Commands by which a client reads and changes its own connection state."""
 
     def __init__(self, server: Server, authorizer: Authorizer) -> None:
         super().__init__(server)

@@ -28,7 +28,10 @@ class LatencyMonitor(Feature):
         """Subscribe only while the monitor is on, because the event is on the way of every write."""
         written = self.group.events.journal_written
         is_on = self.settings.latency.monitor_threshold_ms > 0
-        (written.subscribe if is_on else written.unsubscribe)(self._on_journal_written)
+        if is_on:
+            written.subscribe(self._on_journal_written)
+        else:
+            written.unsubscribe(self._on_journal_written)
 
     def _on_journal_written(self) -> None:
         self._latencies.note("aof-fsync-always", self.group.persistence.journal.last_write_ms, time.time())

@@ -45,7 +45,10 @@ class Snapshots(Feature):
         return Status(b"Background append only file rewriting " + self._begin(client, may_wait=True))
 
     def _begin(self, client: Client, *, may_wait: bool) -> bytes:
-        """Start or schedule a snapshot, and return the word for which it was. Raises CommandError."""
+        """Start or schedule a snapshot, and return `started` or `scheduled`.
+
+        Raises CommandError.
+        """
         if not client.in_exec:  # a snapshot must hold whole entries
             try:
                 self.group.persistence.save()

@@ -1,8 +1,8 @@
 """Audit: records commands with the trait `audited`, failed logins and denied requests.
 
-Such a command waits until its client is owed nothing. The client's next reply is then its result, whether it
-comes from this node, from the log or from the leader. The same holds for EXEC. Only the leader sees what a
-script calls, so it reports these calls to the client's node.
+An audited command does not start until its client has received all earlier replies. So the client's next
+reply is the command's result, whether it comes from this node, from the log or from the leader. The same
+holds for EXEC. Only the leader sees what a script calls, so it reports these calls to the client's node.
 
 A denial is recorded at once, whatever else the client has in flight. The leader may deny a forwarded request
 that the client's node has allowed, because the leader learns first of changed users. It reports that, too.
@@ -73,7 +73,11 @@ class Audit(Feature):
         self.group.cron.every(OMITTED_EVERY_S, self._file.write_omitted)
 
     def record(self, user: bytes, address: str, name: str, words: Args, result: str, via: str = "") -> None:
-        """Record a command that has run. `words` count only after a success: a typo may hold a password."""
+        """Record a command that has run.
+
+        `words` are recorded only after a success, because a mistyped command may have a password in any
+        position.
+        """
         if self._file is None:
             return
         record = self._record(user, address, name, words if result == OK else [], result, via)

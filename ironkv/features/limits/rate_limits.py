@@ -44,7 +44,7 @@ LIMITED: Final = "LIMITED too many requests from this client or user, try again 
 
 
 class Allowance(Enum):
-    """Kind of requests that a proxy sends by itself. Each has further buckets, with the usual rates."""
+    """Kind of a proxy's own requests. Each kind has separate buckets, which fill at the usual rates."""
 
     PROXY = "proxy"
     """Requests that restore a connection, or open or resume a session."""
@@ -80,7 +80,7 @@ class _TokenBucket:
 
 
 class Advance(State):
-    """Tokens that a client has in advance. They are void once it is another user."""
+    """Tokens that a client has in advance. They become void when the client changes its user."""
 
     __slots__ = ("bytes", "commands", "user")
     survives_reset = True

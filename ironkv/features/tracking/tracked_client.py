@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 CHANNEL: Final = b"__redis__:invalidate"
 """Channel in the messages to clients that receive the invalidations of others and use RESP2."""
 PREFIX_BYTES: Final = 350
-"""Memory for a prefix of BCAST, beside its bytes."""
+"""Bytes of memory for each prefix of BCAST, in addition to the prefix itself."""
 
 
 def memory_of_prefixes(prefixes: Sequence[bytes]) -> int:
@@ -84,7 +84,10 @@ class TrackedClient(Gate):
         self.is_broken = False
         """Whether an invalidation was lost, because the client that receives them has disconnected."""
         self._chosen: Args | None = None
-        """Newest request that has followed CLIENT CACHING. It may pass again, even after later ones."""
+        """The last request to which a CLIENT CACHING applied.
+
+        It is kept because a request that had to wait passes the gates again, even after later requests.
+        """
         self._is_transaction_chosen = False
         """Whether CLIENT CACHING concerns the following commands of the current transaction."""
         self._commands: dict[str, CachedRead] = {}

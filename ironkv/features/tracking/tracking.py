@@ -37,9 +37,9 @@ from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.types.field_expiry import NEVER
 
 EVICTED_SHARE: Final = 1024
-"""A full table gives up one in so many keys at a time, because finding the oldest key takes long."""
+"""A full table evicts 1/`EVICTED_SHARE` of its keys at a time, because finding the oldest key is slow."""
 KEY_BYTES: Final = 150
-"""Memory for a key of the table, beside its name."""
+"""Bytes of memory for each tracked key, in addition to the key's name."""
 STALE_SPARE: Final = 64
 """Outdated deadlines that the heap may always hold."""
 
@@ -235,7 +235,7 @@ class Tracking(Feature):
             self._deadlines = sorted((at, name) for name, at in earliest.items())
 
     def _ask_for_tick(self) -> None:
-        """Have the time logged when a cached key has expired, because only that invalidates it."""
+        """Ask for a tick when a cached key is past its deadline. Only a logged expiry invalidates the key."""
         time_ms = self.group.leader_time_ms() if self._deadlines else 0
         if time_ms and self._deadlines[0][0] <= time_ms and not self.server.ticks.is_logged(time_ms):
             self.server.ticks.ask(time_ms)
@@ -304,7 +304,8 @@ class Tracking(Feature):
         self._changed = {}
         ordered = sorted(changed)
         for prefix, clients in [*self._prefixes.items()]:
-            start = stop = bisect_left(ordered, prefix)  # each key for each prefix could take minutes
+            # Comparing every key with every prefix could take minutes.
+            start = stop = bisect_left(ordered, prefix)
             while stop < len(ordered) and ordered[stop].startswith(prefix):
                 stop += 1
             keys = ordered[start:stop]

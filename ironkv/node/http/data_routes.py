@@ -81,7 +81,7 @@ class DataRoutes:
         self,
         request: web.Request,
         kind: type[Body],
-        work: Callable[[key_browser.Run, Body], Awaitable[object]],
+        work: Callable[[key_browser.RunCommand, Body], Awaitable[object]],
     ) -> web.Response:
         """Answer with the result of `work`, whose commands run in the database of the request."""
         asked = await body_of(request, kind)

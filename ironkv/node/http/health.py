@@ -15,6 +15,10 @@ from ironkv.system.progress import progress
 SILENT_S: Final = 30.0
 """Seconds without a turn after which the node's loop counts as stuck."""
 
+_NO_LEADER: Final = "no leader is known: an election is under way or too few nodes are up"
+_RECOVERING: Final = "recovering: the disk was lost or is new, and the node has not caught up with the leader"
+_MEMORY_FULL: Final = "maxmemory is reached: commands that add data are refused"
+
 Checks = dict[str, str]
 """Result by check: an empty string if passed, otherwise the problem."""
 
@@ -33,12 +37,8 @@ def readiness(stats: Mapping[str, Any]) -> Checks:
     return {
         "loaded": stats["snapshot"]["difference"] if stats["snapshot"]["suspect"] else "",
         "running": "stopping" if stats["stopping"] else "",
-        "leader": ""
-        if raft["leader"]
-        else "no leader is known: an election is under way or too few nodes are up",
-        "complete": "recovering: the disk was lost or is new, and the node has not caught up with the leader"
-        if raft["fresh"]
-        else "",
+        "leader": "" if raft["leader"] else _NO_LEADER,
+        "complete": _RECOVERING if raft["fresh"] else "",
         **_history(stats),
     }
 
@@ -66,9 +66,7 @@ def health(stats: Mapping[str, Any]) -> Checks:
     return {
         **readiness(stats),
         "disk": snapshot["lacking"] or "",
-        "memory": "maxmemory is reached: commands that add data are refused"
-        if stats["memory"]["full"]
-        else "",
+        "memory": _MEMORY_FULL if stats["memory"]["full"] else "",
         "snapshot": f"the last snapshot failed: {snapshot['error']}" if snapshot["error"] else "",
         "replicas": snapshot["difference"],
         "peers": f"unreachable: {', '.join(away)}" if away else "",

@@ -35,7 +35,7 @@ AT_ONCE: Final = 8
 LENGTHS: Final = {name.decode(): each.length_command for name, each in VALUE_TYPES.items()}
 SCANS: Final = {"hash": b"HSCAN", "set": b"SSCAN", "zset": b"ZSCAN"}
 
-Run = Callable[[list[bytes]], Awaitable[Decoded]]
+RunCommand = Callable[[list[bytes]], Awaitable[Decoded]]
 """Function that runs a command in the database of the request."""
 Cell = bytes | TruncatedString
 Row = list[Cell]
@@ -80,7 +80,7 @@ class NoSuchKey(Exception):
     """Error: the key does not exist."""
 
 
-async def call(run: Run, kind: type[T], *words: bytes) -> T:
+async def call(run: RunCommand, kind: type[T], *words: bytes) -> T:
     """Return the reply to a command on an existing key.
 
     Raises ErrorReply, or NoSuchKey for a null reply.
@@ -104,7 +104,7 @@ def _cells(value: Value) -> Row:
     return [each for each in _items(value) if isinstance(each, bytes | TruncatedString)]
 
 
-async def _fitting(run: Run, count: int, *words: bytes) -> tuple[Decoded, int]:
+async def _fitting(run: RunCommand, count: int, *words: bytes) -> tuple[Decoded, int]:
     """Run a command with COUNT, and lower the count until the reply fits. Return the reply and the count."""
     while True:
         reply = await run([*words, b"COUNT", b"%d" % count])
@@ -116,7 +116,7 @@ async def _fitting(run: Run, count: int, *words: bytes) -> tuple[Decoded, int]:
 # -- keys
 
 
-async def scan(run: Run, asked: KeysRequest) -> dict[str, object]:
+async def scan(run: RunCommand, asked: KeysRequest) -> dict[str, object]:
     """Return the next cursor ("0" at the end), the matching keys, and how many keys were visited."""
     of_type = [b"TYPE", asked.type.encode()] if asked.type else []
     reply, count = await _fitting(
@@ -128,7 +128,7 @@ async def scan(run: Run, asked: KeysRequest) -> dict[str, object]:
     return {"cursor": _as(bytes, cursor).decode(), "keys": names, "visited": count, "unlisted": unlisted}
 
 
-async def types(run: Run, asked: TypesRequest) -> list[tuple[str, int]]:
+async def types(run: RunCommand, asked: TypesRequest) -> list[tuple[str, int]]:
     """Return the replies to TYPE and PTTL for each key."""
     found: list[tuple[str, int]] = []
     for start in range(0, len(asked.keys), AT_ONCE):
@@ -136,7 +136,7 @@ async def types(run: Run, asked: TypesRequest) -> list[tuple[str, int]]:
     return found
 
 
-async def _listed(run: Run, key: bytes) -> tuple[str, int]:
+async def _listed(run: RunCommand, key: bytes) -> tuple[str, int]:
     """Return TYPE and PTTL of a key that a scan has found. One that has left this shard since is missing."""
     try:
         return await _type_and_ttl(run, key)
@@ -146,14 +146,14 @@ async def _listed(run: Run, key: bytes) -> tuple[str, int]:
         raise
 
 
-async def _type_and_ttl(run: Run, key: bytes) -> tuple[str, int]:
+async def _type_and_ttl(run: RunCommand, key: bytes) -> tuple[str, int]:
     return await call(run, str, b"TYPE", key), await call(run, int, b"PTTL", key)
 
 
 # -- values
 
 
-async def describe(run: Run, asked: ValueRequest) -> dict[str, object]:
+async def describe(run: RunCommand, asked: ValueRequest) -> dict[str, object]:
     """Return the properties of a key and one page of its value. Raises NoSuchKey, ErrorReply."""
     key = asked.key
     kind, ttl_ms = await _type_and_ttl(run, key)
@@ -191,14 +191,14 @@ def _offset(asked: ValueRequest, length: int, count: int) -> int:
     return offset if offset < length else max(length - 1, 0) // count * count
 
 
-async def _string_page(run: Run, asked: ValueRequest, length: int) -> Page:
+async def _string_page(run: RunCommand, asked: ValueRequest, length: int) -> Page:
     start = _offset(asked, length, PAGE_BYTES)
     # One more byte shows whether the string continues. Its length may have changed meanwhile.
     data = await call(run, bytes, b"GETRANGE", asked.key, b"%d" % start, b"%d" % (start + PAGE_BYTES))
     return Page([[data[:PAGE_BYTES]]], str(start + PAGE_BYTES) if len(data) > PAGE_BYTES else None, start)
 
 
-async def _range_page(run: Run, asked: ValueRequest, kind: str, length: int, count: int) -> Page:
+async def _range_page(run: RunCommand, asked: ValueRequest, kind: str, length: int, count: int) -> Page:
     start = _offset(asked, length, count)
     bounds = [asked.key, b"%d" % start, b"%d" % (start + count - 1)]
     if kind == "list":
@@ -212,7 +212,7 @@ async def _range_page(run: Run, asked: ValueRequest, kind: str, length: int, cou
     return Page(rows, str(end) if rows and end < length else None, start)
 
 
-async def _scan_page(run: Run, asked: ValueRequest, kind: str, count: int) -> Page:
+async def _scan_page(run: RunCommand, asked: ValueRequest, kind: str, count: int) -> Page:
     cursor = asked.at.encode() or b"0"
     matching = [b"MATCH", asked.match] if asked.match else []
     rows: list[Row] = []
@@ -229,7 +229,7 @@ async def _scan_page(run: Run, asked: ValueRequest, kind: str, count: int) -> Pa
     return Page(rows[:ROWS_MAX], None if cursor == b"0" else cursor.decode(), complete=complete)
 
 
-async def _stream_page(run: Run, asked: ValueRequest, count: int) -> Page:
+async def _stream_page(run: RunCommand, asked: ValueRequest, count: int) -> Page:
     name, first, last = (b"XREVRANGE", b"+", b"-") if asked.reverse else (b"XRANGE", b"-", b"+")
     start = b"(" + asked.at.encode() if asked.at else first
     # One more entry shows whether the stream continues.
@@ -254,15 +254,15 @@ def _size(rows: list[Row]) -> int:
     return sum(len(cell if isinstance(cell, bytes) else cell.data) for row in rows for cell in row)
 
 
-async def _field_ttls(run: Run, key: bytes, rows: list[Row]) -> list[Value]:
-    """Return the reply to HPTTL for the rows. Only the last field can be a fragment."""
+async def _field_ttls(run: RunCommand, key: bytes, rows: list[Row]) -> list[Value]:
+    """Return the reply to HPTTL for the rows. Only the last field can be truncated."""
     fields = [row[0] for row in rows if isinstance(row[0], bytes)]
     if not fields:
         return []
     return _items((await run([b"HPTTL", key, b"FIELDS", b"%d" % len(fields), *fields])).value)
 
 
-async def _groups(run: Run, key: bytes) -> list[dict[str, Value]]:
+async def _groups(run: RunCommand, key: bytes) -> list[dict[str, Value]]:
     """Return the first consumer groups of a stream, with the fields of XINFO GROUPS."""
     reply = await run([b"XINFO", b"GROUPS", key])
     groups = _items(reply.value)[: None if reply.complete else -1][:PAGE_ROWS]

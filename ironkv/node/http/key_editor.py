@@ -14,7 +14,7 @@ from msgspec import Meta, Struct
 
 from ironkv.admin.client.connection import ErrorReply
 from ironkv.node.http.json_api import DatabaseIndex
-from ironkv.node.http.key_browser import Run
+from ironkv.node.http.key_browser import RunCommand
 
 CHANGED: Final = "the value has changed since it was loaded, so nothing was written"
 GONE: Final = "the key does not exist any more"
@@ -102,14 +102,16 @@ class Conflict(Exception):
     """Error: the edit was not made, because the key is not as the page showed it."""
 
 
-async def edit(run: Run, asked: EditRequest) -> None:
+async def edit(run: RunCommand, asked: EditRequest) -> None:
     """Make an edit. Raises Conflict, ErrorReply."""
     plan = _plan(asked)
     reply = (await run(plan.words)).value
     if isinstance(reply, ErrorReply):
         raise reply
-    if reason := plan.if_null if reply is None else plan.if_zero if reply == 0 else "":
-        raise Conflict(reason)
+    if reply is None and plan.if_null:
+        raise Conflict(plan.if_null)
+    if reply == 0 and plan.if_zero:
+        raise Conflict(plan.if_zero)
 
 
 def _plan(asked: EditRequest) -> Plan:

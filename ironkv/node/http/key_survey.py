@@ -52,7 +52,7 @@ class KeySurvey:
             if (value := keyspace.database(index).values[slot_of(key)].get(key)) is not None:
                 self._big[index, key] = KEY_BYTES + getsizeof(key) + footprint(value, SAMPLES)
         databases = keyspace.used()
-        # A look at the clock costs as much as some keys.
+        # Read the clock only after every eighth slot, because that costs as much as visiting several keys.
         while self._visited % 8 or perf_counter_ns() < until:
             for database in databases if owned[self._slot] else ():
                 self._visit(database.index, database.values[self._slot])

@@ -164,7 +164,7 @@ def _limited(node: Node) -> dict[str, Any]:
 
 
 def forwarded(node: Node) -> dict[str, int]:
-    """Return counts of forwarded requests, and of sessions here for other nodes' clients."""
+    """Return counts of forwarded requests, and of the connections here for other nodes' clients."""
     forwarding = node.features.forwarding
     here = len(node.features.forwarded)
     if forwarding is None:

@@ -145,7 +145,8 @@ class HttpServer:
         make: Callable[[], web.RequestHandler] = server
 
         def accept() -> asyncio.Protocol:
-            # aiohttp does not count connections in their TLS handshake, but they occupy a slot, too.
+            # aiohttp does not count connections in their TLS handshake, but they count against the limit,
+            # too.
             connected = (each for each in server.connections if not _is_closing(each))
             excess = len(self._silent.union(connected)) + 1 - strangers_allowed(CONNECTIONS_MAX)
             if not all(self._made_room(server.connections) for _ in range(excess)):
@@ -162,8 +163,8 @@ class HttpServer:
     def _made_room(self, connections: Iterable[web.RequestHandler]) -> bool:
         """Close the oldest connection without a request in progress. Return False if there is none.
 
-        Otherwise idle connections could occupy all slots. Then probes would fail, and a supervisor would
-        restart the node.
+        Otherwise idle connections could use up the limit of connections. Then probes would fail, and a
+        supervisor would restart the node.
         """
         for handler in connections:
             transport = handler.transport
@@ -174,7 +175,7 @@ class HttpServer:
         return False
 
     def _end_if_silent(self, handler: web.RequestHandler) -> None:
-        """Close a connection that has sent no request: it would occupy a slot forever."""
+        """Close a connection that has sent no request: it would count against the limit forever."""
         if handler in self._silent:
             self._silent.discard(handler)
             if handler.transport is not None:

@@ -17,9 +17,11 @@ def check_certificate(
 
     `hosts` has (id, host) of the known nodes. Nodes of different shards may have the same id.
 
-    An unknown node may show a wildcard for the hosts of known nodes. That gives it no new right, because it
-    could pass for one of these. A certificate for its id needs more, because any client with a certificate
-    could choose its name as an id: the node must prove the secret, or the certificate names a known host.
+    A node that is not known yet, such as a new member, is accepted in two cases. Its certificate may be a
+    wildcard for the hosts of known nodes; that gives it no new right, because it could already pass for one
+    of those. Or its certificate may be for its id. That alone proves nothing, because any client with a
+    certificate could choose its own name as an id. So the node must then also prove the secret, or its
+    certificate must name a known host.
     """
     certificate = certificate or {}
     nodes = list(hosts)

@@ -154,7 +154,7 @@ class Links:
         self.leads = leads
         self.level_in_use = level_in_use
         self.shards: OtherShards | None = None
-        """None while the cluster is no shard."""
+        """Access to the nodes of other shards; None if this cluster is not a shard."""
         self._port = Port(
             lambda: _AcceptedLink(self),
             PortLimits(PEER_PORT_LEAVES, lambda: strangers_allowed(UNIDENTIFIED_MAX)),
@@ -241,7 +241,8 @@ class Links:
         """Dial exactly these peers and former founders from now on."""
         for link in self._accepted:
             if link.peer in self.peers and link.peer not in peers:
-                # It may be the leader, which an old snapshot does not name. So its next message is a visit.
+                # The peer may still be the leader, because an old snapshot may not name it. So treat its next
+                # message as its first (`visited`), which lets this node reply on that connection.
                 link.has_carried = False
         self.peers = dict(peers)
         self.founders = founders
@@ -288,7 +289,7 @@ class Links:
             link = self._dialled.get(peer) or self._inbound.get(peer)
             if link is not None and link.can_send():
                 content = wire.plain(outgoing)
-                if content != packed:  # followers mostly get the same content
+                if content != packed:  # followers usually get the same messages, so reuse the frame
                     frame = wire.raft_messages(content, clock.wall_ms(), cluster_ms, self.cluster_id)
                     packed = content
                 link.transport.write(frame)
@@ -317,9 +318,10 @@ class Links:
         return True
 
     def publish(self, published: wire.Published) -> None:
-        """Send messages that clients have published to every peer, in order. Without any, send the numbers.
+        """Send messages that clients have published to every peer, in order.
 
-        A peer that cannot be reached or does not keep up misses them.
+        A peer that cannot be reached or does not keep up misses them. If there are no messages, only their
+        count so far is sent.
         """
         messages, origin, before = published
         for some in _of_size(messages, PUBLISHED_FRAME) if messages else [messages]:
@@ -530,9 +532,12 @@ class PeerLink(asyncio.Protocol):
         self.made_ms = int(clock.wall_ms())
         self.peer = ""
         self.is_with_shard = False
-        """Whether the other side has identified itself as a node of another shard. It is no `peer` then."""
+        """Whether the other side has identified itself as a node of another shard.
+
+        `peer` stays unset then.
+        """
         self.has_carried = False
-        """Whether it carried messages. The loss of a connection that only carried probes means nothing."""
+        """Whether it carried messages. If a connection has carried only probes, its end is not reported."""
         self._has_hung_up = False
         self._frames = wire.Frames(links.frame_max)
         self._hello_timer: asyncio.TimerHandle | None = None
@@ -806,7 +811,7 @@ class _Dialled(PeerLink):
 
 
 class _Probing(_Dialled):
-    """Second connection to a peer, only for probes. Behind a large frame they would be late."""
+    """Second connection to a peer, only for probes, so that they never wait behind a large frame."""
 
     def _ready(self) -> None:
         self.probe = PeerProber(self.transport.get_extra_info("socket"), self._ask)

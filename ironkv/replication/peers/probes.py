@@ -15,9 +15,10 @@ Kernel          A single call in C can block Python's signal handlers too. But t
 
 A suspended process (SIGSTOP) looks busy. A suspended machine does not, because its kernel is suspended too.
 
-A sign of life is no sign of progress. So a leader sends busy heartbeats for a few seconds only, except during
-a write, which every other leader would have to do, too (`node.busy_signal`). The kernel's sign keeps it in
-office for `LEADER_LIMIT_S` only.
+A leader that is alive does not necessarily make progress, and a stuck one must be replaced. So a leader sends
+busy heartbeats only for a few seconds. The exception is a write, because any other leader would have to apply
+the same write (`node.busy_signal`). If only its kernel responds, the followers wait for at most
+`LEADER_LIMIT_S`.
 """
 
 from __future__ import annotations
@@ -35,9 +36,10 @@ from typing import Final
 BUSY_LIMIT_S: Final = 5.0
 """Maximum seconds for which a peer that does not answer probes still counts as busy."""
 LEADER_LIMIT_S: Final = 2.6
-"""Seconds after which followers give up a leader that only its kernel speaks for.
+"""Seconds after which followers give up a leader of which only the kernel still responds.
 
-A call in C of 2 s costs no election, and with the default election timeout another node leads within 4 s.
+With this value, a call into C that takes 2 s causes no election, and with the default election timeout
+another node leads within 4 s.
 """
 ANSWER_S: Final = 0.025
 """Seconds that an idle peer may need to answer."""

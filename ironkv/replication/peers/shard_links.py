@@ -45,7 +45,7 @@ class ShardLinks:
         """Connections of clients and shards at the last call of `expect`."""
 
     def expect(self, nodes: int, clients: int) -> None:
-        """Raise the limit on open files for the connections with so many nodes, beside so many clients."""
+        """Raise the limit on open files to allow for `nodes` nodes of other shards and `clients` clients."""
         before = self._wanted
         self._wanted = clients + 2 * nodes
         if self._wanted != before and raise_open_files_limit(self._wanted) < self._wanted:

@@ -17,10 +17,10 @@
             [5, [shard, channel, message], …]      published by the sender's clients; `shard` a boolean
             [7, number, argument, …]               membership request to the leader (replication.membership)
             [8, number, error]                     reply to it; "" after success
-            [9, message, …]                        forwarded requests and replies (server.forwarding)
+            [9, message, …]                        forwarded requests and replies (replication.messages)
             [10, last, bytes, number, offset]      part of one such message, in order; `last` a boolean. Nodes
                                                    below `POSITION_LEVEL` know neither `number` nor `offset`
-            [11, sha, report]                      a script ended the sender's process (node.crash_reporter)
+            [11, sha, report]                      a script ended the sender's process (features.scripts)
             [12, origin, before, [shard, channel, message], …]
                                                    kind 5 for nodes from `NUMBERED_LEVEL` on: the sender's
                                                    process `origin` has published `before` earlier messages
@@ -125,7 +125,7 @@ class WireError(IronKVError):
 
 
 class FragmentsLost(WireError):
-    """Error: a fragment does not continue its message. The closed connection tells its sender so."""
+    """Error: a fragment does not continue its message. The sender learns of it when the connection closes."""
 
 
 class Hello(NamedTuple):
@@ -165,7 +165,7 @@ class Published(NamedTuple):
     origin: int = 0
     """Random id of the node's process; 0 below `NUMBERED_LEVEL`."""
     before: int = 0
-    """Number of messages that it has published before these."""
+    """Number of messages that the `origin` process has published before these."""
 
 
 class MembershipRequest(NamedTuple):
@@ -395,12 +395,12 @@ def _raft_messages(body: bytes | memoryview, sender: str, to: str) -> RaftMessag
     for content in frame.messages:
         message: Any = _CONTENTS[type(content)](sender, to, *astuple(content))
         if type(message) is raft.Append:
-            _check_run(message)
+            _check_entries(message)
         messages.append(message)
     return RaftMessages(frame.wall_ms, frame.cluster_ms, messages, frame.cluster_id)
 
 
-def _check_run(message: raft.Append) -> None:
+def _check_entries(message: raft.Append) -> None:
     """Raise WireError if indexes have gaps, or if terms decrease or exceed the leader's."""
     index = message.prev_index
     term = message.prev_term

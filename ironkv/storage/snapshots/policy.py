@@ -36,7 +36,8 @@ Any snapshot may free some, because keys may have been deleted.
 SPARED: Final = 4
 """Maximum journal kept for a follower that catches up, as a multiple of the growth that makes a snapshot due.
 
-A follower that lags more receives less than is written. The journal would then grow until the disk is full.
+A follower that lags further is receiving more slowly than clients write. Keeping its entries would let the
+journal grow until the disk is full.
 """
 
 
@@ -85,7 +86,7 @@ class SnapshotPolicy:
     def _enough(self) -> int:
         """Bytes of journal growth that make a snapshot due.
 
-        They are at least the size of the last snapshot. Otherwise rewriting a large state would cost more
+        The value is at least the size of the last snapshot. Otherwise rewriting a large state would cost more
         than the writes themselves.
         """
         return max(self._settings.after_journal_bytes, self._size)

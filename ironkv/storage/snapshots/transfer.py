@@ -13,8 +13,9 @@ connection:
 The follower stores what it fetches in its own images table, as an incomplete snapshot (S3), so a crash leaves
 nothing to repair. When all records are there, it verifies all digests, and only then the snapshot becomes
 current on disk. The follower loads it into a separate keyspace, which replaces the state, and the log
-continues after it. Two states may not fit into memory. A node that ends for that reason begins with the new
-snapshot alone; if the snapshot became current after loading, the node would end again at each start.
+continues after it. The old and the new state may not fit into memory together. That is why the snapshot
+becomes current before it is loaded: a node that runs out of memory restarts with only the new state. In the
+other order, it would load the old state and run out of memory again at each start.
 """
 
 from __future__ import annotations
@@ -370,7 +371,10 @@ class SnapshotReceiver:
     def _in_slices(
         self, manifest: Manifest, steps: Iterator[float], done: Callable[[], None], failed: Callable[[], None]
     ) -> None:
-        """Take steps between other work. Then call `done`, or `failed` if the snapshot is damaged."""
+        """Run the steps in slices, between other work.
+
+        Then call `done`, or `failed` if the snapshot is damaged.
+        """
         until = self._env.steady_ms() + LOAD_SLICE_MS
         try:
             for _ in steps:
