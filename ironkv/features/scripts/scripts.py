@@ -169,7 +169,7 @@ class Scripts(Feature):
 
     @serves("FUNCTION|STATS")
     def function_stats(self, client: Client, args: Args) -> Reply:
-        """Describe the functions and the running script of this node. It answers even while one runs."""
+        """Describe the functions and the running script of this node, without waiting for that script."""
         busy = self.running
         libraries = self.keyspace.libraries
         shown: Reply = None

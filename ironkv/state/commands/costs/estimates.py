@@ -530,7 +530,7 @@ def _zrangestore(sizes: Sizes, args: Args) -> Cost:
     return _new_zset(len(members), sum(map(len, members)))
 
 
-def _geo(parse: Callable[[Args], geo_search.Search], source: int) -> Estimate:
+def _geo(parse: Callable[[Args], geo_search.GeoSearch], source: int) -> Estimate:
     def estimate(sizes: Sizes, args: Args) -> Cost:
         search = parse(args)
         value = sizes.value(args[source])

@@ -26,7 +26,7 @@ PORTION: Final = 256
 """Maximum places that are examined together."""
 
 
-class Search:
+class GeoSearch:
     """The area of a search, and what to do with the result."""
 
     def __init__(self) -> None:
@@ -109,18 +109,18 @@ def _box(width_text: bytes, height_text: bytes, unit_name: bytes) -> tuple[Box, 
 # -- parsing
 
 
-def parse_geosearch(args: Args) -> Search:
+def parse_geosearch(args: Args) -> GeoSearch:
     """Parse GEOSEARCH key ... -> search."""
     return _parse_search(args, None)
 
 
-def parse_geosearchstore(args: Args) -> Search:
+def parse_geosearchstore(args: Args) -> GeoSearch:
     """Parse GEOSEARCHSTORE destination source ... -> search."""
     return _parse_search(args, args[1])
 
 
-def _parse_search(args: Args, destination: bytes | None) -> Search:
-    search = Search()
+def _parse_search(args: Args, destination: bytes | None) -> GeoSearch:
+    search = GeoSearch()
     search.destination = destination
     chosen: set[bytes] = set()
 
@@ -154,18 +154,18 @@ def _parse_search(args: Args, destination: bytes | None) -> Search:
     return search
 
 
-def parse_georadius(args: Args) -> Search:
+def parse_georadius(args: Args) -> GeoSearch:
     """Parse GEORADIUS key longitude latitude radius unit ... -> search."""
     return _parse_radius(args, point(args[2], args[3]), 4)
 
 
-def parse_georadiusbymember(args: Args) -> Search:
+def parse_georadiusbymember(args: Args) -> GeoSearch:
     """Parse GEORADIUSBYMEMBER key member radius unit ... -> search."""
     return _parse_radius(args, args[2], 3)
 
 
-def _parse_radius(args: Args, center: GeoPoint | bytes, at: int) -> Search:
-    search = Search()
+def _parse_radius(args: Args, center: GeoPoint | bytes, at: int) -> GeoSearch:
+    search = GeoSearch()
     search.center = center
     search.shape, search.unit_m = _circle(args[at], args[at + 1])
     stores = not args[0].upper().endswith(b"_RO")
@@ -198,7 +198,7 @@ Found: TypeAlias = tuple[float, bytes, float, Place]
 """A place within the area: (distance from the center in metres, member, score, coordinates)."""
 
 
-def _run(db: Database, zset: SortedSet | None, search: Search, event: bytes) -> Reply:
+def _run(db: Database, zset: SortedSet | None, search: GeoSearch, event: bytes) -> Reply:
     """Search, and return or store the result."""
     sure = search.destination is not None
     found = [] if zset is None else _found(zset, search, sure=sure)
@@ -211,7 +211,7 @@ def _run(db: Database, zset: SortedSet | None, search: Search, event: bytes) -> 
     return store(db, search.destination, scored, event)
 
 
-def _found(zset: SortedSet, search: Search, *, sure: bool) -> list[Found]:
+def _found(zset: SortedSet, search: GeoSearch, *, sure: bool) -> list[Found]:
     """Return the places within the area.
 
     With `sure`, distances come from `portable_math`, so that every replica finds the same places.
@@ -260,7 +260,7 @@ def _within(
     return scored, places, shape.within(center, places, portable_math if sure else math)
 
 
-def _described(found: Found, search: Search) -> Reply:
+def _described(found: Found, search: GeoSearch) -> Reply:
     metres, member, score, place = found
     described: list[Reply] = [member]
     if b"WITHDIST" in search.showing:

@@ -35,7 +35,10 @@ FEATURE_LEVEL: Final = b"FEATURE-LEVEL"
 EVICT: Final = b"EVICT"
 EVICT_VOLATILE: Final = b"EVICT-VOLATILE"
 MESSAGE: Final = b"MESSAGE"
-"""Name of a published message. Only runs of sessions log one, so it needs `feature_level.SESSIONS`."""
+"""Name of the effect that publishes a message.
+
+Only requests in a session log their messages, so this effect needs `feature_level.SESSIONS`.
+"""
 SESSION_OPEN: Final = b"SESSION-OPEN"
 SESSION_END: Final = b"SESSION-END"
 EVICTIONS: Final = (EVICT, EVICT_VOLATILE)
