@@ -74,7 +74,7 @@ class Attachment(Feature):
         super().__init__(server)
         self._accounts = authorizer.accounts
         self._transactions = transactions
-        transactions.reply_to_watch = self._position
+        transactions.reply_to_watch.provide(self._position)
         server.clients.blocked.subscribe(_tell_blocked)
         server.clients.refused.subscribe(self._on_refusal)
 

@@ -1,4 +1,4 @@
-"""The features of a node, and the order of their gates."""
+"""The features of a node, and the order of their gates and wrappers."""
 
 from __future__ import annotations
 
@@ -88,6 +88,14 @@ GATES: Final = (
 )
 """Every check between a valid request and its step, in the order of Redis's `processCommand`."""
 
+WRAPPERS: Final = (
+    Audit,  # first, because each of the others may answer a request without calling the step
+    Forwarding,  # a LOCAL command that only the leader can answer goes there
+    Shards,  # a change of users, functions or encoding limits goes to the first shard
+    SessionManager,  # a message that is part of a request group is logged
+)
+"""Features that wrap the steps of some commands, outermost first. A request meets them after the gates."""
+
 
 class Features:
     """All features. Each comes after those that it uses. Fields of INFO appear in this order."""
@@ -153,9 +161,7 @@ class Features:
         self.cluster = ClusterCommands(server, self.shard_status.views)
         self.raft = RaftCommands(server)
         self.sentinel = Sentinel(server)
-        # Forwarding comes last, because it wraps the steps of commands that only the leader can answer.
         self.forwarding = Forwarding(server, authorizer, transactions) if server.settings.forwards else None
         self.forwarded = RemoteConnections(server, authorizer, transactions, self.sessions, self.forwarding)
-        # The audit log wraps the finished steps, those of forwarding included.
         self.audit = Audit(server, authorizer, scripts.runner)
         self.restoration = Restoration(server, authorizer, transactions, self.rate_limits, self.audit)

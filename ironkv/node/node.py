@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 from ironkv.features.scripts.script_activity import ScriptActivity
 from ironkv.node.busy_signal import BusySignal
-from ironkv.node.features import GATES, Features
+from ironkv.node.features import GATES, WRAPPERS, Features
 from ironkv.node.hand_over import hand_over, wait_until
 from ironkv.node.join import first_configuration
 from ironkv.node.ports import NodePorts, cluster_secret
@@ -62,7 +62,7 @@ class Node:
             lambda: statistics.commands_processed,
         )
         self.keyspace = self.group.keyspace
-        self.server = Server(self.group, statistics, GATES)
+        self.server = Server(self.group, statistics, GATES, WRAPPERS)
         self.features = Features(self.server, script_activity or ScriptActivity(), self.stop)
         self._listener = Listener(self.server)
         self._ports = NodePorts(self.server)

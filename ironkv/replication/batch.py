@@ -63,7 +63,7 @@ OPEN, SEALED, RUNNING, PREPARED, CONFIRMING, CONFIRMED, PROPOSED = BatchState
 class ReplyReceiver:
     """Receiver of the replies to items. This class itself only counts them."""
 
-    __slots__ = ("batch", "pending", "recorder")
+    __slots__ = ("batch", "in_session", "pending", "recorder")
 
     counts_bytes: ClassVar[bool] = False
     """Whether the receiver reports the bytes of its items itself (`Proposals.count_bytes`).
@@ -77,11 +77,17 @@ class ReplyReceiver:
         self.pending = 0
         """Number of replies that batches still owe to this receiver."""
         self.recorder: Recorder | None = None
-        """Recorder of its current run, if that belongs to a session."""
+        """Recorder of its current request group, from which `Proposals` takes the receipts; or None."""
+        self.in_session = False
+        """Whether it has a recorder. Code that only decides where a request runs asks this."""
 
     @property
-    def is_recorded(self) -> bool:
-        """Whether the log must keep the reply to its next request."""
+    def next_reply_is_kept(self) -> bool:
+        """Whether a session keeps the reply to its next request.
+
+        Such a reply must be known when the entry is proposed, or be computed alike by every replica. So a
+        read cannot be deferred until the entry is applied: it runs on a draft.
+        """
         return self.recorder is not None and self.recorder.covers(self.pending)
 
     @property
@@ -236,13 +242,14 @@ class Batch:
                 yield next(owners), item, database
 
     def recorded(self) -> dict[Recorder, Recorded]:
-        """Return the items of runs of sessions, in the form that `Recorder.receipt` takes."""
+        """Return the items of each recorded request group, in the form that `Recorder.receipt` takes."""
         found: dict[Recorder, Recorded] = {}
         if any(owner.origin.recorder is not None for owner in self.owners):
             number = 0
             for owner, item, _ in self.owned():
                 if (recorder := owner.origin.recorder) is not None:
-                    found.setdefault(recorder, []).append((item, number, owner.recorder is None))
+                    is_attempt = owner.recorder is None  # the receiver is the waiter of a blocked client
+                    found.setdefault(recorder, []).append((item, number, is_attempt))
                 number += not isinstance(item, Item) or item.is_logged
         return found
 

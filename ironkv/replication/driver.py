@@ -168,6 +168,10 @@ class Driver:
         if peer == self.core.leader and term == self.core.term:
             self._progress_at = max(self._progress_at, now)
 
+    def set_active_expiry(self, is_on: bool) -> None:
+        """Say whether a leader logs entries only to expire keys (DEBUG SET-ACTIVE-EXPIRE)."""
+        self.expires_actively = is_on
+
     def announce_commit(self) -> None:
         """Send the commit index now, before a write that may take long, so that all nodes apply it at once.
 

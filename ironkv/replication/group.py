@@ -292,7 +292,7 @@ class Group:
     def defer(self, owner: ReplyReceiver, item: Deferred, *, behind_all: bool = False) -> None:
         """Compute a reply once the writes of `owner` are applied, or those of all receivers."""
         # The entry's receipt must contain this reply.
-        if behind_all or (owner.recorder is not None and owner.is_recorded):
+        if behind_all or (owner.in_session and owner.next_reply_is_kept):
             owner.batch = self.proposals.open_batch
             self.wake()
         self.proposals.defer(owner, item)

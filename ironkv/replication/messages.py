@@ -2,14 +2,16 @@
 
 A message is a list that begins with its kind. `remote` is a random number from the sender of the requests.
 It names a remote connection, and is practically unique for the life of the cluster. `serial` numbers the RUNs
-and RESUMEs of that connection. A `ticket` is [session, slot, run] (`state.tables.sessions`). What is marked
-with * is sent only from feature level 3 on.
+and RESUMEs of that connection. A `ticket` is [session, lane, number] and names a request group
+(`state.tables.sessions`). What is marked with * is sent only from feature level 3 on.
+docs/internals/forwarding.md shows the messages of one request.
 
     to the leader
         RUN      remote, serial, flags, database, protocol, [user, name, address], [request, …], record*
-                 The list with the user is empty, except with NEW and after a change of the user. A request is
-                 a list of arguments. With TRANSACTION, the requests are those that EXEC runs, and there is
-                 one reply. `record` is [ticket, term, number of replies to keep], or missing.
+                 Asks the leader to run a request group. The list with the user is empty, except with NEW and
+                 after a change of the user. A request is a list of arguments. With TRANSACTION, the requests
+                 are those that EXEC runs, and there is one reply. `record` is [ticket, term, number of
+                 replies to keep], or missing.
         ACK      remote, bytes          The client's node has passed on so many bytes of PARTs.
         UNWATCH  remote
         EOF      remote                 The client sends no more. If it is blocked, it must not be served.
@@ -18,7 +20,7 @@ with * is sent only from feature level 3 on.
         LEFT     0                      Reply to LEAVING: no more requests follow.
         TICK     time_ms                Asks for an entry with this timestamp or a later one (`ticks`).
         OPEN*    0                      Asks for a session.
-        RESUME*  remote, serial, ticket, user
+        RESUME*  remote, serial, ticket, user   Asks which requests of a group have happened.
         OFFER    priority, applied      The sender would lead; with priority 0, it would not (`priority`).
         CHOSEN   term                   An operator has named the leader of this term (`priority`).
     between any two nodes (`barriers`)
@@ -32,7 +34,7 @@ with * is sent only from feature level 3 on.
         TRANSFERRED  term             The leader of this term has handed over to the sender.
     between any two nodes (`archive_marks`)
         ARCHIVED* name, uploaded, needed   An uploader has reported. The name alone removes the mark.
-    from the leader; `index` is its applied index, and only present for a run with a record
+    from the leader; `index` is its applied index, and only present for a RUN with a record
         PART     remote, serial, bytes, index*   Part of large replies.
         DONE     remote, serial, refused, bytes, index*
                  The rest of the replies. The last `refused` replies say that nothing was done, so that the
@@ -44,7 +46,7 @@ with * is sent only from feature level 3 on.
         LEAVING  0                      The node is about to stop: ask another one.
         OPENED*  0, session             Empty if the leader cannot log one, and nil if the node does not lead.
         RESUMED* remote, serial, [reply, …], index   The kept replies, or nil if the session has ended.
-        INTERRUPTED* remote             The connection has ended, and its run must be resumed.
+        INTERRUPTED* remote             The connection has ended, and its request group must be resumed.
         AUDIT*   0, user, address, command, [argument, …], result
                  A script of the receiver's client has called an audited command (`features.audit`).
 """
@@ -86,7 +88,7 @@ TO_LEADER: Final = (RUN, ACK, UNWATCH, EOF, UNBLOCK, CLOSE, LEFT, OPEN, RESUME)
 FROM_LEADER: Final = (PART, DONE, REFUSED, BLOCKED, CLOSED, LEAVING, OPENED, RESUMED, INTERRUPTED)
 
 NEW: Final = 1
-"""Flag of the first run of a remote connection. Without it, a run of an unknown one is refused."""
+"""Flag of the first RUN of a remote connection. Without it, a RUN for an unknown one is refused."""
 TRANSACTION: Final = 2
 
 Message: TypeAlias = list[Any]

@@ -101,8 +101,8 @@ class Proposals:
         """Empty batch that `_followers` reuses, because observers rarely add anything to it."""
         self.credit = 0
         """Bytes of memory that items may add before `server.admission` must measure the memory again."""
-        self.has_recorders = False
-        """Whether a run of a session has begun in this term. Until then no batch is searched for one."""
+        self._has_recorders = False
+        """Whether a request group was recorded in this term. Until then no batch is searched for one."""
 
     # -- adding to batches
 
@@ -226,6 +226,14 @@ class Proposals:
             batch.database = database
         return batch
 
+    def expect_receipts(self) -> None:
+        """Look for recorded request groups in each batch from now on."""
+        self._has_recorders = True
+
+    def expect_no_more_receipts(self) -> None:
+        """Stop looking for them at the end of a term, unless a batch that may have one still waits."""
+        self._has_recorders = self.waiting
+
     # -- what waits
 
     def unresolved(self) -> list[Batch]:
@@ -286,7 +294,7 @@ class Proposals:
                 self.in_flight.answer(batch)
                 continue
             batch.stamp_ms = batch.stamp_ms or stamp_ms
-            recorded = batch.recorded() if self.has_recorders else None
+            recorded = batch.recorded() if self._has_recorders else None
             try:
                 if batch.bytes >= LARGE_ENTRY:  # without memory for its buffer, the encoder crashes
                     self._events.copying_entry(batch.bytes * 3 // 2)

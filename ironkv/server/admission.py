@@ -32,6 +32,7 @@ from ironkv.errors import (
 )
 from ironkv.replication.batch import ReplyReceiver
 from ironkv.replication.group import Group
+from ironkv.server.extension_point import ExtensionPoint
 from ironkv.state.commands.costs.meter import DELETING_NS, HELD_FREE, READS_ESTIMATED_NS, Limits, TooCostly
 from ironkv.state.commands.costs.model import (
     FREE,
@@ -79,7 +80,10 @@ class MemoryRoom(NamedTuple):
 
 
 class MemoryGauge(Protocol):
-    """What admission needs to know of the memory (`features.memory`). It also sets `Admission.no_room`."""
+    """What admission needs to know of the memory (`features.memory`)."""
+
+    def refusal(self) -> NotAvailable | None:
+        """Return the error for commands that add data if the disk or the memory is full, else None."""
 
     def recheck(self) -> None:
         """Renew `no_room` because a write is about to be refused. Some memory may have been freed."""
@@ -134,14 +138,13 @@ class Shortage:
 class Admission:
     """Limits of work and memory for the requests of this node's clients."""
 
-    memory: MemoryGauge
-
     def __init__(self, group: Group) -> None:
         self._group = group
         self._proposals = group.proposals
         self._keyspace = group.keyspace
         self.no_room: NotAvailable | None = None
         """Error for commands that add data while the disk or the leader's memory is full, otherwise None."""
+        self.memory = ExtensionPoint[MemoryGauge]("Admission.memory")
         self.limits = Limits()
         self.is_checking = False
         """Whether a write is being checked or estimated. Either may take as long as the write itself."""
@@ -158,8 +161,20 @@ class Admission:
         self._proposals.credit = 0
         self._is_fresh = False
 
+    def renew_no_room(self) -> None:
+        """Refuse commands that add data while the disk or the memory is full, or accept them again."""
+        self.no_room = self.memory.current.refusal()
+
+    def limit_replies(self, size: int) -> None:
+        """Refuse reads whose reply would exceed `size` bytes."""
+        self.limits.reply_bytes = size
+
+    def count_as_used(self, size: int) -> None:
+        """Count `size` bytes of memory as used until the next measurement, although no batch has them."""
+        self._proposals.credit -= size
+
     def _measure(self) -> None:
-        room = self.memory.room(self._granted - self._proposals.credit)
+        room = self.memory.current.room(self._granted - self._proposals.credit)
         self._is_fresh = True
         charged = sum(batch.memory for batch in self._proposals.unresolved())
         self._room = room._replace(data=room.data - charged, machine=room.machine - charged)
@@ -257,7 +272,7 @@ class Admission:
     def confirmed_no_room(self) -> NotAvailable | None:
         """Return `no_room` after checking that it still holds. There may be keys to evict again."""
         if self.no_room is not None:
-            self.memory.recheck()
+            self.memory.current.recheck()
         return self.no_room
 
     def complaint(self, command: Command, args: Args) -> CommandError | None:
@@ -466,7 +481,7 @@ class Admission:
         room = shortage.promised = max(self._room.data, shortage.promised)
         possible = self._room.data + self._room.evictable
         wanted = min(needs.memory + may_need_more * max(needs.memory // 4, RESERVED_MIN), possible)
-        if needs.memory <= wanted > room and (freed := self.memory.make_room(wanted - room, spared)):
+        if needs.memory <= wanted > room and (freed := self.memory.current.make_room(wanted - room, spared)):
             shortage.promised += freed
             return False
         return needs.memory <= room or OUT_OF_MEMORY

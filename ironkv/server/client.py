@@ -1,9 +1,21 @@
-"""Client: its session, its states, its queue of requests, and its replies until they are sent.
+"""Client: the state of one connection, its queue of requests, and its replies until they are sent.
 
-Three things can stand between a request and its reply:
-    queue       Requests that have not run yet. Only the first one can be the reason.
-    waits_for   What the client is suspended for: a gate, a ReadIndex round, a future reply.
-    pending     Replies that batches owe. Later requests run meanwhile, and their replies follow these.
+Redis clients match replies to requests only by their order. Yet a write is answered milliseconds after it has
+run, and the requests behind it must not wait that long, or a pipeline would need one entry for each write.
+Three attributes keep the order:
+
+    _queue      Requests that have not run yet. The request loop takes them from the front.
+    pending     Number of replies that batches owe. Later requests run meanwhile. Their replies join the
+                newest of these batches (`reply`), so they cannot overtake.
+    waits_for   What the client is suspended for: a gate, a ReadIndex round, or a future reply. No request
+                runs until `resume`.
+
+A reply leaves through `answer`, or through `deliver` if it comes from a batch. Both append its bytes to
+`out`, which `flush` writes once for each turn of the event loop.
+
+Three things may need to see a reply as it leaves: the audit log, the recorder of a session, and CLIENT REPLY.
+They share one method, `_intercept`, and one flag, `is_intercepted`. Code that sends replies in bulk, past
+`answer`, must check that flag. It then needs to know none of the three.
 """
 
 from __future__ import annotations
@@ -12,7 +24,8 @@ import logging
 from abc import abstractmethod
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
-from typing import Final, NamedTuple, Protocol, TypeVar, cast
+from enum import Enum
+from typing import Final, NamedTuple, Protocol, TypeAlias, TypeVar, cast
 
 from ironkv.errors import UNKNOWN, CommandError, OutcomeUnknown, ReplyError, reply_for
 from ironkv.replication.batch import Batch
@@ -52,6 +65,20 @@ class Encoded(NamedTuple):
     wire: bytes
 
 
+class ReplyMode(Enum):
+    """Mode of CLIENT REPLY."""
+
+    ON = "on"
+    OFF = "off"
+    SKIP_TWO = "skip two"
+    """The mode while CLIENT REPLY SKIP runs. It drops its own reply and that of the next request."""
+    SKIP_ONE = "skip one"
+
+
+ReplyObserver: TypeAlias = Callable[[object], None]
+"""Gets a `Reply`, or `Encoded` if the reply comes from another node."""
+
+
 class _StateLookup(Protocol):
     def __call__(self, kind: type[S], /) -> S | None: ...
 
@@ -61,12 +88,12 @@ class Client(RequestSender):
 
     # Without slots, Python looks up each method of an object with more than 30 attributes anew at every call.
     __slots__ = (
-        "_lags_since_s", "_own_pushes", "_pauses", "_queue", "_states", "answered", "authenticated",
-        "clients", "closing", "created", "db_index", "dirty", "ending", "fd", "follows_redirects", "gates",
-        "id", "in_exec", "is_amid_reply", "is_confirmed", "is_current", "is_running", "largest_write",
-        "last_active", "last_command", "later", "lib_name", "lib_version", "listens", "local_address", "lost",
-        "no_evict", "on_reply", "out", "output_bytes", "parser", "proto", "queue_bytes", "readonly",
-        "replies", "state", "user", "waits_for",
+        "_lags_since_s", "_own_pushes", "_pauses", "_queue", "_reply_observers", "_states", "answered",
+        "authenticated", "clients", "closing", "created", "db_index", "dirty", "ending", "fd",
+        "follows_redirects", "gates", "id", "in_exec", "is_amid_reply", "is_confirmed", "is_current",
+        "is_intercepted", "is_running", "largest_write", "last_active", "last_command", "later", "lib_name",
+        "lib_version", "listens", "local_address", "lost", "no_evict", "out", "output_bytes", "parser",
+        "proto", "queue_bytes", "readonly", "reply_mode", "state", "user", "waits_for",
     )  # fmt: skip
 
     counts_bytes = True  # `Backpressure.add`
@@ -76,56 +103,67 @@ class Client(RequestSender):
         self.clients = clients
         limits = clients.group.settings.limits
         self.parser = Parser(limits.proto_max_bulk_len, limits.client_query_buffer_limit)
-        # The session, as CLIENT LIST shows it.
+        # The connection state, as CLIENT LIST shows it.
         self.id = clients.next_id()
         self.user = DEFAULT_NAME
         self.authenticated = True
-        self.lib_name = self.lib_version = b""
+        self.lib_name = b""
+        self.lib_version = b""
         self.local_address = ""
         self.fd = -1
-        self.created = self.last_active = clients.group.cron.now_s
+        self.created = clients.group.cron.now_s
+        self.last_active = self.created
         self.last_command: Command | None = None
         self.proto = 2
         self.db_index = 0
-        self.replies = "on"
-        """Mode of CLIENT REPLY: `on`, `off`, `skip` (omit this reply) or `skip-next`. See also `record`."""
-        self.readonly = self.no_evict = self.follows_redirects = False
-        """Set by READONLY, CLIENT NO-EVICT and CLIENT CAPA."""
+        self.reply_mode = ReplyMode.ON
+        """Changed only by `set_reply_mode`."""
+        self.readonly = False
+        self.no_evict = False
+        self.follows_redirects = False
+        """Whether the client has sent CLIENT CAPA redirect."""
         self.in_exec = False
         """Whether a LOCAL command of its transaction is running. Such a command must not wait."""
         # Its states.
         self._states: dict[type[State], State] = {}
         self.state = cast(_StateLookup, self._states.get)
-        """Returns its state of exactly this class, or None. A transaction asks a dozen times."""
+        """Returns the client's state of exactly this class, or None. A method would cost a call each time."""
         self.gates = clients.gates
-        """The gates among its states, and those of all clients, in order."""
+        """The gates among the client's states, and those in front of all clients, in the order of `GATES`."""
         self.listens = False
+        """Whether one of its states waits for messages (`State.listens`)."""
         # Its requests.
         self._queue: deque[Args] = deque()
         self.queue_bytes = 0
         """Approximate wire size of the queued requests."""
         self.waits_for: object = None
+        """Reason why the client is suspended, or None."""
         self.is_running = False
         """Whether the request loop is taking requests from the queue."""
         self.later = 0
-        """Number of requests at the end of the queue that are not part of this turn."""
-        self.is_confirmed = self.is_current = False
-        """Whether a round has confirmed the state for this turn; whether they may read it for any reason."""
+        """Number of requests at the end of the queue that are left for a later `turn`."""
+        self.is_confirmed = False
+        """Whether a ReadIndex round has confirmed the keyspace for the requests of this turn."""
+        self.is_current = False
+        """Whether these requests may read the keyspace: after a round, under the lease, or with READONLY."""
         # Its replies.
         self.out: list[bytes] = []
+        """Encoded replies and messages that are not written yet."""
         self.answered = 0
         """Number of calls of `answer` and `answer_encoded`. It tells whether a failed step has replied."""
-        self.on_reply: Callable[[object], None] | None = None
-        """Called once with the next reply, even if it is not sent. It gets OutcomeUnknown if none comes."""
+        self._reply_observers: tuple[ReplyObserver, ...] = ()
+        self.is_intercepted = False
+        """Whether each reply must pass `_intercept`. Only `_renew_interception` changes this."""
         self.output_bytes = 0
         """Bytes of large replies in `out`. Above `OUT_SLICE`, no request runs until the client has read."""
         self.largest_write = 0
+        """Most bytes that one write to the socket had."""
         self._own_pushes: list[bytes] = []
-        """Messages that must follow the reply that it is waiting for."""
+        """Messages that must follow the reply for which the client is waiting."""
         self.is_amid_reply = False
-        """Whether it has received only a part of a reply."""
+        """Whether the client has got only a part of a reply. A message must not be sent in between."""
         self.dirty = False
-        """Whether it is in `Clients.dirty`."""
+        """Whether the client is in `Clients.dirty`, and so will be flushed."""
         self._lags_since_s: float | None = None
         """Time since which its unsent bytes exceed `ListenerLimit.soft`."""
         # Its connection.
@@ -164,6 +202,7 @@ class Client(RequestSender):
         return state  # type: ignore[return-value]
 
     def renew_gates(self) -> None:
+        """Compute `gates` and `listens` from the states, so that no request has to search these."""
         gates = self.clients.gates
         self.listens = False
         for state in self._states.values():
@@ -173,12 +212,14 @@ class Client(RequestSender):
         self.gates = self.clients.in_order(gates) if len(gates) > 1 else gates
 
     def reset(self) -> None:
-        """Restore the session of a new client, for RESET."""
+        """Restore the connection state of a new client, for RESET."""
         self.name = b""
         self.proto = 2
         self.db_index = 0
-        self.set_replies("on")
-        self.readonly = self.no_evict = self.follows_redirects = False
+        self.set_reply_mode(ReplyMode.ON)
+        self.readonly = False
+        self.no_evict = False
+        self.follows_redirects = False
         for state in self.states:
             if not state.survives_reset:
                 self.leave(type(state))
@@ -189,8 +230,9 @@ class Client(RequestSender):
         self._queue.clear()
         if (future := self.future) is not None:
             future.cancel()
-        if self.on_reply is not None and not (self.pending and self.clients.group.leading):
-            self._show(OutcomeUnknown(UNKNOWN))
+        # On the leader, a batch still delivers what it owes. Otherwise no reply will come for the observers.
+        if self._reply_observers and not (self.pending and self.clients.group.leading):
+            self._tell_observers(OutcomeUnknown(UNKNOWN))
         for kind in [*self._states]:
             self.leave(kind)
         self.clients.by_id.pop(self.id, None)
@@ -210,7 +252,7 @@ class Client(RequestSender):
         return not (self._queue or self.closing) and self.waits_for is None and self.output_bytes <= OUT_SLICE
 
     def enqueue(self, requests: Sequence[Args], size: int) -> bool:
-        """Add requests of `size` bytes at the end of the queue. Return whether no earlier one waits."""
+        """Append requests of `size` bytes to the queue. Return whether the caller should run them now."""
         queue = self._queue
         is_first = not queue and self.waits_for is None
         queue += requests
@@ -220,10 +262,17 @@ class Client(RequestSender):
         return is_first
 
     def turn(self, count: int = 0) -> Iterator[Args]:
-        """Remove and yield the first `count` requests, or all, as long as the client may continue."""
+        """Remove and yield the first `count` requests, or all if it is 0.
+
+        This ends early if the client is suspended or closed, or has too much output that it has not read.
+        """
         queue = self._queue
-        later = self.later = max(len(queue) - count, 0) if count else 0
-        size = self.bytes_of(count) if later else self.queue_bytes
+        later = 0
+        size = self.queue_bytes
+        if 0 < count < len(queue):
+            later = len(queue) - count
+            size = self.bytes_of(count)
+        self.later = later
         while (
             len(queue) > later
             and self.waits_for is None
@@ -231,8 +280,11 @@ class Client(RequestSender):
             and not self.closing
         ):
             yield queue.popleft()
-        if len(queue) <= later:
-            self.queue_bytes = max(self.queue_bytes - size, 0) if queue else 0
+        # The size of a single request is not known, so the bytes are subtracted only after a whole turn.
+        if not queue:
+            self.queue_bytes = 0
+        elif len(queue) <= later:
+            self.queue_bytes = max(self.queue_bytes - size, 0)
 
     def bytes_of(self, count: int) -> int:
         """Return the approximate wire size of the first `count` queued requests."""
@@ -271,9 +323,11 @@ class Client(RequestSender):
 
     @property
     def blocked(self) -> bool:
-        """Whether it waits in a blocking command, or for the end of a pause."""
+        """Whether the client waits in a blocking command, or for the end of a pause."""
         reason = self.waits_for
-        return reason.waits if isinstance(reason, ReplyFuture) else isinstance(reason, Gate) and reason.blocks
+        if isinstance(reason, ReplyFuture):
+            return reason.waits
+        return isinstance(reason, Gate) and reason.blocks
 
     def unblock(self, reply: Reply) -> bool:
         """End a blocking command with this reply. Return False if there is none that can be interrupted."""
@@ -285,7 +339,7 @@ class Client(RequestSender):
 
     @property
     def busy(self) -> bool:
-        """Whether it has requests in progress, or replies that are not flushed yet."""
+        """Whether the client has requests in progress, or replies that are not flushed yet."""
         return bool(self.pending or self._queue or self.dirty) or self.waits_for is not None
 
     # -- replies
@@ -299,7 +353,7 @@ class Client(RequestSender):
 
     def note_write(self, batch: Batch | None) -> None:
         """Record the batch of a write that another receiver has answered. WAIT needs its index."""
-        if not self.pending:  # else its next reply must join the batch of the owed ones
+        if not self.pending:  # otherwise `batch` must stay the one that owes the last reply
             self.batch = batch
 
     def refuse(self, command: Command | None, args: Args, error: ReplyError) -> None:
@@ -310,11 +364,13 @@ class Client(RequestSender):
         self.reply(aborted(error) if args[0].upper() == EXEC else error)
 
     def answer(self, reply: Reply) -> int:
-        """Add the next reply to the output, as CLIENT REPLY allows. Return its bytes, or 0 if it is short."""
+        """Append the next reply to the output. Return its size in bytes, or 0 if it is short or dropped.
+
+        The client must be owed no earlier reply: in doubt, use `reply`. The most common types are encoded
+        here, because a call would cost more than their encoding.
+        """
         self.answered += 1
-        if self.on_reply is not None:
-            self._show(reply)
-        if self.replies != "on" and not self._sends(reply):
+        if self.is_intercepted and not self._intercept(reply):
             return 0
         kind = type(reply)
         if kind is bytes:
@@ -342,7 +398,7 @@ class Client(RequestSender):
             if isinstance(reply, ReplyError):
                 self.clients.statistics.count_error(reply)
                 if type(reply) is OutcomeUnknown and self.clients.closes_if_unknown:
-                    self._close_instead()
+                    self.close_instead()
                     return 0
             pieces = []
             try:
@@ -360,7 +416,7 @@ class Client(RequestSender):
         if self.is_running and not self.pending:  # the request loop has just computed it, without an entry
             self.out.append(reply_for(error).wire)
         else:  # an error would deny a write that has happened
-            self._close_instead()
+            self.close_instead()
         return 0
 
     def abandon(self) -> None:
@@ -368,91 +424,130 @@ class Client(RequestSender):
         if not self.lost:
             self.kill()
 
-    def set_replies(self, mode: str) -> None:
-        """Set the mode of CLIENT REPLY. This ends a recording, which would miss the further replies."""
-        self.replies = mode
-        self.recorder = None
-
-    def record(self, recorder: Recorder) -> None:
-        """Show the next replies to a recorder. As a mode of `replies`, this costs other clients no check."""
-        self.recorder = recorder
-        self.replies = "recorded"
-
-    def _sends(self, reply: Reply) -> bool:
-        """Record or drop a reply, as the mode of `replies` says. Return whether it is sent."""
-        if self.replies == "recorded":
-            if self.recorder is None or self.recorder.note(reply, self.user):
-                self.recorder = None
-                self.replies = "on"
-            return True
-        for each in reply if type(reply) is list else (reply,):
-            if type(each) is replies.Pushes:
-                replies.append(self.out, each, self.proto)
-        self._count_silenced()
-        return False
-
-    def _show(self, reply: object) -> None:
-        on_reply = self.on_reply
-        self.on_reply = None
-        if on_reply is not None:
-            on_reply(reply)
-
     def close_after_replies(self) -> None:
-        """Run no further request, and close the connection once it is owed nothing."""
+        """Run no further request, and close the connection once the client is owed nothing."""
         self.closing = True
         self.schedule_flush()
         self.clients.group.wake()
 
-    def _close_instead(self) -> None:
-        """Send the replies so far, and close the connection in place of the next one."""
+    def close_instead(self, last: bytes = b"") -> None:
+        """Send the replies so far and then `last`, and close the connection in place of the next reply."""
         if not self.lost:
             self.lost = True
-            self.close(b"".join(self.out))
+            self.close(b"".join(self.out) + last)
         self.out.clear()
 
     def answer_encoded(self, wire: bytes) -> None:
-        """Add encoded replies. While CLIENT REPLY drops replies, `wire` must answer one request.
+        """Append replies that are already encoded. A recorder does not see them.
 
-        It is only a part of that answer while `is_amid_reply` is set.
+        While CLIENT REPLY drops replies, `wire` must answer a single request, so that SKIP drops the right
+        one. While `is_amid_reply` is set, `wire` is only a part of that answer.
         """
         self.answered += 1
-        if self.on_reply is not None and wire:
-            self._show(Encoded(wire))
-        if self.replies in ("on", "recorded"):
-            self.out.append(wire)
-        elif not self.is_amid_reply:
-            self._count_silenced()
-
-    def _count_silenced(self) -> None:
-        """Count a dropped reply (CLIENT REPLY OFF, SKIP). SKIP drops its own reply and the next one."""
-        if self.replies == "skip-next":
-            self.replies = "skip"
-        elif self.replies == "skip":
-            self.replies = "on"
+        if self.is_intercepted:
+            if wire:
+                self._tell_observers(Encoded(wire))
+            if self.reply_mode is not ReplyMode.ON:
+                if not self.is_amid_reply:
+                    self._count_dropped()
+                return
+        self.out.append(wire)
 
     def deliver(self, settled: list[Reply], skipped: int = 0) -> None:
-        """Take the replies of a batch, or those that follow the first `skipped` of them."""
+        """Take replies that a batch has owed. `skipped` of its replies for this client have come before."""
         count = len(settled)
         clients = self.clients
         self.pending_bytes -= self.pending_bytes * count // self.pending
         self.pending -= count
-        if self.on_reply is not None:
-            self._show(settled[0])
-        if settled[0] is replies.OK and settled.count(replies.OK) == count and self.replies == "on":
+        # The replies to a pipeline are often all the same. Those are encoded in bulk.
+        if self.is_intercepted:
+            is_encoded = False
+        elif settled[0] is replies.OK and settled.count(replies.OK) == count:
             self.out.append(replies.OK.wire * count)
-        elif count < replies.MANY or self.replies != "on" or not replies.append_repeated(self.out, settled):
+            is_encoded = True
+        else:
+            is_encoded = count >= replies.MANY and replies.append_repeated(self.out, settled)
+        if not is_encoded:
             for position, reply in enumerate(settled, skipped):
                 if size := self.answer(reply):
-                    if size >= clients.command_stats.large_reply and (
-                        args := clients.group.proposals.in_flight.delivered_request(position)
-                    ):
-                        clients.command_stats.note_large_reply(self, args, size)
+                    if size >= clients.command_stats.large_reply:
+                        self._note_large_reply(position, size)
                     clients.grew(size)  # these requests have already run, so only this limits their replies
         if self._own_pushes:
             self.push_own()
-        if not self.dirty:
+        if not self.dirty:  # as `schedule_flush`, without a call
             self.dirty = True
             clients.dirty.append(self)
+
+    def _note_large_reply(self, position: int, size: int) -> None:
+        """Enter one of the replies that are being delivered into COMMANDLOG."""
+        if args := self.clients.group.proposals.in_flight.delivered_request(position):
+            self.clients.command_stats.note_large_reply(self, args, size)
+
+    # -- intercepting replies
+
+    def set_reply_mode(self, mode: ReplyMode) -> None:
+        """Set the mode of CLIENT REPLY. This ends a recording, which could no longer count the replies."""
+        self.reply_mode = mode
+        self.recorder = None
+        self._renew_interception()
+
+    def record(self, recorder: Recorder) -> None:
+        """Show the next replies to the recorder of a request group, until it has all that it wants.
+
+        This turns replies on, because the sender of the group expects one for each request.
+        """
+        self.reply_mode = ReplyMode.ON
+        self.recorder = recorder
+        self._renew_interception()
+
+    def observe_next_reply(self, observer: ReplyObserver) -> None:
+        """Call `observer` once with the next reply, even a dropped one; with OutcomeUnknown if none comes."""
+        self._reply_observers += (observer,)
+        self._renew_interception()
+
+    def stop_observing(self, observer: ReplyObserver) -> None:
+        """Undo `observe_next_reply`, if the observer was not called yet."""
+        self._reply_observers = tuple(each for each in self._reply_observers if each is not observer)
+        self._renew_interception()
+
+    def _renew_interception(self) -> None:
+        self.in_session = self.recorder is not None
+        drops_replies = self.reply_mode is not ReplyMode.ON
+        self.is_intercepted = self.in_session or drops_replies or bool(self._reply_observers)
+
+    def _intercept(self, reply: Reply) -> bool:
+        """Show a reply to the observers and to the recorder. Return False if CLIENT REPLY drops it."""
+        if self._reply_observers:
+            self._tell_observers(reply)
+        if self.recorder is not None and self.recorder.note(reply, self.user):
+            self.recorder = None
+            self._renew_interception()
+        if self.reply_mode is ReplyMode.ON:
+            return True
+        # Confirmations of subscriptions are messages, so they are sent all the same, as in Redis.
+        parts = reply if type(reply) is list else [reply]
+        for part in parts:
+            if type(part) is replies.Pushes:
+                replies.append(self.out, part, self.proto)
+        self._count_dropped()
+        return False
+
+    def _tell_observers(self, reply: object) -> None:
+        observers = self._reply_observers
+        self._reply_observers = ()
+        self._renew_interception()
+        for observer in observers:
+            observer(reply)
+
+    def _count_dropped(self) -> None:
+        """Advance CLIENT REPLY SKIP by one dropped reply."""
+        if self.reply_mode is ReplyMode.SKIP_TWO:
+            self.set_reply_mode(ReplyMode.SKIP_ONE)
+        elif self.reply_mode is ReplyMode.SKIP_ONE:
+            self.set_reply_mode(ReplyMode.ON)
+
+    # -- messages and output
 
     def push(self, wire: bytes, *, after_reply: bool = False) -> None:
         """Send a message that is not a reply, at the end of this loop turn.
@@ -463,10 +558,13 @@ class Client(RequestSender):
             return
         # A command of this client may publish while it is applied (a script's messages, keyspace events).
         # These messages follow the command's reply, and later messages must not overtake them.
-        owed = self.pending or isinstance(self.waits_for, ReplyFuture)
-        waits = after_reply or self._own_pushes or (owed and self.clients.group.keyspace.applying)
-        (self._own_pushes if waits or self.is_amid_reply else self.out).append(wire)
-        if not self.dirty:
+        is_owed_reply = self.pending or isinstance(self.waits_for, ReplyFuture)
+        may_be_own = is_owed_reply and self.clients.group.keyspace.applying
+        if after_reply or may_be_own or self._own_pushes or self.is_amid_reply:
+            self._own_pushes.append(wire)
+        else:
+            self.out.append(wire)
+        if not self.dirty:  # as `schedule_flush`, without a call
             self.dirty = True
             self.clients.dirty.append(self)
 
@@ -477,6 +575,7 @@ class Client(RequestSender):
             self._own_pushes.clear()
 
     def schedule_flush(self) -> None:
+        """Have `flush` called at the end of this turn of the event loop."""
         if not self.dirty:
             self.dirty = True
             self.clients.dirty.append(self)
@@ -497,13 +596,16 @@ class Client(RequestSender):
 
     @property
     def memory(self) -> int:
-        """Approximate bytes of all its requests and replies that wait on this node, and of its states."""
-        queued = self.queue_bytes + REQUEST_BYTES * len(self._queue) if self._queue else 0
-        held = sum(state.memory for state in self._states.values())
+        """Approximate bytes of the client's states, and of its waiting requests and replies."""
+        size = sum(self.buffer_sizes()) + self.parser.overhead
+        size += sum(state.memory for state in self._states.values())
+        if self._queue:
+            size += self.queue_bytes + REQUEST_BYTES * len(self._queue)
         if isinstance(self.waits_for, ReplyFuture):
-            held += self.waits_for.memory
-        recorded = 0 if self.recorder is None else self.recorder.memory
-        return sum(self.buffer_sizes()) + queued + held + recorded + self.parser.overhead
+            size += self.waits_for.memory
+        if self.recorder is not None:
+            size += self.recorder.memory
+        return size
 
     def reserve(self, size: int) -> None:
         """Count `size` bytes that `memory` is about to gain. Raises CommandError if no client may have them.

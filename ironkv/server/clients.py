@@ -70,6 +70,18 @@ class Clients:
         self._last_id += 1
         return self._last_id
 
+    def limit_listeners(self, limit: ListenerLimit) -> None:
+        self.output_limit = limit
+
+    def limit_buffers(self, size: int) -> None:
+        """Let the buffers and states of all clients take `size` bytes."""
+        self.free_bytes += size - self.bytes_max
+        self.bytes_max = size
+
+    def allow_growth(self, size: int) -> None:
+        """Report `buffers_grown` once the buffers have grown by more than `size` further bytes."""
+        self.free_bytes = size
+
     def grew(self, size: int) -> None:
         """Count `size` bytes that a buffer may have gained. This may close any client."""
         self.free_bytes -= size

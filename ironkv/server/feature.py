@@ -1,13 +1,25 @@
 """Feature: the base of everything in `ironkv.features`, and the ways in which it extends the server.
 
-a LOCAL command     a method with `@serves`; `state.commands.local` declares it
-fields of INFO      a method with `@reports`
-a state or a gate   `Client.enter`, or `Clients.close_gate` for all clients (`server.states`)
-a command's step    `route`
-whole chunks        `server.loop.filters`, to count or show each request once
-settings            `server.live_settings.apply_and_watch`
-periodic work       `group.cron.every`
-events              `group.events`, and those of `server.clients`
+Any number of features may use these:
+    fields of INFO      a method with `@reports`
+    a state or a gate   `Client.enter`, or `Clients.close_gate` for all clients (`server.states`)
+    around a step       `wrap`, at the feature's position in `node.features.WRAPPERS`
+    whole chunks        `server.loop.filters`, to count or show each request once
+    a client's reply    `Client.observe_next_reply`
+    settings            `server.live_settings.apply_and_watch`
+    periodic work       `group.cron.every`
+    events              `group.events`, and those of `server.clients`
+
+Each of these has one owner, and refuses a second one with SecondOwner:
+    a LOCAL command     a method with `@serves`; `state.commands.local` declares the command
+    a command's step    `route`
+    an extension point  `ExtensionPoint.provide`. The server has three, and features may declare their own:
+        Writes.to_leader   takes a request for the leader on another node; forwarding provides it
+        Writes.on_draft    makes the item for a request that runs on a draft; scripts provide it
+        Admission.memory   measures the memory, and makes room; the feature `memory` provides it
+
+A feature never assigns an attribute of the server, of the group, of another feature or of their parts. The
+owner could not rely on that attribute, and a second feature would silently undo the first one's assignment.
 """
 
 from __future__ import annotations
@@ -17,6 +29,7 @@ from typing import TypeVar
 
 from ironkv.server.server import Server
 from ironkv.server.states import Step
+from ironkv.server.step_table import Wrapper
 from ironkv.state.commands.table import Command, every
 
 F = TypeVar("F", bound=Callable[..., object])
@@ -52,11 +65,20 @@ class Feature:
         self.settings = server.settings
         for name, member in vars(type(self)).items():
             for command in getattr(member, "serves", ()):
-                assert command in server.loop.handlers, f"{command} is not in the table"
-                server.loop.handlers[command] = getattr(self, name)
+                server.loop.serve(command, getattr(self, name))
             if section := getattr(member, "reports", None):
                 server.info.setdefault(section, []).append(getattr(self, name))
 
     def route(self, step: Step, concerns: Callable[[Command], bool]) -> None:
-        """Make `step` the step of all commands for which `concerns` is true."""
-        self.server.loop.steps.update({command.name: step for command in every() if concerns(command)})
+        """Make `step` the step of all commands for which `concerns` is true. Raises SecondOwner."""
+        for command in filter(concerns, every()):
+            self.server.loop.step_table.route(command.name, step)
+
+    def wrap(self, wrapper: Wrapper, concerns: Callable[[Command], bool]) -> None:
+        """Put `wrapper` around the step of all commands for which `concerns` is true.
+
+        The class of this feature needs a position in `node.features.WRAPPERS`. The wrapper sees each request
+        that a client sends alone or in a pipeline, but not the commands of a transaction or of a script.
+        """
+        for command in filter(concerns, every()):
+            self.server.loop.step_table.wrap(command.name, type(self), wrapper)

@@ -4,6 +4,7 @@
     run       takes one request after the other: its command, the client's gates, then the command's step
 
 A step is `Reads.run`, `Writes.run` or `run_local`, unless a feature has registered its own for a command.
+Features may also wrap a step (`server.step_table`).
 
 An exception in a gate or a step concerns only that request (`RequestLoop._recover`). The loop is often called
 by the driver, whose guard would end the process, and then the next leader would get the same request.
@@ -11,7 +12,7 @@ by the driver, whose guard would end the process, and then the next leader would
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from time import perf_counter_ns
 from typing import TypeAlias
 
@@ -22,10 +23,12 @@ from ironkv.server.backpressure import CHUNK_MAX, Backpressure
 from ironkv.server.budget import Budget
 from ironkv.server.client import Client
 from ironkv.server.clients import Clients
+from ironkv.server.extension_point import SecondOwner
 from ironkv.server.read_timer import ReadInterrupted
 from ironkv.server.reads import ENCODED_FROM, Reads
 from ironkv.server.shortcut import RUN_MIN, Shortcut
 from ironkv.server.states import Step
+from ironkv.server.step_table import StepTable
 from ironkv.server.writes import Writes
 from ironkv.state.commands.costs.meter import check_read
 from ironkv.state.commands.reply_future import ReplyFuture
@@ -40,7 +43,14 @@ LocalHandler: TypeAlias = Callable[[Client, Args], Reply]
 class RequestLoop:
     """Request loop of a node."""
 
-    def __init__(self, clients: Clients, reads: Reads, writes: Writes, backpressure: Backpressure) -> None:
+    def __init__(
+        self,
+        clients: Clients,
+        reads: Reads,
+        writes: Writes,
+        backpressure: Backpressure,
+        wrapper_order: Sequence[type],
+    ) -> None:
         self._cron = clients.group.cron
         self._scheduler = clients.group.scheduler
         self._statistics = clients.statistics
@@ -52,10 +62,12 @@ class RequestLoop:
         self._budget = Budget(clients.group)
         """Budget of the LOCAL commands that have an estimate."""
         by_route: dict[object, Step] = {LOCAL: self.run_local, READ: reads.run, WRITE: writes.run}
-        self.steps = {command.name: by_route[command.route] for command in every()}
-        """Step of each command, by `Command.name`."""
+        self.step_table = StepTable({each.name: by_route[each.route] for each in every()}, wrapper_order)
+        self.steps = self.step_table.steps
+        """Step of each command, by `Command.name`. Only `step_table` changes it."""
         self.handlers: dict[str, LocalHandler] = {each.name: each.handler for each in every()}
         """Handler of each LOCAL command, by `Command.name`."""
+        self._served: set[str] = set()
         self.filters: list[Filter] = []
         self.shortcut = Shortcut(clients, writes, backpressure, self.steps, self.filters)
 
@@ -133,6 +145,47 @@ class RequestLoop:
         if client.pending > pending:
             self._backpressure.add(client, size)
 
+    def take_following(
+        self, client: Client, limit: int, accepts: Callable[[Command], bool]
+    ) -> list[tuple[Command, Args]]:
+        """Remove and return up to `limit` requests behind the current one, for a step that runs them, too.
+
+        This stops in front of the first request for which `run` would do more than call a plain step: one
+        that is invalid, that a gate does not simply pass, or whose step has a wrapper. So a new gate or
+        wrapper cannot be bypassed. It also stops at a command for which `accepts` is false.
+        """
+        taken: list[tuple[Command, Args]] = []
+        count = min(client.queued - client.later, limit)
+        if count <= 0:
+            return taken
+        for args in client.turn(count):
+            command = self._command_if_plain(client, args, accepts)
+            if command is None:
+                client.put_back(args)
+                break
+            taken.append((command, args))
+        return taken
+
+    def _command_if_plain(
+        self, client: Client, args: Args, accepts: Callable[[Command], bool]
+    ) -> Command | None:
+        """Return the command of a request that `take_following` may take, else None."""
+        try:
+            command = find(args)
+        except CommandError:
+            return None
+        if not accepts(command) or self.step_table.is_wrapped(command.name):
+            return None
+        for gate in client.gates:
+            try:
+                verdict = gate.admit(client, command, args)
+            except Exception:  # `run` asks the gate again, and then answers the request
+                return None
+            if not isinstance(verdict, Command):
+                return None
+            command = verdict
+        return command
+
     def _recover(
         self, client: Client, command: Command, args: Args, error: Exception, *, has_reply: bool
     ) -> None:
@@ -154,6 +207,14 @@ class RequestLoop:
                 client.abandon()
 
     # -- commands of this node
+
+    def serve(self, name: str, handler: LocalHandler) -> None:
+        """Set the handler of a LOCAL command. Raises SecondOwner."""
+        assert name in self.handlers, f"{name} is not in the table"
+        if name in self._served:
+            raise SecondOwner(f"the handler of {name}")
+        self._served.add(name)
+        self.handlers[name] = handler
 
     def run_local(self, client: Client, command: Command, args: Args) -> bool:
         """Answer a LOCAL command. This is a `Step`."""

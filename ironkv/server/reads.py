@@ -83,7 +83,7 @@ class Reads:
             if not self._group.leading or command.blocks:  # a deferred read cannot block
                 self.wait_for_tick(client)
                 return False
-            if client.is_recorded:
+            if client.next_reply_is_kept:
                 self._submit_for_draft(client, command, args, 0)
             else:
                 answer = partial(self._deferred, client, command, args, client.db_index, keyspace)
@@ -277,7 +277,7 @@ class Reads:
             work = REPLY_BYTE_NS * len(value) if type(value) is bytes and len(value) > LARGE else 0
         if not self.may_defer(client, work):
             return False
-        if client.recorder is not None and client.is_recorded:
+        if client.in_session and client.next_reply_is_kept:
             if command.is_cached:  # a read on a draft is not tracked
                 return False
             self._submit_for_draft(client, command, args, work)
@@ -288,7 +288,7 @@ class Reads:
         return True
 
     def _submit_for_draft(self, client: Client, command: Command, args: Args, work_ns: int) -> None:
-        """Answer a read of a session before its batch is proposed, because the entry must hold the reply."""
+        """Run a read before its batch is proposed, because the entry must hold the reply for a session."""
         answer = partial(self._deferred, client, command, args, client.db_index)
         self._group.submit_item(client, DraftRead(args, answer), Cost(work_ns), client.db_index)
         if work_ns:

@@ -34,7 +34,14 @@ Fields: TypeAlias = Iterable[tuple[str, object]]
 class Server:
     """The parts between the sockets and the group. Features register with it (`server.feature`)."""
 
-    def __init__(self, group: Group, statistics: Statistics, gate_order: Sequence[type[Gate]]) -> None:
+    def __init__(
+        self,
+        group: Group,
+        statistics: Statistics,
+        gate_order: Sequence[type[Gate]],
+        wrapper_order: Sequence[type],
+    ) -> None:
+        """Build the parts. The two orders are `GATES` and `WRAPPERS` of `node.features`."""
         self.group = group
         self.settings = group.settings
         self.statistics = statistics
@@ -57,7 +64,7 @@ class Server:
         self.backpressure = Backpressure(group)
         self.reads = Reads(clients, self.admission, self.ticks)
         self.writes = Writes(clients, self.admission, self.barriers)
-        self.loop = RequestLoop(clients, self.reads, self.writes, self.backpressure)
+        self.loop = RequestLoop(clients, self.reads, self.writes, self.backpressure, wrapper_order)
         LoadingGate(clients, self.catch_up)
         group.events.flush.subscribe(self._flush)
         group.cron.every(1.0, self._sample)

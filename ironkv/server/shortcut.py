@@ -82,7 +82,7 @@ class Shortcut:
         group = self._group
         stats = self._command_stats
         command = self._get
-        if client.pending or client.out or client.dirty or client.replies != "on" or not client.is_idle:
+        if client.pending or client.out or client.dirty or client.is_intercepted or not client.is_idle:
             return None
         if size >= stats.large_request or stats.large_reply <= LARGE or self._filters:  # the loop does that
             return None

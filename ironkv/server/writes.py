@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from time import perf_counter_ns
+from typing import TypeAlias
 
 from ironkv.errors import CommandError, NotAvailable, ReplyError
 from ironkv.replication.barriers import Barriers
@@ -18,12 +19,15 @@ from ironkv.resp.replies import Reply
 from ironkv.server.admission import Admission, Invalid, Undecided
 from ironkv.server.client import Client
 from ironkv.server.clients import Clients
+from ironkv.server.extension_point import ExtensionPoint
 from ironkv.server.states import Step
 from ironkv.state.commands.costs.model import FREE, Cost
 from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.commands.table import Args, Command
 from ironkv.state.keyspace.keyspace import ExpiryNotLogged
 from ironkv.state.machine.items import NeedsState, Transaction, cost_of_size
+
+DraftItemMaker: TypeAlias = Callable[[Client, Command, Args | Transaction], NeedsState]
 
 
 class FutureReceiver(ReplyReceiver):
@@ -85,17 +89,16 @@ class UserChanges:
 class Writes:
     """Writes of all clients."""
 
-    on_draft: Callable[[Client, Command, Args | Transaction], NeedsState]
-    """Returns the item for a request that must run on a draft. `features.scripts` provides it."""
-
     def __init__(self, clients: Clients, admission: Admission, barriers: Barriers) -> None:
         self._group = clients.group
         self._stats = clients.command_stats
         self.admission = admission
         self._barriers = barriers
         self.user_changes = UserChanges()
-        self.to_leader: Step = self._redirect
-        """Step for a request that only the leader can run, if this node does not lead."""
+        self.on_draft = ExtensionPoint[DraftItemMaker]("Writes.on_draft")
+        """Returns the item for a request that must run on a draft. `features.scripts` provides it."""
+        self.to_leader = ExtensionPoint[Step]("Writes.to_leader", self._redirect)
+        """Step for a request that only the leader can run, on another node. The default refuses."""
 
     def run(self, client: Client, command: Command, args: Args, instead: Step | None = None) -> bool:
         """Run a WRITE command. This is a `Step`.
@@ -103,7 +106,7 @@ class Writes:
         `instead` gets the admitted request, and returns whether it has taken it.
         """
         if not self._group.leading:
-            return self.to_leader(client, command, args)
+            return self.to_leader.current(client, command, args)
         requests = [args]
         verdict = self.admission.admit(client, command, requests, client.db_index)
         if type(verdict) is not Cost:
@@ -158,7 +161,8 @@ class Writes:
             client.written_name = args[0]
             args[0] = command.wire_name
             cost = self.admission.cost_of_trial
-        self._group.submit_item(client, self.on_draft(client, command, args), cost, client.db_index)
+        item = self.on_draft.current(client, command, args)
+        self._group.submit_item(client, item, cost, client.db_index)
         if command.ends_entry:
             self._group.proposals.close_batch()
 
@@ -175,7 +179,7 @@ class Writes:
 
         The result is 0 while the client has unacknowledged writes, because these may change the reply.
         """
-        if command.noop_check is None or client.pending or client.replies != "on":
+        if command.noop_check is None or client.pending or client.is_intercepted:
             return 0
         if not self._group.has_lease():
             return 0
@@ -198,7 +202,7 @@ class Writes:
             keyspace.misses = misses
         if count:
             command.usage.took(perf_counter_ns() - began, count)
-            client.answer(reply)  # a forwarded session inspects each reply there
+            client.answer(reply)  # as any other reply; only its repetitions are encoded in bulk
         if count > 1:
             client.answer_encoded(replies.encode(reply, client.proto) * (count - 1))
         return count

@@ -664,15 +664,15 @@ PLANTS: Final = (
     Plant(
         "a forwarded write is sent again though it may have happened",
         "features/forwarding/forwarder.py",
-        "return run.recorded > 0 or any(",
-        "return any(",
+        "return request_group.recorded > 0 or runs_lua",
+        "return runs_lua",
         ("tests/features/forwarding/test_forwarding.py", WHOLE),
     ),
     Plant(
         "the reply to a forwarded write comes before this node has applied the write",
         "features/forwarding/forwarder.py",
-        "if not run.held and not run.recorded:",
-        "if not run.held:",
+        "if not held and not request_group.recorded:",
+        "if not held:",
         ("tests/features/forwarding/test_forwarding.py",),
     ),
     Plant(
@@ -700,21 +700,21 @@ PLANTS: Final = (
     Plant(
         "a resumed run goes on",
         "features/sessions/sessions.py",
-        "if run.ticket.number <= ticket.number:",
+        "if recorded.ticket.number <= ticket.number:",
         "if False:",
         SESSIONS,
     ),
     Plant(
         "a session that has ended says that nothing has happened",
         "features/sessions/sessions.py",
-        "if ticket.session not in sessions.reply_limits or (run is not None",
-        "if (run is not None",
+        "if ticket.session not in sessions.reply_limits:",
+        "if False:",
         SESSIONS,
     ),
     Plant(
         "a kept reply reaches another user",
         "features/sessions/sessions.py",
-        "if names_in(run.user)[0] != user:",
+        "if names_in(newest.user)[0] != user:",
         "if False:",
         SESSIONS,
     ),
@@ -728,14 +728,14 @@ PLANTS: Final = (
     Plant(
         "a blocking pop that finds nothing counts as answered",
         "state/machine/receipts.py",
-        "elif form >= 0 or not _is_nothing(results[~form]):",
+        "elif not _is_nothing(results[~form]):",
         "else:",
         SESSIONS,
     ),
     Plant(
         "a read between two writes is not kept",
         "server/reads.py",
-        "if client.recorder is not None and client.is_recorded:",
+        "if client.in_session and client.next_reply_is_kept:",
         "if False:",
         SESSIONS,
     ),
@@ -805,7 +805,7 @@ PLANTS: Final = (
     Plant(
         "U5: a reader ends the run of another user",
         "features/sessions/request_groups.py",
-        " if run.is_of(user)]",
+        " if recorded.belongs_to(user)]",
         "]",
         ("tests/features/acl/test_hostile_user.py",),
     ),
@@ -819,8 +819,8 @@ PLANTS: Final = (
     Plant(
         "a waiting run of a deleted user is sent as the default user",
         "features/forwarding/forwarder.py",
-        "about = [run.user,",
-        "about = [client.user,",
+        "client_info = [request_group.user,",
+        "client_info = [client.user,",
         SESSIONS,
     ),
     Plant(
@@ -861,7 +861,7 @@ PLANTS: Final = (
     Plant(
         "U2: a deposed leader does not count itself",
         "features/forwarding/handover.py",
-        "run.tried_in = frozenset([term])",
+        "request_group.tried_in = frozenset([taken.term])",
         "pass",
         REPETITION,
     ),

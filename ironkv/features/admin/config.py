@@ -9,6 +9,7 @@ from ironkv.errors import CommandError, IronKVError
 from ironkv.interruption import interruptible
 from ironkv.resp.replies import OK, Reply
 from ironkv.server.client import Client
+from ironkv.server.extension_point import ExtensionPoint
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
 from ironkv.state.commands.acl.users import Accounts
@@ -25,7 +26,9 @@ class ConfigCommands(Feature):
     def __init__(self, server: Server, accounts: Accounts) -> None:
         super().__init__(server)
         self._accounts = accounts
-        self.submit: Callable[[Client, Args], ReplyFuture] = server.writes.submit_everywhere
+        self.submit = ExtensionPoint[Callable[[Client, Args], ReplyFuture]](
+            "ConfigCommands.submit", server.writes.submit_everywhere
+        )
         """Logs a change of the settings that all nodes share. A shard has the first shard do that."""
         server.live_settings.on_change(self._set_log_level, "log.level")
 
@@ -71,7 +74,7 @@ class ConfigCommands(Feature):
 
     def _propose(self, client: Client, wanted: Wanted, item: Args) -> Reply:
         """Log an item that changes settings of the whole cluster. Raises NotAvailable."""
-        reply = self.submit(client, item)
+        reply = self.submit.current(client, item)
         for _, parameter, text in wanted:
             if isinstance(parameter, Password):
                 self._accounts.remember_password(text)

@@ -11,7 +11,7 @@ from ironkv.features.cluster.status import is_master, raft_status
 from ironkv.features.pubsub.subscriptions import Subscriptions
 from ironkv.resp.quoting import decode_text
 from ironkv.resp.replies import OK, PONG, Reply, Status
-from ironkv.server.client import Client
+from ironkv.server.client import Client, ReplyMode
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
 from ironkv.state.commands.arguments import database_index, integer
@@ -179,13 +179,13 @@ class ConnectionCommands(Feature):
         """CLIENT REPLY ON | OFF | SKIP: only ON has a reply."""
         mode = args[2].upper()
         if mode == b"ON":
-            client.set_replies("on")
+            client.set_reply_mode(ReplyMode.ON)
         elif mode == b"OFF":
-            client.set_replies("off")
+            client.set_reply_mode(ReplyMode.OFF)
         elif mode != b"SKIP":
             raise SyntaxFault
-        elif client.replies != "off":
-            client.set_replies("skip-next")
+        elif client.reply_mode is not ReplyMode.OFF:
+            client.set_reply_mode(ReplyMode.SKIP_TWO)
         return OK
 
     @serves("CLIENT|CAPA")

@@ -117,7 +117,7 @@ class Debug(Feature):
         return allowed == "yes" or (allowed == "local" and is_local)
 
     def _set_active_expire(self, client: Client, args: Args) -> Reply:
-        self.group.driver.expires_actively = integer(args[2]) != 0
+        self.group.driver.set_active_expiry(integer(args[2]) != 0)
         return OK
 
     def _object(self, client: Client, args: Args) -> Reply:

@@ -10,7 +10,7 @@ from ironkv.features.cluster.status import is_master, is_transferring, raft_stat
 from ironkv.features.scripts.scripts import Scripts
 from ironkv.resp.quoting import decode_text
 from ironkv.resp.replies import OK, Reply
-from ironkv.server.client import Client
+from ironkv.server.client import Client, ReplyMode
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
 from ironkv.state.commands.arguments import integer
@@ -44,7 +44,7 @@ class Shutdown(Feature):
         if self._scripts.running is not None and b"NOSAVE" not in options:
             raise CommandError(self._scripts.running.busy_error)
         client.closing = True
-        client.set_replies("off")
+        client.set_reply_mode(ReplyMode.OFF)
         self._stop()
         return OK
 

@@ -13,7 +13,6 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Sequence
-from functools import partial
 from typing import Final, TypeAlias
 
 from ironkv.errors import ReplyError
@@ -44,7 +43,7 @@ class Audit(Feature):
     """Audit log of this node. Without `audit.file`, it only reports to the nodes of forwarded clients."""
 
     def __init__(self, server: Server, authorizer: Authorizer, runner: Runner) -> None:
-        """Wrap the steps of audited commands, so all other features must exist already. Raises Fault."""
+        """Open the audit file, if the settings name one. Raises Fault."""
         super().__init__(server)
         self._accounts = authorizer.accounts
         self._file: AuditFile | None = None
@@ -58,15 +57,14 @@ class Audit(Feature):
         """Audited request whose step is running. Its reply is recorded, so its refusal must not be."""
         runner.audited.subscribe(self._on_script_call)
         authorizer.denied.subscribe(self._on_denial)
+        # Even without a file, so that forwarding groups these requests in the same way with and without one.
+        self.wrap(self._run, lambda command: command.audited)
         name = self.settings.audit.file
         if not name:
             return
         path = name if name == STANDARD_OUTPUT else os.path.join(self.settings.node.data_dir, name)
         self._file = AuditFile(path, self.settings.audit.max_size)
-        steps = server.loop.steps
-        for command in every():
-            if command.audited or command.name == "EXEC":
-                steps[command.name] = partial(self._run, steps[command.name])
+        self.wrap(self._run, lambda command: command.name == "EXEC")
         server.clients.refused.subscribe(self._on_refusal)
         authorizer.login_failed.subscribe(self._on_failed_login)
         self.group.channel.on((messages.AUDIT,), self._on_message)
@@ -101,7 +99,9 @@ class Audit(Feature):
     # -- commands and transactions
 
     def _run(self, step: Step, client: Client, command: Command, args: Args) -> bool:
-        """Run a request, and record its audited commands once it is answered. This is a `Step`."""
+        """Run a request, and record its audited commands once it is answered. This is a `Wrapper`."""
+        if self._file is None:
+            return step(client, command, args)
         queue = client.state(TransactionQueue) if command.name == "EXEC" else None
         requests = [(command, args)] if queue is None else queue.commands
         audited = [
@@ -122,14 +122,14 @@ class Audit(Feature):
                 via = "" if queue is None else "transaction"
                 self.record(user, client.address, name, words, results[position], via)
 
-        client.on_reply = answered
+        client.observe_next_reply(answered)
         self._running = args
         try:
             has_run = step(client, command, args)
         finally:
             self._running = None
         if not has_run:
-            client.on_reply = None
+            client.stop_observing(answered)
         return has_run
 
     def _on_refusal(self, client: Client, command: Command | None, args: Args, error: ReplyError) -> None:

@@ -101,7 +101,7 @@ class Blocking(Feature):
             waiter = Waiter(self, client, command, args)
             waiter.reading = nothing.reading
             if not self.group.leading:
-                return self.server.writes.to_leader(client, command, waiter.resolved_args)
+                return self.server.writes.to_leader.current(client, command, waiter.resolved_args)
             self._block(waiter, nothing.reading[0].block_ms or 0, try_it=False)
             return True
 
@@ -163,7 +163,7 @@ class Blocking(Feature):
             if cost.work and not follows:
                 admission.close_if_full()
         else:
-            waiter.item = self.server.writes.on_draft(waiter.client, waiter.command, args)
+            waiter.item = self.server.writes.on_draft.current(waiter.client, waiter.command, args)
             group.submit_item(waiter, waiter.item, admission.cost_of_trial, waiter.database)
 
     def _read_in_batch(self, waiter: Waiter) -> Reply:
@@ -224,7 +224,7 @@ class Blocking(Feature):
         That is impossible if either client belongs to a session, because the log keeps the reply for the
         client that made the attempt.
         """
-        if waiter.type_name == b"stream" or isinstance(reply, ReplyError) or waiter.client.recorder:
+        if waiter.type_name == b"stream" or isinstance(reply, ReplyError) or waiter.client.in_session:
             return None
         if type(reply) is list and not waiter.command.moves_element:
             key = reply[0]  # the reply of a pop begins with the key that had the element
@@ -233,7 +233,7 @@ class Blocking(Feature):
         for other in self.queues.get((waiter.database, key), ()):
             if other is waiter:
                 return None
-            if not other.pending and waiter.wants_as(other) and other.client.recorder is None:
+            if not other.pending and waiter.wants_as(other) and not other.client.in_session:
                 return other
         return None
 
@@ -258,7 +258,7 @@ class Blocking(Feature):
         self.leave(waiter)
         client = waiter.client
         is_local = self.settings.forwards and client.id in self.server.clients.by_id
-        is_refused = is_local and type(reply) is NotAvailable and client.recorder is None
+        is_refused = is_local and type(reply) is NotAvailable and not client.in_session
         if (is_refused or reply is _SENT_BACK) and not waiter.future.done:
             waiter.future.cancel()
             waited_ms = self.group.scheduler.steady_ms() - waiter.began_ms

@@ -1,13 +1,16 @@
-"""Follower's side of forwarding: sends requests that only the leader can serve to the leader.
+"""Follower's side of forwarding: decides which requests go to the leader, and forms their request groups.
 
-The setting on_follower_write = "forward" turns this on.
+The setting on_follower_write = "forward" turns this on. A request group is one of these:
 
-Each client has at most one run of requests in progress. A run is a pipeline's writes with the reads between
-them, a single command that may block, or a transaction. Later requests wait in the client's queue and join
-the next run.
+    a pipeline's writes, with the reads between them (`grouping`)
+    a single command that may block, or that only the leader can answer, such as WATCH or WAIT
+    a transaction, which this node has queued, and which leaves as a whole at EXEC
 
-`forwarder` takes a run to the leader. Commands of a transaction that concern this node (CLIENT, CONFIG,
-INFO …) run here, after the leader has done the rest.
+The client is suspended until its group is answered. Later requests wait in the client's queue, and form the
+next group. So replies stay in order, and after a failure only one group for each client is in doubt.
+
+Commands of a transaction that concern this node (CLIENT, CONFIG, INFO …) run here, after the leader has done
+the rest.
 """
 
 from __future__ import annotations
@@ -36,38 +39,36 @@ from ironkv.state.commands.acl.acl import check_setuser
 from ironkv.state.commands.admin.config import password_and_rule, sets_shared
 from ironkv.state.commands.costs.meter import ReadMeter
 from ironkv.state.commands.reply_future import ReplyFuture
-from ironkv.state.commands.table import LOCAL, TABLE, WRITE, Args, Command, every, find
+from ironkv.state.commands.table import LOCAL, TABLE, WRITE, Args, Command, find
 from ironkv.state.commands.transactions import Unlogged
 
 SETUSER: Final = "ACL|SETUSER"
 
 
 class Forwarding(Feature):
-    """Forwarding of this node's client requests while another node leads."""
+    """Forwarding of the requests of this node's clients while another node leads."""
 
     def __init__(self, server: Server, authorizer: Authorizer, transactions: Transactions) -> None:
         super().__init__(server)
         self._authorizer = authorizer
         self._transactions = transactions
         self.forwarder = Forwarder(server)
-        Handover(server, self.forwarder, self._run_of_transaction)
-        server.writes.to_leader = self._forward
-        for command in every():
-            if command.needs_leader or command.name == CONFIG_SET:
-                server.loop.steps[command.name] = partial(self._run_local, server.loop.steps[command.name])
-        transactions.elsewhere = self._take_transaction
+        Handover(server, self.forwarder, self._group_of_transaction)
+        server.writes.to_leader.provide(self._forward)
+        transactions.elsewhere.provide(self._take_transaction)
+        self.wrap(self._run_local, lambda command: command.needs_leader or command.name == CONFIG_SET)
         transactions.unwatched.subscribe(_unwatch)
         server.clients.was_reset.subscribe(_unwatch)
 
     def _run_local(self, here: Step, client: Client, command: Command, args: Args) -> bool:
-        """Forward a LOCAL command if only the leader can answer it. Otherwise run the step `here`."""
+        """Forward a LOCAL command if only the leader can answer it. This is a `Wrapper`."""
         is_for_leader = not self.group.leading and (command.needs_leader or sets_shared(args))
         if is_for_leader and client.state(TransactionQueue) is None:
             return self._forward(client, command, args)
         return here(client, command, args)
 
     def _forward(self, client: Client, command: Command, args: Args) -> bool:
-        """Forward a request, together with the following ones that may join its run. This is a `Step`."""
+        """Forward a request, together with the following ones that may join it. This is a `Step`."""
         if client.pending:  # replies are owed from the time when this node led
             return False
         if not may_forward(client):
@@ -79,58 +80,72 @@ class Forwarding(Feature):
         except CommandError as error:
             client.answer(error)
             return True
-        tried_in = tried_here(client)  # first: the gate forgets it when it sees the following request
-        commands = take_group(client, command, args)
-        self._begin(
-            client, RequestGroup(commands, client.db_index, client.resume, tried_in=tried_in), commands
-        )
+        # Ask before `take_group`: `TriedByFormerLeader` forgets its term when it sees the following request.
+        tried_in = tried_here(client)
+        commands = take_group(self.server.loop, client, command, args)
+        request_group = RequestGroup(commands, client.db_index, client.resume, tried_in=tried_in)
+        self._begin(client, request_group, commands)
         return True
 
     def _take_transaction(self, client: Client, queue: TransactionQueue) -> bool:
-        """Handle EXEC. Return False if this node can run the transaction itself."""
-        forwarded = client.state(ForwardedClient)
-        leading = self.group.leading
-        watching = forwarded is not None and forwarded.watching
-        lost = forwarded is not None and forwarded.watch_lost
-        if lost or (watching if leading else client.state(Watching) is not None):
+        """Forward a transaction at EXEC, or fail it for a lost watch. Return False if it runs here."""
+        if self._has_lost_watch(client):
             self._transactions.discard(client)
             client.reply(NULL_ARRAY)
             return True
-        if leading or not may_forward(client):
+        if self.group.leading or not may_forward(client):
             return False
-        if not (watching or WRITE in queue.routes or any(each.needs_leader for each, _ in queue.commands)):
+        forwarded = client.state(ForwardedClient)
+        watches_at_leader = forwarded is not None and forwarded.watching
+        needs_leader = WRITE in queue.routes or any(command.needs_leader for command, _ in queue.commands)
+        if not (watches_at_leader or needs_leader):
             return False
         client.leave(TransactionQueue)
-        run = self._run_of_transaction(client, queue.commands, client.db_index, client.resume)
-        self._begin(client, run, queue.commands)
+        request_group = self._group_of_transaction(client, queue.commands, client.db_index, client.resume)
+        self._begin(client, request_group, queue.commands)
         return True
 
-    def _run_of_transaction(
+    def _has_lost_watch(self, client: Client) -> bool:
+        """Return whether the client's watch is not where its transaction would run.
+
+        Only a leader sees every change of a key. So after a change of leader, nobody can tell whether the
+        watched keys are unchanged, and EXEC must answer as if they had changed.
+        """
+        forwarded = client.state(ForwardedClient)
+        if forwarded is not None and forwarded.watch_lost:
+            return True
+        if self.group.leading:
+            return forwarded is not None and forwarded.watching  # at the former leader
+        return client.state(Watching) is not None  # from the time when this node led
+
+    def _group_of_transaction(
         self,
         client: Client,
         commands: list[tuple[Command, Args]],
         database: int,
         finished: Callable[[], None],
     ) -> RequestGroup:
+        """Return the group for a transaction. A PING holds the position of each command that stays here."""
         queue = self._transactions.queue_of(commands)
-        own = self._own(client, queue)
-        ping = (TABLE[b"PING"], [b"PING"])
-        sent = [ping if position in own else each for position, each in enumerate(commands)]
-        return RequestGroup(sent, database, finished, queue, own)
+        answered_here = self._answered_here(client, queue)
+        sent = [*commands]
+        for position in answered_here:
+            sent[position] = (TABLE[b"PING"], [b"PING"])
+        return RequestGroup(sent, database, finished, queue, answered_here)
 
-    def _own(self, client: Client, queue: TransactionQueue) -> dict[int, Unlogged]:
-        """Return the commands of a transaction that this node answers, by position. The leader gets PING."""
-        own: dict[int, Unlogged] = {}
+    def _answered_here(self, client: Client, queue: TransactionQueue) -> dict[int, Unlogged]:
+        """Return the commands of a transaction that this node refuses or runs itself, by position."""
+        found: dict[int, Unlogged] = {}
         meter = ReadMeter(self.server.admission.limits)
         for position, (command, args) in enumerate(queue.commands):
             refusal = self._authorizer.refusal_at_exec(client, command, args)
             if refusal is None and command.name == SETUSER:  # the check replaces passwords by their hashes
                 refusal = self.server.admission.complaint(command, args)
             if refusal is not None:
-                own[position] = Refusal(refusal)
+                found[position] = Refusal(refusal)
             elif command.route is LOCAL and not (command.any_node or command.needs_leader):
-                own[position] = LocalCommand(self.server, client, command, args, meter)
-        return own
+                found[position] = LocalCommand(self.server, client, command, args, meter)
+        return found
 
     def _without_password(self, command: Command, args: Args) -> tuple[Command, Args]:
         """Return the request without plain passwords, because links between nodes may be unencrypted.
@@ -138,24 +153,26 @@ class Forwarding(Feature):
         Raises CommandError if the request is invalid.
         """
         if command.name == SETUSER:
-            check_setuser(args)
+            check_setuser(args)  # replaces the passwords in `args` by their hashes
         elif command.name == CONFIG_SET and (found := password_and_rule(args)):
             password, args = found
             self._authorizer.accounts.remember_password(password)
             command = find(args)
         return command, args
 
-    def _begin(self, client: Client, run: RequestGroup, cached: list[tuple[Command, Args]]) -> None:
-        """Suspend a client, and send a run. The client may cache the replies to the commands `cached`."""
+    def _begin(self, client: Client, request_group: RequestGroup, cached: list[tuple[Command, Args]]) -> None:
+        """Suspend a client, and send its group. The client may cache the replies to the commands `cached`."""
         forwarded = self.forwarder.state_of(client)
-        future = ReplyFuture()
         if client.state(TrackedClient) is not None:
-            run.cached_keys = keys_read(cached)
-        future.waits = run.blocks
-        if run.blocks:
-            future.interrupt = partial(self.forwarder.unblock, forwarded, run)
+            request_group.cached_keys = keys_read(cached)
+        # The future is never resolved, because the forwarder answers the client itself. The future only lets
+        # CLIENT LIST show the client as blocked, and CLIENT UNBLOCK reach the leader.
+        future = ReplyFuture()
+        future.waits = request_group.blocks
+        if request_group.blocks:
+            future.interrupt = partial(self.forwarder.unblock, forwarded, request_group)
         client.suspend(future)
-        self.forwarder.begin(forwarded, run)
+        self.forwarder.begin(forwarded, request_group)
 
     def leave(self) -> None:
         """Stop reading requests of this node's clients, because the node is about to stop."""
@@ -164,9 +181,9 @@ class Forwarding(Feature):
 
     @property
     def idle(self) -> bool:
-        """Return whether all requests are answered after `leave`, except for blocked ones."""
+        """Whether all requests are answered after `leave`, except for blocked ones."""
         clients = self.server.clients.by_id.values()
-        return not any(each.busy and not each.blocked for each in clients)
+        return not any(client.busy and not client.blocked for client in clients)
 
 
 def _unwatch(client: Client) -> None:

@@ -1,4 +1,13 @@
-"""Forwarded client: the state of a client whose requests this node has passed to a leader."""
+"""Forwarded client: the state of a client whose requests this node passes to a leader, and of these requests.
+
+A request group is always in one of three phases:
+
+    waiting     `term` is 0. No leader has the group, and it is in `Forwarder.waiting`.
+    in flight   The leader of `term` was asked to run the group, or to resume it.
+    done        `is_done`: the leader has answered. The replies may still wait in `held`.
+
+A group goes back to waiting if its leader is lost, or if some of its requests turn out not to have happened.
+"""
 
 from __future__ import annotations
 
@@ -21,44 +30,50 @@ from ironkv.state.tables.sessions import Ticket
 
 @dataclass(slots=True, eq=False)
 class RequestGroup:
-    """Requests that go to the leader together, until all of them are answered."""
+    """Requests of one client that go to the leader together, until all of them are answered."""
 
+    # -- what is forwarded
     commands: list[tuple[Command, Args]]
-    """Requests that are not answered."""
+    """Requests that are not answered yet."""
     database: int
     finished: Callable[[], None]
     """Called after the last reply."""
     queue: TransactionQueue | None = None
-    """Transaction that it consists of, or None."""
-    own: dict[int, Unlogged] = field(default_factory=dict)
-    """Commands of that transaction that this node answers, by position."""
+    """The transaction, if `commands` are its queued commands. They then have one reply together."""
+    answered_here: dict[int, Unlogged] = field(default_factory=dict)
+    """Commands of that transaction that this node answers, by position. The leader gets PING for each."""
     cached_keys: list[bytes] = field(default_factory=list)
     """Keys that the client may cache from the replies."""
     user: bytes = b""
-    """User that sent it. The client is no longer that user if it was deleted meanwhile."""
+    """User that has sent the requests. If the user is deleted meanwhile, they must not run as another one."""
+
+    # -- the attempts
     began_ms: float = 0.0
+    """Steady time at which the client began to wait. A blocking command's timeout counts from here."""
     deadline: float = 0.0
-    """End of the search for a leader, in steady-clock milliseconds."""
+    """Steady time in ms at which the search for a leader ends."""
     ticket: Ticket | None = None
-    """Its name in the session, while it may have happened and its replies are not known."""
+    """Name in the session. A group with a ticket may have happened, so it is resumed and never sent again."""
     term: int = 0
-    """Term in which it was sent or resumed; 0 while it waits for a leader."""
+    """Term in which the group was sent or resumed; 0 while it waits for a leader."""
     is_running: bool = False
-    """Whether the leader of `term` was asked to run it, and has not said that it is blocked."""
+    """Whether the leader of `term` was asked to run the group, and has not said that it is blocked."""
     tried_in: Terms = NO_TERMS
-    """Terms in which a leader was running it, and did not answer it."""
-    moved_at: float | None = None
-    """Time since which this node does not know its leader as such, in steady-clock milliseconds."""
+    """Terms in which a leader was running the group, and did not answer (`ironkv.repetition`)."""
+    deposed_at_ms: float | None = None
+    """Steady time since which the node that has the group is no longer known as the leader of `term`."""
+    unblocked: tuple[Reply] | None = None
+    """Reply that a CLIENT UNBLOCK has asked for. It is in a tuple because the reply itself may be None."""
+
+    # -- the replies
     is_done: bool = False
-    """Whether all replies have arrived. They may still wait in `held`."""
+    """Whether all replies have arrived."""
     held: deque[Callable[[], None]] = field(default_factory=deque)
     """Handlers for received replies, in order. Each runs once this node has applied the writes behind it."""
     parts: list[bytes] = field(default_factory=list)
-    """Replies so far of a transaction with `own` commands."""
-    passed: int = 0
-    """Bytes of replies that the client has got before the rest has arrived."""
-    unblocked: tuple[Reply] | None = None
-    """(Reply,) of a CLIENT UNBLOCK that no leader has answered yet."""
+    """Parts of the reply to a transaction with `answered_here`, which can be passed on only as a whole."""
+    passed_bytes: int = 0
+    """Bytes of replies that the client has already got, although the rest has not arrived."""
 
     @property
     def count(self) -> int:
@@ -67,14 +82,23 @@ class RequestGroup:
 
     @property
     def recorded(self) -> int:
-        """Number of replies up to that of the last write; 0 without a write."""
-        last = next((at for at in range(len(self.commands), 0, -1) if writes(self.commands[at - 1][0])), 0)
-        return (
-            last if self.queue is None else int(last > 0 or any(each.publishes for each, _ in self.commands))
-        )
+        """Number of replies that the session must keep: those up to the last write, and 0 without a write.
+
+        Reads behind the last write can simply be repeated. Earlier reads cannot, because they would then see
+        the writes that follow them.
+        """
+        if self.queue is not None:
+            has_effects = any(writes(command) or command.publishes for command, _ in self.commands)
+            return 1 if has_effects else 0
+        for position in reversed(range(len(self.commands))):
+            command, _ = self.commands[position]
+            if writes(command):
+                return position + 1
+        return 0
 
     @property
     def blocks(self) -> bool:
+        """Whether this is a command that may block. Such a command is always alone in its group."""
         return self.queue is None and len(self.commands) == 1 and self.commands[0][0].blocks
 
     @property
@@ -89,7 +113,7 @@ class RequestGroup:
 
 
 class ForwardedClient(State):
-    """Forwarded requests of one client, and its remote connection on the leader."""
+    """Current request group of one client, and what this node knows of the client's remote connection."""
 
     survives_reset = True
 
@@ -107,23 +131,34 @@ class ForwardedClient(State):
         self.user = b""
         """User of the remote connection."""
         self.serial = 0
-        """Number of the last RUN or RESUME."""
-        self.run: RequestGroup | None = None
+        """Number of the last RUN or RESUME. An answer with another number is late, and is ignored."""
+        self.request_group: RequestGroup | None = None
         self.watching = False
+        """Whether the remote connection watches keys."""
         self.watch_lost = False
+        """Whether a watch has ended with its remote connection. The next EXEC must then answer null."""
         self.unacknowledged = 0
+        """Bytes of PARTs that the leader has sent, and for which it has no ACK yet."""
+
+    def is_connected_to(self, node: str) -> bool:
+        return self.number != 0 and self.peer == node
 
     def unwatch(self) -> None:
         if self.watching and self.number:
             self._send(self.peer, [messages.UNWATCH, self.number])
-        self.watching = self.watch_lost = False
+        self.forget_watch()
+
+    def forget_watch(self) -> None:
+        self.watching = False
+        self.watch_lost = False
 
     def on_end_of_input(self, client: Client) -> None:
-        if self.run is not None and self.run.blocks and self.number:
+        """Tell the leader, so that a blocked command takes no element for a client that may have left."""
+        if self.request_group is not None and self.request_group.blocks and self.number:
             self._send(self.peer, [messages.EOF, self.number])
 
     def on_drain(self, client: Client) -> None:
-        """Acknowledge replies to the leader once the client's socket has taken them."""
+        """Acknowledge replies once the client's socket has taken them, so that the leader sends more."""
         if self.unacknowledged and self.number and not client.is_slow:
             self._send(self.peer, [messages.ACK, self.number, self.unacknowledged])
             self.unacknowledged = 0
@@ -132,7 +167,9 @@ class ForwardedClient(State):
         self._drop(self)
 
     def drop_connection(self) -> None:
-        self.number = self.unacknowledged = 0
+        """Forget the remote connection, which has ended."""
+        self.number = 0
+        self.unacknowledged = 0
         if self.watching:
             self.watching = False
             self.watch_lost = True

@@ -1,15 +1,20 @@
-"""Forwarder: sends runs to the leader, passes on their replies, and follows the leader when it changes.
+"""Forwarder: sends request groups to the leader, passes on their replies, and follows a change of leader.
 
-    not sent, or refused     The next leader is asked, until `Group.patience_ms` is over.
-    answered                 The client gets the reply once this node has applied the writes behind it. So
-                             everything that the node answers itself agrees with it (`replication.barriers`).
-    sent and not answered    The next leader says which requests have happened, with their replies
-                             (`features.sessions`). The others are sent again, unless two leaders were lost
-                             while running them (`ironkv.repetition`).
+What happens to a group depends on how far it has got:
+
+    not sent, or refused     Nothing has happened. The next leader is asked, for up to `Group.patience_ms`.
+    answered                 The client gets the replies once this node has applied the writes behind them.
+                             Otherwise the client could change a user, and this node would still apply the old
+                             rules to the next request (`replication.barriers`).
+    sent and not answered    The group is *resumed*: the next leader says which requests have happened, and
+                             has their replies (`features.sessions`). The others are sent again, unless two
+                             leaders were lost while running them (`ironkv.repetition`).
 
 Without a session, as before feature level 3, a write that was sent and not answered has an unknown outcome.
-Only reads are sent again then. A watch belongs to the remote connection on the leader. If that is lost, EXEC
-answers that a watched key has changed.
+Only reads are sent again then. A watch belongs to the remote connection on the leader. If that connection is
+lost, EXEC answers as if a watched key had changed.
+
+docs/internals/forwarding.md shows these steps for a BLPOP.
 """
 
 from __future__ import annotations
@@ -41,13 +46,14 @@ from ironkv.state.tables.feature_level import BLOCKED_NOTICES
 from ironkv.state.tables.sessions import Kept
 
 NUMBERS: Final = 1 << 62
+"""Highest number of a remote connection. Numbers begin at random, so that a restarted node reuses none."""
 NO_USER: Final = b" "
 """Name that no user can have."""
 NOT_KEPT: Final = "UNKNOWN the leader changed, and the reply to this request was too large or too old to keep"
 
 
 class Forwarder:
-    """Runs of this node's clients on their way to the leader, which may be this node by then."""
+    """Request groups of this node's clients on their way to the leader, which may be this node by then."""
 
     def __init__(self, server: Server) -> None:
         self._group = group = server.group
@@ -58,15 +64,17 @@ class Forwarder:
         self._send = group.channel.send
         self._session = OwnSession(group)
         self.connections: dict[int, ForwardedClient] = {}
-        """Clients by the number of their remote connection, with or without a current run."""
+        """Clients by the number of their remote connection, with or without a current request group."""
         self.waiting: dict[ForwardedClient, RequestGroup] = {}
-        """Runs that no leader has at the moment."""
+        """Request groups that no leader has at the moment."""
         self._leaving: set[str] = set()
         """Nodes that have announced their stop."""
-        self._asked_of: tuple[str | None, int] | None = None
-        """The leader and its term, once no run is with another one."""
-        self.requests = self.unknown = 0
-        """Number of requests sent to leaders, and of writes with an unknown outcome."""
+        self._all_groups_at: tuple[str | None, int] | None = None
+        """Leader and term that have all groups in flight; None while a former leader may still have one."""
+        self.requests = 0
+        """Number of requests that were sent to leaders."""
+        self.unknown = 0
+        """Number of writes whose outcome has stayed unknown."""
         self._last_number = random.SystemRandom().randrange(NUMBERS)
         group.channel.on(messages.FROM_LEADER, self._on_message)
         group.events.peer_lost.subscribe(self._on_peer_lost)
@@ -76,152 +84,209 @@ class Forwarder:
     def state_of(self, client: Client) -> ForwardedClient:
         return client.state(ForwardedClient) or client.enter(ForwardedClient(client, self._send, self._drop))
 
-    def begin(self, forwarded: ForwardedClient, run: RequestGroup) -> None:
-        """Send a run of a client that has none."""
-        forwarded.run, run.began_ms = run, self._group.scheduler.steady_ms()
-        run.deadline = run.began_ms + self._group.patience_ms
-        run.user = forwarded.client.user if forwarded.client.authenticated else NO_USER
-        self._ask(forwarded, run)
+    def begin(self, forwarded: ForwardedClient, request_group: RequestGroup) -> None:
+        """Forward a request group. The client must have no other one."""
+        client = forwarded.client
+        forwarded.request_group = request_group
+        request_group.began_ms = self._group.scheduler.steady_ms()
+        request_group.deadline = request_group.began_ms + self._group.patience_ms
+        request_group.user = client.user if client.authenticated else NO_USER
+        self._ask_leader(forwarded, request_group)
 
-    def unblock(self, forwarded: ForwardedClient, run: RequestGroup, reply: Reply) -> None:
-        """End a blocking command, for CLIENT UNBLOCK."""
-        run.unblocked = (reply,)
+    def unblock(self, forwarded: ForwardedClient, request_group: RequestGroup, reply: Reply) -> None:
+        """End a blocking command for CLIENT UNBLOCK, unless the leader has already served the command."""
+        request_group.unblocked = (reply,)
         if forwarded in self.waiting:
-            self._ask(forwarded, run)
+            self._ask_leader(forwarded, request_group)
         elif forwarded.number:
-            error = isinstance(reply, CommandError)
-            self._send(forwarded.peer, [messages.UNBLOCK, forwarded.number, forwarded.serial, error])
+            is_error = isinstance(reply, CommandError)
+            self._send(forwarded.peer, [messages.UNBLOCK, forwarded.number, forwarded.serial, is_error])
 
     # -- sending to the leader
 
-    def _ask(self, forwarded: ForwardedClient, run: RequestGroup) -> None:
-        """Send a run to the leader, or resume it there. Without a connected leader, the run waits."""
-        group = self._group
-        client = forwarded.client
+    def _ask_leader(self, forwarded: ForwardedClient, request_group: RequestGroup) -> None:
+        """Resume a group that may have happened, and send any other. Without a leader, the group waits."""
         self.waiting.pop(forwarded, None)
-        if run.ticket is None and run.unblocked is not None:
-            self._answer(forwarded, run, *run.unblocked)
+        may_have_happened = request_group.ticket is not None
+        if request_group.unblocked is not None and not may_have_happened:
+            self._finish(forwarded, request_group, *request_group.unblocked)
             return
         leader = self._leader()
-        if leader is not None and run.tried_in and run.ticket is None:
-            self._withhold_requests(forwarded, run)
-            if forwarded.run is not run:
-                return
-        recorded = run.recorded
-        if leader is None or (recorded and run.ticket is None and not self._session.is_ready(leader)):
-            self.waiting[forwarded] = run
-            return
-        is_new = not forwarded.number or forwarded.peer != leader
-        if is_new:
-            self._close(forwarded)
-        if run.ticket is None and run.queue is not None and forwarded.watch_lost:
-            self._answer(forwarded, run, NULL_ARRAY)
-            return
-        if is_new:
-            self._last_number = forwarded.number = self._last_number % NUMBERS + 1
-            self.connections[forwarded.number], forwarded.peer = forwarded, leader
-        forwarded.serial += 1
-        run.term = group.driver.core.term
-        run.moved_at = None
-        run.is_done = False
-        run.is_running = run.ticket is None
-        if run.ticket is not None:
-            self._send(leader, [messages.RESUME, forwarded.number, forwarded.serial, run.ticket, run.user])
-            return
-        flags = messages.NEW * is_new | messages.TRANSACTION * (run.queue is not None)
-        about = [run.user, client.name, client.address] if is_new or forwarded.user != run.user else []
-        forwarded.user = run.user
-        requests = [args for _, args in run.commands]
-        if run.blocks:
-            requests = [with_less_time(*run.commands[0], group.scheduler.steady_ms() - run.began_ms)]
-            if leader != self._me and group.links.feature_levels.get(leader, 0) < BLOCKED_NOTICES:
-                run.is_running = False  # this leader would never say that the command only waits
-        self.requests += len(requests)
-        head = [messages.RUN, forwarded.number, forwarded.serial, flags, run.database, client.proto]
-        run.ticket = self._session.take() if recorded else None
-        record = [] if run.ticket is None else [[run.ticket, run.term, recorded]]
-        try:
-            self._send(leader, [*head, about, requests, *record])
-        except Exception as error:  # a large run may lack the memory for its copies. Nothing was sent
-            group.scheduler.report(self._ask, error)
-            self._settle(run)
-            self._close(forwarded)
-            self._answer(forwarded, run, *[reply_for(error)] * run.count)
-            return
-        if client.ending:
-            forwarded.on_end_of_input(client)
+        if leader is None:
+            self.waiting[forwarded] = request_group
+        elif may_have_happened:
+            self._resume(forwarded, request_group, leader)
+        else:
+            self._run(forwarded, request_group, leader)
 
-    def _withhold_requests(self, forwarded: ForwardedClient, run: RequestGroup) -> None:
-        """Refuse those requests of a run that must not be sent again. This may end the run.
+    def _leader(self) -> str | None:
+        """Return the leader if it can be asked now."""
+        # The leader trusts this node's logins. A node that is behind may have accepted a revoked password.
+        if self._catch_up.is_behind:
+            return None
+        leader = self._me if self._group.leading else self._group.leader_to_ask()
+        if leader is None or leader in self._leaving:
+            return None
+        is_reachable = leader == self._me or self._group.links.online(leader)
+        return leader if is_reachable else None
+
+    def _resume(self, forwarded: ForwardedClient, request_group: RequestGroup, leader: str) -> None:
+        """Ask the leader what a group has done. The answer leads to `_resumed`."""
+        self._begin_attempt(forwarded, request_group, leader)
+        request_group.is_running = False
+        ticket = request_group.ticket
+        self._send(leader, [messages.RESUME, forwarded.number, forwarded.serial, ticket, request_group.user])
+
+    def _run(self, forwarded: ForwardedClient, request_group: RequestGroup, leader: str) -> None:
+        """Ask the leader to run a group of which nothing has happened. The answer leads to `_done`."""
+        if request_group.tried_in:
+            self._withhold_requests(forwarded, request_group)
+            if forwarded.request_group is not request_group:  # all its requests were refused
+                return
+        recorded = request_group.recorded
+        if recorded and not self._session.is_ready(leader):
+            self.waiting[forwarded] = request_group
+            return
+        is_new = not forwarded.is_connected_to(leader)
+        if is_new:
+            self._close(forwarded)  # a watch at the former leader is lost with it
+        if request_group.queue is not None and forwarded.watch_lost:
+            self._finish(forwarded, request_group, NULL_ARRAY)
+            return
+        self._begin_attempt(forwarded, request_group, leader)
+        request_group.is_running = self._can_tell_if_running(request_group, leader)
+        message = self._run_message(forwarded, request_group, is_new=is_new)
+        request_group.ticket = self._session.take_ticket() if recorded else None
+        if request_group.ticket is not None:
+            message.append([request_group.ticket, request_group.term, recorded])
+        self.requests += len(request_group.commands)
+        try:
+            self._send(leader, message)
+        except Exception as error:  # a large group may lack the memory for its copies. Nothing was sent
+            self._group.scheduler.report(self._ask_leader, error)
+            self._release_ticket(request_group)
+            self._close(forwarded)
+            self._refuse(forwarded, request_group, reply_for(error))
+            return
+        if forwarded.client.ending:
+            forwarded.on_end_of_input(forwarded.client)
+
+    def _begin_attempt(self, forwarded: ForwardedClient, request_group: RequestGroup, leader: str) -> None:
+        """Prepare for a RUN or a RESUME. A client without a remote connection at this leader gets one."""
+        if not forwarded.is_connected_to(leader):
+            self._close(forwarded)
+            self._last_number = self._last_number % NUMBERS + 1
+            forwarded.number = self._last_number
+            forwarded.peer = leader
+            self.connections[forwarded.number] = forwarded
+        forwarded.serial += 1
+        request_group.term = self._group.driver.core.term
+        request_group.deposed_at_ms = None
+        request_group.is_done = False
+
+    def _can_tell_if_running(self, request_group: RequestGroup, leader: str) -> bool:
+        """Return False for a blocking command if the leader is too old to send BLOCKED.
+
+        The command may only be waiting then, so the loss of that leader must not count against it.
+        """
+        if not request_group.blocks or leader == self._me:
+            return True
+        return self._group.links.feature_levels.get(leader, 0) >= BLOCKED_NOTICES
+
+    def _run_message(
+        self, forwarded: ForwardedClient, request_group: RequestGroup, *, is_new: bool
+    ) -> Message:
+        """Return the RUN for a group, without the ticket. `is_new` says that it opens a remote connection."""
+        client = forwarded.client
+        flags = 0
+        if is_new:
+            flags |= messages.NEW
+        if request_group.queue is not None:
+            flags |= messages.TRANSACTION
+        client_info: list[bytes | str] = []
+        if is_new or forwarded.user != request_group.user:
+            client_info = [request_group.user, client.name, client.address]
+        forwarded.user = request_group.user
+        if request_group.blocks:  # a change of leader must not restart the timeout
+            command, args = request_group.commands[0]
+            waited_ms = self._group.scheduler.steady_ms() - request_group.began_ms
+            requests = [with_less_time(command, args, waited_ms)]
+        else:
+            requests = [args for _, args in request_group.commands]
+        head = [messages.RUN, forwarded.number, forwarded.serial, flags]
+        return [*head, request_group.database, client.proto, client_info, requests]
+
+    def _withhold_requests(self, forwarded: ForwardedClient, request_group: RequestGroup) -> None:
+        """Refuse those requests of a group that must not be sent again. This may end the group.
 
         None of its requests has happened: the log has said so, or a leader has refused them, or they only
         read.
         """
         client = forwarded.client
-        if is_exhausted(run.tried_in, self._group.driver.core.term, self._transferred_terms):
-            names = [command.lower_name for command, _ in (run.queue or run).commands]
-            user = run.user.decode(errors="replace")
+        if is_exhausted(request_group.tried_in, self._group.driver.core.term, self._transferred_terms):
+            commands = (request_group.queue or request_group).commands
+            names = [command.lower_name for command, _ in commands]
+            user = request_group.user.decode(errors="replace")
             log_refusal(names or ["exec"], f"id={client.id} addr={client.address} user={user}")
             # A pipeline may hold the transaction behind a WATCH already. It must not run unguarded.
             forwarded.watch_lost |= "watch" in names
-            self._answer(forwarded, run, *[NOT_REPEATED] * run.count)
+            self._refuse(forwarded, request_group, NOT_REPEATED)
         elif client.ending:
-            self._withhold_reads(forwarded, run)
+            self._withhold_reads(forwarded, request_group)
 
-    def _withhold_reads(self, forwarded: ForwardedClient, run: RequestGroup) -> None:
-        """Refuse the reads at the beginning of a run, and end it in front of the next read.
+    def _withhold_reads(self, forwarded: ForwardedClient, request_group: RequestGroup) -> None:
+        """Refuse the reads of a client that has ended its input, and keep its writes.
 
-        Its client has ended its input. TCP does not show whether that client still reads or has left, so its
-        reads may have no receiver. The writes between them must still happen, in order.
+        TCP does not show whether that client still reads or has left. A read that has stalled one leader is
+        not worth a second one if nobody may get the reply. The writes must still happen, in order. So the
+        group is cut into pieces of reads followed by writes:
+
+            GET a, SET b, SET c | GET d, SET e
+
+        This refuses GET a, and leaves the two SETs in the group. The rest comes here again after them.
         """
-        positions = range(run.count)
-        first_write = next((at for at in positions if not run.is_read(at)), run.count)
-        if first_write == run.count:
-            self._answer(forwarded, run, *[NOT_READ] * run.count)
+        positions = range(request_group.count)
+        first_write = next((at for at in positions if not request_group.is_read(at)), None)
+        if first_write is None:
+            self._refuse(forwarded, request_group, NOT_READ)
             return
-        next_read = next((at for at in positions[first_write:] if run.is_read(at)), None)
+        commands = request_group.commands
+        next_read = next((at for at in positions[first_write:] if request_group.is_read(at)), None)
         if next_read is not None:
-            rest = replace(run, commands=run.commands[next_read:], held=deque(), parts=[])
-            run.finished = partial(self._continue_with, forwarded, rest)
-            del run.commands[next_read:]
-        del run.commands[:first_write]
+            rest = replace(request_group, commands=commands[next_read:], held=deque(), parts=[])
+            request_group.finished = partial(self._continue_with, forwarded, rest)
+            del commands[next_read:]
+        del commands[:first_write]
         for _ in range(first_write):
             forwarded.client.answer(NOT_READ)
-        forwarded.client.schedule_flush()
-        self._group.wake()
+        self._flush_soon(forwarded.client)
 
     def _continue_with(self, forwarded: ForwardedClient, rest: RequestGroup) -> None:
-        """Make the rest of a divided run the client's current one."""
-        forwarded.run = rest
-        forwarded.client.schedule_flush()
+        """Forward the rest of a group that `_withhold_reads` has cut."""
+        forwarded.request_group = rest
+        self._flush_soon(forwarded.client)
+        self._ask_leader(forwarded, rest)
+
+    def _flush_soon(self, client: Client) -> None:
+        client.schedule_flush()
         self._group.wake()
-        self._ask(forwarded, rest)
 
-    def _leader(self) -> str | None:
-        """Return the leader if it can be asked now."""
-        if self._catch_up.is_behind:  # the leader trusts the logins, which old users may have accepted
-            return None
-        leader = self._me if self._group.leading else self._group.leader_to_ask()
-        if leader is None or leader in self._leaving:
-            return None
-        return leader if leader == self._me or self._group.links.online(leader) else None
+    def _wait_for_leader(self, forwarded: ForwardedClient, request_group: RequestGroup) -> None:
+        """Make a group wait for the next leader, because the last one has not answered all of it."""
+        if request_group.is_running:
+            request_group.tried_in |= {request_group.term}
+            request_group.is_running = False
+        if request_group.blocks:  # it may have been blocked for hours, so its first deadline says nothing
+            request_group.deadline = self._group.scheduler.steady_ms() + self._group.patience_ms
+        request_group.term = 0
+        request_group.is_done = False
+        self.waiting[forwarded] = request_group
 
-    def _wait(self, forwarded: ForwardedClient, run: RequestGroup) -> None:
-        """Make a run wait for the next leader. A command that may have blocked gets a new deadline."""
-        if run.is_running:
-            run.tried_in |= {run.term}
-            run.is_running = False
-        if run.blocks:
-            run.deadline = self._group.scheduler.steady_ms() + self._group.patience_ms
-        run.term = 0
-        run.is_done = False
-        self.waiting[forwarded] = run
-
-    def _settle(self, run: RequestGroup) -> None:
-        """Free the slot of a run, because its outcome is known or no longer matters."""
-        if run.ticket is not None:
-            self._session.release(run.ticket)
-            run.ticket = None
+    def _release_ticket(self, request_group: RequestGroup) -> None:
+        """Free the lane of a group, because its outcome is known or no longer matters."""
+        if request_group.ticket is not None:
+            self._session.release(request_group.ticket)
+            request_group.ticket = None
 
     def _close(self, forwarded: ForwardedClient) -> None:
         """End the remote connection, if there is one."""
@@ -231,76 +296,98 @@ class Forwarder:
             forwarded.drop_connection()
 
     def _drop(self, forwarded: ForwardedClient) -> None:
-        """Drop the run and the remote connection of a client that has disconnected."""
+        """Drop the request group and the remote connection of a client that has disconnected."""
         self.waiting.pop(forwarded, None)
         self._close(forwarded)
-        if forwarded.run is not None:
-            self._settle(forwarded.run)
-            forwarded.run.held.clear()
+        if forwarded.request_group is not None:
+            self._release_ticket(forwarded.request_group)
+            forwarded.request_group.held.clear()
 
-    # -- replies from the leader
+    # -- messages from the leader
 
     def _on_message(self, peer: str, message: Message) -> None:
         """Handle a message from a leader. Raises ValueError or TypeError if it is malformed."""
-        kind, number, *rest = message
+        kind, number, *fields = message
         if kind == messages.LEAVING:
             self._leaving.add(peer)
             self._send(peer, [messages.LEFT, 0])
-        elif kind == messages.OPENED:
-            self._session.opened(None if rest[0] is None else b"" + rest[0])
-            if rest[0] is not None:
+            return
+        if kind == messages.OPENED:
+            if fields[0] is None:
+                self._session.opened(None)
+            else:
+                self._session.opened(b"" + fields[0])  # the addition raises TypeError for another type
                 self._poll()
-        elif (forwarded := self.connections.get(number)) is not None and forwarded.peer == peer:
-            run = forwarded.run if forwarded.run is not None and forwarded.run.is_in_flight else None
-            if kind == messages.CLOSED:
-                self._close(forwarded)
-                if run is not None:
-                    forwarded.client.kill()
-            elif kind == messages.INTERRUPTED:
-                self._lose(forwarded)
-            elif run is not None and rest[0] == forwarded.serial:
-                self._on_reply(forwarded, run, kind, rest[1:])
-
-    def _on_reply(self, forwarded: ForwardedClient, run: RequestGroup, kind: int, rest: Message) -> None:
-        if kind == messages.PART:
-            data, *index = rest
-            self._once_applied(run, partial(self._part, forwarded, run, data), *index)
-        elif kind == messages.DONE:
-            refused, data, *index = rest
-            run.is_done = True
-            self._settle(run)
-            self._once_applied(run, partial(self._done, forwarded, run, refused, data), *index)
-        elif kind == messages.BLOCKED:
-            run.is_running = False
-            run.tried_in -= {run.term}  # an attempt before a broken link has done this leader no harm either
-        elif kind == messages.RESUMED:
-            kept, index = rest
-            run.is_done = True
+            return
+        forwarded = self.connections.get(number)
+        if forwarded is None or forwarded.peer != peer:  # this node has closed the connection meanwhile
+            return
+        request_group = forwarded.request_group
+        if request_group is not None and not request_group.is_in_flight:
+            request_group = None
+        if kind == messages.CLOSED:
             self._close(forwarded)
-            self._once_applied(run, partial(self._resumed, forwarded, run, kept), index)
+            if request_group is not None:  # the leader would have closed a client of its own, too
+                forwarded.client.kill()
+        elif kind == messages.INTERRUPTED:
+            self._lose_connection(forwarded)
+        elif request_group is not None and fields[0] == forwarded.serial:
+            self._on_answer(forwarded, request_group, kind, fields[1:])
+
+    def _on_answer(
+        self, forwarded: ForwardedClient, request_group: RequestGroup, kind: int, fields: Message
+    ) -> None:
+        """Handle an answer to the current RUN or RESUME. `fields` are those behind the serial number."""
+        if kind == messages.PART:
+            data, *index = fields
+            self._once_applied(request_group, partial(self._part, forwarded, request_group, data), *index)
+        elif kind == messages.DONE:
+            refused, data, *index = fields
+            request_group.is_done = True
+            self._release_ticket(request_group)
+            pass_on = partial(self._done, forwarded, request_group, refused, data)
+            self._once_applied(request_group, pass_on, *index)
+        elif kind == messages.BLOCKED:
+            # The command has run without harm to this leader. That also clears an earlier attempt in this
+            # term, which a broken link has ended.
+            request_group.is_running = False
+            request_group.tried_in -= {request_group.term}
+        elif kind == messages.RESUMED:
+            kept, index = fields
+            request_group.is_done = True
+            self._close(forwarded)  # a RESUME opens no remote connection, so the next RUN must say NEW
+            self._once_applied(request_group, partial(self._resumed, forwarded, request_group, kept), index)
         elif kind == messages.REFUSED:
             self._close(forwarded)
-            if rest and run.ticket is not None:  # it was the run itself, and not its RESUME
-                if rest[0]:
-                    self._session.ended(run.ticket)
-                self._settle(run)
-            run.term = 0
-            run.is_running = False
-            self.waiting[forwarded] = run
+            # A refused RUN has not begun, and needs its ticket no more. A refused RESUME, which has no
+            # further field, says nothing about the group: it keeps the ticket, and is resumed again.
+            if fields and request_group.ticket is not None:
+                has_session_ended = fields[0]
+                if has_session_ended:
+                    self._session.ended(request_group.ticket)
+                self._release_ticket(request_group)
+            request_group.term = 0
+            request_group.is_running = False
+            self.waiting[forwarded] = request_group
 
-    def _once_applied(self, run: RequestGroup, work: Callable[[], None], index: int | None = None) -> None:
-        """Handle replies in order, once this node has applied the writes that they answer.
+    def _once_applied(
+        self, request_group: RequestGroup, pass_on: Callable[[], None], index: int | None = None
+    ) -> None:
+        """Call `pass_on` once this node has applied the writes that its replies answer.
 
-        A leader that records the run names its applied `index`. That saves a round trip.
+        A leader that records the group names its applied `index`. Without one, this node needs a ReadIndex
+        round to learn how far it must apply.
         """
-        if not run.held and not run.recorded:
-            work()
+        held = request_group.held
+        if not held and not request_group.recorded:
+            pass_on()
             return
-        held = run.held
-        held.append(work)
+        held.append(pass_on)
 
         def applied() -> None:
-            while work in held:
+            # Waits may end out of order, so pass on all earlier replies first. If the connection was lost
+            # meanwhile, `held` is empty and nothing is passed on.
+            while pass_on in held:
                 held.popleft()()
 
         if index is None:
@@ -308,179 +395,219 @@ class Forwarder:
         else:
             self._barriers.at(index, applied)
 
-    def _part(self, forwarded: ForwardedClient, run: RequestGroup, data: bytes) -> None:
+    # -- replies to the client
+
+    def _part(self, forwarded: ForwardedClient, request_group: RequestGroup, data: bytes) -> None:
+        """Pass on a part of large replies. It may end anywhere within a reply."""
         client = forwarded.client
         forwarded.unacknowledged += len(data)
-        if run.own:
-            run.parts.append(data)
+        if request_group.answered_here:
+            request_group.parts.append(data)
         else:
-            run.passed += len(data)
+            request_group.passed_bytes += len(data)
             client.is_amid_reply = True
             client.answer_encoded(data)
             client.flush()
         forwarded.on_drain(client)
 
-    def _done(self, forwarded: ForwardedClient, run: RequestGroup, refused: int, data: bytes) -> None:
-        may_wait = run.blocks or self._group.scheduler.steady_ms() < run.deadline
-        head = without_refusals(data, refused) if refused and may_wait else None
-        if head is None:
-            self._complete(forwarded, run, b"".join([*run.parts, data]))
-        elif run.queue is not None and forwarded.watching:
-            self._answer(forwarded, run, NULL_ARRAY)
-        else:
-            if head:
-                forwarded.client.answer_encoded(head)
-                forwarded.client.schedule_flush()
-            if run.queue is None:
-                del run.commands[:-refused]
-            run.passed = 0
-            forwarded.client.is_amid_reply = False
-            self._wait(forwarded, run)
-            self._group.wake()
+    def _done(
+        self, forwarded: ForwardedClient, request_group: RequestGroup, refused: int, data: bytes
+    ) -> None:
+        """Pass on the leader's replies. The last `refused` requests have not happened, and are sent again.
 
-    def _resumed(self, forwarded: ForwardedClient, run: RequestGroup, kept: list[Kept] | None) -> None:
-        """Pass on the kept replies, and send the other requests again. None: the session has ended."""
+        After the deadline, the client gets these refusals instead.
+        """
         client = forwarded.client
-        if kept is None and run.ticket is not None:
-            self._session.ended(run.ticket)
-        self._settle(run)
-        if kept is None or len(kept) > run.count:
-            self._give_up(forwarded, run)
+        may_wait = request_group.blocks or self._group.scheduler.steady_ms() < request_group.deadline
+        answered = without_refusals(data, refused) if refused and may_wait else None
+        if answered is None:
+            self._complete(forwarded, request_group, b"".join([*request_group.parts, data]))
             return
-        if run.queue is not None and kept and kept[0] is not None:
-            self._complete(forwarded, run, kept[0][run.passed :])
+        if request_group.queue is not None and forwarded.watching:  # the refused EXEC has ended the watch
+            self._finish(forwarded, request_group, NULL_ARRAY)
             return
+        if answered:
+            client.answer_encoded(answered)
+            client.schedule_flush()
+        if request_group.queue is None:
+            del request_group.commands[:-refused]
+        request_group.passed_bytes = 0
+        client.is_amid_reply = False
+        self._wait_for_leader(forwarded, request_group)
+        self._group.wake()
+
+    def _resumed(
+        self, forwarded: ForwardedClient, request_group: RequestGroup, kept: list[Kept] | None
+    ) -> None:
+        """Pass on the kept replies of a resumed group, and send its other requests again.
+
+        `kept` has one element for each request that has happened. It is None if the session has ended.
+        """
+        client = forwarded.client
+        if kept is None and request_group.ticket is not None:
+            self._session.ended(request_group.ticket)
+        self._release_ticket(request_group)
+        if kept is None or len(kept) > request_group.count:
+            self._give_up(forwarded, request_group)
+            return
+        if request_group.queue is not None and kept and kept[0] is not None:
+            self._complete(forwarded, request_group, kept[0][request_group.passed_bytes :])
+            return
+        self._pass_on_kept(client, request_group, kept)
+        if request_group.passed_bytes:  # the rest of a reply that the client has begun to read is lost
+            client.kill()
+        elif len(kept) == request_group.count:
+            self._finish(forwarded, request_group)
+        else:
+            del request_group.commands[: len(kept)]
+            self._flush_soon(client)
+            self._wait_for_leader(forwarded, request_group)
+            self._ask_leader(forwarded, request_group)
+
+    def _pass_on_kept(self, client: Client, request_group: RequestGroup, kept: list[Kept]) -> None:
+        """Pass on kept replies, except for the bytes that the client has got from the former leader.
+
+        `passed_bytes` is 0 afterwards, unless the client has got bytes beyond those that are kept.
+        """
         client.is_amid_reply = False
         for wire in kept:
             if wire is not None:
-                client.answer_encoded(wire[run.passed :])
-                run.passed = max(0, run.passed - len(wire))
-            elif not run.passed:
+                client.answer_encoded(wire[request_group.passed_bytes :])
+                request_group.passed_bytes = max(0, request_group.passed_bytes - len(wire))
+            elif request_group.passed_bytes:
+                return
+            else:
                 self.unknown += 1
                 client.answer(OutcomeUnknown(NOT_KEPT))
-            else:
-                break
-        if run.passed:  # the rest of a reply that the client has begun to read is lost
-            client.kill()
-        elif len(kept) == run.count:
-            self._answer(forwarded, run)
-        else:
-            del run.commands[: len(kept)]
-            client.schedule_flush()
-            self._group.wake()
-            self._wait(forwarded, run)
-            self._ask(forwarded, run)
 
-    def _complete(self, forwarded: ForwardedClient, run: RequestGroup, data: bytes) -> None:
-        """Pass on the last replies of a run. In a transaction, this node's own commands run now."""
+    def _complete(self, forwarded: ForwardedClient, request_group: RequestGroup, data: bytes) -> None:
+        """Pass on the last encoded replies of a group. In a transaction, this node's commands run now."""
         client = forwarded.client
-        has_run = run.passed > 0 or (data[:1] == b"*" and data[1:2] != b"-")
-        if run.own and has_run:
+        # EXEC answers with an array if the transaction has run, and otherwise with null (*-1) or an error.
+        has_run = request_group.passed_bytes > 0 or (data.startswith(b"*") and not data.startswith(b"*-"))
+        if request_group.answered_here and has_run:
             items = items_of(data)
-            for position, own in run.own.items():
-                items[position] = encode(own.answer(self._group.keyspace.database(0), 0), client.proto)
+            for position, command in request_group.answered_here.items():
+                reply = command.answer(self._group.keyspace.database(0), 0)
+                items[position] = encode(reply, client.proto)
             data = b"*%d\r\n%b" % (len(items), b"".join(items))
         client.is_amid_reply = False
         client.answer_encoded(data)
-        if run.queue is None:
-            forwarded.watching |= run.commands[0][0].name == "WATCH"
+        if request_group.queue is None:
+            first_command, _ = request_group.commands[0]
+            forwarded.watching |= first_command.name == "WATCH"
         elif has_run:
-            _select(client, run.queue)
-        self._answer(forwarded, run)
+            _select(client, request_group.queue)
+        self._finish(forwarded, request_group)
 
-    def _answer(self, forwarded: ForwardedClient, run: RequestGroup, *replies: Reply) -> None:
-        """End a run with its last replies."""
+    def _refuse(self, forwarded: ForwardedClient, request_group: RequestGroup, error: Reply) -> None:
+        """End a group with the same error for each of its requests."""
+        self._finish(forwarded, request_group, *[error] * request_group.count)
+
+    def _finish(self, forwarded: ForwardedClient, request_group: RequestGroup, *replies: Reply) -> None:
+        """End a group with its last replies, and let the client continue."""
         client = forwarded.client
         for reply in replies:
             client.answer(reply)
-        if run.queue is not None:
-            forwarded.watching = forwarded.watch_lost = False
-        forwarded.run = None
+        if request_group.queue is not None:
+            forwarded.forget_watch()
+        forwarded.request_group = None
         client.is_amid_reply = False
-        if run.cached_keys and (tracked := client.state(TrackedClient)) is not None:
-            tracked.distrust(run.cached_keys)
-        run.finished()
+        # These keys may have changed since the leader has read them, before this node could track them.
+        if request_group.cached_keys and (tracked := client.state(TrackedClient)) is not None:
+            tracked.distrust(request_group.cached_keys)
+        request_group.finished()
 
     # -- changes of the leader
 
     def _poll(self) -> None:
-        """Take runs away from a former leader, and send the waiting ones if there is a leader."""
+        """Take groups away from former leaders. Send the waiting groups, or end them at their deadline."""
         if not (self.connections or self.waiting):
             return
         group = self._group
-        now = group.scheduler.steady_ms()
-        if (current := (group.leader_to_ask(), group.driver.core.term)) != self._asked_of:
-            self._leave_former_leaders(current, now)
-        for forwarded, run in [*self.waiting.items()]:
-            if self.waiting.get(forwarded) is not run:
+        now_ms = group.scheduler.steady_ms()
+        leader = group.leader_to_ask()
+        term = group.driver.core.term
+        if (leader, term) != self._all_groups_at:
+            self._leave_former_leaders(leader, term, now_ms)
+        for forwarded, request_group in [*self.waiting.items()]:
+            if self.waiting.get(forwarded) is not request_group:  # an earlier turn of this loop has ended it
                 continue
-            if now < run.deadline and not self._group.address_book.is_removed:
-                self._ask(forwarded, run)
+            if now_ms < request_group.deadline and not group.address_book.is_removed:
+                self._ask_leader(forwarded, request_group)
                 continue
             del self.waiting[forwarded]
-            if run.ticket is not None:
-                self._give_up(forwarded, run)
+            if request_group.ticket is not None:
+                self._give_up(forwarded, request_group)
             else:
-                self._answer(forwarded, run, *[group.redirects.no_quorum()] * run.count)
+                self._refuse(forwarded, request_group, group.redirects.no_quorum())
 
-    def _leave_former_leaders(self, current: tuple[str | None, int], now: float) -> None:
-        """End the waiting for a node that no longer leads. It may be stopped, with its links up.
+    def _leave_former_leaders(self, leader: str | None, term: int, now_ms: float) -> None:
+        """Stop waiting for nodes that no longer lead. Such a node may be frozen, with its links still up.
 
-        Without a new leader, or if a run cannot be resumed, it waits `Group.timeout_ms` for its answer.
+        A group moves at once if there is a new leader, and if the group can be resumed or repeated there.
+        Otherwise the former leader is the best hope for a reply, and gets `Group.timeout_ms` to send one.
         """
-        self._asked_of = current
+        self._all_groups_at = (leader, term)
         for forwarded in [*self.connections.values()]:
-            run = forwarded.run
-            if run is None or not run.is_in_flight:
+            request_group = forwarded.request_group
+            if request_group is None or not request_group.is_in_flight:
                 continue
-            if (forwarded.peer, run.term) == current:
-                run.moved_at = None
+            if forwarded.peer == leader and request_group.term == term:
+                request_group.deposed_at_ms = None
                 continue
-            run.moved_at = now if run.moved_at is None else run.moved_at
-            can_move = current[0] is not None and (run.ticket is not None or not _may_have_effects(run))
-            if can_move or now > run.moved_at + self._group.timeout_ms:
-                self._lose(forwarded)
+            if request_group.deposed_at_ms is None:
+                request_group.deposed_at_ms = now_ms
+            can_move = request_group.ticket is not None or not _may_have_effects(request_group)
+            is_overdue = now_ms > request_group.deposed_at_ms + self._group.timeout_ms
+            if (leader is not None and can_move) or is_overdue:
+                self._lose_connection(forwarded)
             else:
-                self._asked_of = None
+                self._all_groups_at = None
 
     def _on_peer_lost(self, peer: str) -> None:
         self._leaving.discard(peer)
         for forwarded in [each for each in self.connections.values() if each.peer == peer]:
-            self._lose(forwarded)
+            self._lose_connection(forwarded)
 
-    def _lose(self, forwarded: ForwardedClient) -> None:
-        """End a remote connection. Its run may or may not have been executed."""
+    def _lose_connection(self, forwarded: ForwardedClient) -> None:
+        """End a remote connection. A group in flight may or may not have happened."""
         self._close(forwarded)
-        run = forwarded.run
-        if run is None or not run.is_in_flight:
+        request_group = forwarded.request_group
+        if request_group is None or not request_group.is_in_flight:
             return
-        run.held.clear()
-        run.parts.clear()
-        if run.ticket is not None or not (_may_have_effects(run) or run.passed):
-            since_ms = self._group.scheduler.steady_ms() if run.moved_at is None else run.moved_at
-            self._wait(forwarded, run)
-            run.deadline = since_ms + self._group.patience_ms
-        else:
-            self._give_up(forwarded, run)
+        request_group.held.clear()
+        request_group.parts.clear()
+        can_be_resumed = request_group.ticket is not None
+        if not can_be_resumed and (_may_have_effects(request_group) or request_group.passed_bytes):
+            self._give_up(forwarded, request_group)
+            return
+        without_leader_since_ms = request_group.deposed_at_ms
+        if without_leader_since_ms is None:
+            without_leader_since_ms = self._group.scheduler.steady_ms()
+        self._wait_for_leader(forwarded, request_group)
+        request_group.deadline = without_leader_since_ms + self._group.patience_ms
 
-    def _give_up(self, forwarded: ForwardedClient, run: RequestGroup) -> None:
-        """End a run with an unknown outcome."""
-        self._settle(run)
-        if run.passed:
+    def _give_up(self, forwarded: ForwardedClient, request_group: RequestGroup) -> None:
+        """End a group whose outcome cannot be learned. Writes get UNKNOWN, and reads CLUSTERDOWN."""
+        self._release_ticket(request_group)
+        if request_group.passed_bytes:  # an error cannot follow a part of a reply
             forwarded.client.kill()
             return
-        logged = [writes(command) for command, _ in run.commands]
+        are_writes = [writes(command) for command, _ in request_group.commands]
         unknown = OutcomeUnknown(UNKNOWN)
-        self.unknown += sum(logged)
-        if run.queue is not None:
-            self._answer(forwarded, run, unknown)
+        self.unknown += sum(are_writes)
+        if request_group.queue is not None:
+            self._finish(forwarded, request_group, unknown)
         else:
-            self._answer(forwarded, run, *(unknown if wrote else NOT_READ for wrote in logged))
+            replies = [unknown if is_write else NOT_READ for is_write in are_writes]
+            self._finish(forwarded, request_group, *replies)
 
 
-def _may_have_effects(run: RequestGroup) -> bool:
-    """Return whether a run must not simply be repeated. Even a read-only script may have ended a node."""
-    return run.recorded > 0 or any(command.runs_lua for command, _ in run.commands)
+def _may_have_effects(request_group: RequestGroup) -> bool:
+    """Return whether a group must not simply be repeated. Even a read-only script may have crashed a node."""
+    runs_lua = any(command.runs_lua for command, _ in request_group.commands)
+    return request_group.recorded > 0 or runs_lua
 
 
 def _select(client: Client, queue: TransactionQueue) -> None:

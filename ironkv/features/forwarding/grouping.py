@@ -1,62 +1,48 @@
-"""Runs: which requests a follower forwards together, and what it reads from their encoded replies."""
+"""Grouping: which requests a follower forwards together, as one request group.
+
+A client has only one group in flight. Without groups, a pipeline would therefore cost one round trip to the
+leader and one entry for each request.
+"""
 
 from __future__ import annotations
 
 from typing import Final
 
-from ironkv.errors import CommandError
 from ironkv.features.attachment import Attached
-from ironkv.server.client import Client
-from ironkv.state.commands.table import LOCAL, WRITE, Args, Command, find
+from ironkv.server.client import Client, ReplyMode
+from ironkv.server.loop import RequestLoop
+from ironkv.state.commands.table import LOCAL, WRITE, Args, Command
 from ironkv.state.tables.sessions import GROUP_MAX
 
-CONFIG_SET = "CONFIG|SET"
+CONFIG_SET: Final = "CONFIG|SET"
 REQUESTS_MAX: Final = GROUP_MAX
-"""Maximum number of requests in a run. The leader would divide a longer one, and refuse its rest."""
+"""Maximum number of requests in a group. The leader would divide a longer one, and refuse the rest."""
 
 
 def may_forward(client: Client) -> bool:
     """Return False for a client of the proxy or of another node, which repeats its requests itself.
 
-    If this node repeated them, too, the counts of both would add up (`ironkv.repetition`).
+    If this node repeated them, too, a request could reach more leaders than `ironkv.repetition` allows.
     """
     return not client.origin_node and client.state(Attached) is None
 
 
-def take_group(client: Client, command: Command, args: Args) -> list[tuple[Command, Args]]:
-    """Return the current request of a client, and remove the following ones that may join it."""
-    run = [(command, args)]
-    count = min(client.queued - client.later, REQUESTS_MAX - 1)
-    if count <= 0 or command.blocks or command.route is LOCAL or client.replies != "on":
-        return run
-    for following in client.turn(count):
-        joining = _joining(client, following)
-        if joining is None:
-            client.put_back(following)
-            break
-        run.append((joining, following))
-    return run
+def take_group(loop: RequestLoop, client: Client, command: Command, args: Args) -> list[tuple[Command, Args]]:
+    """Return the current request and those that join it. The latter are removed from the client's queue."""
+    first = (command, args)
+    # The replies of a group arrive as one string of bytes, so CLIENT REPLY could not drop single ones.
+    if command.blocks or command.route is LOCAL or client.reply_mode is not ReplyMode.ON:
+        return [first]
+    return [first, *loop.take_following(client, REQUESTS_MAX - 1, _may_join)]
 
 
-def _joining(client: Client, args: Args) -> Command | None:
-    """Return the command of a request that passes the client's gates and may share a run, else None."""
-    try:
-        command = find(args)
-    except CommandError:
-        return None
-    if command.route is LOCAL or command.blocks or command.has_password or command.name == "EXEC":
-        return None
-    if command.audited:  # its step must see it
-        return None
-    for gate in client.gates:
-        try:
-            verdict = gate.admit(client, command, args)
-        except Exception:  # the loop asks the gate again after this run, and answers the request
-            return None
-        if not isinstance(verdict, Command):
-            return None
-        command = verdict
-    return command
+def _may_join(command: Command) -> bool:
+    """Return whether requests of a command can go to the leader as they are, behind other requests."""
+    if command.route is LOCAL:  # this node answers it
+        return False
+    if command.has_password:  # the password must be hashed before it leaves this node
+        return False
+    return not (command.blocks or command.name == "EXEC")  # each of these is a group of its own
 
 
 def writes(command: Command) -> bool:
@@ -65,10 +51,10 @@ def writes(command: Command) -> bool:
 
 
 def without_refusals(data: bytes, refused: int) -> bytes | None:
-    """Return the replies without the refusals at the end, or None if these are not there."""
-    lines = data.rsplit(b"\r\n", refused + 1)
+    """Return encoded replies without the last `refused` ones, or None if these are not all errors."""
+    lines = data.rsplit(b"\r\n", refused + 1)  # [all earlier replies,] each refusal, and b"" behind the last
     refusals = lines[-1 - refused : -1]
     if len(refusals) != refused or not all(line.startswith(b"-") for line in refusals):
         return None
-    head = lines[: -1 - refused]
-    return head[0] + b"\r\n" if head else b""
+    earlier = lines[: -1 - refused]
+    return earlier[0] + b"\r\n" if earlier else b""

@@ -1,8 +1,10 @@
-"""Handover: a node that has lost the lead passes its clients' refused requests to the next leader.
+"""Handover: a node that has lost the lead passes its own clients' refused requests to the next leader.
 
-Such a client is owed replies by batches that were certainly not applied (`replication.in_flight`). Their
-items become runs, one after the other, and the client is owed the same replies meanwhile. So clients of the
-leader need no session: only the log decides about their writes, until these turn out not to have happened.
+When a leader steps down, its clients may be owed replies by batches in flight. The log decides about each
+batch (`replication.in_flight`). If the batch is committed after all, this node applies it and has the
+replies. So the leader's own clients need no session. If the batch was certainly not applied, its clients
+would get errors. Instead, this module takes their items out of the batch and forwards them, as one request
+group after the other. The client is owed the same replies meanwhile, so its later requests cannot overtake.
 
 One of these requests may have stalled this node until it was replaced. So this node counts as the first
 leader that was lost while running them (`ironkv.repetition`).
@@ -12,6 +14,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 from typing import TypeAlias
 
@@ -23,26 +26,29 @@ from ironkv.features.tracking.tracked_client import CachedRead, TrackedClient, k
 from ironkv.repetition import NO_TERMS, Terms
 from ironkv.replication.batch import TAKEN, Batch, ReplyReceiver
 from ironkv.resp.replies import NULL_ARRAY
-from ironkv.server.client import Client
+from ironkv.server.client import Client, ReplyMode
 from ironkv.server.console_client import ConsoleClient
 from ironkv.server.server import Server
 from ironkv.server.states import Gate, Verdict
 from ironkv.server.writes import FutureReceiver
 from ironkv.state.commands.table import Args, Command, find
-from ironkv.state.machine.items import Deferred, Item
+from ironkv.state.machine.items import BatchItem, Deferred, Item, Transaction
 
-RunOf: TypeAlias = Callable[[Client, list[tuple[Command, Args]], int, Callable[[], None]], RequestGroup]
-"""(client, commands of a transaction, database, what follows its reply) -> its run."""
+GroupOfTransaction: TypeAlias = Callable[
+    [Client, list[tuple[Command, Args]], int, Callable[[], None]], RequestGroup
+]
+"""(client, commands of a transaction, database, what follows its reply) -> its request group."""
 
 
 class OwedByFormerLeader(Gate):
     """Gate of a client that was owed replies when this node lost the lead. No request may overtake these."""
 
-    survives_reset = remembers = True
+    survives_reset = True
+    remembers = True
 
     def admit(self, client: Client, command: Command, args: Args) -> Verdict:
         if client.pending:
-            return lambda *_: False
+            return lambda *_: False  # a step that waits until the client is owed nothing
         client.leave(OwedByFormerLeader)
         return command
 
@@ -50,7 +56,8 @@ class OwedByFormerLeader(Gate):
 class TriedByFormerLeader(Gate):
     """Gate of a client whose blocking command was in its first attempt when this node lost the lead.
 
-    The command runs again as the client's next request. The gate remembers the term until another follows.
+    The command runs again as the client's next request. The gate remembers the term until a different
+    request follows.
     """
 
     remembers = True
@@ -73,14 +80,33 @@ def tried_here(client: Client) -> Terms:
     return NO_TERMS if gate is None else frozenset([gate.term])
 
 
+@dataclass(slots=True, eq=False)
+class _TakenItems:
+    """Items of one client that were taken out of refused batches."""
+
+    client: Client
+    term: int
+    """Term in which this node has tried them."""
+    batch: Batch
+    """The items, each behind the index of its database. The batch is never proposed.
+
+    It is a batch so that it can be the client's newest one. A reply that becomes known meanwhile then joins
+    its end (`Client.reply`), and keeps its place among the replies.
+    """
+    position: int = 0
+    """Position in `batch.items` of the first item that is not forwarded or answered yet."""
+
+
 class Handover:
     """Handover of the requests of this node's own clients."""
 
-    def __init__(self, server: Server, forwarder: Forwarder, run_of_transaction: RunOf) -> None:
+    def __init__(
+        self, server: Server, forwarder: Forwarder, group_of_transaction: GroupOfTransaction
+    ) -> None:
         self._group = server.group
         self._clients = server.clients.by_id
         self._forwarder = forwarder
-        self._run_of_transaction = run_of_transaction
+        self._group_of_transaction = group_of_transaction
         self._led_term = 0
         """Last term in which this node was the leader."""
         self._group.events.role_changed.subscribe(self._on_role_change)
@@ -97,7 +123,7 @@ class Handover:
                 client.enter(OwedByFormerLeader())
 
     def _on_refused(self, batches: list[Batch]) -> None:
-        """Take the items of each client that is owed nothing else. No later write has overtaken these."""
+        """Take the items of this node's clients out of batches that were certainly not applied."""
         owed = Counter[ReplyReceiver]()
         for batch in batches:
             for owner, count in zip(batch.owners, batch.counts, strict=True):
@@ -106,83 +132,115 @@ class Handover:
         for owner in owed:
             if isinstance(owner, Waiter) and not (owner.queued or owner.future.done):
                 owner.client.enter(TriedByFormerLeader(term))  # `Blocking.resolve` puts the request back
-        taken = {
-            owner: (client, Batch()) for owner in owed if (client := self._client_of(owner, owed[owner]))
-        }
+
+        taken: dict[ReplyReceiver, _TakenItems] = {}
+        for owner, count in owed.items():
+            if (client := self._client_of(owner, count)) is not None:
+                taken[owner] = _TakenItems(client, term, Batch())
         for batch in batches:
-            for owner, item, database in batch.owned():
+            for owner, item, selected in batch.owned():
                 if owner in taken:
-                    taken[owner][1].items += item.database if isinstance(item, Deferred) else database, item
+                    database = item.database if isinstance(item, Deferred) else selected
+                    taken[owner].batch.items.extend((database, item))
             batch.owners[:] = [TAKEN if owner in taken else owner for owner in batch.owners]
-        for owner, (client, rest) in taken.items():
-            if owner is not client:
+
+        for owner, items in taken.items():
+            client = items.client
+            if owner is not client:  # the client has waited for a future, and is now owed that reply itself
                 client.pending += 1
                 client.resume()
-            client.batch = rest  # a reply that becomes known meanwhile joins it (`Client.reply`)
+            client.batch = items.batch
             client.enter(OwedByFormerLeader())
-            self._group.scheduler.call_later(0, partial(self._continue, client, rest, term, 0))
+            self._group.scheduler.call_later(0, partial(self._continue, items))
 
     def _client_of(self, owner: ReplyReceiver, count: int) -> Client | None:
-        """Return the client whose items can be taken if `owner` is owed `count` of them, else None."""
+        """Return the client whose items can be taken if `owner` is owed `count` of them, else None.
+
+        The client must be owed nothing else. A later write of it may yet be committed, and the repeated
+        writes would then happen behind that one.
+        """
         client = owner.origin
-        if not isinstance(client, Client) or self._clients.get(client.id) is not client or client.recorder:
+        if not isinstance(client, Client) or self._clients.get(client.id) is not client:
+            return None
+        if client.in_session or not may_forward(client):  # its sender repeats the requests
             return None
         if isinstance(client, ConsoleClient):  # no user has its permissions
             return None
-        if not may_forward(client):
-            return None
         if owner is client:
-            return client if client.pending == count else None
-        return client if type(owner) is FutureReceiver and not client.pending else None
-
-    def _continue(self, client: Client, rest: Batch, term: int, at: int) -> None:
-        """Answer the items of `rest`, which are from `term`, from position `at` to the end of a run."""
-        database = 0
-        while at < len(rest.items) and not client.lost:
-            item = rest.items[at]
-            at = at + 1
-            if isinstance(item, int):
-                database = item
-                continue
-            source = item.source if isinstance(item, Item) else item
-            if isinstance(source, list):
-                requests = [source, *(_joining(rest, at, database) if client.replies == "on" else ())]
-                at += 2 * (len(requests) - 1)
-                finished = partial(self._finished, client, rest, term, at, len(requests))
-                run = RequestGroup([(find(args), args) for args in requests], database, finished)
-            elif source is not None and source.queued is not None:
-                finished = partial(self._finished, client, rest, term, at, 1)
-                run = self._run_of_transaction(client, source.queued, database, finished)
-            else:
-                assert isinstance(item, Item)
-                client.answer(item.reply(None) if source is None else NULL_ARRAY)  # its watch is lost
-                client.pending -= 1
-                continue
-            if (tracked := client.state(TrackedClient)) is not None:
-                run.cached_keys = keys_read((CachedRead(each, tracked), args) for each, args in run.commands)
-            run.tried_in = frozenset([term])
-            self._forwarder.begin(self._forwarder.state_of(client), run)
-            break
+            is_owed_nothing_else = client.pending == count
         else:
+            is_owed_nothing_else = type(owner) is FutureReceiver and not client.pending
+        return client if is_owed_nothing_else else None
+
+    def _continue(self, taken: _TakenItems) -> None:
+        """Forward the next request group of the taken items, or end the handover after the last one."""
+        client = taken.client
+        request_group = self._next_group(taken)
+        if request_group is None:
             client.pending_bytes = 0
-            rest.items = []
+            taken.batch.items = []
+        else:
+            if (tracked := client.state(TrackedClient)) is not None:
+                reads = ((CachedRead(command, tracked), args) for command, args in request_group.commands)
+                request_group.cached_keys = keys_read(reads)
+            request_group.tried_in = frozenset([taken.term])
+            self._forwarder.begin(self._forwarder.state_of(client), request_group)
         client.schedule_flush()
         self._group.wake()
 
-    def _finished(self, client: Client, rest: Batch, term: int, at: int, count: int) -> None:
-        client.pending -= count
-        self._group.scheduler.call_later(0, partial(self._continue, client, rest, term, at))
-        client.schedule_flush()
+    def _next_group(self, taken: _TakenItems) -> RequestGroup | None:
+        """Return the next group to forward, or None. Answer earlier items that need no leader."""
+        client = taken.client
+        items = taken.batch.items
+        database = 0
+        while taken.position < len(items) and not client.lost:
+            item = items[taken.position]
+            taken.position += 1
+            if isinstance(item, int):
+                database = item
+                continue
+            source = _source_of(item)
+            if isinstance(source, list):
+                requests = [source]
+                if client.reply_mode is ReplyMode.ON:
+                    requests += _take_following(taken, database)
+                finished = partial(self._finished, taken, len(requests))
+                return RequestGroup([(find(args), args) for args in requests], database, finished)
+            if source is not None and source.queued is not None:
+                finished = partial(self._finished, taken, 1)
+                return self._group_of_transaction(client, source.queued, database, finished)
+            assert isinstance(item, Item)
+            if source is None:  # a reply that has only waited for its turn
+                client.answer(item.reply(None))
+            else:  # a transaction whose watch has ended with this node's term
+                client.answer(NULL_ARRAY)
+            client.pending -= 1
+        return None
+
+    def _finished(self, taken: _TakenItems, count: int) -> None:
+        """Continue after a group of `count` requests is answered."""
+        taken.client.pending -= count
+        self._group.scheduler.call_later(0, partial(self._continue, taken))
+        taken.client.schedule_flush()
 
 
-def _joining(rest: Batch, at: int, database: int) -> list[Args]:
-    """Return the requests from position `at` on that can share a run in this database."""
-    found: list[Args] = []
-    while at + 1 < len(rest.items) and rest.items[at] == database and len(found) < REQUESTS_MAX - 1:
-        item = rest.items[at + 1]
-        source = item.source if isinstance(item, Item) else item
+def _source_of(item: BatchItem) -> Args | Transaction | None:
+    """Return the request or the transaction from which an item was made, or None if there is none."""
+    if isinstance(item, Item):
+        return item.source
+    return item if isinstance(item, list) else None
+
+
+def _take_following(taken: _TakenItems, database: int) -> list[Args]:
+    """Take the next items as long as they are plain requests for this database, and return the requests."""
+    items = taken.batch.items
+    requests: list[Args] = []
+    while taken.position + 1 < len(items) and len(requests) < REQUESTS_MAX - 1:
+        if items[taken.position] != database:
+            break
+        source = _source_of(items[taken.position + 1])
         if not isinstance(source, list):
             break
-        found.append(source)
-        at += 2
-    return found
+        requests.append(source)
+        taken.position += 2
+    return requests

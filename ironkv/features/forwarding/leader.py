@@ -1,8 +1,10 @@
-"""Leader's side of forwarding: remote connections, which stand for clients of other nodes.
+"""Leader's side of forwarding: remote connections, which stand for the clients of other nodes.
 
-A remote connection is a connection without a socket. Its requests come in runs, one at a time, over the link
-from the client's node, and its output goes back there. So every state of a connection, such as a watch or a
-blocking pop, works as usual. Both nodes check the permissions, because the leader knows of changes first.
+A remote connection is a connection without a socket. Its requests arrive in request groups, one group at a
+time, over the link from the client's node, and its output goes back there. The request loop cannot tell it
+from any other client. So watches, blocking pops and back-pressure work as usual, and no feature exists twice.
+
+Both nodes check the permissions. The client's node may not yet have applied the deletion of a user.
 """
 
 from __future__ import annotations
@@ -64,28 +66,28 @@ class RemoteConnection(Connection):
         self.peer = peer
         self.number = number
         self.attach(cast("asyncio.Transport", _ChannelTransport(self)))
-        self.run = 0
-        """Number of the current run; 0 for none."""
+        self.serial = 0
+        """Serial number of the RUN that has brought the current request group; 0 without a group."""
         self.parts: list[bytes] = []
-        """Replies of the current run that are not sent yet."""
+        """Replies of the current group that are not sent yet."""
         self.unread = 0
         """Bytes of replies that the client has not read, as far as the leader knows."""
         self.names_index = False
-        """Whether the replies of this run tell the applied index, which the client's node waits for."""
+        """Whether this group's replies come with the applied index, for which the client's node waits."""
         self._refused = 0
-        """Number of replies in this run that say that nothing was done."""
-        self._mixed = False
-        """True if another reply came after one of these."""
+        """Number of replies in this group that say that nothing was done."""
+        self._has_reply_behind_refusal = False
+        """Whether another reply has followed one of these. A repetition would then reorder the requests."""
 
     @property
     def origin_node(self) -> str:
         return self.peer
 
-    def begin(self, run: int, requests: list[Args], size: int) -> None:
-        """Run requests of `size` bytes. The previous run must be finished."""
-        self.run = run
+    def begin(self, serial: int, requests: list[Args], size: int) -> None:
+        """Run a request group of `size` bytes. The previous group must be finished."""
+        self.serial = serial
         self._refused = 0
-        self._mixed = False
+        self._has_reply_behind_refusal = False
         self.unread = 0
         if self.enqueue(requests, size):
             self.server.loop.run(self)
@@ -93,25 +95,32 @@ class RemoteConnection(Connection):
         self.server.group.wake()
 
     # -- replies
+    #
+    # The client's node gets the replies as bytes and does not parse them. So the leader counts the refusals
+    # at the end of a group, and DONE tells how many requests the next leader may get.
 
     def answer(self, reply: Reply) -> int:
-        if type(reply) is NotAvailable:  # another leader may get the same request
+        if type(reply) is NotAvailable:
             self._refused += 1
         elif self._refused:
-            self._mixed = True
+            self._has_reply_behind_refusal = True
         return super().answer(reply)
 
     def answer_encoded(self, wire: bytes) -> None:
-        self._mixed |= self._refused > 0
+        if self._refused:
+            self._has_reply_behind_refusal = True
         super().answer_encoded(wire)
 
     def deliver(self, settled: list[Reply], skipped: int = 0) -> None:
         if settled[0] is OK or not any(isinstance(reply, NotAvailable) for reply in settled):
-            self._mixed |= self._refused > 0
+            if self._refused:
+                self._has_reply_behind_refusal = True
             super().deliver(settled, skipped)
             return
-        for position, reply in enumerate(settled, skipped):  # alone, so that `answer` sees each
-            self._mixed |= reply is OK and self._refused > 0
+        # `Client.deliver` encodes equal replies in bulk, past `answer`. One at a time, only OK goes that way.
+        for position, reply in enumerate(settled, skipped):
+            if reply is OK and self._refused:
+                self._has_reply_behind_refusal = True
             super().deliver([reply], position)
 
     def flush(self) -> None:
@@ -120,24 +129,26 @@ class RemoteConnection(Connection):
             self.finish()
 
     def finish(self) -> None:
-        """Send the rest of the replies and end the run."""
-        if self.run:
-            refused = 0 if self._mixed else self._refused
-            self._send([DONE, self.number, self.run, refused, b"".join(self.parts), *self._index()])
+        """Send the rest of the replies, and end the group."""
+        if self.serial:
+            refused = 0 if self._has_reply_behind_refusal else self._refused
+            self._send([DONE, self.number, self.serial, refused, b"".join(self.parts), *self._index()])
             self.parts.clear()
-            self.run = 0
+            self.serial = 0
 
     def _index(self) -> list[int]:
+        """Return the optional last field of PART and DONE: the index that the other node must apply."""
         if not self.names_index:
             return []
-        self.server.group.driver.announce_commit()
+        self.server.group.driver.announce_commit()  # or that node would wait for the next heartbeat
         return [self.server.group.machine.applied]
 
     def write(self, data: bytes) -> None:
+        """Take output as a socket would. Large output leaves in PARTs, and then waits for an ACK."""
         self.parts.append(data)
         self.unread += len(data)
         if self.unread > OUT_SLICE:
-            self._send([PART, self.number, self.run, b"".join(self.parts), *self._index()])
+            self._send([PART, self.number, self.serial, b"".join(self.parts), *self._index()])
             self.parts.clear()
             self.pause_writing()
 
@@ -147,29 +158,36 @@ class RemoteConnection(Connection):
         if self.unread <= OUT_SLICE:
             self.resume_writing()
 
+    # -- the end of the connection
+
     def end(self) -> None:
-        """Close the connection from the leader's side after its last reply."""
-        if not self.lost:  # else replies are missing, and an unfinished run closes the client's connection
+        """Close the connection after its last reply.
+
+        If replies are missing, the group stays unfinished. The client's node then closes its client.
+        """
+        if not self.lost:
             self.finish()
         self.break_off()
 
     def break_off(self) -> None:
+        """Close the connection at once."""
         self._send([CLOSED, self.number])
         self.remotes.forget(self)
 
     def interrupt(self) -> None:
-        """End the connection, so that the client's node resumes its run."""
+        """Close the connection, so that the client's node resumes the group and keeps its client."""
         self._send([INTERRUPTED, self.number])
         self.remotes.forget(self)
 
     def client_ends(self) -> None:
-        """Handle the end of the client's requests. A client that only waits is closed."""
+        """Handle the end of the client's input. A client that only waits in a blocking command is closed."""
         if not self.eof_received():
             self.kill()
 
-    def unblock_as(self, run: int, error: bool) -> None:
-        if run == self.run:
-            self.unblock(CommandError(UNBLOCKED) if error else NULL_ARRAY)
+    def unblock_group(self, serial: int, with_error: bool) -> None:
+        """Handle CLIENT UNBLOCK, unless the command that it was meant for has ended."""
+        if serial == self.serial:
+            self.unblock(CommandError(UNBLOCKED) if with_error else NULL_ARRAY)
 
     def _send(self, message: Message) -> None:
         self.server.group.channel.send(self.peer, message)
@@ -188,10 +206,10 @@ class _ChannelTransport:
         return None
 
     def get_write_buffer_size(self) -> int:
-        return self._remote.unread if self._remote.run else 0  # the end of a run is not acknowledged
+        return self._remote.unread if self._remote.serial else 0  # DONE is not acknowledged
 
     def pause_reading(self) -> None:
-        """Do nothing: the next run arrives only after the current one."""
+        """Do nothing: the next request group arrives only after the current one."""
 
     resume_reading = pause_reading
 
@@ -235,8 +253,8 @@ class RemoteConnections(Feature):
         elif kind == OPEN and self.group.is_member(peer):
             self._sessions.open(partial(self._opened, peer), user=None)
         elif kind == RESUME and self.group.is_member(peer):
-            run, ticket, user = rest
-            self._sessions.resume(_ticket(*ticket), user, partial(self._resumed, peer, number, run))
+            serial, ticket, user = rest
+            self._sessions.resume(_ticket(*ticket), user, partial(self._resumed, peer, number, serial))
         elif kind == LEFT:
             self._notified.discard(peer)
             self.group.wake()
@@ -249,33 +267,42 @@ class RemoteConnections(Feature):
         elif kind == EOF:
             remote.client_ends()
         elif kind == UNBLOCK:
-            remote.unblock_as(*rest)
+            remote.unblock_group(*rest)
         elif kind == CLOSE:
             self.forget(remote)
 
     def _on_blocked(self, client: Client) -> None:
-        if isinstance(client, RemoteConnection) and client.run:
-            self.group.channel.send(client.peer, [BLOCKED, client.number, client.run])
+        """Report that a command only waits, so that the loss of this leader does not count against it."""
+        if isinstance(client, RemoteConnection) and client.serial:
+            self.group.channel.send(client.peer, [BLOCKED, client.number, client.serial])
 
     def _opened(self, peer: str, reply: Reply) -> None:
-        found = reply if type(reply) is bytes else b"" if isinstance(reply, NoRoom | CommandError) else None
-        self.group.channel.send(peer, [OPENED, 0, found])
-
-    def _resumed(self, peer: str, number: int, run: int, reply: Reply) -> None:
-        group = self.group
-        if isinstance(reply, list | CommandError):
-            group.driver.announce_commit()
-            kept = reply if type(reply) is list else None
-            group.channel.send(peer, [RESUMED, number, run, kept, group.machine.applied])
+        """Answer an OPEN with the result of `SessionManager.open`."""
+        session: bytes | None
+        if type(reply) is bytes:
+            session = reply
+        elif isinstance(reply, NoRoom | CommandError):  # no other leader would do better
+            session = b""
         else:
-            group.channel.send(peer, [REFUSED, number, run])
+            session = None
+        self.group.channel.send(peer, [OPENED, 0, session])
+
+    def _resumed(self, peer: str, number: int, serial: int, reply: Reply) -> None:
+        """Answer a RESUME with the result of `SessionManager.resume`."""
+        group = self.group
+        if not isinstance(reply, list | CommandError):  # this node cannot tell, but the next leader can
+            group.channel.send(peer, [REFUSED, number, serial])
+            return
+        group.driver.announce_commit()
+        kept = reply if type(reply) is list else None
+        group.channel.send(peer, [RESUMED, number, serial, kept, group.machine.applied])
 
     def _run(
         self,
         peer: str,
         number: int,
         remote: RemoteConnection | None,
-        run: int,
+        serial: int,
         flags: int,
         database: int,
         proto: int,
@@ -283,16 +310,17 @@ class RemoteConnections(Feature):
         requests: list[Args],
         record: tuple[tuple[bytes, int, int], int, int] | None = None,
     ) -> None:
+        """Begin the request group of a RUN, whose fields are the arguments from `serial` on, or refuse it."""
         if any(type(args) is not list or {*map(type, args)} != {bytes} for args in requests):
             raise ValueError("a request must be a list of byte strings")
         if proto not in (2, 3) or (client_info and type(client_info[0]) is not bytes):  # a receipt holds both
             raise ValueError("a run must name a protocol and a user")
         if not (requests or flags & TRANSACTION):  # after WATCH, even an empty transaction goes to the leader
             raise ValueError("a run must hold a request")
-        # A node that does not lead refuses the run instead of forwarding it, so that none circles. The
-        # requests name their user, so they must come from a member.
+        # A node that does not lead refuses the group. If it forwarded the group, two nodes could pass it back
+        # and forth. The message names a user without a password, so it must come from a member.
         if not self.group.leading or not self.group.is_member(peer) or (remote is None and not flags & NEW):
-            self.group.channel.send(peer, [REFUSED, number, run, False])
+            self.group.channel.send(peer, [REFUSED, number, serial, False])
             return
         if remote is None:
             remote = RemoteConnection(self, peer, number)
@@ -301,7 +329,7 @@ class RemoteConnections(Feature):
             remote.user, remote.name, remote.address = client_info
         remote.db_index = database
         remote.proto = proto
-        # The client's node has checked its permissions, but its users may be out of date.
+        # The client's node has checked the permissions, but its users may be out of date.
         self._authorizer.renew_guard(remote)
         remote.leave(DividedGroup)
         remote.names_index = record is not None
@@ -309,20 +337,21 @@ class RemoteConnections(Feature):
             ticket = _ticket(*record[0])
             term = record[1]
             count = record[2]
-            if (error := self._sessions.begin(remote, ticket, term, count, remote.interrupt)) is not None:
-                self.group.channel.send(peer, [REFUSED, number, run, error is NO_SESSION])
+            refusal = self._sessions.begin(remote, ticket, term, count, remote.interrupt)
+            if refusal is not None:
+                self.group.channel.send(peer, [REFUSED, number, serial, refusal is NO_SESSION])
                 return
-            self._sessions.of_members[peer] = ticket.session
+            self._sessions.note_member(peer, ticket.session)
         size = sum(len(argument) for args in requests for argument in args)
         if flags & TRANSACTION:
             self._transactions.load(remote, requests)
             requests = [[EXEC]]
-        remote.begin(run, requests, size)
+        remote.begin(serial, requests, size)
 
     def forget(self, remote: RemoteConnection) -> None:
         """Drop a connection after its client has disconnected, or when this node closes it."""
         if self._remotes.pop((remote.peer, remote.number), None) is not None:
-            remote.run = 0
+            remote.serial = 0
             remote.connection_lost(None)
 
     def _on_peer_lost(self, peer: str) -> None:
@@ -342,24 +371,24 @@ class RemoteConnections(Feature):
 
     @property
     def settled(self) -> bool:
-        """Return whether all requests are answered after `leave`, except for blocked ones."""
+        """Whether all requests are answered after `leave`, except for blocked ones."""
         forwarding = self._forwarding
         if forwarding is None:
             return True
-        running = any(remote.run and not remote.blocked for remote in self._remotes.values())
+        running = any(remote.serial and not remote.blocked for remote in self._remotes.values())
         return not (self._notified or running) and forwarding.idle
 
     @property
     def idle(self) -> bool:
-        """Return whether all requests are answered after `leave` and no more can arrive."""
-        if self._notified or any(remote.run for remote in self._remotes.values()):
+        """Whether all requests are answered after `leave` and no more can arrive."""
+        if self._notified or any(remote.serial for remote in self._remotes.values()):
             return False
         forwarding = self._forwarding
         return forwarding is None or forwarding.idle
 
 
-def _ticket(session: bytes, slot: int, run: int) -> Ticket:
-    """Return the ticket in a message. Raises TypeError, because it would enter the log."""
-    if (type(session), type(slot), type(run)) != (bytes, int, int):
+def _ticket(session: bytes, lane: int, number: int) -> Ticket:
+    """Return the ticket in a message. Raises TypeError for fields that must not enter the log."""
+    if (type(session), type(lane), type(number)) != (bytes, int, int):
         raise TypeError("a ticket consists of a byte string and two integers")
-    return Ticket(session, slot, run)
+    return Ticket(session, lane, number)

@@ -1,4 +1,4 @@
-"""Own session: the session for the runs that this node forwards (`features.sessions`), and its slots."""
+"""Own session: the session (`features.sessions`) for the request groups that this node forwards."""
 
 from __future__ import annotations
 
@@ -10,24 +10,30 @@ from ironkv.state.tables.feature_level import SESSIONS
 from ironkv.state.tables.sessions import Ticket
 
 WITHOUT_MS: Final = 1_000.0
-"""Time for which runs go without a session after the leader had no room for one. Deletes may free it."""
+"""Time for which groups go without a session after the leader had no room for one.
+
+If they waited for a session instead, the deletes that could make room would never reach the leader.
+"""
 
 
 class OwnSession:
-    """Session of this node. It is opened for the first run that writes."""
+    """Session of this node, and its lanes. The session is opened for the first request group that writes."""
 
     def __init__(self, group: Group) -> None:
         self._group = group
         self._id = b""
-        self._free: list[int] = []
-        self._slots = self._runs = 0
+        """Id of the session; empty while there is none."""
+        self._free_lanes: list[int] = []
+        self._lane_count = 0
+        """Number of lanes that were ever used, which is the most groups that were in flight at once."""
+        self._last_number = 0
         self._asked: tuple[str, int] | None = None
         """Leader and term that were asked for a session, until the answer arrives."""
         self._without_until_ms = 0.0
         group.events.peer_lost.subscribe(self._on_peer_lost)
 
     def is_ready(self, leader: str) -> bool:
-        """Return whether a run that writes may be sent now. If not, ask the leader for a session."""
+        """Return whether a group that writes may be sent now. If not, ask the leader for a session."""
         group = self._group
         if self._id or group.keyspace.feature_level < SESSIONS:
             return True
@@ -39,30 +45,32 @@ class OwnSession:
         return False
 
     def opened(self, session: bytes | None) -> None:
-        """Handle the leader's answer: the id, empty if it has no room, or None if it does not lead."""
+        """Handle the leader's answer: the id, b"" if it has no room, or None if it does not lead."""
         self._asked = None
         if session == b"":
             self._without_until_ms = self._group.scheduler.steady_ms() + WITHOUT_MS
-        self._id = self._id or session or b""
+        elif session is not None and not self._id:  # two leaders may have answered, and the first one counts
+            self._id = session
 
     def _on_peer_lost(self, peer: str) -> None:
+        """Allow a new OPEN, because the last one or its answer may be lost."""
         self._asked = None
 
-    def take(self) -> Ticket | None:
-        """Return the ticket for a new run, or None without a session."""
+    def take_ticket(self) -> Ticket | None:
+        """Return the ticket for a new group, in a free lane. Return None without a session."""
         if not self._id:
             return None
-        if not self._free:
-            self._free.append(self._slots)
-            self._slots += 1
-        self._runs += 1
-        return Ticket(self._id, self._free.pop(), self._runs)
+        if not self._free_lanes:
+            self._free_lanes.append(self._lane_count)
+            self._lane_count += 1
+        self._last_number += 1
+        return Ticket(self._id, self._free_lanes.pop(), self._last_number)
 
     def release(self, ticket: Ticket) -> None:
-        """Free the slot of a run whose replies are no longer needed."""
-        self._free.append(ticket.lane)
+        """Free the lane of a group whose replies are no longer needed. The next group there replaces them."""
+        self._free_lanes.append(ticket.lane)
 
     def ended(self, ticket: Ticket) -> None:
-        """Forget the session of a ticket, which the leader does not know."""
+        """Forget the session of a ticket, because the leader no longer knows it."""
         if ticket.session == self._id:
             self._id = b""

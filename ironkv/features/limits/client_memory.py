@@ -50,14 +50,14 @@ class ClientMemory(Feature):
         """Apply the limit from the next `sample` on."""
         self._default = default_maxmemory_clients()
         self._renew_maximum()
-        self._clients.free_bytes = -1
+        self._clients.allow_growth(-1)
 
     def _renew_maximum(self) -> None:
         """Follow the limits of the process, which `prlimit` may change at any time."""
         given = self.settings.limits.maxmemory_clients
         maximum = given or min(self._default, clients_share_of_process() or self._default)
-        self._clients.free_bytes += maximum - self.maximum
-        self._clients.bytes_max = self.server.admission.limits.reply_bytes = maximum
+        self._clients.limit_buffers(maximum)
+        self.server.admission.limit_replies(maximum)
 
     def _limit_requests(self) -> None:
         limits = self.settings.limits
@@ -71,7 +71,7 @@ class ClientMemory(Feature):
         """Close the clients with the largest buffers, until all buffers need at most `size` bytes."""
         evicted, used = evict(self._clients.all, size)
         self.evicted += evicted
-        self._clients.free_bytes = max(self.maximum - used, self.maximum // SLACK)
+        self._clients.allow_growth(max(self.maximum - used, self.maximum // SLACK))
 
     def sample(self) -> None:
         """Count all traffic since the last call. Small requests and replies do not call `Clients.grew`."""

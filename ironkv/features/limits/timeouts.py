@@ -30,7 +30,7 @@ class Timeouts(Feature):
         self.group.cron.every(1.0, self.check)
 
     def _limit_output(self) -> None:
-        self.server.clients.output_limit = ListenerLimit(*map(self.settings.value, OUTPUT_SETTINGS))
+        self.server.clients.limit_listeners(ListenerLimit(*map(self.settings.value, OUTPUT_SETTINGS)))
 
     def check(self) -> None:
         """Close the clients that exceed a limit."""

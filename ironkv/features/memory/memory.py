@@ -6,7 +6,7 @@ import os
 from functools import partial
 from typing import Final, NamedTuple
 
-from ironkv.errors import MACHINE_IS_FULL, OUT_OF_MEMORY, NoRoom
+from ironkv.errors import MACHINE_IS_FULL, OUT_OF_MEMORY, NoRoom, NotAvailable
 from ironkv.features.memory import buffers, machine_memory
 from ironkv.features.memory.counted_memory import CountedMemory
 from ironkv.features.memory.defragmenter import Defragmenter
@@ -50,13 +50,13 @@ class NodeMemory(Feature):
         group = self.group
         cron = self.group.cron
         self._admission = server.admission
-        self._admission.memory = self
+        self._admission.memory.provide(self)
         self.counted = CountedMemory(
             self.keyspace, lambda: buffers.log_bytes(group), lambda: buffers.client_bytes(server.clients)
         )
         self.for_writes = RoomForWrites(self.settings, self.counted)
         self.eviction = Eviction(group, self.counted, self.check)
-        group.events.disk_changed.subscribe(self.renew_refusal)
+        group.events.disk_changed.subscribe(self._admission.renew_no_room)
         group.events.copying_entry.subscribe(_check_copies)
         # A new leader must measure its memory at once. The driver raises this event as guarded work, where an
         # exception would end the process, so the check is contained.
@@ -67,7 +67,7 @@ class NodeMemory(Feature):
         cron.every(1.0, shared_copy.cache_clear)
         cron.every(0.0, self.eviction.advance)
         cron.every(STORAGE_INTERVAL_S, self.eviction.check)
-        cron.every(STORAGE_INTERVAL_S, self.renew_refusal)
+        cron.every(STORAGE_INTERVAL_S, self._admission.renew_no_room)
         cron.every(1.0, process_memory.return_unused)
         cron.every(1.0, Defragmenter(server).check)
         cron.every(1.0, self.check)
@@ -93,10 +93,9 @@ class NodeMemory(Feature):
     def _may_be_full(self) -> bool:
         return self.group.leading and not self.eviction.makes_room
 
-    def renew_refusal(self) -> None:
-        """Refuse commands that add data while the disk or the memory is full, or accept them again."""
+    def refusal(self) -> NotAvailable | None:
         lacking = self.group.persistence.lacking
-        self._admission.no_room = self.for_writes.refusal(lacking, may_be_full=self._may_be_full)
+        return self.for_writes.refusal(lacking, may_be_full=self._may_be_full)
 
     def check(self, *, urgent: bool = False) -> None:
         """Compare the memory in use with `limits.maxmemory` if this node would refuse writes for it."""
@@ -104,7 +103,7 @@ class NodeMemory(Feature):
             self._admission.forget()
         if self._may_be_full:
             self.for_writes.check_memory(urgent=urgent)
-        self.renew_refusal()
+        self._admission.renew_no_room()
 
     def recheck(self) -> None:
         self.eviction.look_again()
@@ -112,7 +111,7 @@ class NodeMemory(Feature):
 
     def room(self, admitted: int) -> MemoryRoom:
         room = self.for_writes.room(admitted, evicts=self.eviction.is_active)
-        self.renew_refusal()
+        self._admission.renew_no_room()
         return room
 
     def room_for_import(self, *, is_frozen: bool, transient: int = 0) -> int:

@@ -280,7 +280,7 @@ class RedisImporter(Feature, ReplyReceiver):
         def take(cost: Cost) -> bool:
             nonlocal taken
             holds = admission.machine_holds(cost)
-            self.group.proposals.credit -= cost.memory
+            admission.count_as_used(cost.memory)
             taken += cost.memory
             return holds
 

@@ -295,7 +295,7 @@ class Runner:
             admission.limits, admission.fits, call.shortage.promised if call.shortage else 0
         )
         context.is_script = call.is_script
-        context.logs_messages = call.client.recorder is not None
+        context.logs_messages = call.client.in_session
         context.permissions = self._authorizer.rights_of(call.client)
         if self._monitors.clients:
             context.shown = []

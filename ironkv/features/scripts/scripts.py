@@ -64,7 +64,7 @@ class Scripts(Feature):
         super().__init__(server)
         self.activity = activity
         self.runner = Runner(server, activity, authorizer, pubsub, monitors)
-        server.writes.on_draft = self.on_draft
+        server.writes.on_draft.provide(self.on_draft)
         server.clients.refused.subscribe(self._on_refusal)
         self.route(self._run_writing, lambda command: command.runs_lua and command.route is WRITE)
         self.route(self._run_read_only, lambda command: command.runs_lua and command.route is READ)

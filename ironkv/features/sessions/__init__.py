@@ -1,8 +1,12 @@
 """Sessions: a follower or a proxy finds out what happened to its requests after the leader has changed.
 
-A request of a session takes effect at most once, however often the leader changes. Its sender learns its true
-reply, or that it has not happened, or in a few documented cases that its outcome is unknown.
+A request of a session takes effect at most once, however often the leader changes. The sender learns the true
+reply, or that the request has not happened, or in a few documented cases that the outcome is unknown.
 
-Read `state.tables.sessions` and `state.machine.receipts`, then `runs` and `sessions` for the leader's part,
-and `commands` for what a proxy sends. docs/decisions/0032-sessions.md has the reasons.
+docs/internals/sessions.md has a worked example, and docs/decisions/0032-sessions.md the reasons. Then read:
+    state.tables.sessions    what every replica keeps
+    state.machine.receipts   how replies get into the log, and from there into that table
+    request_groups           the groups that the leader is recording
+    sessions                 how the leader opens and ends sessions, and begins and resumes groups
+    commands                 the same as commands, for a proxy
 """

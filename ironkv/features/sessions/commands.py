@@ -1,7 +1,10 @@
 """Commands with which a proxy finds the leader and uses a session, on the connections of its clients.
 
-They need no permission, because a session gives a user no further rights: each request of a run is checked as
-usual, and kept replies go only to the user that sent the run. All but IRONKV LEADER need authentication.
+No ACL rule applies to them, because a session gives a user no further rights: each request of a group is
+checked as usual, and kept replies go only to the user that has sent the group. All but IRONKV LEADER need
+authentication.
+
+The syntax of these commands has older words: `slot` is a lane, and `run` is the number of a request group.
 """
 
 from __future__ import annotations
@@ -37,16 +40,20 @@ class SessionCommands(Feature):
 
         A member is [id, host, port]. A transferred term is a recent one whose leader has handed over.
 
-        IRONKV LEADER [session]: the session of an idle proxy does not end while that proxy asks.
+        IRONKV LEADER [session]: naming the session counts as activity, so an idle proxy keeps its session.
         """
         if len(args) > 3:
             raise SyntaxFault
         if self.keyspace.sharding is not None:
             return NO_PROXY
         if len(args) == 3:
-            self._sessions.hear(args[2])
+            self._sessions.keep_alive(args[2])
         group = self.group
-        term, leader = (group.driver.core.term, group.leader_to_ask()) if group.is_serving else (0, None)
+        term = 0
+        leader = ""
+        if group.is_serving:
+            term = group.driver.core.term
+            leader = group.leader_to_ask() or ""
         members = [
             [node.encode(), host.encode(), port] for node, (host, port) in group.address_book.clients.items()
         ]
@@ -54,59 +61,65 @@ class SessionCommands(Feature):
         cluster = b"%x" % group.machine.membership[1].cluster_id
         level = self.keyspace.feature_level
         transferred = [*self.server.transferred_terms]
-        return [term, (leader or "").encode(), me.encode(), level, members, cluster, transferred]
+        return [term, leader.encode(), me.encode(), level, members, cluster, transferred]
 
     @serves("IRONKV|SESSION-OPEN")
     def open(self, client: Client, args: Args) -> Reply:
         """Return the id of a new session."""
-        return _awaited(client, lambda done: self._sessions.open(done, user=client.user))
+        return _reply_of(client, lambda done: self._sessions.open(done, user=client.user))
 
     @serves("IRONKV|SESSION-RESUME")
     def resume(self, client: Client, args: Args) -> Reply:
-        """IRONKV SESSION-RESUME session slot run: return the encoded replies of what has happened."""
+        """IRONKV SESSION-RESUME session slot run: return the encoded reply of each request that happened."""
         ticket = Ticket(args[2], integer(args[3]), integer(args[4]))
-        return _awaited(client, lambda done: self._sessions.resume(ticket, client.user, done))
+        return _reply_of(client, lambda done: self._sessions.resume(ticket, client.user, done))
 
     @serves("IRONKV|SESSION-RUN")
-    def run(self, client: Client, args: Args) -> Reply:
-        """IRONKV SESSION-RUN session term slot run count: keep the next `count` replies."""
-        term, slot, run, count = map(integer, args[3:])
-        ticket = Ticket(args[2], slot, run)
-        return self._sessions.begin(client, ticket, term, count, partial(_interrupt, client)) or OK
+    def begin(self, client: Client, args: Args) -> Reply:
+        """IRONKV SESSION-RUN session term slot run count: record the replies to the next `count` requests."""
+        term, lane, number, count = map(integer, args[3:])
+        ticket = Ticket(args[2], lane, number)
+        refusal = self._sessions.begin(client, ticket, term, count, partial(_interrupt, client))
+        return OK if refusal is None else refusal
 
     def _run_head(self, client: Client, command: Command, args: Args) -> bool:
-        """Run IRONKV SESSION-RUN, whose own reply is not recorded. This is a `Step`."""
+        """Run IRONKV SESSION-RUN, the head of a request group. This is a `Step`.
+
+        The proxy has already sent the group's requests behind the head. If the head fails, they would happen
+        without a receipt, so the connection is closed before they run.
+        """
         if client.pending:
             return False
-        if not client.authenticated:  # the requests behind it are refused one by one
+        if not client.authenticated:  # the requests behind the head are refused one by one
             client.answer(CommandError(NOAUTH))
-        elif (reply := self.server.loop.call(client, command, args)) is OK:
-            client.answer_encoded(OK.wire)
+            return True
+        reply = self.server.loop.call(client, command, args)
+        if reply is OK:
+            client.answer_encoded(OK.wire)  # `answer` would record this as the group's first reply
         else:
             client.answer(reply)
             client.close_after_replies()
         return True
 
     def _on_refusal(self, client: Client, command: Command | None, args: Args, error: ReplyError) -> None:
-        if heads_group(args):  # the requests behind it would happen without a record
+        """Close the connection if a gate has refused a head, for the same reason as `_run_head`."""
+        if heads_group(args):
             client.close_after_replies()
 
 
 def _interrupt(client: Client) -> None:
-    """End the connection of a run. Its last words tell the proxy that this is no CLIENT KILL."""
-    client.lost = True
-    client.close(b"".join(client.out) + OutcomeUnknown(UNKNOWN).wire)
-    client.out.clear()
+    """Send UNKNOWN and close, so that the proxy resumes the group instead of treating this as CLIENT KILL."""
+    client.close_instead(OutcomeUnknown(UNKNOWN).wire)
     client.forget()
 
 
-def _awaited(client: Client, start: Callable[[Callable[[Reply], None]], None]) -> Reply:
-    """Return the reply that `start` passes to its argument, or a future for it."""
+def _reply_of(client: Client, start: Callable[[Callable[[Reply], None]], None]) -> Reply:
+    """Call `start` with a callback. Return the reply that the callback has got, or else a future for it."""
     if not client.authenticated:
         raise CommandError(NOAUTH)
     future = ReplyFuture()
-    at_once = list[Reply]()
     future.waits = False
-    future.then(at_once.append)
+    immediate: list[Reply] = []
+    future.then(immediate.append)
     start(future.resolve)
-    return at_once[0] if at_once else future
+    return immediate[0] if immediate else future

@@ -1,4 +1,4 @@
-"""Runs that the leader records, as states of the clients that have sent them."""
+"""Request groups whose replies the leader is recording. Each is a state of the client that has sent it."""
 
 from __future__ import annotations
 
@@ -13,38 +13,40 @@ from ironkv.state.machine.receipts import Recorder
 from ironkv.state.tables.sessions import Place, Ticket, names_in
 
 DIVIDED: Final = NotAvailable("TRYAGAIN too many writes in one run")
-"""Refusal of the rest of a run. Proxies of version 0.3 repeat a request only after a text that begins so."""
+"""Refusal of the rest of a group. Proxies of version 0.3 repeat a request only after exactly these words."""
 
 
 class DividedGroup(Gate):
-    """Gate of a client whose run has more requests than one may record.
+    """Gate of a client whose request group has more requests than the leader may record (`GROUP_MAX`).
 
-    All requests behind the recorded ones are refused, because they would happen without a receipt. The sender
-    then sends them as a new run: a proxy on a new connection, and a follower after this gate is removed.
+    The gate refuses all requests behind the recorded ones. They would otherwise happen without a receipt, and
+    happen again after a change of leader. The sender then sends them as a new group: a proxy on a new
+    connection, and a follower on the same remote connection, whose next RUN removes this gate.
     """
 
-    survives_reset = remembers = True
+    survives_reset = True
+    remembers = True
 
     def admit(self, client: Client, command: Command, args: Args) -> Verdict:
-        return command if client.is_recorded else DIVIDED
+        return command if client.next_reply_is_kept else DIVIDED
 
 
 class RecordedGroup(State):
-    """Newest recorded run of a client."""
+    """Newest request group of a client. The state outlasts the last reply until `RecordedGroups` drops it."""
 
-    __slots__ = ("_client", "_interrupt", "_runs", "recorder", "ticket")
+    __slots__ = ("_client", "_groups", "_interrupt", "recorder", "ticket")
 
     survives_reset = True
 
     def __init__(
         self,
-        runs: RecordedGroups,
+        groups: RecordedGroups,
         client: Client,
         ticket: Ticket,
         recorder: Recorder,
         interrupt: Callable[[], None],
     ) -> None:
-        self._runs = runs
+        self._groups = groups
         self._client = client
         self.ticket = ticket
         self.recorder = recorder
@@ -52,52 +54,61 @@ class RecordedGroup(State):
 
     @property
     def is_over(self) -> bool:
+        """Whether the client has got all recorded replies, or can get no more."""
         return self._client.recorder is not self.recorder or self._client.lost
 
-    def is_of(self, user: bytes) -> bool:
+    def belongs_to(self, user: bytes) -> bool:
         return user in names_in(self.recorder.user)
 
     def interrupt(self) -> None:
-        """End the client without a further reply, unless the run is over."""
+        """Close the client, so that no further request of the group runs. Do nothing if the group is over."""
         if not self.is_over:
             self._interrupt()
 
     def on_leave(self, client: Client) -> None:
-        self._runs.remove(self)
+        self._groups.remove(self)
 
 
 class RecordedGroups:
-    """Recorded runs by place. A client has at most one, so closed connections hold no replies here."""
+    """Recorded groups by session and lane. A group goes with its client, so closed connections leave none."""
 
     def __init__(self) -> None:
         self._by_place: dict[Place, dict[RecordedGroup, Client]] = {}
 
     def __iter__(self) -> Iterator[RecordedGroup]:
-        return iter([run for runs in self._by_place.values() for run in runs])
+        """Iterate over a copy, because interrupting a group removes it."""
+        return iter([recorded for in_lane in self._by_place.values() for recorded in in_lane])
 
-    def at(self, ticket: Ticket, user: bytes) -> list[RecordedGroup]:
-        """Return the runs of a user in the slot of a ticket. No user may end the run of another one."""
-        return [run for run in self._by_place.get(ticket[:2], ()) if run.is_of(user)]
+    def in_lane(self, ticket: Ticket, user: bytes) -> list[RecordedGroup]:
+        """Return the groups of a user in the lane of a ticket.
+
+        Groups of other users are left out. Otherwise any user who knows the session could interrupt them.
+        """
+        in_lane = self._by_place.get(ticket[:2], ())
+        return [recorded for recorded in in_lane if recorded.belongs_to(user)]
 
     def add(self, client: Client, ticket: Ticket, recorder: Recorder, interrupt: Callable[[], None]) -> None:
-        """Let a client's next replies go to a recorder."""
+        """Begin to record the next replies of a client."""
+        place = ticket[:2]
         client.leave(RecordedGroup)
-        self._drop_finished(ticket[:2])
-        run = client.enter(RecordedGroup(self, client, ticket, recorder, interrupt))
-        self._by_place.setdefault(ticket[:2], {})[run] = client
+        self._drop_finished(place)
+        recorded = client.enter(RecordedGroup(self, client, ticket, recorder, interrupt))
+        self._by_place.setdefault(place, {})[recorded] = client
         client.record(recorder)
 
-    def remove(self, run: RecordedGroup) -> None:
-        runs = self._by_place[run.ticket[:2]]
-        del runs[run]
-        if not runs:
-            del self._by_place[run.ticket[:2]]
+    def remove(self, recorded: RecordedGroup) -> None:
+        place = recorded.ticket[:2]
+        in_lane = self._by_place[place]
+        del in_lane[recorded]
+        if not in_lane:
+            del self._by_place[place]
 
     def drop_finished(self) -> None:
+        """Drop the groups that are over, and with them the replies that their recorders still hold."""
         for place in [*self._by_place]:
             self._drop_finished(place)
 
     def _drop_finished(self, place: Place) -> None:
-        for run, client in [*self._by_place.get(place, {}).items()]:
-            if run.is_over:
+        for recorded, client in [*self._by_place.get(place, {}).items()]:
+            if recorded.is_over:
                 client.leave(RecordedGroup)

@@ -1,16 +1,22 @@
-"""Leader's part of sessions: opens and ends them, records runs, and tells a sender what a run has done.
+"""Leader's part of sessions: opens and ends them, records request groups, and says what a group has done.
 
-A sender that has lost sight of a run *resumes* it, and sends the requests that have not happened as a new
-run. This is safe if the old run can log nothing afterwards:
+A sender that has lost the leader does not know which requests of its group have happened. It *resumes* the
+group: it asks the current leader for the kept replies, and sends the remaining requests as a new group.
 
-    in an earlier term   A run names its term, and is refused in any other. A new leader answers only after it
-                         has applied its whole log, and no other entry of an earlier term can be committed.
-    in this term         The leader interrupts the run, and refuses it if it has not arrived yet. It answers
-                         behind all items that have joined a batch.
+The answer must be final. If the old group could still log a write afterwards, that write would happen twice.
+There are two cases:
 
-Both concern only the runs of the user that resumes. The leader refuses every run of that user in the session
-up to the resumed number, in any slot. So it needs one number for each user, however many runs are resumed. If
-that hits another run, no harm is done: the sender repeats a refused run under a new number.
+    The group was sent in an earlier term. A group names its term, and is refused in any other. The new leader
+    answers only after it has applied its whole log, and no other entry of an earlier term can be committed.
+
+    The group was sent in this term, and only a connection has broken. The leader interrupts the group, and
+    answers behind all items that have already joined a batch. The group may also still be on its way. So the
+    leader sets a *session fence*, and refuses the group if it arrives.
+
+Interruption and fence concern only the groups of the user that resumes, so no user can disturb another one.
+The fence is one number for each user of a session: the leader refuses all groups up to it, in any lane. So
+its memory does not grow with the number of resumed groups. If the fence hits another group, no harm is done,
+because the sender repeats a refused group under a new number.
 """
 
 from __future__ import annotations
@@ -18,7 +24,6 @@ from __future__ import annotations
 import secrets
 from collections import Counter
 from collections.abc import Callable
-from functools import partial
 from math import inf
 from typing import Final
 
@@ -32,7 +37,7 @@ from ironkv.server.feature import Feature, reports
 from ironkv.server.server import Fields, Server
 from ironkv.server.states import Step
 from ironkv.state.commands.scripting.effects import SESSION_END, SESSION_OPEN
-from ironkv.state.commands.table import Args, Command, every
+from ironkv.state.commands.table import Args, Command
 from ironkv.state.machine.items import Deferred, Effects
 from ironkv.state.machine.receipts import Recorder
 from ironkv.state.tables.feature_level import FAIR_SESSIONS, SESSIONS
@@ -41,16 +46,17 @@ from ironkv.state.tables.sessions import GROUP_MAX, LANES, Ticket, names_in
 NO_SESSION: Final = CommandError("NOSESSION the session has ended")
 FORGOTTEN: Final = CommandError("ERR the outcome of the run is no longer known")
 IDLE_MS: Final = 60_000
-"""Time without a sign of a session after which the leader ends it, beyond `server.failover_timeout_ms`."""
+"""Time without activity after which the leader ends a session, on top of `server.failover_timeout_ms`."""
 CHECK_S: Final = 1.0
+"""Seconds between two searches for idle sessions."""
 SESSIONS_MAX: Final = 10_000
 """Number of sessions from which a client's new one replaces one of the user that has opened most."""
 ASSURED_SHARE: Final = 0.01
 """Share of `SESSIONS_MAX` that each user may open even if no session can be replaced."""
 
 
-class _Callback(ReplyReceiver):
-    """Receiver of one reply."""
+class _CallbackReceiver(ReplyReceiver):
+    """Receiver that passes its only reply to a function."""
 
     __slots__ = ("_done",)
 
@@ -64,29 +70,28 @@ class _Callback(ReplyReceiver):
 
 
 class SessionManager(Feature):
-    """What the leader knows of the sessions in its term."""
+    """What the leader knows of sessions beyond the replicated table. A new leader begins without it."""
 
     def __init__(self, server: Server) -> None:
         super().__init__(server)
-        self._runs = RecordedGroups()
+        self._recorded = RecordedGroups()
         self._fences: dict[bytes, dict[bytes, int]] = {}
-        """Number of the highest resumed run, by session and user."""
-        self._heard_ms: dict[bytes, float] = {}
-        """Steady time of the last sign of each session."""
-        self.of_members: dict[str, bytes] = {}
-        """Session that each member has used last. It lasts as long as the member is connected."""
-        self._coming = Counter[bytes | None]()
-        """Change of the number of sessions by the items in flight, by the user that has opened them."""
+        """Number of the highest resumed group, by session and user."""
+        self._active_at_ms: dict[bytes, float] = {}
+        """Steady time of the last activity of each session."""
+        self._of_members: dict[str, bytes] = {}
+        """Session that each member has used last."""
+        self._in_flight = Counter[bytes | None]()
+        """Sessions being opened minus sessions being ended, by their opener. The table lags by these."""
         self._ending: set[bytes] = set()
-        """Sessions whose end is in flight. They take no further run."""
+        """Sessions whose end is in flight. They take no further group."""
         self._shared: set[bytes] = set()
         """Sessions that another user than their opener has used in this term, perhaps without a receipt."""
         self._replaceable: dict[bytes, list[bytes]] = {}
-        """Sessions that a user had opened at the last check, the longest silent one last."""
+        """Sessions that each user had opened at the last check, with the longest idle one last."""
         self.resumed = 0
-        """Number of runs that were resumed here."""
-        for name in [command.name for command in every() if command.publishes]:
-            server.loop.steps[name] = partial(self._publish, server.loop.steps[name])
+        """Number of groups that were resumed at this node."""
+        self.wrap(self._publish, lambda command: command.publishes)
         events = self.group.events
         events.stepped_down.subscribe(self._end_term)
         events.state_suspect.subscribe(self._interrupt_all)
@@ -100,26 +105,32 @@ class SessionManager(Feature):
         yield "ironkv_resumed_runs", self.resumed
 
     def _unavailable(self) -> NotAvailable | None:
+        """Return why this node cannot serve sessions, or None if it leads and serves."""
         if not self.group.is_serving:
             return LOADING
-        return None if self.group.leading else self.group.redirects.not_leader()
+        if not self.group.leading:
+            return self.group.redirects.not_leader()
+        return None
+
+    @property
+    def _has_applied_earlier_terms(self) -> bool:
+        """Whether a session that the table lacks has really ended. A new leader may yet apply its opening."""
+        driver = self.group.driver
+        return driver.applied_term == driver.core.term
 
     # -- opening and ending
 
     def open(self, done: Callable[[Reply], None], *, user: bytes | None) -> None:
         """Log a new session, and call `done` with its id or an error. `user` is None for a member.
 
-        The leader chooses the id, so that a late copy of this request cannot revive a session that has ended.
+        The leader chooses the id. If the sender did, a late copy of this request could revive a session that
+        has ended. That session would be empty, and so claim that none of its requests has happened.
         """
-        error: ReplyError | None = self._unavailable()
-        if error is None and self.keyspace.feature_level < SESSIONS:
-            error = CommandError(f"ERR sessions need feature level {SESSIONS}: upgrade all nodes")
-            if user is not None and not self.keyspace.outdated_members:  # a new leader, or a new cluster
-                error = NotAvailable("CLUSTERDOWN the feature level is not known yet, try again")
-        if error is None and user is not None and not self._make_room(user):
-            error = CommandError("ERR max number of sessions reached")
-        if error is not None:
-            done(error)
+        refusal = self._unavailable() or self._refusal_for_level(user)
+        if refusal is None and user is not None and not self._make_room(user):
+            refusal = CommandError("ERR max number of sessions reached")
+        if refusal is not None:
+            done(refusal)
             return
         session = secrets.token_hex(16).encode()
         effect: list[object] = [SESSION_OPEN, session, self.settings.limits.max_kept_reply]
@@ -127,23 +138,34 @@ class SessionManager(Feature):
             effect.append(user)
 
         def opened(reply: Reply) -> None:
-            self._coming[user] -= 1
+            self._in_flight[user] -= 1
             done(session if reply is OK else reply)
 
         # Deletes need a session, too, so a full node must open one. `_make_room` bounds their number.
-        self.server.admission.submit(_Callback(opened), Effects([effect]), need=Need.NOTHING)
-        self._coming[user] += 1
+        self.server.admission.submit(_CallbackReceiver(opened), Effects([effect]), need=Need.NOTHING)
+        self._in_flight[user] += 1
+
+    def _refusal_for_level(self, user: bytes | None) -> ReplyError | None:
+        """Return why the feature level allows no session, or None."""
+        if self.keyspace.feature_level >= SESSIONS:
+            return None
+        if user is not None and not self.keyspace.outdated_members:  # a new leader, or a new cluster
+            return NotAvailable("CLUSTERDOWN the feature level is not known yet, try again")
+        return CommandError(f"ERR sessions need feature level {SESSIONS}: upgrade all nodes")
 
     def _make_room(self, user: bytes) -> bool:
-        """Return whether a user may open a session. This may end one of the user that has opened most."""
+        """Return whether a user may open a session. This may end one of the user that has opened most.
+
+        With a plain limit, one user could fill the table, and no proxy would get a session any more.
+        """
         sessions = self.keyspace.sessions
-        if len(sessions.reply_limits) + self._coming.total() < SESSIONS_MAX:
+        if len(sessions.reply_limits) + self._in_flight.total() < SESSIONS_MAX:
             return True
         if self.keyspace.feature_level < FAIR_SESSIONS:
             return False
 
         def held_by(name: bytes) -> int:
-            return sessions.opened[name] + self._coming[name]
+            return sessions.opened[name] + self._in_flight[name]
 
         largest = max(sessions.opened, key=held_by, default=user)
         if held_by(largest) > held_by(user) + 1 and (session := self._least_needed(largest)) is not None:
@@ -152,11 +174,11 @@ class SessionManager(Feature):
         return held_by(user) < int(ASSURED_SHARE * SESSIONS_MAX)
 
     def _least_needed(self, user: bytes) -> bytes | None:
-        """Return the longest silent session that a user has opened and no other user has used, or None."""
+        """Return the longest idle session that a user has opened and no other user has used, or None."""
         sessions = self.keyspace.sessions
-        if user not in self._replaceable:
+        if user not in self._replaceable:  # sort once for each check, and not for each new session
             opened = [session for session, opener in sessions.openers.items() if opener == user]
-            opened.sort(key=lambda session: self._heard_ms.get(session, inf))
+            opened.sort(key=lambda session: self._active_at_ms.get(session, inf))
             self._replaceable[user] = opened[::-1]
         candidates = self._replaceable[user]
         while candidates:
@@ -166,88 +188,108 @@ class SessionManager(Feature):
                 return session
         return None
 
-    def hear(self, session: bytes) -> None:
-        """Note a sign of a session. An unknown one is ignored."""
-        if session in self._heard_ms:
-            self._heard_ms[session] = self.group.scheduler.steady_ms()
+    def keep_alive(self, session: bytes) -> None:
+        """Count a session as active now. An unknown session is ignored."""
+        if session in self._active_at_ms:
+            self._active_at_ms[session] = self.group.scheduler.steady_ms()
+
+    def note_member(self, member: str, session: bytes) -> None:
+        """Count a session as active for as long as the member that uses it is connected."""
+        self._of_members[member] = session
 
     def _note_use(self, session: bytes, user: bytes) -> None:
-        self._heard_ms[session] = self.group.scheduler.steady_ms()
+        self._active_at_ms[session] = self.group.scheduler.steady_ms()
         if self.keyspace.sessions.openers.get(session, user) != user:
             self._shared.add(session)
 
     def _end_idle(self) -> None:
-        """Expire idle sessions. A run in progress counts as activity."""
-        self._runs.drop_finished()
+        """Expire idle sessions. A request in flight counts as activity, and so does a connected member.
+
+        A new leader does not know when a session was last used, so it counts from its own first check.
+        """
+        self._recorded.drop_finished()
         self._replaceable.clear()
         group = self.group
         sessions = self.keyspace.sessions.reply_limits
         if not sessions or self._unavailable():
             return
-        now = group.scheduler.steady_ms()
-        alive = {run.ticket.session for run in self._runs}
-        alive.update(session for member, session in self.of_members.items() if group.links.online(member))
-        heard = self._heard_ms = {
-            each: now if each in alive else self._heard_ms.get(each, now) for each in sessions
-        }
-        since = now - IDLE_MS - self.settings.server.failover_timeout_ms
-        if idle := [
-            session for session, at_ms in heard.items() if at_ms < since and session not in self._ending
-        ]:
+        now_ms = group.scheduler.steady_ms()
+        active = {recorded.ticket.session for recorded in self._recorded}
+        active.update(session for member, session in self._of_members.items() if group.links.online(member))
+        earlier = self._active_at_ms
+        self._active_at_ms = {}
+        idle_before_ms = now_ms - IDLE_MS - self.settings.server.failover_timeout_ms
+        idle = []
+        for session in sessions:
+            active_at_ms = now_ms if session in active else earlier.get(session, now_ms)
+            self._active_at_ms[session] = active_at_ms
+            if active_at_ms < idle_before_ms and session not in self._ending:
+                idle.append(session)
+        if idle:
             self._end(idle)
 
     def _end(self, sessions: list[bytes]) -> None:
-        openers = [*map(self.keyspace.sessions.openers.get, sessions)]
+        """Log the end of sessions."""
+        openers = [self.keyspace.sessions.openers.get(session) for session in sessions]
 
         def ended(reply: Reply) -> None:
-            self._coming.update(openers)
+            self._in_flight.update(openers)
             self._ending.difference_update(sessions)
             if reply is OK:
                 self._shared.difference_update(sessions)
                 for session in sessions:
                     self._fences.pop(session, None)
 
-        self.server.admission.submit(_Callback(ended), Effects([[SESSION_END, *sessions]]), need=Need.NOTHING)
-        self._coming.subtract(openers)
+        effects = Effects([[SESSION_END, *sessions]])
+        self.server.admission.submit(_CallbackReceiver(ended), effects, need=Need.NOTHING)
+        self._in_flight.subtract(openers)
         self._ending.update(sessions)
 
-    # -- runs
+    # -- request groups
 
     def begin(
         self, client: Client, ticket: Ticket, term: int, count: int, interrupt: Callable[[], None]
     ) -> ReplyError | None:
-        """Record the next `count` replies of a client that is owed none. Return why the run must not begin.
+        """Record the next `count` replies of a client. Return None, or why the group must not begin.
 
-        `interrupt` must end the client without a further reply. It is called if the run cannot finish here.
-        A run of more than `GROUP_MAX` replies is divided.
+        The client must be owed no reply. `term` is the term for which the sender has meant the group.
+        `interrupt` must close the client without a further reply, and is called if the group cannot finish at
+        this node. Of more than `GROUP_MAX` requests, the rest is refused (`DividedGroup`).
         """
         group = self.group
         if (error := self._unavailable()) is not None:
             return error
+        # The group may have waited in a socket while this node lost the lead and won it again. Another leader
+        # may have told the sender meanwhile that nothing has happened.
         if term != group.driver.core.term:
             return NotAvailable(f"NOTLEADER the run is for term {term}, and this is {group.driver.core.term}")
-        if (limit := self.keyspace.sessions.reply_limits.get(ticket.session)) is None:
-            return NO_SESSION if group.driver.applied_term == term else group.redirects.no_quorum()
+        reply_limit = self.keyspace.sessions.reply_limits.get(ticket.session)
+        if reply_limit is None:
+            return NO_SESSION if self._has_applied_earlier_terms else group.redirects.no_quorum()
         if ticket.session in self._ending:
             return NO_SESSION
-        earlier = self._runs.at(ticket, client.user)
+        earlier = self._recorded.in_lane(ticket, client.user)
         fence = self._fences.get(ticket.session, {}).get(client.user, 0)
-        newest = max([fence, *(run.ticket.number for run in earlier)])
-        is_valid = 0 <= ticket.lane < LANES and count > 0 and client.recorder is None
+        newest = max([fence, *(recorded.ticket.number for recorded in earlier)])
+        is_valid = 0 <= ticket.lane < LANES and count > 0 and not client.in_session
         if ticket.number <= newest or not is_valid:
             return CommandError("ERR the run is invalid, or was resumed already")
-        for run in earlier:
-            run.interrupt()
-        recorder = Recorder(ticket, client.user, client.proto, min(count, GROUP_MAX), limit)
-        self._runs.add(client, ticket, recorder, interrupt)
+        for recorded in earlier:  # the sender reuses their lane, so it no longer waits for them
+            recorded.interrupt()
+        recorder = Recorder(ticket, client.user, client.proto, min(count, GROUP_MAX), reply_limit)
+        self._recorded.add(client, ticket, recorder, interrupt)
         if count > GROUP_MAX:
             client.enter(DividedGroup())
         self._note_use(ticket.session, client.user)
-        group.proposals.has_recorders = True
+        group.proposals.expect_receipts()
         return None
 
     def resume(self, ticket: Ticket, user: bytes, done: Callable[[Reply], None]) -> None:
-        """End a run for good. Then call `done` with the list of its kept replies, or with an error."""
+        """Make sure that a group can do nothing more. Then call `done` with its kept replies, or an error.
+
+        The list has one element for each request that has happened: the encoded reply, or None if that was
+        dropped. All further requests of the group have not happened, and may be sent again.
+        """
         group = self.group
         if (error := self._unavailable()) is not None:
             done(error)
@@ -256,52 +298,65 @@ class SessionManager(Feature):
             fences = self._fences.setdefault(ticket.session, {})
             fences[user] = max(ticket.number, fences.get(user, 0))
             self._note_use(ticket.session, user)
-        elif group.driver.applied_term != group.driver.core.term:  # its entry may be applied in a moment
+        elif not self._has_applied_earlier_terms:
             done(group.redirects.no_quorum())
             return
-        for run in self._runs.at(ticket, user):
-            if run.ticket.number <= ticket.number:
-                run.interrupt()
+        for recorded in self._recorded.in_lane(ticket, user):
+            if recorded.ticket.number <= ticket.number:
+                recorded.interrupt()
         self.resumed += 1
-        # Receipts are applied behind the items of their entry, so the replies are looked up at delivery.
-        receiver = _Callback(lambda reply: done(self._kept(ticket, user) if reply is OK else reply))
-        group.defer(receiver, Deferred([b"IRONKV"], lambda: OK, reads=True), behind_all=True)
+
+        def log_is_applied(reply: Reply) -> None:
+            done(self._kept(ticket, user) if reply is OK else reply)
+
+        # Wait like a read behind all writes so far. The replies are looked up only when that read is
+        # delivered, because an entry's receipts are applied after all its items, and so after the read.
+        barrier = Deferred([b"IRONKV"], lambda: OK, reads=True)
+        group.defer(_CallbackReceiver(log_is_applied), barrier, behind_all=True)
 
     def _kept(self, ticket: Ticket, user: bytes) -> Reply:
+        """Return the kept replies of a group. An empty list promises that nothing has happened."""
         sessions = self.keyspace.sessions
-        run = sessions.newest(ticket)
-        if ticket.session not in sessions.reply_limits or (run is not None and run.number > ticket.number):
+        if ticket.session not in sessions.reply_limits:
             return NO_SESSION
-        if run is None or run.number < ticket.number:
+        newest = sessions.newest(ticket)
+        if newest is None or newest.number < ticket.number:  # the table has no receipt of this group
             return FORGOTTEN if sessions.may_be_forgotten(ticket, user) else []
-        if names_in(run.user)[0] != user:
+        if newest.number > ticket.number:  # a later group has replaced its replies
+            return NO_SESSION
+        if names_in(newest.user)[0] != user:
             return CommandError("NOPERM the run belongs to another user")
-        return [*run.kept]
+        return [*newest.kept]
 
     def _publish(self, step: Step, client: Client, command: Command, args: Args) -> bool:
-        """Log the message of a run, so that it is published once. This is a `Step`."""
-        if client.recorder is None or not client.is_recorded:
+        """Log a message that is part of a request group. This is a `Wrapper`.
+
+        PUBLISH normally has no entry, and so no receipt. The sender would then publish it a second time.
+        """
+        if not (client.in_session and client.next_reply_is_kept):
             return step(client, command, args)
         self.server.writes.submit_for_draft(client, command, args)
         return True
 
-    # -- runs that cannot finish here
+    # -- groups that cannot finish at this node
 
     def _interrupt_all(self) -> None:
-        for run in self._runs:
-            run.interrupt()
+        for recorded in self._recorded:
+            recorded.interrupt()
 
     def _end_term(self) -> None:
+        """Send all senders to the next leader. The fences can go, because each group names its term."""
         self._interrupt_all()
-        self._runs.drop_finished()
+        self._recorded.drop_finished()
         self._fences.clear()
-        self._heard_ms.clear()
+        self._active_at_ms.clear()
         self._shared.clear()
-        self.of_members.clear()
-        self.group.proposals.has_recorders = self.group.proposals.waiting
+        self._of_members.clear()
+        self.group.proposals.expect_no_more_receipts()
 
     def _on_refused(self, batches: list[Batch]) -> None:
+        """Interrupt the groups with items in batches that were not applied. Their senders resume them."""
         recorders = {owner.origin.recorder for batch in batches for owner in batch.owners}
-        for run in self._runs:
-            if run.recorder in recorders:
-                run.interrupt()
+        for recorded in self._recorded:
+            if recorded.recorder in recorders:
+                recorded.interrupt()

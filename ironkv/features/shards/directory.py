@@ -25,6 +25,7 @@ from ironkv.features.shards.own_log import OwnLog
 from ironkv.message_pack import Mismatch, pack_fast
 from ironkv.replication.peers.shard_links import ShardLinks
 from ironkv.replication.peers.wire import WireError
+from ironkv.server.extension_point import ExtensionPoint
 from ironkv.state.tables.shard_map import Shard, ShardMember
 
 HEARTBEAT_MS: Final = 1_000.0
@@ -56,7 +57,9 @@ class Directory:
         self.links = ShardLinks(own.group.links)
         self.heard: dict[str, Heard] = {}
         """Newest heartbeat by the name of the shard. This shard's own is there while this node leads."""
-        self.export_progress: Callable[[], MoveProgress | None] = lambda: None
+        self.export_progress = ExtensionPoint[Callable[[], MoveProgress | None]](
+            "Directory.export_progress", lambda: None
+        )
         self._handlers: dict[type, list[Callable[[Envelope, Any], None]]] = {}
         self._turn = 0
         """Position among all nodes of the next one that gets a heartbeat."""
@@ -216,7 +219,7 @@ class Directory:
             tuple(each.id for each in members if each.id != me and not group.links.online(each.id)),
             group.machine.applied,
             move.id if move is not None and is_imported else 0,
-            self.export_progress(),
+            self.export_progress.current(),
             group.settings.http.port if group.settings.http.enabled else 0,
             level=group.keyspace.feature_level,
             shared_index=sharding.shared_index,

@@ -128,7 +128,7 @@ class Export:
         self.freezing: Move | None = None
         """Move whose freeze is in flight. Its requests wait already, so the fence need not refuse them."""
         directory.on(PartAck, self._on_receipt)
-        directory.export_progress = self.progress
+        directory.export_progress.provide(self.progress)
         own.group.events.state_suspect.subscribe(self._abandon)
         own.group.events.state_replaced.subscribe(self._abandon)
 

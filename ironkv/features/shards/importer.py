@@ -106,7 +106,9 @@ class Importer:
         """Return the bytes that may still be imported. A snapshot may hold an older copy of the fragments."""
         keyspace = self._group.keyspace
         transient = 0 if keyspace.before_write is None else _waiting_bytes(part, keyspace.database(0))
-        return self._admission.memory.room_for_import(is_frozen=part.frozen_at_ms > 0, transient=transient)
+        return self._admission.memory.current.room_for_import(
+            is_frozen=part.frozen_at_ms > 0, transient=transient
+        )
 
     def _obstacle(self, offer: PartOffer) -> str:
         """Return why a part is not logged now, whatever its size, or an empty string."""
@@ -187,7 +189,7 @@ class Importer:
             return
         if self._group.keyspace.before_write is not None:
             return  # the snapshot would keep these keys in memory, and its end may make room
-        is_full = self._lacks_room or self._admission.memory.room_for_import(is_frozen=False) <= 0
+        is_full = self._lacks_room or self._admission.memory.current.room_for_import(is_frozen=False) <= 0
         if is_full and has_keys(self._group.keyspace, move.slots):
             log.warning("move %d: discarding the keys that have arrived, for lack of room", move.id)
             # The opening of a later attempt leaves these keys over, and the sweep deletes them.

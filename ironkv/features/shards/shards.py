@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from ironkv.errors import CommandError
@@ -27,7 +26,7 @@ from ironkv.server.client import Client
 from ironkv.server.feature import Feature
 from ironkv.server.server import Server
 from ironkv.server.states import Step
-from ironkv.state.commands.table import Args, Command, every
+from ironkv.state.commands.table import Args, Command
 from ironkv.state.slots import SLOTS, slot_of
 from ironkv.state.tables.shard_map import format_ranges
 
@@ -67,9 +66,7 @@ class Shards(Feature):
         self.keyspace.on_sharding = self._follow
         self.group.events.serving_changed.subscribe(self._follow)
         self.route(self._run_founding, lambda command: command.founds_shard)
-        for command in every():
-            if command.for_all_shards:
-                server.loop.steps[command.name] = partial(self._run_shared, server.loop.steps[command.name])
+        self.wrap(self._run_shared, lambda command: command.for_all_shards)
 
     def _follow(self) -> None:
         if self.keyspace.sharding is not None and not self.group.loading:
@@ -140,12 +137,12 @@ class ShardNode:
         self._open = self._served = self._owned = b"\1" * SLOTS
         """Open, served and owned slots at the last call of `_end_uses`."""
         self._published: list[tuple[bytes, bytes]] = []
-        neighbours.config.submit = self.shared.submit
+        neighbours.config.submit.provide(self.shared.submit)
         neighbours.stale_logins.add_doubt(Contact(own, directory).is_late)
         neighbours.pubsub.published.subscribe(self._publish)
         directory.on(PublishedMessages, self._on_published)
         server.clients.close_gate(self.gate)
-        self._group.links.shards = directory
+        self._group.links.accept_shards(directory)
         self._group.events.role_changed.subscribe(own.wake)
         self._group.cron.every(0.0, self._poll)
         self._group.cron.every(1.0, self._report)

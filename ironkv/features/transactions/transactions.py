@@ -27,6 +27,7 @@ from ironkv.replication.item_keys import may_touch
 from ironkv.resp.replies import NULL_ARRAY, OK, Reply, Status
 from ironkv.server.admission import LARGE_BYTES
 from ironkv.server.client import Client
+from ironkv.server.extension_point import ExtensionPoint
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
 from ironkv.server.writes import FutureReceiver
@@ -58,9 +59,11 @@ class Transactions(Feature):
         self._admission = server.admission
         self.watches = WatchedKeys(self.group)
         self._exec_command = TABLE[EXEC]
-        self.elsewhere: Callable[[Client, TransactionQueue], bool] | None = None
-        """Returns whether it has taken a transaction for another node. None if this node does not forward."""
-        self.reply_to_watch: Callable[[Client, Watch], Reply] = lambda client, watch: OK
+        self.elsewhere = ExtensionPoint[Callable[[Client, TransactionQueue], bool]]("Transactions.elsewhere")
+        """Returns whether it has taken a transaction for another node. Only forwarding provides it."""
+        self.reply_to_watch = ExtensionPoint[Callable[[Client, Watch], Reply]](
+            "Transactions.reply_to_watch", lambda client, watch: OK
+        )
         """Returns the reply to a WATCH. That to a proxy says more (`features.attachment`)."""
         self.unwatched: Event[[Client]] = Event()
         """A client no longer watches any key."""
@@ -121,7 +124,7 @@ class Transactions(Feature):
         if "no_multi" in command.flags or (command.route is LOCAL and asks_to_debug(args)):
             return CommandError(NOT_INSIDE)
         if command.route is WRITE and is_new:
-            if not self.group.leading and self.elsewhere is None:
+            if not self.group.leading and not self.elsewhere.is_provided:
                 return self.group.redirects.not_leader(command.slot_of(args))
             if self._admission.no_room is not None:
                 no_room = self._admission.refusal_for_room(command)
@@ -176,13 +179,13 @@ class Transactions(Feature):
             not leading or _changes_connection_state(queue) or self._admission.must_wait(client)
         ):
             return False
-        if self.elsewhere is not None and self.elsewhere(client, queue):
+        if self.elsewhere.is_provided and self.elsewhere.current(client, queue):
             return True
         if self._admission.no_room is not None:
             for each, _ in queue.commands:
                 if (no_room := self._admission.refusal_for_room(each)) is not None:
                     return self._abort(client, no_room)
-        if WRITE not in queue.routes and not (leading and (queue.has_script or client.is_recorded)):
+        if WRITE not in queue.routes and not (leading and (queue.has_script or client.next_reply_is_kept)):
             return self._read(client, queue)
         if not leading:
             return self._abort(client, self.group.redirects.not_leader())
@@ -237,7 +240,7 @@ class Transactions(Feature):
         # on a draft, like a script. So does an empty transaction, because a script call without effects is
         # not logged.
         is_script = queue.has_script
-        if client.recorder is not None:
+        if client.in_session:
             is_script |= not item.parts or any(isinstance(part, Unlogged) for part in item.parts)
         cost = None if is_script else self._admission.estimate(_commands(item.parts, index))
         if isinstance(cost, TooCostly):
@@ -385,7 +388,7 @@ class Transactions(Feature):
             client.reserve(KEY_BYTES * len(args) + sum(map(len, args)))
             self.watches.add(watch, self.keyspace.database(client.db_index), args[1:], self.keyspace.now_ms)
             watch.dirty = False
-        return self.reply_to_watch(client, watch)
+        return self.reply_to_watch.current(client, watch)
 
     def fail_watch(self, client: Client) -> None:
         """Treat the client as one whose watched keys have changed."""

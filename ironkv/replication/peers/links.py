@@ -182,6 +182,12 @@ class Links:
         """Number of published messages that were not sent to a peer because it was too far behind."""
         self._log_missed_at = 0.0
 
+    def accept_shards(self, shards: OtherShards) -> None:
+        """Accept connections with nodes of other shards from now on. Raises RuntimeError at a second call."""
+        if self.shards is not None:
+            raise RuntimeError("the messages of other shards already have a receiver")
+        self.shards = shards
+
     async def listen(self, host: str, port: int, tls: ssl.SSLContext | None = None) -> None:
         """Open the cluster port. Raises OSError."""
         await self._port.open(host, port, tls)

@@ -1,18 +1,26 @@
 """Receipts: the part of an entry that tells every replica which replies to keep (`state.tables.sessions`).
 
-    [session, slot, run, user, protocol, first, [reply, …]]      the replies of a run from position `first` on
+    [session, lane, number, user, protocol, first, [form, …]]
 
-    reply = bytes   the encoded reply, which only the leader knows: that of a script, a read or a refusal
-          | nil     a reply that is too large to keep
-          | n       the result of the entry's item n, which each replica computes and encodes itself
-          | ~n      the same, unless it is null or an error. The request has not happened yet in that case.
+A receipt stands for the replies of one request group, from position `first` on. Each reply has a *form*:
 
-Items count from 0, without the indexes of databases. A receipt is in the same entry as the writes that it
-answers, and also holds all earlier replies of the run that the log lacks. So whenever a write has happened,
-the replies up to it are kept, and no request behind the kept replies has changed anything.
+    bytes   the encoded reply. Only the leader knows the reply of a script, of a read, or of a refusal.
+    nil     a reply that is too large to keep
+    n       the result of the entry's item n. The leader does not know it yet when it proposes the entry, so
+            each replica computes and encodes it. Items count from 0, without the indexes of databases.
+    ~n      the same for an *attempt* of a blocking command. If the result is null or an error, the attempt
+            has changed nothing. No reply is kept then, and the request counts as one that has not happened.
 
-A receipt ends with the last logged item of its run. Replies behind that wait on the leader, in case another
-write follows. So a run that neither writes nor publishes logs nothing, whatever else is in its entries.
+A receipt is in the same entry as the writes that it answers. In a later entry, it could be lost while the
+writes are committed, and the sender would repeat them. A receipt also holds all earlier replies of the group
+that the log lacks. So whenever a write has happened, the replies up to it are kept, and no request behind the
+kept replies has changed anything.
+
+A receipt ends with the last logged item of its group. Replies behind that item wait on the leader, in case
+another write follows. So a group that neither writes nor publishes logs nothing, and a user who may only read
+cannot fill the log.
+
+`Recorder` and `receipts_of` make receipts on the leader. `keep` applies them on every replica.
 """
 
 from __future__ import annotations
@@ -28,17 +36,17 @@ from ironkv.state.tables.sessions import KEPT_BYTES, Kept, Sessions, Ticket, nam
 
 Receipt: TypeAlias = list[Any]
 Recorded: TypeAlias = list[tuple[object, int, bool]]
-"""Items of a run in one batch: (item, number of its result, whether it is only an attempt).
+"""Items of a request group in one batch: (item, number of its result, whether it is only an attempt).
 
-An attempt comes last.
+An attempt comes last, because a blocking command suspends its client.
 """
 
 LOGGED_REPLIES: Final = 2
-"""Number of replies of the maximum size that the leader puts into the log for one run."""
+"""Number of replies of the maximum size that the leader puts into the log for one request group."""
 SMALL: Final = 256
 """Bytes up to which a reply is kept even if a `_ReplyBudget` is spent. Changing it needs a feature level.
 
-`state.tables.sessions.GROUP_MAX` bounds the number of such replies in a run.
+`state.tables.sessions.GROUP_MAX` bounds the number of such replies in a request group.
 """
 NOTED_BYTES: Final = 100
 """Approximate memory of a reply that waits for a receipt, beside its contents."""
@@ -67,13 +75,26 @@ class _ReplyBudget:
 
     def allows(self, wire: bytes) -> bool:
         """Return whether an encoded reply fits, and charge it if so."""
-        fits = len(wire) <= max(self._left, SMALL)
-        self._left -= fits * len(wire)
-        return fits
+        if len(wire) > max(self._left, SMALL):
+            return False
+        self._left -= len(wire)
+        return True
 
 
 class Recorder:
-    """Replies of a run on the leader, until its last write is answered."""
+    """Replies of one request group on the leader, until the last recorded one is answered.
+
+    The recorder sees the group from two sides. `Client` calls `note` with each reply that leaves. `Proposals`
+    calls `receipt` and `settle` with the group's items in each batch. The two sides do not keep step: a reply
+    may leave without any batch, and a second batch may be proposed before the first one is answered. So all
+    replies are counted by their position in the group. For GET a, SET b 1, GET b, INCR c:
+
+        GET a     is answered at once. No entry holds the reply yet, so it waits in `_unlogged`.
+        SET b 1   joins a batch. The receipt has the reply to GET a as bytes, and the number of this item.
+        GET b     joins the same batch and runs on a draft, so that the receipt can have its reply as bytes.
+        INCR c    joins the batch, too, and ends the receipt. If it joined the next batch instead, GET b would
+                  wait in `_owed` or in `_unlogged`, and begin the receipt of that batch.
+    """
 
     __slots__ = (
         "_answered", "_assigned", "_budget", "_charged", "_count", "_limit", "_logged", "_owed", "_proto",
@@ -84,7 +105,7 @@ class Recorder:
         """Prepare to record the first `count` replies. A kept one has at most `reply_limit` bytes."""
         self._ticket = ticket
         self.user = user
-        """User of the run, in the form of `state.tables.sessions.KeptGroup.user`."""
+        """User of the group, in the form of `state.tables.sessions.KeptGroup.user`."""
         self._proto = proto
         self._count = count
         self._limit = reply_limit
@@ -105,79 +126,100 @@ class Recorder:
         """Bytes of `memory` with which a waiting batch is charged."""
 
     def covers(self, owed: int) -> bool:
-        """Return whether the reply behind so many owed ones is recorded."""
+        """Return whether the reply that follows `owed` outstanding replies is one of the recorded ones."""
         return self._answered + owed < self._count
 
     def note(self, reply: Reply, user: bytes) -> bool:
-        """Count a reply that the client gets as this user. Return whether it was the last one to record."""
+        """Count a reply that the client gets as this user. Return whether it was the last one to record.
+
+        The reply is saved unless a receipt has it already. The last one is never saved, because no recorded
+        write can follow it.
+        """
         if user != self.user and user not in names_in(self.user):  # AUTH in a transaction
             self.user += b" " + user
         if self._logged <= self._answered < self._count - 1:
             self._owed.pop(self._answered, None)
-            wire = self._unlogged[self._answered] = self._given(reply)
+            wire = self._encoded(reply)
+            self._unlogged[self._answered] = wire
             self.memory += NOTED_BYTES + len(wire or b"")
             self._charged = 0  # a batch that was charged has ended without a receipt
         self._answered += 1
         return self._answered >= self._count
 
     def take_charge(self) -> int:
-        """Return the bytes that a receipt may add to the entry of the run's newest item."""
+        """Return the bytes of saved replies with which no batch is charged yet, and count them as charged.
+
+        The receipt adds these bytes to the entry of the group's newest item. Without the charge, short writes
+        behind large reads could build an entry of any size.
+        """
         charge = self.memory - self._charged
         self._charged = self.memory
         return charge
 
-    def _given(self, reply: Reply) -> Kept:
+    def _encoded(self, reply: Reply) -> Kept:
         return self._budget.encoded(reply, self._proto, self._limit)
+
+    def _next_position(self) -> int:
+        """Return the position of the first reply in the batch that is being proposed."""
+        return max(self._assigned, self._answered)
 
     def _up_to_last_write(self, items: Recorded) -> Recorded:
         """Return the items that need a receipt: those up to the last recorded one that is logged."""
-        position = max(self._assigned, self._answered)
+        position = self._next_position()
         end = 0
         for count, (item, _, is_attempt) in enumerate(items, 1):
             if position >= self._count:
                 break
             if _is_logged(item):
                 end = count
-            position += not is_attempt
+            if not is_attempt:  # an attempt that finds nothing is no reply, and the next one has its position
+                position += 1
         return items[:end]
 
     def _earlier(self, position: int) -> Kept:
         """Return a reply in front of the batch that is being proposed."""
         if (known := _known_reply(self._owed.get(position))) is not None:
-            return self._given(known[0])
+            return self._encoded(known[0])
         return self._unlogged.get(position)
 
     def receipt(self, items: Recorded) -> Receipt | None:
-        """Return the receipt for its items in a batch, or None if none is logged. `settle` must follow."""
+        """Return the receipt for the group's items in a batch, or None if it needs none.
+
+        `settle` must follow, unless the log postpones the batch. This is then called again for the same one.
+        """
         items = self._up_to_last_write(items)
         if not items:
             return None
-        position = max(self._assigned, self._answered)
-        replies: list[Kept | int] = [*map(self._earlier, range(self._logged, position))]
+        forms: list[Kept | int] = [*map(self._earlier, range(self._logged, self._next_position()))]
         for item, number, is_attempt in items:
             if (known := _known_reply(item)) is not None:
                 if not (is_attempt and _is_nothing(known[0])):
-                    replies.append(self._given(known[0]))
+                    forms.append(self._encoded(known[0]))
             elif _is_logged(item):
-                replies.append(~number if is_attempt else number)
-            elif not is_attempt:
-                replies.append(None)
-        return [*self._ticket, self.user, self._proto, self._logged, replies] if replies else None
+                forms.append(~number if is_attempt else number)
+            elif not is_attempt:  # neither the leader nor a replica can tell this reply now
+                forms.append(None)
+        if not forms:
+            return None
+        return [*self._ticket, self.user, self._proto, self._logged, forms]
 
     def settle(self, items: Recorded, *, is_logged: bool) -> None:
         """Note that the batch with these items is in the log, or was refused."""
-        position = max(self._assigned, self._answered)
-        own = [item for item, _, is_attempt in items if not is_attempt]
+        first = self._next_position()
+        answering = [item for item, _, is_attempt in items if not is_attempt]
         if is_logged:
             in_receipt = self._up_to_last_write(items)
-            count = min(len(in_receipt), len(own))
-            if in_receipt:
-                self._logged = position + count
+            count = min(len(in_receipt), len(answering))
+            if in_receipt:  # the log now has all replies up to here
+                self._logged = first + count
                 self._unlogged.clear()
                 self._owed.clear()
-                self.memory = self._charged = 0
-            self._owed.update(zip(range(position + count, self._count - 1), own[count:], strict=False))
-        self._assigned = position + len(own)
+                self.memory = 0
+                self._charged = 0
+            # The next receipt needs the replies behind this one, perhaps before the client has got them.
+            positions = range(first + count, self._count - 1)
+            self._owed.update(zip(positions, answering[count:], strict=False))
+        self._assigned = first + len(answering)
 
 
 def receipts_of(recorded: Mapping[Recorder, Recorded]) -> list[Receipt]:
@@ -185,7 +227,9 @@ def receipts_of(recorded: Mapping[Recorder, Recorded]) -> list[Receipt]:
     receipts = [receipt for recorder, items in recorded.items() if (receipt := recorder.receipt(items))]
     budget = _ReplyBudget(KEPT_BYTES)
     for *_, forms in _modest_users_first(receipts, None):
-        forms[:] = [None if type(form) is bytes and not budget.allows(form) else form for form in forms]
+        for position, form in enumerate(forms):
+            if type(form) is bytes and not budget.allows(form):
+                forms[position] = None
     return receipts
 
 
@@ -197,14 +241,16 @@ def keep(
     *,
     is_fair: bool,
 ) -> None:
-    """Apply the receipts of an entry. `results` is None if one of its effects has failed.
+    """Apply the receipts of an entry, after its items.
 
+    `results` are the replies of these items. It is None if an effect has failed: the replies cannot be
+    trusted then, but the requests must still count as ones that have happened.
     `is_fair` is false below `feature_level.FAIR_SESSIONS`.
     """
     budget = _ReplyBudget(KEPT_BYTES)
     if is_fair:
         receipts = _modest_users_first(receipts, results)
-    for session, slot, run, user, proto, first, forms in receipts:
+    for session, lane, number, user, proto, first, forms in receipts:
         limit = sessions.reply_limits.get(session, 0)
         replies = list[Kept]()
         for form in forms:
@@ -212,16 +258,20 @@ def keep(
                 replies.append(None)
             elif type(form) is not int:
                 replies.append(form)
-            elif form >= 0 or not _is_nothing(results[~form]):
-                replies.append(budget.encoded(results[max(form, ~form)], proto, limit))
+            elif form >= 0:
+                replies.append(budget.encoded(results[form], proto, limit))
+            elif not _is_nothing(results[~form]):
+                replies.append(budget.encoded(results[~form], proto, limit))
         if replies:
-            sessions.keep(Ticket(session, slot, run), user, first, replies, now_ms, is_fair=is_fair)
+            sessions.keep(Ticket(session, lane, number), user, first, replies, now_ms, is_fair=is_fair)
 
 
 def _modest_users_first(receipts: Sequence[Receipt], results: Sequence[Reply] | None) -> Sequence[Receipt]:
-    """Order receipts so that the user with the largest replies meets the end of an entry's budget.
+    """Sort receipts by the size of their user's replies, smallest first.
 
-    The replies are those in the receipts, or those among `results` if these are given.
+    The receipts of an entry share one budget. In their original order, a user with huge replies could spend
+    it, and the replies of other users would be dropped. The replies that count are those in the receipts, or
+    those among `results` if these are given.
     """
     if len(receipts) < 2 or len({receipt[3] for receipt in receipts}) < 2:
         return receipts
@@ -230,7 +280,8 @@ def _modest_users_first(receipts: Sequence[Receipt], results: Sequence[Reply] | 
         if results is None:
             wanted[user] += sum(len(form) for form in forms if type(form) is bytes)
         else:
-            wanted[user] += size_of([results[max(form, ~form)] for form in forms if type(form) is int])
+            numbers = [form if form >= 0 else ~form for form in forms if type(form) is int]
+            wanted[user] += size_of([results[number] for number in numbers])
     return sorted(receipts, key=lambda receipt: wanted[receipt[3]])
 
 
@@ -239,8 +290,10 @@ def _is_logged(item: object) -> bool:
 
 
 def _known_reply(item: object) -> tuple[Reply] | None:
+    """Return (reply,) if the leader knows the reply of an item before its entry is applied, else None."""
     return item.known_reply() if isinstance(item, Item) else None
 
 
 def _is_nothing(reply: Reply) -> bool:
+    """Return whether the reply of an attempt shows that it has taken no element."""
     return reply is None or reply is NULL_ARRAY or isinstance(reply, ReplyError)

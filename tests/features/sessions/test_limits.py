@@ -115,7 +115,7 @@ def test_leader_holds_no_replies_of_a_run_that_was_left(cluster: Cluster, ending
     client.ask(head(cluster, session, 1, 100), "GET k")
     if ending == "close":
         client.vanish()
-        assert not [*cluster.leader().features.sessions._runs]
+        assert not [*cluster.leader().features.sessions._recorded]
     else:
         client.ask(ending)
         assert client.connection.recorder is None
